@@ -1,12 +1,18 @@
-//! Access to netfilter: probing for nftables, running `nft`, and netlink for operations that are frequent or must work
-//! without `nft`.
+//! Access to netfilter over netlink: applying, probing, listing and watching nftables rules, and deleting conntrack
+//! entries. No program is needed.
 //!
-//! Shared by the components that program NAT on a node: kube-proxy for Services, and the pod network for host ports.
+//! Shared by kube-proxy, NetworkPolicy and the pod network, which describe their rules as [`nftables`] scripts.
 
 pub mod conntrack;
+pub mod listing;
 pub mod monitor;
 pub mod netlink;
-pub mod nft;
+mod probe;
 pub mod ruleset;
-pub mod sets;
 pub mod tables;
+mod transaction;
+
+pub use isopod_proxy_core::input::{Family, Protocol};
+pub use isopod_proxy_core::nftables;
+pub use probe::probe;
+pub use transaction::{NftablesError, apply};

@@ -148,8 +148,8 @@ impl OwnTables {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nft;
     use isopod_testkit::netns::isolated;
+    use isopod_testkit::nft;
 
     const TABLE: &str = "add table ip isopod-t\n\
         add chain ip isopod-t in { type filter hook input priority 0 ; }\n\
@@ -163,10 +163,10 @@ mod tests {
                 (Monitor::open(Scope::Deletions("isopod-t")), Netlink::default());
             let mut own = OwnTables::new("isopod-t");
             for damage in ["flush ruleset", &format!("flush ruleset\n{TABLE}"), "flush table ip isopod-t"] {
-                nft::apply(TABLE).await.unwrap();
+                nft::load(TABLE);
                 own.record(&mut netlink).await;
                 assert!(own.are_intact(&mut netlink).await);
-                nft::apply(damage).await.unwrap();
+                nft::load(damage);
                 tokio::time::timeout(Duration::from_secs(60), monitor.changed()).await.unwrap();
                 assert!(!own.are_intact(&mut netlink).await, "{damage}");
             }

@@ -6,7 +6,7 @@
 use isopod_proxy_core::wire::{self, DUMP_INTERRUPTED, Message};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
-use nix::sys::socket::{MsgFlags, setsockopt, sockopt};
+use nix::sys::socket::{MsgFlags, getsockopt, setsockopt, sockopt};
 use std::fmt;
 use std::io;
 
@@ -21,8 +21,11 @@ const ERROR_BYTES: usize = 20;
 /// Receive buffer; the kernel fills at most 32 KiB a message when listing.
 const RECEIVE_BYTES: usize = 65_536;
 
-/// Largest request: 100,000 elements take 13 MB.
+/// Largest request: 100,000 elements take 5 MB.
 const SEND_BYTES_MAX: usize = 64 << 20;
+
+/// What the kernel subtracts from the send buffer to get the largest request.
+const SEND_OVERHEAD_BYTES: usize = 32;
 
 /// Attempts at a dump that concurrent changes interrupt.
 const LIST_ATTEMPTS: usize = 5;
@@ -83,29 +86,64 @@ impl Refusal {
 pub struct Channel {
     socket: Socket,
     buffer: Vec<u8>,
+    /// Whether the send buffer is limited by `net.core.wmem_max`.
+    is_limited: bool,
+    /// Whether an I/O error occurred, after which a leftover response could be mistaken for that of the next request.
+    is_broken: bool,
 }
 
 impl Channel {
-    fn open() -> io::Result<Self> {
+    pub(crate) fn open() -> io::Result<Self> {
         let mut socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind_auto()?;
         socket.set_ext_ack(true)?;
         socket.set_cap_ack(true)?;
-        // Needs `CAP_NET_ADMIN` in the initial user namespace. Without it, batches larger than the default buffer fail.
-        let _ = setsockopt(&socket, sockopt::SndBufForce, &SEND_BYTES_MAX);
-        Ok(Self { socket, buffer: Vec::with_capacity(RECEIVE_BYTES) })
+        // Needs `CAP_NET_ADMIN` in the initial user namespace.
+        let is_forced = setsockopt(&socket, sockopt::SndBufForce, &SEND_BYTES_MAX).is_ok();
+        let buffer = Vec::with_capacity(RECEIVE_BYTES);
+        let mut channel = Self { socket, buffer, is_limited: false, is_broken: false };
+        if !is_forced {
+            channel.limit(SEND_BYTES_MAX);
+        }
+        Ok(channel)
+    }
+
+    /// Sets the send buffer, as far as an unprivileged process may.
+    pub(crate) fn limit(&mut self, bytes: usize) {
+        // If even this fails, the default buffer stays.
+        let _ = setsockopt(&self.socket, sockopt::SndBuf, &bytes);
+        self.is_limited = true;
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
+    /// The size of the largest request that can be sent.
+    pub(crate) fn request_bytes_max(&self) -> usize {
+        getsockopt(&self.socket, sockopt::SndBuf)
+            .unwrap_or(SEND_BYTES_MAX)
+            .saturating_sub(SEND_OVERHEAD_BYTES)
     }
 
     /// Sends one or more messages, and passes every response except errors and acknowledgements to `each`.
     pub fn ask(&mut self, request: &[u8], mut each: impl FnMut(Message<'_>)) -> Result<(), NetlinkError> {
+        let result = self.exchange(request, &mut each);
+        self.is_broken |= matches!(result, Err(NetlinkError::Io(_)));
+        result
+    }
+
+    fn exchange(&mut self, request: &[u8], each: &mut dyn FnMut(Message<'_>)) -> Result<(), NetlinkError> {
         self.socket.send(request, 0)?;
-        let (mut answered, mut refused) = (false, Vec::new());
+        let (mut answered, mut refused, mut overflow) = (false, Vec::new(), None);
         loop {
             self.buffer.clear();
             match self.socket.recv(&mut self.buffer, MsgFlags::MSG_DONTWAIT.bits()) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                // Responses were dropped. If they were errors, the first ones are still queued and say why.
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => overflow = Some(error),
                 Err(error) => return Err(error.into()),
             }
             for message in wire::messages(&self.buffer) {
@@ -115,6 +153,9 @@ impl Channel {
                     _ => each(message),
                 }
             }
+        }
+        if let Some(error) = overflow.filter(|_| refused.is_empty()) {
+            return Err(error.into());
         }
         match (refused.is_empty(), answered) {
             (true, true) => Ok(()),
@@ -174,13 +215,20 @@ impl Netlink {
                 Err(error) => return (None, Err(error.into())),
             };
             let result = work(&mut channel);
-            // After an I/O error, a leftover response could be mistaken for that of the next request.
-            let keep = !matches!(result, Err(NetlinkError::Io(_)));
-            (keep.then_some(channel), result)
+            ((!channel.is_broken).then_some(channel), result)
         });
         let (channel, result) = task.await.map_err(io::Error::other)?;
         self.0 = channel;
         result
+    }
+}
+
+impl Drop for Netlink {
+    fn drop(&mut self) {
+        // Closing may block.
+        if let (Some(channel), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn_blocking(move || drop(channel));
+        }
     }
 }
 

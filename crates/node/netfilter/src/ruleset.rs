@@ -5,28 +5,31 @@
 
 use crate::netlink::{Channel, NetlinkError};
 use isopod_proxy_core::wire::{self, DUMP, Message};
+use std::net::IpAddr;
+
+pub use isopod_proxy_core::nftables::TableFamily as Family;
 
 // linux/netfilter/nf_tables.h
-const GET_TABLE: u16 = 10 << 8 | 1;
-const GET_CHAIN: u16 = 10 << 8 | 4;
-const GET_RULE: u16 = 10 << 8 | 7;
+pub(crate) const GET_TABLE: u16 = 10 << 8 | 1;
+pub(crate) const GET_CHAIN: u16 = 10 << 8 | 4;
+pub(crate) const GET_RULE: u16 = 10 << 8 | 7;
 /// The table's name, in messages about tables, chains and rules.
 pub(crate) const TABLE_NAME: u16 = 1;
 const TABLE_FLAGS: u16 = 2;
 const TABLE_HANDLE: u16 = 4;
 const TABLE_IS_OWNED: u32 = 2;
-const CHAIN_NAME: u16 = 3;
-const CHAIN_HOOK: u16 = 4;
-const CHAIN_POLICY: u16 = 5;
+pub(crate) const CHAIN_NAME: u16 = 3;
+pub(crate) const CHAIN_HOOK: u16 = 4;
+pub(crate) const CHAIN_POLICY: u16 = 5;
 const CHAIN_USES: u16 = 6;
-const CHAIN_TYPE: u16 = 7;
-const HOOK_NUMBER: u16 = 1;
-const RULE_CHAIN: u16 = 2;
+pub(crate) const CHAIN_TYPE: u16 = 7;
+pub(crate) const HOOK_NUMBER: u16 = 1;
+pub(crate) const RULE_CHAIN: u16 = 2;
 const RULE_HANDLE: u16 = 3;
-const RULE_EXPRESSIONS: u16 = 4;
+pub(crate) const RULE_EXPRESSIONS: u16 = 4;
 const RULE_USERDATA: u16 = 7;
-const EXPRESSION_NAME: u16 = 1;
-const EXPRESSION_DATA: u16 = 2;
+pub(crate) const EXPRESSION_NAME: u16 = 1;
+pub(crate) const EXPRESSION_DATA: u16 = 2;
 const IMMEDIATE_VERDICT: [u16; 2] = [2, 2];
 const VERDICT_CODE: u16 = 1;
 const VERDICT_CHAIN: u16 = 2;
@@ -37,40 +40,17 @@ const META_KEY: u16 = 2;
 const META_INTERFACES: [u32; 2] = [6, 7];
 /// The IP family, the transport protocol and the packet type.
 const META_PROTOCOLS: [u32; 3] = [15, 16, 19];
+const COMPARE_OPERATOR: u16 = 2;
+const COMPARE_VALUE: [u16; 2] = [3, 1];
+const BITWISE_MASK: [u16; 2] = [4, 1];
+const EQUAL: u32 = 0;
 const LOOKUP_DESTINATION: u16 = 3;
 const VERDICT_REGISTER: u32 = 0;
 const DROP: u32 = 0;
 
-/// The address family of a table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Family {
-    /// IPv4 and IPv6.
-    Inet = 1,
-    /// IPv4.
-    Ip = 2,
-    /// Bridged frames.
-    Bridge = 7,
-    /// IPv6.
-    Ip6 = 10,
-}
-
-impl Family {
-    /// Its name in the syntax of `nft`.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Inet => "inet",
-            Self::Ip => "ip",
-            Self::Bridge => "bridge",
-            Self::Ip6 => "ip6",
-        }
-    }
-
-    fn of(message: &Message<'_>) -> Option<Self> {
-        let number = *message.body.first()?;
-        [Self::Inet, Self::Ip, Self::Bridge, Self::Ip6].into_iter().find(|family| *family as u8 == number)
-    }
+fn family(message: &Message<'_>) -> Option<Family> {
+    let number = *message.body.first()?;
+    [Family::Inet, Family::Ip, Family::Bridge, Family::Ip6].into_iter().find(|family| *family as u8 == number)
 }
 
 /// A table.
@@ -95,6 +75,8 @@ pub enum Hook {
     Input,
     /// It filters packets that this machine routes.
     Forward,
+    /// It filters packets from this machine.
+    Output,
     /// Another hook, or a chain that is not of the type `filter`.
     Other,
 }
@@ -159,13 +141,19 @@ pub struct Rule {
     pub verdict: Verdict,
     /// Often empty.
     pub comment: String,
+    /// The names of links, or their prefixes, that it matches.
+    pub links: Vec<String>,
+    /// The source and destination CIDRs that it matches, each an address and a prefix length.
+    pub cidrs: Vec<(IpAddr, u32)>,
+    /// Whether it has an extension of iptables, which only iptables writes.
+    pub has_extension: bool,
 }
 
 /// Lists the tables with their chains, without rules.
 pub fn tables(channel: &mut Channel) -> Result<Vec<Table>, NetlinkError> {
     let mut tables = channel.list(&dump(GET_TABLE, None), |message| {
         let attributes = message.attributes();
-        Family::of(&message).map(|family| Table {
+        family(&message).map(|family| Table {
             family,
             name: text(attributes, TABLE_NAME),
             handle: handle(attributes, TABLE_HANDLE),
@@ -174,7 +162,7 @@ pub fn tables(channel: &mut Channel) -> Result<Vec<Table>, NetlinkError> {
         })
     })?;
     let chains = channel.list(&dump(GET_CHAIN, None), |message| {
-        Some((Family::of(&message), text(message.attributes(), TABLE_NAME), chain(message.attributes())))
+        Some((family(&message), text(message.attributes(), TABLE_NAME), chain(message.attributes())))
     })?;
     for (family, name, chain) in chains {
         if let Some(table) = tables.iter_mut().find(|t| Some(t.family) == family && t.name == name) {
@@ -201,7 +189,7 @@ pub fn read_rules(channel: &mut Channel, table: &mut Table) -> Result<(), Netlin
     Ok(())
 }
 
-fn dump(kind: u16, table: Option<&Table>) -> Vec<u8> {
+pub(crate) fn dump(kind: u16, table: Option<&Table>) -> Vec<u8> {
     let mut out = Vec::new();
     wire::message(&mut out, (kind, DUMP, 0), (table.map_or(0, |table| table.family as u8), 0), |out| {
         if let Some(table) = table {
@@ -218,6 +206,7 @@ fn chain(attributes: &[u8]) -> Chain {
         hook: wire::find(attributes, CHAIN_HOOK).map(|hook| match number(hook, HOOK_NUMBER) {
             Some(1) if is_filter => Hook::Input,
             Some(2) if is_filter => Hook::Forward,
+            Some(3) if is_filter => Hook::Output,
             _ => Hook::Other,
         }),
         has_drop_policy: number(attributes, CHAIN_POLICY) == Some(DROP),
@@ -232,9 +221,13 @@ fn rule(attributes: &[u8]) -> Rule {
     if let Some([0, _, comment @ ..]) = wire::find(attributes, RULE_USERDATA) {
         rule.comment = until_nul(comment);
     }
+    let mut operand = Operand::Other;
     for (_, expression) in wire::attributes(wire::find(attributes, RULE_EXPRESSIONS).unwrap_or(&[])) {
         let data = wire::find(expression, EXPRESSION_DATA).unwrap_or(&[]);
-        match text(expression, EXPRESSION_NAME).as_str() {
+        let name = text(expression, EXPRESSION_NAME);
+        operand = operand.after(&name, data, &mut rule);
+        rule.has_extension |= name == "match" || name == "target";
+        match name.as_str() {
             // A comparison is as specific as the expression that loaded its value.
             "counter" | "log" | "cmp" => {}
             "immediate" => {
@@ -257,6 +250,57 @@ fn rule(attributes: &[u8]) -> Rule {
     rule
 }
 
+/// What the expressions so far have loaded for the next comparison.
+#[derive(Clone, Copy)]
+enum Operand {
+    Link,
+    /// An IP address, and the prefix length if it was masked.
+    Address {
+        is_ipv6: bool,
+        prefix: Option<u32>,
+    },
+    Other,
+}
+
+impl Operand {
+    /// Follows one expression, and records a comparison for equality in `rule`.
+    fn after(self, name: &str, data: &[u8], rule: &mut Rule) -> Self {
+        match (name, self) {
+            ("meta", _) if meta_condition(data) == Condition::Interface => return Self::Link,
+            ("payload", _) => {
+                // The network header, and the offset of an address in it.
+                if let [Some(1), Some(offset @ (8 | 12 | 16 | 24))] = [2, 3].map(|kind| number(data, kind)) {
+                    return Self::Address { is_ipv6: matches!(offset, 8 | 24), prefix: None };
+                }
+            }
+            ("bitwise", Self::Address { is_ipv6, .. }) => {
+                let ones = |mask: &[u8]| mask.iter().map(|byte| byte.count_ones()).sum::<u32>();
+                return Self::Address { is_ipv6, prefix: wire::dig(data, &BITWISE_MASK).map(ones) };
+            }
+            ("cmp", _) if number(data, COMPARE_OPERATOR) == Some(EQUAL) => {
+                self.record(wire::dig(data, &COMPARE_VALUE).unwrap_or(&[]), rule);
+            }
+            _ => {}
+        }
+        Self::Other
+    }
+
+    fn record(self, value: &[u8], rule: &mut Rule) {
+        let byte = |at: usize| value.get(at).copied().unwrap_or(0);
+        match self {
+            Self::Link => rule.links.push(until_nul(value)),
+            Self::Address { is_ipv6, prefix } => {
+                let address = match is_ipv6 {
+                    true => IpAddr::from(std::array::from_fn::<u8, 16, _>(byte)),
+                    false => IpAddr::from(std::array::from_fn::<u8, 4, _>(byte)),
+                };
+                rule.cidrs.push((address, prefix.unwrap_or(8 * value.len() as u32)));
+            }
+            Self::Other => {}
+        }
+    }
+}
+
 fn meta_condition(data: &[u8]) -> Condition {
     match number(data, META_KEY) {
         Some(key) if META_PROTOCOLS.contains(&key) => Condition::Protocol,
@@ -270,7 +314,7 @@ fn is_ip_protocol(data: &[u8]) -> bool {
     [2, 3, 4].map(|kind| number(data, kind)) == [Some(1), Some(9), Some(1)]
 }
 
-fn verdict(data: &[u8]) -> Verdict {
+pub(crate) fn verdict(data: &[u8]) -> Verdict {
     match number(data, VERDICT_CODE).map(|code| i32::from_ne_bytes(code.to_ne_bytes())) {
         Some(0) => Verdict::Deny,
         Some(1) => Verdict::Accept,
@@ -286,11 +330,11 @@ pub(crate) fn text(attributes: &[u8], kind: u16) -> String {
     until_nul(wire::find(attributes, kind).unwrap_or(&[]))
 }
 
-fn until_nul(bytes: &[u8]) -> String {
+pub(crate) fn until_nul(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next().unwrap_or(&[])).into_owned()
 }
 
-fn number(attributes: &[u8], kind: u16) -> Option<u32> {
+pub(crate) fn number(attributes: &[u8], kind: u16) -> Option<u32> {
     Some(u32::from_be_bytes(wire::find(attributes, kind)?.try_into().ok()?))
 }
 

@@ -5,6 +5,7 @@
 use crate::input::Pod;
 use isopod_controller_manager_core::labels::matches;
 use isopod_proxy_core::input::{Family, Protocol};
+use isopod_proxy_core::nftables::{Field, Set};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -86,11 +87,11 @@ impl Group {
         }
     }
 
-    /// The type of its elements.
-    pub(crate) fn element_type(&self, family: Family) -> String {
+    /// Its set, without elements.
+    pub(crate) fn set(&self, family: Family) -> Set {
         match &self.members {
-            Members::Pods { .. } => family.addr_type().to_owned(),
-            Members::Port(..) => format!("{} . inet_service", family.addr_type()),
+            Members::Pods { .. } => Set::new(&self.name(), &[Field::Destination(family)]),
+            Members::Port(..) => Set::new(&self.name(), &[Field::Destination(family), Field::AnyPort]),
         }
     }
 

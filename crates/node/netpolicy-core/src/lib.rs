@@ -1,4 +1,4 @@
-//! Compiles NetworkPolicies into nftables rules for the pods of one node. Pure: takes objects and returns `nft` text.
+//! Compiles NetworkPolicies into nftables rules for the pods of one node. Pure: takes objects and returns scripts.
 //!
 //! [`Ruleset`] receives changes of policies, namespaces and pods, and returns the changes for the kernel. Only local
 //! pods that a policy selects have rules. Allowed peers are kept in sets, so adding or removing a pod anywhere in the
@@ -20,13 +20,12 @@
 
 mod group;
 mod input;
-mod messages;
 mod policy;
 mod ruleset;
 mod script;
 
 pub use input::Pod;
-pub use ruleset::{Changes, Key, Ruleset, Step};
+pub use ruleset::{Changes, Key, Ruleset};
 
 /// Name of the nftables tables, one per IP family.
 pub const TABLE: &str = "isopod-policy";

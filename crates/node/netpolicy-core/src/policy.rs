@@ -4,10 +4,14 @@ use crate::group::{self, Kind, Namespaces};
 use ipnet::IpNet;
 use isopod_controller_manager_core::labels::matches;
 use isopod_proxy_core::input::{Family, Protocol};
+use isopod_proxy_core::nftables::{Constant, Field, Relation, Statement};
 use k8s_openapi::api::networking::v1 as api;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeMap;
+
+/// More `except` ranges than this are looked up in a set. A rule has at most 128 expressions, and each range takes three.
+const EXCEPT_COMPARISONS_MAX: usize = 8;
 
 /// Ingress or egress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,10 +31,10 @@ impl Direction {
     }
 
     /// The packet field that holds the peer's address.
-    fn peer(self) -> &'static str {
+    fn peer(self, family: Family) -> Field {
         match self {
-            Self::Ingress => "saddr",
-            Self::Egress => "daddr",
+            Self::Ingress => Field::Source(family),
+            Self::Egress => Field::Destination(family),
         }
     }
 }
@@ -142,18 +146,17 @@ impl Policy {
         direction: Direction,
         family: Family,
         name: &impl Fn(&Kind) -> String,
-    ) -> Vec<String> {
+    ) -> Vec<Vec<Statement>> {
         let mut lines = Vec::new();
         for rule in self.rules(direction).into_iter().flatten() {
             let peers = match &rule.peers {
-                None => vec![String::new()],
+                None => vec![Vec::new()],
                 Some(peers) => peers.iter().filter_map(|p| p.matching(direction, family, name)).collect(),
             };
-            let ports =
-                rule.ports.as_ref().map_or_else(|| vec![String::new()], |p| matching(p, family, name));
-            lines.extend(
-                peers.iter().flat_map(|peer| ports.iter().map(move |port| format!("{peer}{port}accept"))),
-            );
+            let ports = rule.ports.as_ref().map_or_else(|| vec![Vec::new()], |p| matching(p, family, name));
+            for peer in &peers {
+                lines.extend(ports.iter().map(|port| [&peer[..], &port[..], &[Statement::ACCEPT]].concat()));
+            }
         }
         lines
     }
@@ -189,26 +192,31 @@ impl Peer {
         Some(Self::Pods(Kind::Pods { namespaces, pods: group::text(peer.pod_selector.as_ref()) }))
     }
 
-    /// The match expression for the peer. `None` if it matches nothing in this IP family.
+    /// The matches for the peer. `None` if it matches nothing in this IP family.
     fn matching(
         &self,
         direction: Direction,
         family: Family,
         name: &impl Fn(&Kind) -> String,
-    ) -> Option<String> {
-        let address = format!("{} {}", family.word(), direction.peer());
+    ) -> Option<Vec<Statement>> {
+        let address = direction.peer(family);
         let (range, except) = match self {
-            Self::Pods(kind) => return Some(format!("{address} @{} ", name(kind))),
+            Self::Pods(kind) => return Some(vec![Statement::is_in(&[address], &name(kind))]),
             Self::Block { range, except } => (range, except),
         };
         if Family::of(range.addr()) != family || except.iter().any(|all| all.contains(range)) {
             return None;
         }
-        let mut text = if range.prefix_len() == 0 { String::new() } else { format!("{address} {range} ") };
-        for range in except.iter().filter(|range| Family::of(range.addr()) == family) {
-            text += &format!("{address} != {} ", range.trunc());
+        let mut out =
+            Vec::from_iter((range.prefix_len() > 0).then(|| Statement::is(address, Constant::Cidr(*range))));
+        let except = except.iter().filter(|range| Family::of(range.addr()) == family);
+        let except: Vec<Constant> = except.map(|range| Constant::Cidr(range.trunc())).collect();
+        if except.len() > EXCEPT_COMPARISONS_MAX {
+            out.push(Statement::AnyOf(address, Relation::IsNot, except));
+        } else {
+            out.extend(except.into_iter().map(|range| Statement::is_not(address, range)));
         }
-        Some(text)
+        Some(out)
     }
 }
 
@@ -227,29 +235,26 @@ impl Port {
     }
 }
 
-/// The match expressions for the ports. Port numbers of one protocol share one lookup.
-fn matching(ports: &[Port], family: Family, name: &impl Fn(&Kind) -> String) -> Vec<String> {
+/// The matches for the ports. Port numbers of one protocol share one lookup.
+fn matching(ports: &[Port], family: Family, name: &impl Fn(&Kind) -> String) -> Vec<Vec<Statement>> {
     let mut numbers: BTreeMap<Protocol, Vec<(u16, u16)>> = BTreeMap::new();
     let mut out = Vec::new();
     for port in ports {
-        let protocol = port.protocol.word();
         match &port.which {
-            PortMatch::Any => out.push(format!("meta l4proto {protocol} ")),
+            PortMatch::Any => out.push(vec![Statement::is(Field::Protocol, port.protocol.into())]),
             PortMatch::Numbers(first, last) => {
                 numbers.entry(port.protocol).or_default().push((*first, *last))
             }
             // A named port refers to the destination pod, in both directions.
             PortMatch::Named(kind) => {
-                out.push(format!("{} daddr . {protocol} dport @{} ", family.word(), name(kind)));
+                let key = [Field::Destination(family), Field::Port(port.protocol)];
+                out.push(vec![Statement::is_in(&key, &name(kind))]);
             }
         }
     }
     for (protocol, ranges) in numbers {
-        let ranges: Vec<String> = merged(ranges)
-            .into_iter()
-            .map(|(first, last)| if first == last { first.to_string() } else { format!("{first}-{last}") })
-            .collect();
-        out.push(format!("{} dport {{ {} }} ", protocol.word(), ranges.join(", ")));
+        let ranges = merged(ranges).into_iter().map(|(first, last)| Constant::ports(first, last)).collect();
+        out.push(vec![Statement::AnyOf(Field::Port(protocol), Relation::Is, ranges)]);
     }
     out
 }

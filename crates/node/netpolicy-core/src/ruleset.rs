@@ -4,39 +4,28 @@
 //! isolated local pod, and no other. After a failure, [`Ruleset::forget`] forces a full resync, also in one
 //! transaction, so an isolated pod is never exposed in between.
 
+use crate::TABLE;
 use crate::group::{Group, Kind, Labels, NamespacedPod};
 use crate::input::Pod;
-use crate::messages::{self, Members, Removal};
 use crate::policy::{Direction, Policy};
-use crate::script::{self, Chain, ITSELF, Rules};
+use crate::script::{self, Chain, ITSELF, Removal, Rules};
 use isopod_proxy_core::input::Family;
+use isopod_proxy_core::nftables::{Script, Statement};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Namespace and name.
 pub type Key = (String, String);
 
-/// A transaction; may be empty.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Step {
-    /// Input for `nft`.
-    pub text: String,
-    /// The equivalent netlink messages; empty if the step needs `nft`.
-    pub messages: Vec<u8>,
-}
-
-/// The transactions to apply, in order.
-///
-/// Rules are deleted over netlink where possible, because an `nft` process that deleted rules blocks on exit for 8 to
-/// 16 ms while the kernel cleans up.
+/// The transactions to apply, in order. Each may be empty.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// Applies set members and everything except changed policies, whose new rules it only creates.
-    pub script: Step,
+    pub script: Script,
     /// Switches the changed policies to their new rules.
-    pub switch: Step,
+    pub switch: Script,
     /// Removes what is no longer referenced.
-    pub sweep: Step,
+    pub sweep: Script,
 }
 
 /// The rules for the pods of a node. See the module's page for the invariant.
@@ -187,17 +176,10 @@ impl Ruleset {
         let old = self.held.take();
         match old {
             Some(old) if !old.chains.is_empty() && !rules.chains.is_empty() => {
-                let mut members = Vec::new();
-                let mut only_members = true;
                 for group in self.groups.values_mut() {
-                    only_members &=
-                        change_group(&mut changes.script.text, &mut members, &self.families, group);
+                    change_group(&mut changes.script, &self.families, group);
                 }
-                let written = changes.script.text.len();
                 let mut gone = script::difference(&mut changes, &old, &rules);
-                if only_members && changes.script.text.len() == written {
-                    changes.script.messages = messages::batch(&members, &self.families);
-                }
                 for group in unused {
                     gone.extend(self.families.iter().map(|f| (*f, Removal::Set(group.name()))));
                 }
@@ -206,12 +188,12 @@ impl Ruleset {
             Some(old) if old.chains.is_empty() && rules.chains.is_empty() => {}
             // No pod is isolated: remove the table, so that a node without policies has no overhead.
             _ if rules.chains.is_empty() => {
-                self.families.iter().for_each(|f| script::remove(&mut changes.script.text, *f));
+                self.families.iter().for_each(|f| changes.script.table(*f, TABLE).remove());
             }
             _ => {
-                self.families.iter().for_each(|f| script::skeleton(&mut changes.script.text, *f));
+                self.families.iter().for_each(|f| script::skeleton(&mut changes.script, *f));
                 for group in self.groups.values_mut() {
-                    self.families.iter().for_each(|f| script::group(&mut changes.script.text, *f, group));
+                    self.families.iter().for_each(|f| script::group(&mut changes.script, *f, group));
                     group.take_changes();
                 }
                 script::difference(&mut changes, &Rules::default(), &rules);
@@ -227,23 +209,16 @@ fn next(number: &mut u32) -> u32 {
     *number
 }
 
-/// Writes what changed in a group; `false` if it is new to the kernel.
-fn change_group(
-    out: &mut String,
-    members: &mut Vec<Members>,
-    families: &[Family],
-    group: &mut Group,
-) -> bool {
+/// Writes what changed in a group, or all of it if it is new to the kernel.
+fn change_group(out: &mut Script, families: &[Family], group: &mut Group) {
     let Some((deleted, added)) = group.take_changes() else {
-        families.iter().for_each(|f| script::group(out, *f, group));
-        return false;
+        return families.iter().for_each(|f| script::group(out, *f, group));
     };
-    for (add, elements) in [(false, deleted), (true, added)] {
-        let verb = if add { "add" } else { "delete" };
-        families.iter().for_each(|f| script::members(out, verb, *f, &group.name(), &elements));
-        members.push(Members { add, set: group.name(), elements });
+    for family in families {
+        let mut table = out.table(*family, TABLE);
+        table.delete_elements(&group.name(), script::members(*family, &deleted));
+        table.add_elements(&group.name(), script::members(*family, &added));
     }
-    true
 }
 
 /// A pod of this node that policies isolate in one direction.
@@ -290,11 +265,10 @@ fn rules(
             // Colons cannot be in a name.
             let name = format!("{to}-{ip}").replace(':', "_");
             let mut lines: Vec<_> =
-                one.policies.iter().map(|(_, p)| format!("jump {}", p.chain(one.direction))).collect();
-            lines.push("drop".into());
-            let verdict = format!(" : goto {name}");
-            rules.elements.insert((family, script::map(one.direction), ip.to_string()), verdict);
-            rules.elements.insert((family, ITSELF, format!("{ip} . {ip}")), String::new());
+                one.policies.iter().map(|(_, p)| vec![Statement::jump(&p.chain(one.direction))]).collect();
+            lines.push(vec![Statement::DROP]);
+            rules.elements.insert((script::map(one.direction), *ip), Some(name.clone()));
+            rules.elements.insert((ITSELF, *ip), None);
             let comment = format!("{}/{}", one.key.0, one.key.1);
             rules.chains.insert((family, name), Chain { comment, lines });
         }
@@ -306,7 +280,7 @@ fn rules(
     for ((direction, _), (key, policy)) in active {
         for family in families {
             let (chain, body) = (policy.chain(*direction), policy.body(*direction));
-            let leads = vec![format!("jump {body}")];
+            let leads = vec![vec![Statement::jump(&body)]];
             for (name, lines) in [(chain, leads), (body, policy.lines(*direction, *family, &name))] {
                 let comment = format!("{}/{}", key.0, key.1);
                 rules.chains.insert((*family, name), Chain { comment, lines });

@@ -1,23 +1,23 @@
-//! Renders nft commands from the difference between desired and current state.
+//! Writes nftables commands from the difference between desired and current state.
 
 use crate::TABLE;
-use crate::group::{Element, Group};
-use crate::messages::{self, Removal};
+use crate::group::{self, Group};
 use crate::policy::Direction;
-use crate::ruleset::{Changes, Step};
+use crate::ruleset::Changes;
 use isopod_proxy_core::input::Family;
+use isopod_proxy_core::nftables::{
+    Action, BaseChain, Constant, Element, ElementData, Field, HookPoint, Rule, Script, Set, SetData,
+    Statement, Verdict,
+};
 use std::collections::BTreeMap;
-use std::fmt::Write;
-
-/// Maximum length of a chain's comment, without the terminating NUL.
-const COMMENT_BYTES_MAX: usize = 127;
+use std::net::IpAddr;
 
 /// A chain that the hooks lead to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Chain {
     /// `namespace/name` of what it is for.
     pub(crate) comment: String,
-    pub(crate) lines: Vec<String>,
+    pub(crate) lines: Vec<Rule>,
 }
 
 /// All rules for the node's pods, except for the groups' sets.
@@ -25,8 +25,8 @@ pub(crate) struct Chain {
 pub(crate) struct Rules {
     /// By name.
     pub(crate) chains: BTreeMap<(Family, String), Chain>,
-    /// Elements of the sets and maps that every table has, with their values.
-    pub(crate) elements: BTreeMap<(Family, &'static str, String), String>,
+    /// The addresses in the sets and maps that every table has, with the chains that they lead to.
+    pub(crate) elements: BTreeMap<(&'static str, IpAddr), Option<String>>,
 }
 
 /// Each pod IP paired with itself: a pod can always reach itself, also through a Service.
@@ -40,137 +40,106 @@ pub(crate) fn map(direction: Direction) -> &'static str {
     }
 }
 
-fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    out.write_fmt(text).expect("writing to a string does not fail");
-    out.push('\n');
-}
-
-/// Removes the table, whether it is there or not.
-pub(crate) fn remove(out: &mut String, family: Family) {
-    let ip = family.word();
-    line(out, format_args!("add table {ip} {TABLE}"));
-    line(out, format_args!("delete table {ip} {TABLE}"));
+/// What can be removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Removal {
+    Chain(String),
+    Set(String),
 }
 
 /// The table with its base chains, allowing everything.
-pub(crate) fn skeleton(out: &mut String, family: Family) {
-    let (ip, addr) = (family.word(), family.addr_type());
-    remove(out, family);
-    line(out, format_args!("add table {ip} {TABLE} {{ comment \"Network policies (isopod)\" ; }}"));
-    line(out, format_args!("add set {ip} {TABLE} {ITSELF} {{ type {addr} . {addr} ; }}"));
+pub(crate) fn skeleton(out: &mut Script, family: Family) {
+    let (from, to) = (Field::Source(family), Field::Destination(family));
+    let mut table = out.table(family, TABLE);
+    table.recreate(Some("Network policies (isopod)"));
+    table.set(Set::new(ITSELF, &[from, to]));
     // After kube-proxy, which rejects traffic to Services without endpoints.
-    for (direction, side, priority) in [(Direction::Egress, "saddr", 10), (Direction::Ingress, "daddr", 11)] {
-        let (map, chain) = (map(direction), format!("forward-{}", direction.word()));
-        line(out, format_args!("add map {ip} {TABLE} {map} {{ type {addr} : verdict ; }}"));
-        line(
-            out,
-            format_args!(
-                "add chain {ip} {TABLE} {chain} {{ type filter hook forward priority {priority} ; }}"
-            ),
-        );
-        for rule in [
-            "ct state established,related accept".to_owned(),
-            format!("{ip} saddr . {ip} daddr @{ITSELF} accept"),
-            format!("{ip} {side} vmap @{map}"),
-        ] {
-            line(out, format_args!("add rule {ip} {TABLE} {chain} {rule}"));
-        }
+    for (direction, side, priority) in [(Direction::Egress, from, 10), (Direction::Ingress, to, 11)] {
+        table.set(Set::map(map(direction), &[side], SetData::Verdict));
+        let rules = vec![
+            vec![Statement::IsEstablished, Statement::ACCEPT],
+            vec![Statement::is_in(&[from, to], ITSELF), Statement::ACCEPT],
+            vec![Statement::Dispatch(vec![side], map(direction).into())],
+        ];
+        let chain = format!("forward-{}", direction.word());
+        table.base_chain(&chain, BaseChain::Filter(HookPoint::Forward, priority), rules);
     }
 }
 
-/// Adds or deletes elements of a group, those of the family.
+/// Those elements of a group that are of the family.
 pub(crate) fn members<'a>(
-    out: &mut String,
-    verb: &str,
     family: Family,
-    set: &str,
-    elements: impl IntoIterator<Item = &'a Element>,
-) {
-    let own = elements.into_iter().filter(|(ip, _)| Family::of(*ip) == family);
-    let text: Vec<String> =
-        own.map(|(ip, port)| if *port == 0 { ip.to_string() } else { format!("{ip} . {port}") }).collect();
-    if !text.is_empty() {
-        line(out, format_args!("{verb} element {} {TABLE} {set} {{ {} }}", family.word(), text.join(", ")));
-    }
+    elements: impl IntoIterator<Item = &'a group::Element>,
+) -> Vec<Element> {
+    let member = |&(ip, port): &group::Element| match port {
+        0 => Element::member(vec![Constant::Address(ip)]),
+        _ => Element::member(vec![Constant::Address(ip), Constant::Port(port)]),
+    };
+    elements.into_iter().filter(|(ip, _)| Family::of(*ip) == family).map(member).collect()
 }
 
 /// A group's set with all its elements.
-pub(crate) fn group(out: &mut String, family: Family, group: &Group) {
-    let (ip, set) = (family.word(), group.name());
-    line(out, format_args!("add set {ip} {TABLE} {set} {{ type {} ; }}", group.element_type(family)));
-    members(out, "add", family, &set, group.elements());
+pub(crate) fn group(out: &mut Script, family: Family, group: &Group) {
+    let mut table = out.table(family, TABLE);
+    table.set(group.set(family));
+    table.add_elements(&group.name(), members(family, group.elements()));
 }
 
-/// The chain that a policy's chain jumps to. `None` for other chains.
-fn target(chain: &Chain) -> Option<&str> {
-    if let [line] = &chain.lines[..] { line.strip_prefix("jump ") } else { None }
+/// Whether it is a policy's chain, which only jumps to the chain with the rules.
+fn is_one_jump(chain: &Chain) -> bool {
+    matches!(&chain.lines[..], [line] if matches!(line[..], [Statement::Verdict(Verdict::Jump(_))]))
 }
 
 /// Writes the changes from `old` to `new`. Returns the unused chains for [`sweep`], since the kernel cannot delete a
 /// chain in the same transaction as its last reference.
 pub(crate) fn difference(changes: &mut Changes, old: &Rules, new: &Rules) -> Vec<(Family, Removal)> {
-    let mut leading = Vec::new();
-    let mut changed: Vec<_> =
-        new.chains.iter().filter(|(name, chain)| old.chains.get(name) != Some(chain)).collect();
-    changed.retain(|((family, name), chain)| {
-        let led = old.chains.get(&(*family, name.clone())).and_then(target).is_some();
-        let to = target(chain).filter(|_| led);
-        leading.extend(to.map(|to| (*family, name.clone(), to.to_owned())));
-        to.is_none()
-    });
-    for (family, name, to) in &leading {
-        let ip = family.word();
-        line(&mut changes.switch.text, format_args!("flush chain {ip} {TABLE} {name}"));
-        line(&mut changes.switch.text, format_args!("add rule {ip} {TABLE} {name} jump {to}"));
+    let changed = new.chains.iter().filter(|(name, chain)| old.chains.get(name) != Some(chain));
+    let (switched, changed): (Vec<_>, Vec<_>) = changed
+        .partition(|(name, chain)| old.chains.get(name).is_some_and(is_one_jump) && is_one_jump(chain));
+    for ((family, name), chain) in switched {
+        let mut table = changes.switch.table(*family, TABLE);
+        table.push(Action::FlushChain(name.clone()));
+        table.rules(name, chain.lines.clone());
     }
-    changes.switch.messages = messages::lead(&leading);
-    let out = &mut changes.script.text;
+    let out = &mut changes.script;
     for ((family, name), chain) in &changed {
-        let ip = family.word();
-        if old.chains.contains_key(&(*family, name.clone())) {
-            line(out, format_args!("flush chain {ip} {TABLE} {name}"));
-        } else {
-            let mut comment = chain.comment.clone();
-            comment.truncate(comment.floor_char_boundary(COMMENT_BYTES_MAX));
-            line(out, format_args!("add chain {ip} {TABLE} {name} {{ comment \"{comment}\" ; }}"));
-        }
+        out.table(*family, TABLE).push(match old.chains.contains_key(&(*family, name.clone())) {
+            true => Action::FlushChain(name.clone()),
+            false => Action::AddChain(name.clone(), Some(chain.comment.clone())),
+        });
     }
     for ((family, name), chain) in &changed {
-        for rule in &chain.lines {
-            line(out, format_args!("add rule {} {TABLE} {name} {rule}", family.word()));
-        }
+        out.table(*family, TABLE).rules(name, chain.lines.clone());
     }
-    let mut element = |verb: &str, family: Family, set: &str, text: &str| {
-        line(out, format_args!("{verb} element {} {TABLE} {set} {{ {text} }}", family.word()));
+    let element = |set: &str, ip: IpAddr, chain: &Option<String>| Element {
+        key: vec![Constant::Address(ip); if set == ITSELF { 2 } else { 1 }],
+        data: chain.clone().map_or(ElementData::None, ElementData::Goto),
     };
-    for ((family, set, key), _) in
-        old.elements.iter().filter(|(key, value)| new.elements.get(key) != Some(value))
+    for (&(set, ip), chain) in old.elements.iter().filter(|(key, chain)| new.elements.get(key) != Some(chain))
     {
-        element("delete", *family, set, key);
+        out.table(Family::of(ip), TABLE).delete_elements(set, vec![element(set, ip, chain)]);
     }
-    for ((family, set, key), value) in
-        new.elements.iter().filter(|(key, value)| old.elements.get(key) != Some(value))
+    for (&(set, ip), chain) in new.elements.iter().filter(|(key, chain)| old.elements.get(key) != Some(chain))
     {
-        element("add", *family, set, &format!("{key}{value}"));
+        out.table(Family::of(ip), TABLE).add_elements(set, vec![element(set, ip, chain)]);
     }
     let gone = old.chains.keys().filter(|name| !new.chains.contains_key(name));
     gone.map(|(family, name)| (*family, Removal::Chain(name.clone()))).collect()
 }
 
 /// Removes chains and sets. One chain may lead to another, so all are emptied first.
-pub(crate) fn sweep(gone: &[(Family, Removal)]) -> Step {
-    let mut text = String::new();
+pub(crate) fn sweep(gone: &[(Family, Removal)]) -> Script {
+    let mut out = Script::default();
     for (family, removal) in gone {
         if let Removal::Chain(name) = removal {
-            line(&mut text, format_args!("flush chain {} {TABLE} {name}", family.word()));
+            out.table(*family, TABLE).push(Action::FlushChain(name.clone()));
         }
     }
     for (family, removal) in gone {
-        let (kind, name) = match removal {
-            Removal::Chain(name) => ("chain", name),
-            Removal::Set(name) => ("set", name),
-        };
-        line(&mut text, format_args!("delete {kind} {} {TABLE} {name}", family.word()));
+        out.table(*family, TABLE).push(match removal {
+            Removal::Chain(name) => Action::DeleteChain(name.clone()),
+            Removal::Set(name) => Action::DeleteSet(name.clone()),
+        });
     }
-    Step { text, messages: messages::remove(gone) }
+    out
 }

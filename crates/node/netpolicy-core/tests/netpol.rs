@@ -104,7 +104,7 @@ impl Node {
     fn sync(&mut self) {
         let changes = self.rules.take_changes();
         for step in [&changes.script, &changes.switch, &changes.sweep] {
-            self.kernel.apply(&step.text);
+            self.kernel.apply(&step.to_string());
         }
         assert_eq!(self.rules.take_changes(), isopod_netpolicy_core::Changes::default());
     }

@@ -3,8 +3,8 @@
 
 use crate::kernel::Kernel;
 use isopod_client::{EventRecorder, EventType, Store, object_reference};
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::monitor::OwnTables;
-use isopod_netfilter::nft::{self, NftError};
 use isopod_netpolicy_core::{Key, Ruleset, TABLE};
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeSet;
@@ -21,11 +21,11 @@ pub(crate) enum Enforcer {
 
 impl Enforcer {
     pub(crate) async fn find() -> Self {
-        let Err(error) = nft::probe().await else {
+        let Err(error) = isopod_netfilter::probe().await else {
             return Self::Nftables(Kernel::default(), OwnTables::new(TABLE));
         };
         tracing::warn!(%error, "nftables is unavailable, network policies are not enforced on this node");
-        // If only the `nft` binary is missing, the rules of an earlier run would otherwise stay forever.
+        // If only some nftables features are missing, the rules of an earlier run would otherwise stay forever.
         if let Err(error) = crate::purge().await {
             tracing::warn!(%error, "failed to remove network policy rules of a previous run");
         }
@@ -38,12 +38,10 @@ impl Enforcer {
         rules: &mut Ruleset,
         pods: Option<&Store<Pod>>,
         recorder: &EventRecorder,
-    ) -> Result<(), NftError> {
+    ) -> Result<(), NftablesError> {
         match self {
             Self::Nftables(kernel, tables) => {
-                let had_table = rules.has_table();
-                kernel.apply(rules).await?;
-                if rules.has_table() && !had_table {
+                if kernel.apply(rules).await? && rules.has_table() {
                     tables.record(kernel.netlink()).await;
                 }
                 Ok(())

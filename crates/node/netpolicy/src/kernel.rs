@@ -1,9 +1,8 @@
-//! Applies rules to the kernel: over netlink where possible, which covers nearly every change, and otherwise with
-//! `nft`.
+//! Applies the changes of a ruleset to the kernel.
 
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::Netlink;
-use isopod_netfilter::nft::{self, NftError};
-use isopod_netpolicy_core::{Changes, Ruleset, Step};
+use isopod_netpolicy_core::{Changes, Ruleset};
 
 /// Access to the kernel's packet filter, in the network namespace of the caller.
 #[derive(Default)]
@@ -12,9 +11,18 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Applies pending changes. After an error, the next call does a full resync.
-    pub async fn apply(&mut self, rules: &mut Ruleset) -> Result<(), NftError> {
-        self.change(rules.take_changes()).await.inspect_err(|_| rules.forget())
+    /// Applies pending changes, and returns whether the tables may be new. After an error, the next call does a full
+    /// resync.
+    pub async fn apply(&mut self, rules: &mut Ruleset) -> Result<bool, NftablesError> {
+        let mut is_new = !rules.has_table();
+        let mut applied = self.change(rules.take_changes()).await;
+        // Only whole tables can be replaced in several transactions.
+        if !is_new && matches!(applied, Err(NftablesError::TooLarge(_))) {
+            rules.forget();
+            is_new = true;
+            applied = self.change(rules.take_changes()).await;
+        }
+        applied.map(|()| is_new).inspect_err(|_| rules.forget())
     }
 
     /// The netlink socket, for queries.
@@ -22,21 +30,9 @@ impl Kernel {
         &mut self.netlink
     }
 
-    async fn change(&mut self, changes: Changes) -> Result<(), NftError> {
-        let Changes { script, switch, sweep } = changes;
-        for Step { text, messages } in [script, switch, sweep] {
-            if !messages.is_empty() {
-                match self.netlink.with(move |channel| channel.ask(&messages, |_| {})).await {
-                    Ok(()) => continue,
-                    // Fall back to `nft`: either it fails too, or this kernel expects a different netlink encoding.
-                    Err(error) => {
-                        tracing::debug!(%error, "failed to apply network policy change over netlink, falling back to nft")
-                    }
-                }
-            }
-            if !text.is_empty() {
-                nft::apply(&text).await?;
-            }
+    async fn change(&mut self, changes: Changes) -> Result<(), NftablesError> {
+        for script in [changes.script, changes.switch, changes.sweep] {
+            isopod_netfilter::apply(&mut self.netlink, script).await?;
         }
         Ok(())
     }
@@ -48,18 +44,8 @@ mod tests {
     use isopod_netpolicy_core::Pod;
     use isopod_proxy_core::input::{Family, Protocol};
     use isopod_testkit::netns::{isolated, run};
-
-    /// The elements that the kernel has, in order.
-    fn elements() -> Vec<String> {
-        let listing = run("nft list table ip isopod-policy") + &run("nft list table ip6 isopod-policy");
-        let words = listing.split([',', '{', '}', '\n', '=']).map(str::trim);
-        let mut words: Vec<String> = words
-            .filter(|word| word.starts_with("10.42.") || word.starts_with("fd42:"))
-            .map(Into::into)
-            .collect();
-        words.sort();
-        words
-    }
+    use isopod_testkit::nft;
+    use serde_json::json;
 
     fn pod(n: u16, local: bool) -> Pod {
         let ips = [format!("10.42.0.{n}"), format!("fd42::{n}")];
@@ -72,28 +58,42 @@ mod tests {
     }
 
     #[test]
-    fn messages_do_what_the_text_does() {
-        let policy = r#"{"metadata": {}, "spec": {"podSelector": {}, "egress": [{"to": [{"podSelector": {}}], "ports": [{"port": "http"}]}]}}"#;
-        let policy = serde_json::from_str(policy).unwrap();
-        let key = |name: &str| ("ns".to_owned(), name.to_owned());
-        isolated(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async {
-                let mut rules = Ruleset::new(vec![Family::V4, Family::V6]);
-                rules.set_policy(key("p"), Some(&policy));
-                rules.set_pod(key("own"), Some(pod(2, true)));
-                rules.set_pod(key("old"), Some(pod(3, false)));
-                nft::apply(&rules.take_changes().script.text).await.unwrap();
-                rules.set_pod(key("old"), None);
-                rules.set_pod(key("new"), Some(pod(4, false)));
-                let messages = rules.take_changes().script.messages;
-                Netlink::default().with(move |channel| channel.ask(&messages, |_| {})).await.unwrap();
-                let changed = elements();
-                assert!(changed.iter().any(|element| element == "fd42::4 . 8004"), "{changed:?}");
-                rules.forget();
-                nft::apply(&rules.take_changes().script.text).await.unwrap();
-                assert_eq!(changed, elements());
+    fn the_kernel_gets_what_nft_makes_of_the_text() {
+        let block = |cidr: &str, except: &[String]| json!({"ipBlock": {"cidr": cidr, "except": except}});
+        let many: Vec<String> = (0..300).map(|n| format!("10.{}.{}.0/25", n / 200, n % 200)).collect();
+        let blocks = [
+            block("10.0.0.0/8", &many),
+            block("0.0.0.0/0", &["192.0.2.0/24".into(), "198.51.100.0/25".into()]),
+            block("2001:db8::/33", &["2001:db8::1/128".into()]),
+        ];
+        let policy = |port: u16| {
+            let ports = json!([
+                {"port": "http"}, {"protocol": "SCTP"}, {"port": port}, {"port": 443},
+                {"protocol": "UDP", "port": 53}, {"protocol": "UDP", "port": 60_000, "endPort": 65_535},
+            ]);
+            let spec = json!({
+                "podSelector": {},
+                "egress": [{"to": [{"podSelector": {}}], "ports": ports}, {"to": blocks}],
+                "ingress": [{"ports": [{"port": 1}]}, {"ports": [{"port": 8, "endPort": 9}]}],
             });
+            serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+        };
+        let key = |name: &str| ("ns".to_owned(), name.to_owned());
+        let (mut rules, mut scripts) = (Ruleset::new(vec![Family::V4, Family::V6]), Vec::new());
+        let mut step = |change: &dyn Fn(&mut Ruleset)| {
+            change(&mut rules);
+            let Changes { script, switch, sweep } = rules.take_changes();
+            scripts.extend([script, switch, sweep].into_iter().filter(|script| !script.is_empty()));
+        };
+        step(&|rules| rules.set_policy(key("p"), Some(&policy(80))));
+        step(&|rules| rules.set_pod(key("own"), Some(pod(2, true))));
+        step(&|rules| rules.set_pod(key("other"), Some(pod(3, true))));
+        step(&|rules| rules.set_policy(key("p"), Some(&policy(81))));
+        step(&|rules| rules.set_pod(key("other"), None));
+        step(&|rules| rules.forget());
+        step(&|rules| rules.set_policy(key("p"), None));
+        nft::assert_equivalent(&scripts, |script| {
+            nft::block_on(isopod_netfilter::apply(&mut Netlink::default(), script.clone())).unwrap();
         });
     }
 
@@ -124,7 +124,7 @@ mod tests {
                 }
                 rules.set_policy(key("changes"), None);
                 let changes = rules.take_changes();
-                assert!(!changes.sweep.messages.is_empty());
+                assert!(!changes.sweep.is_empty());
                 kernel.change(changes).await.unwrap();
                 assert_eq!(listing(), before);
             });

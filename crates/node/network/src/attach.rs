@@ -3,12 +3,12 @@
 //! Attach either succeeds or leaves nothing behind. Detach is idempotent and cleans up partial state.
 
 use crate::addresses::{Lease, gateway, link_name};
+use crate::rules::Verb;
 use crate::{Error, Network, links, netns, rules, sources, sysctl, udp};
 use async_trait::async_trait;
 use ipnet::IpNet;
 use isopod_cri::{PodNetwork, PodNetworkRequest};
-use isopod_netfilter::nft;
-use isopod_netfilter::sets::Verb;
+use isopod_netfilter::nftables::Script;
 use std::fs::File;
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
@@ -18,7 +18,7 @@ const POD_LINK: &str = "eth0";
 
 impl Network {
     async fn connect(&self, request: &PodNetworkRequest, lease: &Lease, ips: &[IpAddr]) -> Result<(), Error> {
-        self.change_sources(Verb::Add, sources::pod(&lease.link, ips.iter().copied())).await?;
+        self.change_sources(sources::pod(Verb::Add, &lease.link, ips.iter().copied())).await?;
         let bridge = links::index(&self.handle, crate::BRIDGE).await?;
         let mtu = self.mtu();
         let path = &request.netns_path;
@@ -72,8 +72,9 @@ impl Network {
             // Ports that were opened are closed when the failed attempt is cleaned up.
             return ruleless.host_ports.open(lease, ips).into_iter().next().map_or(Ok(()), Err);
         }
-        let ports: String = ips.iter().map(|ip| rules::host_ports("add", *ip, lease)).collect();
-        self.change_rules(&ports).await?;
+        let mut ports = Script::default();
+        ips.iter().for_each(|ip| rules::host_ports(&mut ports, Verb::Add, *ip, lease));
+        self.change_rules(ports).await?;
         self.loopback.open(lease, ips);
         if udp::has_ports(lease) {
             self.end_stale_udp().await;
@@ -93,16 +94,18 @@ impl Network {
                 links::remove_neighbour(&self.handle, bridge.header.index, *ip).await?;
             }
         }
-        let ports: String = held.iter().map(|(ip, lease)| rules::host_ports("delete", *ip, lease)).collect();
+        let mut ports = Script::default();
+        held.iter().for_each(|(ip, lease)| rules::host_ports(&mut ports, Verb::Delete, *ip, lease));
         // Remove host ports before the lease, or they would lead to the next pod that gets the IP.
         self.close_host_ports(sandbox_id);
         let unruled =
-            if ports.is_empty() || self.ruleless.is_some() { Ok(()) } else { nft::apply(&ports).await };
+            if ports.is_empty() || self.ruleless.is_some() { Ok(()) } else { self.apply(ports).await };
         self.addresses().release(sandbox_id)?;
-        self.change_sources(
+        self.change_sources(sources::pod(
             Verb::Delete,
-            sources::pod(&link_name(sandbox_id), held.iter().map(|(ip, _)| *ip)),
-        )
+            &link_name(sandbox_id),
+            held.iter().map(|(ip, _)| *ip),
+        ))
         .await?;
         if unruled.is_err() {
             self.write_rules().await?;

@@ -10,7 +10,8 @@ pub mod traffic;
 
 use crate::{Error, links};
 use futures::future::BoxFuture;
-use isopod_netfilter::nft;
+use isopod_netfilter::listing::text_of_ruleset;
+use isopod_netfilter::netlink::Netlink;
 use nix::sched::{CloneFlags, unshare};
 
 /// The outcome of one probe.
@@ -62,9 +63,9 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             ..Probe::new(
                 "nftables",
                 "without it isopod forwards Services and host ports itself, and what pods send to other machines keeps the \
-                 pods' addresses; apt-get install nftables; \
+                 pods' addresses; load the kernel modules: \
                  modprobe nf_tables nft_chain_nat nft_masq nft_numgen nft_fib_ipv4 nft_reject_ipv4",
-                nft::probe().await.err().map(|e| Error::from(e).report()),
+                isopod_netfilter::probe().await.err().map(|e| Error::from(e).report()),
             )
         }];
         let scratch = match spawned {
@@ -85,6 +86,13 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             crate::sysctl::settable("net/ipv4/ip_forward", "1").err().map(|e| e.to_string()),
         ));
         probes
+    })
+}
+
+/// The host's nftables ruleset as text, read without `nft`.
+pub fn ruleset() -> BoxFuture<'static, Result<String, Error>> {
+    Box::pin(async {
+        Netlink::default().with(text_of_ruleset).await.map_err(|error| Error::Nftables(error.into()))
     })
 }
 

@@ -77,9 +77,9 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// `nft` is missing or refused the rules.
+    /// nftables is unavailable or refused the rules.
     #[error(transparent)]
-    Nft(#[from] isopod_netfilter::nft::NftError),
+    Nftables(#[from] isopod_netfilter::NftablesError),
     /// Rules could not be removed.
     #[error("failed to remove the pod network's nftables rules")]
     Tables(#[source] isopod_netfilter::netlink::NetlinkError),

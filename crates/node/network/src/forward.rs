@@ -64,7 +64,7 @@ impl HostPorts {
     }
 }
 
-fn protocol(port: &LeasedPort) -> Protocol {
+pub(crate) fn protocol(port: &LeasedPort) -> Protocol {
     match port.protocol.as_str() {
         "tcp" => Protocol::Tcp,
         "udp" => Protocol::Udp,

@@ -8,10 +8,10 @@ use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_backoff::Backoff;
 use isopod_client::EventRecorder;
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::monitor::{Monitor, OwnTables, Scope};
 use isopod_netfilter::netlink::Netlink;
-use isopod_netfilter::nft;
-use isopod_netfilter::sets::{self, Element, Verb};
+use isopod_netfilter::nftables::Script;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ pub struct Network {
     guards_sources: AtomicBool,
     /// Held while the bridge is changed.
     bridge: tokio::sync::Mutex<()>,
-    /// The netlink socket for conntrack.
+    /// The netlink socket for rules and conntrack.
     pub(crate) netfilter: tokio::sync::Mutex<Netlink>,
     /// Whether a failure to delete conntrack entries has been logged.
     pub(crate) untracked_told: AtomicBool,
@@ -158,7 +158,7 @@ impl Network {
             }
             self.save_ranges(&ranges)?;
             if let Some(first) = gateways.first() {
-                self.change_sources(Verb::Add, vec![sources::gateway(first.addr())]).await?;
+                self.change_sources(sources::gateway(first.addr())).await?;
             }
             tracing::info!(?gateways, "pod network is ready");
             self.ranges.send_replace(ranges);
@@ -314,13 +314,14 @@ impl Network {
             let first = self.saved_ranges().and_then(|ranges| ranges.first().map(|range| gateway(*range)));
             (rules::full(&inputs), sources::table(first, leases))
         };
-        let Err(error) = nft::apply(&format!("{script}{sources}")).await else {
+        let both = Script { commands: [script.commands.clone(), sources.commands].concat() };
+        let Err(error) = self.apply(both).await else {
             self.guards_sources.store(true, Ordering::Relaxed);
             return Ok(());
         };
-        nft::apply(&script).await?;
+        self.apply(script).await?;
         // A leftover table would cut off every new pod.
-        let _ = nft::apply(&sources::no_table()).await;
+        let _ = self.apply(sources::no_table()).await;
         if self.guards_sources.swap(false, Ordering::Relaxed) {
             tracing::warn!(
                 %error,
@@ -330,15 +331,18 @@ impl Network {
         Ok(())
     }
 
+    pub(crate) async fn apply(&self, script: Script) -> Result<(), NftablesError> {
+        isopod_netfilter::apply(&mut *self.netfilter.lock().await, script).await
+    }
+
     /// Updates the source addresses that pods may use. Rewrites all rules if the kernel's differ from the expected
     /// ones.
-    pub(crate) async fn change_sources(&self, verb: Verb, elements: Vec<Element>) -> Result<(), Error> {
+    pub(crate) async fn change_sources(&self, script: Script) -> Result<(), Error> {
         if self.ruleless.is_some() || !self.guards_sources.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut tables = self.rules.lock().await;
-        let changed = sets::change(&mut *self.netfilter.lock().await, verb, &elements).await;
-        if let Err(error) = changed {
+        if let Err(error) = self.apply(script).await {
             tracing::warn!(%error, "failed to update anti-spoofing rules, rewriting all of them");
             self.write_rules_locked(&mut tables).await?;
         }
@@ -347,12 +351,12 @@ impl Network {
 
     /// Applies a change of host ports. Rewrites all rules if the kernel's differ from the expected ones; the leases
     /// already include the change.
-    pub(crate) async fn change_rules(&self, script: &str) -> Result<(), Error> {
+    pub(crate) async fn change_rules(&self, script: Script) -> Result<(), Error> {
         if script.is_empty() {
             return Ok(());
         }
         let mut tables = self.rules.lock().await;
-        if let Err(error) = nft::apply(script).await {
+        if let Err(error) = self.apply(script).await {
             tracing::warn!(error = %error, "failed to update host port rules, rewriting all of them");
             self.write_rules_locked(&mut tables).await?;
         }

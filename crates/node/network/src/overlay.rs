@@ -10,7 +10,9 @@ use crate::ways::PeerRoutes;
 use crate::{Error, links, sysctl};
 use futures::TryStreamExt;
 use ipnet::IpNet;
-use isopod_netfilter::{nft, tables};
+use isopod_netfilter::netlink::Netlink;
+use isopod_netfilter::nftables::{BaseChain, Constant, Element, Field, HookPoint, Script, Set, Statement};
+use isopod_netfilter::{Family, Protocol, tables};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::neighbour::{
@@ -56,7 +58,7 @@ pub(crate) async fn bring(
             make(handle, end.node).await?
         }
     };
-    guard(end.node.is_ipv6(), nodes).await;
+    guard(Family::of(end.node), nodes).await;
     let index = link.header.index;
     let set = LinkUnspec::new_with_index(index).address(end.mac.clone()).mtu(ways.mtu).up().build();
     handle.link().set(set).execute().await.map_err(Error::netlink(format!("set up {LINK}")))?;
@@ -152,20 +154,24 @@ async fn forget_others(handle: &Handle, link: u32, ways: &PeerRoutes) -> Result<
 }
 
 /// Accepts VXLAN packets only from nodes. Without nftables, anyone who reaches the port can reach pods.
-async fn guard(ipv6: bool, nodes: &BTreeSet<IpAddr>) {
-    let (ip, addr) = if ipv6 { ("ip6", "ipv6_addr") } else { ("ip", "ipv4_addr") };
-    let nodes: Vec<String> =
-        nodes.iter().filter(|node| node.is_ipv6() == ipv6).map(IpAddr::to_string).collect();
-    let script = format!(
-        "add table {ip} {TABLE}\ndelete table {ip} {TABLE}\nadd table {ip} {TABLE}\n\
-         add set {ip} {TABLE} nodes {{ type {addr} ; }}\nadd element {ip} {TABLE} nodes {{ {} }}\n\
-         add chain {ip} {TABLE} input {{ type filter hook input priority 0 ; }}\n\
-         add rule {ip} {TABLE} input udp dport {PORT} {ip} saddr != @nodes drop\n",
-        nodes.join(", ")
-    );
-    if let Err(error) = nft::apply(&script).await {
+async fn guard(family: Family, nodes: &BTreeSet<IpAddr>) {
+    if let Err(error) = isopod_netfilter::apply(&mut Netlink::default(), filter(family, nodes)).await {
         tracing::warn!(%error, "failed to restrict VXLAN to cluster nodes: UDP port {PORT} accepts any source");
     }
+}
+
+/// The commands that recreate the table which drops VXLAN packets from other addresses than `nodes`.
+pub(crate) fn filter(family: Family, nodes: &BTreeSet<IpAddr>) -> Script {
+    let (mut script, source) = (Script::default(), [Field::Source(family)]);
+    let mut table = script.table(family, TABLE);
+    table.recreate(None);
+    table.set(Set::new("nodes", &source));
+    let own = nodes.iter().filter(|node| Family::of(**node) == family);
+    table.add_elements("nodes", own.map(|node| Element::member(vec![Constant::Address(*node)])).collect());
+    let is_overlay = Statement::is(Field::Port(Protocol::Udp), Constant::Port(PORT));
+    let rule = vec![is_overlay, Statement::is_not_in(&source, "nodes"), Statement::DROP];
+    table.base_chain("input", BaseChain::Filter(HookPoint::Input, 0), vec![rule]);
+    script
 }
 
 /// Removes the overlay, if there is one.

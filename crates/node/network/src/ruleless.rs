@@ -8,7 +8,7 @@ use crate::addresses::Lease;
 use crate::forward::HostPorts;
 use crate::{Error, TABLE};
 use isopod_client::{EventRecorder, EventType};
-use isopod_netfilter::{nft, tables};
+use isopod_netfilter::tables;
 use k8s_openapi::api::core::v1::ObjectReference;
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ impl UserspaceFallback {
     /// `None` where nftables can be used.
     pub(crate) async fn find(state_dir: &Path) -> Result<Option<Self>, Error> {
         let note = note(state_dir);
-        let Err(error) = nft::probe().await else {
+        let Err(error) = isopod_netfilter::probe().await else {
             return match std::fs::remove_file(&note) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     Err(Error::io("remove", note)(error))
@@ -40,7 +40,7 @@ impl UserspaceFallback {
             "nftables is unavailable: host ports are forwarded in userspace, and pod egress is not masqueraded and \
              keeps the pod's address"
         );
-        // If only the `nft` binary is missing, an earlier run's rules would still DNAT host ports to old pods.
+        // If only some nftables features are missing, an earlier run's rules would still DNAT host ports to old pods.
         tables::remove(TABLE).await.map_err(Error::Tables)?;
         std::fs::write(&note, &why).map_err(Error::io("write", note))?;
         Ok(Some(Self { host_ports: HostPorts::start()?, why }))

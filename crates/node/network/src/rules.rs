@@ -1,4 +1,4 @@
-//! Renders the pod network's nftables tables: masquerading of cluster egress, host ports and loopback protection. Pure.
+//! The pod network's nftables tables: masquerading of cluster egress, host ports and loopback protection. Pure.
 //!
 //! `route_localnet` is deliberately left off, so that services bound to loopback are unreachable from outside (see
 //! CVE-2020-8558). Connections from 127.0.0.1 to host ports are [forwarded in userspace](crate::loopback) instead.
@@ -7,9 +7,31 @@ use crate::addresses::Lease;
 use crate::overlay::PORT;
 use crate::{BRIDGE, TABLE};
 use ipnet::IpNet;
+use isopod_netfilter::nftables::BaseChain::{Filter, Nat};
+use isopod_netfilter::nftables::HookPoint::{Forward, Output, Postrouting, Prerouting};
+use isopod_netfilter::nftables::{
+    Constant, Element, ElementData, Field, Relation, Rule, Script, Set, SetData, Statement, TableWriter,
+};
+use isopod_netfilter::{Family, Protocol};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::net::IpAddr;
+
+/// What happens to the elements of a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Add,
+    /// A missing element is an error.
+    Delete,
+}
+
+impl Verb {
+    pub(crate) fn write(self, table: &mut TableWriter<'_>, set: &str, element: Element) {
+        match self {
+            Self::Add => table.add_elements(set, vec![element]),
+            Self::Delete => table.delete_elements(set, vec![element]),
+        }
+    }
+}
 
 /// What the tables depend on.
 pub(crate) struct Inputs<'a> {
@@ -19,108 +41,99 @@ pub(crate) struct Inputs<'a> {
 }
 
 /// The script that recreates all tables in one transaction.
-pub(crate) fn full(inputs: &Inputs<'_>) -> String {
-    let mut out = String::new();
-    family(&mut out, inputs, false);
+pub(crate) fn full(inputs: &Inputs<'_>) -> Script {
+    let mut out = Script::default();
+    table(&mut out, inputs, Family::V4);
     if inputs.cluster_cidrs.iter().any(|net| net.addr().is_ipv6()) {
-        family(&mut out, inputs, true);
+        table(&mut out, inputs, Family::V6);
     }
     for (ip, lease) in inputs.leases {
-        out.push_str(&host_ports("add", *ip, lease));
+        host_ports(&mut out, Verb::Add, *ip, lease);
     }
     out
 }
 
-fn family(out: &mut String, inputs: &Inputs<'_>, v6: bool) {
-    let (ip, addr, loopback, multicast, redirect) = if v6 {
-        ("ip6", "ipv6_addr", "::1", "ff00::/8", "icmpv6 type nd-redirect")
-    } else {
-        ("ip", "ipv4_addr", "127.0.0.0/8", "224.0.0.0/4", "icmp type redirect")
-    };
-    let list = |ranges: &[IpNet]| -> Option<String> {
-        let own = ranges.iter().filter(|n| n.addr().is_ipv6() == v6);
-        let text: Vec<_> = own.map(ToString::to_string).collect();
-        (!text.is_empty()).then(|| format!("{{ {} }}", text.join(", ")))
-    };
-    let mut lines = vec![
-        format!("add table {ip} {TABLE}"),
-        format!("delete table {ip} {TABLE}"),
-        format!("add table {ip} {TABLE} {{ comment \"Pod network (isopod)\" ; }}"),
-        format!(
-            "add map {ip} {TABLE} hostports {{ type inet_proto . inet_service : {addr} . inet_service ; }}"
-        ),
-        format!(
-            "add map {ip} {TABLE} hostports-at {{ type {addr} . inet_proto . inet_service : {addr} . inet_service ; }}"
-        ),
-        format!("add set {ip} {TABLE} hostport-pods {{ type {addr} . {addr} ; }}"),
-        format!("add chain {ip} {TABLE} host-ports"),
-    ];
-    for proto in ["tcp", "udp", "sctp"] {
-        for key in [
-            format!("{ip} daddr . meta l4proto . {proto} dport map @hostports-at"),
-            format!("meta l4proto . {proto} dport map @hostports"),
-        ] {
-            lines.push(format!("add rule {ip} {TABLE} host-ports dnat {ip} to {key}"));
+/// The addresses to which a frame is not unicast.
+pub(crate) fn multicast(family: Family) -> Constant {
+    let cidr = if family == Family::V4 { "224.0.0.0/4" } else { "ff00::/8" };
+    Constant::Cidr(cidr.parse().expect("a literal CIDR"))
+}
+
+fn table(out: &mut Script, inputs: &Inputs<'_>, family: Family) {
+    let (from, to) = (Field::Source(family), Field::Destination(family));
+    let mut table = out.table(family, TABLE);
+    table.recreate(Some("Pod network (isopod)"));
+    let pod = SetData::Endpoint(family, Protocol::Tcp);
+    table.set(Set::map("hostports", &[Field::Protocol, Field::AnyPort], pod.clone()));
+    table.set(Set::map("hostports-at", &[to, Field::Protocol, Field::AnyPort], pod));
+    table.set(Set::new("hostport-pods", &[from, to]));
+    let mut translations = Vec::new();
+    for protocol in Protocol::ALL {
+        let key = [to, Field::Protocol, Field::Port(protocol)];
+        for (key, map) in [(&key[..], "hostports-at"), (&key[1..], "hostports")] {
+            translations.push(vec![Statement::Dnat(family, key.to_vec(), map.into())]);
         }
     }
-    let mut chain = |name: &str, hook: &str, rules: &[String]| {
-        lines.push(format!("add chain {ip} {TABLE} {name} {{ type {hook} ; }}"));
-        lines.extend(rules.iter().map(|rule| format!("add rule {ip} {TABLE} {name} {rule}")));
-    };
-    let to_node = format!("fib daddr type local {ip} daddr != {loopback} jump host-ports");
-    chain(
-        "loopback",
-        "filter hook prerouting priority -300",
-        &[
-            format!("iifname != \"lo\" {ip} daddr {loopback} drop"),
-            format!("iifname != \"lo\" {ip} saddr {loopback} drop"),
-        ],
-    );
+    table.chain("host-ports", translations);
+    let (loopback, bridge) = (|| Constant::loopback(family), || Constant::Link(BRIDGE.into()));
+    let foreign = Statement::is_not(Field::InputLink, Constant::Link("lo".into()));
+    let martian = |field| vec![foreign.clone(), Statement::is(field, loopback()), Statement::DROP];
+    table.base_chain("loopback", Filter(Prerouting, -300), vec![martian(to), martian(from)]);
+    let to_node =
+        |field| vec![Statement::ToLocal, Statement::is_not(field, loopback()), Statement::jump("host-ports")];
     // Before kube-proxy's, so that a host port wins over a node port of the same number.
-    chain("hostport-prerouting", "nat hook prerouting priority -101", std::slice::from_ref(&to_node));
+    table.base_chain("hostport-prerouting", Nat(Prerouting, -101), vec![to_node(to)]);
     // What comes from loopback itself could not leave towards the pod.
-    let from_node = format!("fib daddr type local {ip} saddr != {loopback} jump host-ports");
-    chain("hostport-output", "nat hook output priority -101", &[from_node]);
+    table.base_chain("hostport-output", Nat(Output, -101), vec![to_node(from)]);
     // Pods deliberately talk through the gateway, so it must not send them ICMP redirects.
-    chain("redirects", "filter hook output priority 0", &[format!("oifname \"{BRIDGE}\" {redirect} drop")]);
-    let mut leaving =
-        vec![format!("ct status dnat {ip} saddr . {ip} daddr @hostport-pods masquerade fully-random")];
-    if let Some(cluster) = list(inputs.cluster_cidrs) {
+    let redirect =
+        vec![Statement::is(Field::OutputLink, bridge()), Statement::IsRedirect(family), Statement::DROP];
+    table.base_chain("redirects", Filter(Output, 0), vec![redirect]);
+    if let Some(elsewhere) = within(to, Relation::IsNot, inputs.cluster_cidrs, family) {
         // Nodes accept overlay packets from each other's addresses, and masquerading would give a pod one of those.
-        let forged = format!("iifname \"{BRIDGE}\" udp dport {PORT} {ip} daddr != {cluster} drop");
-        chain("overlay", "filter hook forward priority 0", &[forged]);
-        // Service traffic is not masqueraded, since kube-proxy in userspace mode needs the client's address.
-        let services = list(inputs.service_cidrs).map(|s| format!(" {ip} daddr != {s}")).unwrap_or_default();
-        leaving.push(format!(
-            "{ip} saddr {cluster} {ip} daddr != {cluster}{services} {ip} daddr != {multicast} masquerade fully-random"
-        ));
+        let is_overlay = Statement::is(Field::Port(Protocol::Udp), Constant::Port(PORT));
+        let forged = vec![Statement::is(Field::InputLink, bridge()), is_overlay, elsewhere, Statement::DROP];
+        table.base_chain("overlay", Filter(Forward, 0), vec![forged]);
     }
-    chain("leaving", "nat hook postrouting priority 100", &leaving);
-    for line in lines {
-        out.push_str(&line);
-        out.push('\n');
-    }
+    table.base_chain("leaving", Nat(Postrouting, 100), masquerading(inputs, family));
 }
 
-/// Commands that add or delete the host ports of one address.
-pub(crate) fn host_ports(verb: &str, pod: IpAddr, lease: &Lease) -> String {
-    let ip = if pod.is_ipv6() { "ip6" } else { "ip" };
-    let mut out = String::new();
+/// Compares an address with those of `ranges` that are of the family. `None` if there are none.
+fn within(field: Field, relation: Relation, ranges: &[IpNet], family: Family) -> Option<Statement> {
+    let own = ranges.iter().filter(|range| Family::of(range.addr()) == family);
+    let own: Vec<Constant> = own.copied().map(Constant::Cidr).collect();
+    (!own.is_empty()).then_some(Statement::AnyOf(field, relation, own))
+}
+
+fn masquerading(inputs: &Inputs<'_>, family: Family) -> Vec<Rule> {
+    let (from, to) = (Field::Source(family), Field::Destination(family));
+    let hairpin =
+        vec![Statement::IsDnat, Statement::is_in(&[from, to], "hostport-pods"), Statement::Masquerade];
+    let Some(from_pod) = within(from, Relation::Is, inputs.cluster_cidrs, family) else {
+        return vec![hairpin];
+    };
+    let mut leaving = vec![from_pod];
+    leaving.extend(within(to, Relation::IsNot, inputs.cluster_cidrs, family));
+    // Service traffic is not masqueraded, since kube-proxy in userspace mode needs the client's address.
+    leaving.extend(within(to, Relation::IsNot, inputs.service_cidrs, family));
+    leaving.extend([Statement::is_not(to, multicast(family)), Statement::Masquerade]);
+    vec![hairpin, leaving]
+}
+
+/// Writes the commands that add or delete the host ports of one address.
+pub(crate) fn host_ports(out: &mut Script, verb: Verb, pod: IpAddr, lease: &Lease) {
+    let mut table = out.table(Family::of(pod), TABLE);
     let ports = lease.host_ports.iter().filter(|p| p.host_ip.is_none_or(|at| same_family(at, pod)));
-    for port in ports {
-        let value = if verb == "add" { format!(" : {pod} . {}", port.container_port) } else { String::new() };
-        let frontend = format!("{} . {}", port.protocol, port.host_port);
-        let (map, key) = match port.host_ip.filter(|at| !at.is_unspecified()) {
-            None => ("hostports", frontend),
-            Some(at) => ("hostports-at", format!("{at} . {frontend}")),
-        };
-        writeln!(out, "{verb} element {ip} {TABLE} {map} {{ {key}{value} }}").expect("writing to a string");
+    for port in ports.clone() {
+        let at = port.host_ip.filter(|at| !at.is_unspecified());
+        let frontend = [crate::forward::protocol(port).into(), Constant::Port(port.host_port)];
+        let key = at.map(Constant::Address).into_iter().chain(frontend).collect();
+        let element = Element { key, data: ElementData::Endpoint((pod, port.container_port).into()) };
+        verb.write(&mut table, if at.is_some() { "hostports-at" } else { "hostports" }, element);
     }
-    if !out.is_empty() {
-        writeln!(out, "{verb} element {ip} {TABLE} hostport-pods {{ {pod} . {pod} }}")
-            .expect("writing to a string");
+    if ports.count() > 0 {
+        verb.write(&mut table, "hostport-pods", Element::member(vec![Constant::Address(pod); 2]));
     }
-    out
 }
 
 fn same_family(a: IpAddr, b: IpAddr) -> bool {
@@ -132,24 +145,50 @@ mod tests {
     use super::*;
     use crate::addresses::LeasedPort;
     use expect_test::expect;
+    use isopod_netfilter::netlink::Netlink;
+    use isopod_testkit::nft;
 
-    #[test]
-    fn text() {
+    fn lease() -> Lease {
         let port = |host_ip: Option<&str>| LeasedPort {
             protocol: "tcp".into(),
             container_port: 80,
             host_port: 8080,
             host_ip: host_ip.map(|ip| ip.parse().unwrap()),
         };
-        let lease = Lease {
+        Lease {
             sandbox_id: "s".into(),
             namespace: "ns".into(),
             name: "web".into(),
             uid: "u".into(),
             link: "isopod0123".into(),
             host_ports: vec![port(None), port(Some("192.0.2.1")), port(Some("::"))],
-        };
-        let leases = [(IpAddr::from([10, 42, 0, 2]), lease)].into();
+        }
+    }
+
+    /// In network namespaces, which needs root.
+    #[test]
+    fn the_kernel_gets_what_nft_makes_of_the_text() {
+        let cidrs = |all: &[&str]| -> Vec<IpNet> { all.iter().map(|one| one.parse().unwrap()).collect() };
+        let ips: [IpAddr; 2] = [[10, 42, 0, 2].into(), [0xfd42, 0, 0, 0, 0, 0, 0, 2].into()];
+        let leases = ips.map(|ip| (ip, lease())).into();
+        let cluster = cidrs(&["10.42.0.0/16", "fd42::/47"]);
+        let services = cidrs(&["10.43.0.0/16", "10.96.0.0/12", "10.96.0.0/24", "fd43::/112"]);
+        let tables = full(&Inputs { cluster_cidrs: &cluster, service_cidrs: &services, leases: &leases });
+        let mut deletion = crate::sources::pod(Verb::Delete, &lease().link, ips);
+        for ip in ips {
+            host_ports(&mut deletion, Verb::Delete, ip, &lease());
+        }
+        let sources = crate::sources::table(Some([10, 42, 0, 1].into()), &leases);
+        let [overlay, overlay6] =
+            [Family::V4, Family::V6].map(|one| crate::overlay::filter(one, &ips.into()));
+        nft::assert_equivalent(&[tables.clone(), sources, overlay, overlay6, deletion, tables], |script| {
+            nft::block_on(isopod_netfilter::apply(&mut Netlink::default(), script.clone())).unwrap();
+        });
+    }
+
+    #[test]
+    fn text() {
+        let leases = [(IpAddr::from([10, 42, 0, 2]), lease())].into();
         let cluster = ["10.42.0.0/16".parse().unwrap()];
         let services = ["10.43.0.0/16".parse().unwrap()];
         expect![[r#"
@@ -184,6 +223,6 @@ mod tests {
             add element ip isopod-net hostports-at { 192.0.2.1 . tcp . 8080 : 10.42.0.2 . 80 }
             add element ip isopod-net hostport-pods { 10.42.0.2 . 10.42.0.2 }
         "#]]
-        .assert_eq(&full(&Inputs { cluster_cidrs: &cluster, service_cidrs: &services, leases: &leases }));
+        .assert_eq(&full(&Inputs { cluster_cidrs: &cluster, service_cidrs: &services, leases: &leases }).to_string());
     }
 }

@@ -9,87 +9,77 @@
 //! As a deliberate consequence, a pod that routes for others must masquerade their traffic.
 
 use crate::addresses::Lease;
+use crate::rules::{Verb, multicast};
 use crate::{TABLE, links};
-use isopod_netfilter::sets::{BRIDGE, Element};
+use isopod_netfilter::Family::{self, V4, V6};
+use isopod_netfilter::nftables::TableFamily::Bridge;
+use isopod_netfilter::nftables::{
+    BaseChain, Constant, Element, Field, HookPoint, Script, Set, Statement, TableWriter,
+};
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::net::IpAddr;
 
-/// Size of a link name in the kernel (`IFNAMSIZ`).
-const LINK_BYTES: usize = 16;
-
-/// The table and its chains. Matches the frame's EtherType, so VLAN tags count, and pods have none. Neighbour
-/// advertisements could claim any address, and pods are never asked for one.
-const CHAINS: &str = "\
-add set bridge isopod-net pods { type ifname . ipv4_addr ; }
-add set bridge isopod-net pods6 { type ifname . ipv6_addr ; }
-add set bridge isopod-net gateways { type ether_addr ; }
-add chain bridge isopod-net from-ip
-add rule bridge isopod-net from-ip iifname . ip saddr != @pods drop
-add rule bridge isopod-net from-ip ether daddr @gateways accept
-add rule bridge isopod-net from-ip ip daddr < 224.0.0.0 drop
-add chain bridge isopod-net from-ip6
-add rule bridge isopod-net from-ip6 iifname . ip6 saddr != @pods6 drop
-add rule bridge isopod-net from-ip6 icmpv6 type nd-neighbor-advert drop
-add rule bridge isopod-net from-ip6 ether daddr @gateways accept
-add rule bridge isopod-net from-ip6 ip6 daddr != ff00::/8 drop
-add chain bridge isopod-net from-arp
-add rule bridge isopod-net from-arp iifname . arp saddr ip != @pods drop
-add chain bridge isopod-net sources { type filter hook prerouting priority -300 ; }
-add rule bridge isopod-net sources iifname != \"isopod*\" accept
-add rule bridge isopod-net sources ether type vmap { ip : goto from-ip, ip6 : goto from-ip6, arp : goto from-arp }
-add rule bridge isopod-net sources drop
-";
-
 /// The commands that delete the table, if it exists.
-pub(crate) fn no_table() -> String {
-    format!("add table bridge {TABLE}\ndelete table bridge {TABLE}\n")
+pub(crate) fn no_table() -> Script {
+    let mut out = Script::default();
+    out.table(Bridge, TABLE).remove();
+    out
 }
 
-/// The commands that recreate the table. `gateway` is the node's first gateway, if it is known.
-pub(crate) fn table(gateway: Option<IpAddr>, leases: &BTreeMap<IpAddr, Lease>) -> String {
-    let mut out = no_table();
-    write!(
-        out,
-        "add table bridge {TABLE} {{ comment \"Addresses that pods send from (isopod)\" ; }}\n{CHAINS}"
-    )
-    .expect("writing to a string");
-    let mut element = |set: &str, key: String| {
-        writeln!(out, "add element bridge {TABLE} {set} {{ {key} }}").expect("writing to a string");
-    };
-    if let Some(gateway) = gateway {
-        let bytes: Vec<String> = links::mac(gateway).iter().map(|byte| format!("{byte:02x}")).collect();
-        element("gateways", bytes.join(":"));
+/// The commands that recreate the table. `first_gateway` is the node's, if it is known.
+pub(crate) fn table(first_gateway: Option<IpAddr>, leases: &BTreeMap<IpAddr, Lease>) -> Script {
+    let mut out = Script::default();
+    skeleton(&mut out.table(Bridge, TABLE));
+    out.commands.extend(first_gateway.into_iter().flat_map(|ip| gateway(ip).commands));
+    out.commands.extend(leases.iter().flat_map(|(ip, lease)| pod(Verb::Add, &lease.link, [*ip]).commands));
+    out
+}
+
+fn skeleton(table: &mut TableWriter<'_>) {
+    table.recreate(Some("Addresses that pods send from (isopod)"));
+    for family in [V4, V6] {
+        table.set(Set::new(set(family), &[Field::InputLink, Field::Source(family)]));
     }
-    for (ip, lease) in leases {
-        element(set(*ip), format!("\"{}\" . {ip}", lease.link));
+    table.set(Set::new("gateways", &[Field::DestinationMac]));
+    let drop_if = |condition| vec![condition, Statement::DROP];
+    let forged = |source, family| drop_if(Statement::is_not_in(&[Field::InputLink, source], set(family)));
+    let to_gateway = || vec![Statement::is_in(&[Field::DestinationMac], "gateways"), Statement::ACCEPT];
+    let unicast = Statement::Below(Field::Destination(V4), Constant::Address([224, 0, 0, 0].into()));
+    table.chain("from-ip", vec![forged(Field::Source(V4), V4), to_gateway(), drop_if(unicast)]);
+    let unicast = Statement::is_not(Field::Destination(V6), multicast(V6));
+    // Neighbour advertisements could claim any address, and pods are never asked for one.
+    let advert = drop_if(Statement::IsNeighbourAdvert);
+    table.chain("from-ip6", vec![forged(Field::Source(V6), V6), advert, to_gateway(), drop_if(unicast)]);
+    table.chain("from-arp", vec![forged(Field::ArpSender, V4)]);
+    // These match the frame's EtherType, so VLAN tags count, and pods have none.
+    let sources = vec![
+        vec![Statement::is_not(Field::InputLink, Constant::Link("isopod*".into())), Statement::ACCEPT],
+        vec![Statement::CarriesIp(V4), Statement::goto("from-ip")],
+        vec![Statement::CarriesIp(V6), Statement::goto("from-ip6")],
+        vec![Statement::CarriesArp, Statement::goto("from-arp")],
+        vec![Statement::DROP],
+    ];
+    table.base_chain("sources", BaseChain::Filter(HookPoint::Prerouting, -300), sources);
+}
+
+fn set(family: Family) -> &'static str {
+    if family == V6 { "pods6" } else { "pods" }
+}
+
+/// Adds or deletes the elements that let the pod on `link` send from `ips`.
+pub(crate) fn pod(verb: Verb, link: &str, ips: impl IntoIterator<Item = IpAddr>) -> Script {
+    let mut out = Script::default();
+    for ip in ips {
+        let element = Element::member(vec![Constant::Link(link.to_owned()), Constant::Address(ip)]);
+        verb.write(&mut out.table(Bridge, TABLE), set(Family::of(ip)), element);
     }
     out
 }
 
-fn set(ip: IpAddr) -> &'static str {
-    if ip.is_ipv6() { "pods6" } else { "pods" }
-}
-
-fn element(set: &'static str, key: Vec<u8>) -> Element {
-    Element { family: BRIDGE, table: TABLE, set, key }
-}
-
-/// The set elements that let the pod on `link` send from `ips`.
-pub(crate) fn pod(link: &str, ips: impl IntoIterator<Item = IpAddr>) -> Vec<Element> {
-    let key = |ip| {
-        let mut key = link.as_bytes().to_vec();
-        key.resize(LINK_BYTES, 0);
-        match ip {
-            IpAddr::V4(ip) => key.extend(ip.octets()),
-            IpAddr::V6(ip) => key.extend(ip.octets()),
-        }
-        key
-    };
-    ips.into_iter().map(|ip| element(set(ip), key(ip))).collect()
-}
-
-/// The set element that lets pods send to their gateway.
-pub(crate) fn gateway(ip: IpAddr) -> Element {
-    element("gateways", links::mac(ip))
+/// Adds the element that lets pods send to their gateway.
+pub(crate) fn gateway(ip: IpAddr) -> Script {
+    let mac = Constant::Mac(links::mac(ip).try_into().expect("a MAC address has six bytes"));
+    let mut out = Script::default();
+    out.table(Bridge, TABLE).add_elements("gateways", vec![Element::member(vec![mac])]);
+    out
 }

@@ -228,7 +228,11 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
         let (a, b, c) = (Netns::new(), Netns::new(), Netns::new());
         as_a_process(async {
             let network = started(dir.path()).await;
-            assert!(isopod_network::without_nftables(dir.path()).unwrap().starts_with("nft refused: "));
+            assert!(
+                isopod_network::without_nftables(dir.path())
+                    .unwrap()
+                    .starts_with("cannot reach nftables over netlink: ")
+            );
             let mut wanted = request(&a, "a");
             let udp = |at| HostPort { protocol: Protocol::Udp, ..host_port(8080, at) };
             wanted.host_ports = vec![
@@ -298,7 +302,7 @@ fn take_nft_away() {
 }
 
 #[test]
-fn rules_that_nobody_can_change_any_more_go() {
+fn rules_are_taken_over_without_the_nft_program() {
     isolated(|| {
         let dir = tempfile::tempdir().unwrap();
         let (outside, node) = (Netns::new(), Netns::current());
@@ -316,8 +320,8 @@ fn rules_that_nobody_can_change_any_more_go() {
         take_nft_away();
         as_a_process(async {
             let _network = started(dir.path()).await;
-            let forwarded = "10.42.0.1".parse().unwrap();
-            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::From("a".into(), forwarded));
+            let client = "192.0.2.9".parse().unwrap();
+            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::From("a".into(), client));
         });
     });
 }

@@ -42,6 +42,7 @@ pub fn forget_stale(rules: &Ruleset, protocol: Protocol, remembered: &[AffinityE
 mod tests {
     use super::*;
     use crate::input::{Endpoint, NodeView, Service, ServicePort};
+    use crate::nftables::Script;
     use crate::plan::service_elements;
     use crate::transaction::write_elements;
     use expect_test::expect;
@@ -86,11 +87,11 @@ mod tests {
             of("192.0.2.1:30080", 8, "10.42.0.7:8080"),
             of("10.43.0.99:53", 9, "10.42.0.5:8080"),
         ];
-        let mut text = String::new();
-        write_elements(&mut text, &forget_stale(&rules, Protocol::Tcp, &remembered));
+        let mut script = Script::default();
+        write_elements(&mut script, &forget_stale(&rules, Protocol::Tcp, &remembered));
         expect![[r#"
             delete element ip isopod-proxy affinity-tcp { 10.43.0.80 . 80 . 10.42.0.10, 192.0.2.1 . 30080 . 10.42.0.8, 10.43.0.99 . 53 . 10.42.0.9 }
         "#]]
-        .assert_eq(&text);
+        .assert_eq(&script.to_string());
     }
 }

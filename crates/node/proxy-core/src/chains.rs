@@ -13,6 +13,8 @@
 //! always full, or the first slot where it may not be. Each endpoint thus gets its share to within 1 in 256.
 
 use crate::input::{Family, NodeView, Protocol};
+use crate::model::affinity_map;
+use crate::nftables::{Constant, Field, Relation, Rule, Statement};
 use std::fmt;
 
 /// The first slot of the cluster-wide endpoints, at a frontend that also has a list of local ones.
@@ -163,19 +165,16 @@ impl Chain {
 
     /// The rules of the chain, in order.
     #[must_use]
-    pub fn rules(&self, view: &NodeView) -> Vec<String> {
-        let pods = pod_traffic(view, self.family);
+    pub fn rules(&self, view: &NodeView) -> Vec<Rule> {
+        let mark = || Statement::jump("mark-masquerade");
+        let pods = |relation| pod_traffic(view, self.family, relation);
         let mut out = Vec::new();
         match self.front {
-            FrontendKind::ClusterIp if view.masquerade_all => out.push("jump mark-masquerade".into()),
-            FrontendKind::ClusterIp => {
-                if let Some((key, pods)) = &pods {
-                    out.push(format!("{key} != {pods} jump mark-masquerade"));
-                }
-            }
-            FrontendKind::External | FrontendKind::NodePort => out.push("jump mark-masquerade".into()),
+            FrontendKind::ClusterIp if view.masquerade_all => out.push(vec![mark()]),
+            FrontendKind::ClusterIp => out.extend(pods(Relation::IsNot).map(|others| vec![others, mark()])),
+            FrontendKind::External | FrontendKind::NodePort => out.push(vec![mark()]),
             FrontendKind::ExternalLocal | FrontendKind::NodePortLocal => {
-                out.push("fib saddr type local jump mark-masquerade".into());
+                out.push(vec![Statement::FromLocal, mark()]);
             }
         }
         if self.affinity {
@@ -184,79 +183,81 @@ impl Chain {
         if self.front.has_two_lists() {
             // Pods and the node itself reach an external IP as if it were the cluster IP: no external load balancer
             // chose this node, so local endpoints need not be preferred.
-            let any = self.draw(true);
-            if let Some((key, pods)) = &pods {
-                out.push(format!("{key} {pods} jump {any}"));
-            }
-            out.push(format!("fib saddr type local jump {any}"));
+            let any = Statement::jump(&self.draw(true).to_string());
+            out.extend(pods(Relation::Is).map(|pods| vec![pods, any.clone()]));
+            out.push(vec![Statement::FromLocal, any]);
         }
-        out.push(format!("goto {}", self.draw(false)));
+        out.push(vec![Statement::goto(&self.draw(false).to_string())]);
         out
     }
 
-    fn remembered(&self) -> String {
-        let (ip, proto) = (self.family.word(), self.protocol.word());
-        format!("dnat {ip} to {ip} daddr . {proto} dport . {ip} saddr map @affinity-{proto}")
+    fn remembered(&self) -> Rule {
+        let key =
+            vec![Field::Destination(self.family), Field::Port(self.protocol), Field::Source(self.family)];
+        vec![Statement::Dnat(self.family, key, affinity_map(self.protocol).into())]
     }
 }
 
 impl DnatChain {
     /// The rules of the chain, in order.
     #[must_use]
-    pub fn rules(&self) -> Vec<String> {
+    pub fn rules(&self, view: &NodeView) -> Vec<Rule> {
         let tries = std::iter::repeat_n(self.room, TRIES).chain([self.room / 2]);
-        tries.chain((self.room == ROOM_MIN).then_some(1)).map(|slots| self.one_of(slots)).collect()
+        tries.chain((self.room == ROOM_MIN).then_some(1)).map(|slots| self.one_of(slots, view)).collect()
     }
 
-    fn one_of(&self, slots: u32) -> String {
-        let (ip, proto) = (self.family.word(), self.protocol.word());
-        let slot = match self.is_second {
-            false => format!("numgen random mod {slots}"),
-            true => format!("numgen random mod {slots} offset {CLUSTER_SLOTS}"),
-        };
-        if self.is_node_port {
-            format!("dnat {ip} to {proto} dport . {slot} map @nodeport-endpoints-{proto}")
+    fn one_of(&self, count: u32, view: &NodeView) -> Rule {
+        let random = Field::Random { count, first: if self.is_second { CLUSTER_SLOTS } else { 0 } };
+        let (port, slot, word) = (Field::Port(self.protocol), slot_field(random, view), self.protocol.word());
+        let (key, map) = if self.is_node_port {
+            (vec![port, slot], format!("nodeport-endpoints-{word}"))
         } else {
-            format!("dnat {ip} to {ip} daddr . {proto} dport . {slot} map @endpoints-{proto}")
-        }
+            (vec![Field::Destination(self.family), port, slot], format!("endpoints-{word}"))
+        };
+        let store = view.is_slot_in_priority.then_some(Statement::SetPriority(random));
+        store.into_iter().chain([Statement::Dnat(self.family, key, map)]).collect()
     }
+}
+
+/// The field of a key that has the slot. `nft` 1.0.2 (Ubuntu 22.04) can neither list nor load `numgen` in a
+/// concatenation. The packet's priority has a data type of the same size and byte order, so map elements are the same,
+/// and only the first packet of a connection is affected.
+pub(crate) fn slot_field(random: Field, view: &NodeView) -> Field {
+    if view.is_slot_in_priority { Field::Priority } else { random }
 }
 
 impl AffinityChain {
     /// The rules of the chain, in order. It runs after DNAT, so the packet has the endpoint and conntrack has the
-    /// frontend. `update` keeps a known client's endpoint and restarts the timeout. Empty for IPv6, whose rule is [sent
-    /// over netlink](crate::learning).
+    /// frontend. `update` keeps a known client's endpoint and restarts the timeout.
     #[must_use]
-    pub fn rules(&self) -> Vec<String> {
-        if self.family == Family::V6 {
-            return Vec::new();
-        }
-        let (ip, proto) = (self.family.word(), self.protocol.word());
-        vec![format!(
-            "meta l4proto {proto} update @affinity-{proto} {{ ct original {ip} daddr . ct original proto-dst . \
-             ct original {ip} saddr timeout {}s : {ip} daddr . {proto} dport }}",
-            self.seconds
-        )]
+    pub fn rules(&self) -> Vec<Rule> {
+        let Self { family, protocol, seconds } = *self;
+        let update = Statement::Update {
+            map: affinity_map(protocol).into(),
+            key: vec![Field::OriginalDestination(family), Field::OriginalPort, Field::OriginalSource(family)],
+            seconds,
+            data: vec![Field::Destination(family), Field::Port(protocol)],
+        };
+        // `nft list` omits one match, as implied by the port. `nft -f` needs the other to type the original port.
+        let is_protocol = Statement::is(Field::Protocol, protocol.into());
+        vec![vec![is_protocol.clone(), is_protocol, update]]
     }
 }
 
-/// The expression and the value that match packets from pods.
-fn pod_traffic(view: &NodeView, family: Family) -> Option<(String, String)> {
+/// The statement that matches packets from pods, or all others. `None` if they cannot be distinguished.
+fn pod_traffic(view: &NodeView, family: Family, relation: Relation) -> Option<Statement> {
     if let Some(interface) = &view.pod_interface {
-        return Some(("iifname".into(), format!("\"{interface}\"")));
+        return Some(Statement::Compare(Field::InputLink, relation, Constant::Link(interface.clone())));
     }
-    let list: Vec<String> = view
-        .cluster_cidrs
-        .iter()
-        .filter(|n| Family::of(n.addr()) == family)
-        .map(ToString::to_string)
-        .collect();
-    (!list.is_empty()).then(|| (format!("{} saddr", family.word()), format!("{{ {} }}", list.join(", "))))
+    let own = view.cluster_cidrs.iter().filter(|n| Family::of(n.addr()) == family);
+    let ranges: Vec<Constant> = own.copied().map(Constant::Cidr).collect();
+    (!ranges.is_empty()).then_some(Statement::AnyOf(Field::Source(family), relation, ranges))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nftables::rule_text;
 
     /// Each endpoint's share of traffic, computed from the rules' random number ranges.
     fn shares(endpoints: u16) -> Vec<f64> {
@@ -270,7 +271,7 @@ mod tests {
         };
         let mut shares = vec![0.0; endpoints.into()];
         let mut left = 1.0;
-        for rule in draw.rules() {
+        for rule in draw.rules(&NodeView::default()).iter().map(|rule| rule_text(rule)) {
             let slots = rule.split_once(" mod ").expect("a draw").1.split(' ').next().expect("a number");
             let slots: f64 = slots.parse().expect("a number");
             let full = slots.min(endpoints.into());
@@ -297,9 +298,12 @@ mod tests {
         let chain = Chain { family, front, protocol, affinity: true, first: 4, second: 4 };
         let view = NodeView { pod_interface: Some("cali*".into()), ..NodeView::default() };
         let rules = chain.rules(&view);
-        assert_eq!(rules[..2], ["fib saddr type local jump mark-masquerade".to_owned(), chain.remembered()]);
-        assert_eq!(rules[2], "iifname \"cali*\" jump draw-any-tcp-4");
+        assert_eq!(
+            rules[..2],
+            [vec![Statement::FromLocal, Statement::jump("mark-masquerade")], chain.remembered()]
+        );
+        assert_eq!(rule_text(&rules[2]), "iifname \"cali*\" jump draw-any-tcp-4");
         let cluster = Chain { front: FrontendKind::ClusterIp, ..chain };
-        assert_eq!(cluster.rules(&view)[0], "iifname != \"cali*\" jump mark-masquerade");
+        assert_eq!(rule_text(&cluster.rules(&view)[0]), "iifname != \"cali*\" jump mark-masquerade");
     }
 }

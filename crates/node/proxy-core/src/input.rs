@@ -27,15 +27,6 @@ impl Family {
             Self::V6 => "ip6",
         }
     }
-
-    /// The nft data type of its addresses.
-    #[must_use]
-    pub fn addr_type(self) -> &'static str {
-        match self {
-            Self::V4 => "ipv4_addr",
-            Self::V6 => "ipv6_addr",
-        }
-    }
 }
 
 /// A transport protocol of a Service port.
@@ -199,6 +190,8 @@ pub struct NodeView {
     pub masquerade_bit: u8,
     /// The addresses on which NodePorts are served.
     pub node_port_addresses: NodePortAddresses,
+    /// Pass the random slot through the packet's priority, for a host whose `nft` cannot list a random number in a key.
+    pub is_slot_in_priority: bool,
 }
 
 impl Default for NodeView {
@@ -212,6 +205,7 @@ impl Default for NodeView {
             masquerade_all: false,
             masquerade_bit: 14,
             node_port_addresses: NodePortAddresses::AnyLocal,
+            is_slot_in_priority: false,
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! The nftables backend continues with [`plan::service_elements`] (the map elements that a Service needs on this node)
 //! → [`Ruleset`] (which Service owns each element) → one [`Transaction`], either full ([`Ruleset::render_full`]) or
-//! incremental ([`Ruleset::take_changes`]), as `nft` text or as netlink messages.
+//! incremental ([`Ruleset::take_changes`]), as a [script](nftables::Script).
 //!
 //! The userspace backend keeps a [`FrontendTable`] (which Service owns each frontend) and asks a [`Policy`] which
 //! endpoints to try for each client.
@@ -27,9 +27,9 @@ pub mod endpoints;
 mod flows;
 pub mod frontends;
 pub mod input;
-pub mod learning;
 pub mod model;
 pub mod netlink;
+pub mod nftables;
 pub mod plan;
 mod policy;
 pub mod render;
@@ -45,7 +45,7 @@ pub use input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 pub use policy::{AllowedSources, Candidates, Policy};
 pub use ruleset::Ruleset;
 pub use switchboard::FrontendTable;
-pub use transaction::{Change, Transaction};
+pub use transaction::{Change, Transaction, write_elements};
 
 /// Name of the nft tables (one in family `ip`, one in `ip6`). Upstream's is `kube-proxy`; both may be present.
 pub const TABLE: &str = "isopod-proxy";

@@ -1,13 +1,12 @@
 //! The set and map elements that hold all per-Service state.
 //!
-//! [`Key::fields`] and [`Value::data`] define an element's layout once; both `nft` text and netlink messages are
-//! generated from them.
+//! [`Key::fields`] and [`Value::data`] define an element's layout, which must match the sets of the [skeleton](crate::render).
 
 use crate::chains::{AffinityChain, Chain};
 use crate::frontends::Frontend;
 use crate::input::{Family, Protocol};
+use crate::nftables::{Constant, ElementData};
 use ipnet::IpNet;
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 /// A frontend: address, protocol and port. Ordered by protocol first, since some maps are per protocol.
@@ -82,38 +81,15 @@ pub enum Value {
     AffinityChain(AffinityChain),
 }
 
-/// A field of an element, by its nft data type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Field {
-    /// `ipv4_addr`, `ipv6_addr`.
-    Address(IpAddr),
-    /// A CIDR, as an interval of addresses.
-    Range(IpNet),
-    /// `inet_proto`.
-    Protocol(Protocol),
-    /// `inet_service`.
-    Port(u16),
-    /// A result of `numgen`.
-    Slot(u32),
-}
-
-/// The value of a map element.
-pub enum Data<'a> {
-    /// An address and a port.
-    Fields([Field; 2]),
-    /// A chain, by its name.
-    Goto(&'a dyn fmt::Display),
-}
-
 impl Value {
-    /// What to write for it; `None` for the element of a set.
+    /// What its element maps to.
     #[must_use]
-    pub fn data(&self) -> Option<Data<'_>> {
+    pub fn data(&self) -> ElementData {
         match self {
-            Self::Unit => None,
-            Self::Endpoint(to) => Some(Data::Fields([Field::Address(to.ip()), Field::Port(to.port())])),
-            Self::Chain(chain) => Some(Data::Goto(chain)),
-            Self::AffinityChain(learn) => Some(Data::Goto(learn)),
+            Self::Unit => ElementData::None,
+            Self::Endpoint(to) => ElementData::Endpoint(*to),
+            Self::Chain(chain) => ElementData::Goto(chain.to_string()),
+            Self::AffinityChain(learn) => ElementData::Goto(learn.to_string()),
         }
     }
 }
@@ -128,36 +104,31 @@ pub(crate) fn affinity_map(protocol: Protocol) -> &'static str {
     }
 }
 
-/// The fields of a key, at most four.
-fn list<const N: usize>(fields: [Field; N]) -> [Option<Field>; 4] {
-    std::array::from_fn(|at| fields.get(at).copied())
-}
-
 impl Key {
     /// What the key is made of, in order.
-    pub fn fields(&self) -> impl Iterator<Item = Field> + use<> {
-        use Field::{Address, Protocol, Range, Slot};
-        let port = Field::Port;
-        let fields = match *self {
-            Self::ClusterIp(ip) | Self::NodePortIp(ip) => list([Address(ip)]),
-            Self::Hairpin(ip) => list([Address(ip), Address(ip)]),
+    #[must_use]
+    pub fn fields(&self) -> Vec<Constant> {
+        use Constant::{Address, Cidr, Slot};
+        let port = Constant::Port;
+        match *self {
+            Self::ClusterIp(ip) | Self::NodePortIp(ip) => vec![Address(ip)],
+            Self::Hairpin(ip) => vec![Address(ip), Address(ip)],
             Self::Firewalled(t)
             | Self::AffinityIp(t)
             | Self::RefusedIp(t)
             | Self::SilentIp(t)
-            | Self::ServiceIp(t) => list([Address(t.ip), Protocol(t.protocol), port(t.port)]),
+            | Self::ServiceIp(t) => vec![Address(t.ip), t.protocol.into(), port(t.port)],
             Self::FirewallAllow(t, range) => {
-                list([Address(t.ip), Protocol(t.protocol), port(t.port), Range(range)])
+                vec![Address(t.ip), t.protocol.into(), port(t.port), Cidr(range)]
             }
-            Self::Endpoint(t, slot) => list([Address(t.ip), port(t.port), Slot(slot)]),
-            Self::Affinity(t, client) => list([Address(t.ip), port(t.port), Address(client)]),
-            Self::NodePortEndpoint(p, slot) => list([port(p.port), Slot(slot)]),
+            Self::Endpoint(t, slot) => vec![Address(t.ip), port(t.port), Slot(slot)],
+            Self::Affinity(t, client) => vec![Address(t.ip), port(t.port), Address(client)],
+            Self::NodePortEndpoint(p, slot) => vec![port(p.port), Slot(slot)],
             Self::AffinityNodePort(p)
             | Self::RefusedNodePort(p)
             | Self::SilentNodePort(p)
-            | Self::ServiceNodePort(p) => list([Protocol(p.protocol), port(p.port)]),
-        };
-        fields.into_iter().flatten()
+            | Self::ServiceNodePort(p) => vec![p.protocol.into(), port(p.port)],
+        }
     }
 
     /// The frontend that it belongs to. `None` for per-node elements that Services share.

@@ -1,235 +1,192 @@
-//! Renders nft commands: elements, chains and the fixed skeleton of each table.
+//! The fixed skeleton of each table: its sets, maps and hooks.
 
 use crate::TABLE;
+use crate::chains::slot_field;
 use crate::input::{Family, NodePortAddresses, NodeView, Protocol};
-use crate::model::{Data, Field, Key, Value};
-use std::fmt::Write;
+use crate::model::affinity_map;
+use crate::nftables::Field::{AnyPort, Destination, OriginalDestination, OriginalPort, Port, Source};
+use crate::nftables::{
+    BaseChain, Constant, Field, HookPoint, Relation, Rule, Script, Set, SetData, SetKind, Statement,
+};
 
 /// Maximum number of session affinity entries per family and protocol, which bounds kernel memory (about 150 bytes
 /// each). Beyond it, new clients are balanced without affinity.
 pub const AFFINITY_CLIENTS_MAX: u32 = 1_048_576;
 
-/// Writes an element as `key` or `key : value`.
-pub fn element(out: &mut String, key: &Key, value: Option<&Value>) {
-    let mut before = "";
-    for field in key.fields() {
-        out.push_str(before);
-        write_field(out, field);
-        before = " . ";
-    }
-    match value.and_then(Value::data) {
-        None => {}
-        Some(Data::Fields([address, port])) => {
-            out.push_str(" : ");
-            write_field(out, address);
-            out.push_str(" . ");
-            write_field(out, port);
-        }
-        Some(Data::Goto(chain)) => {
-            write!(out, " : goto {chain}").expect("writing to a string does not fail");
-        }
-    }
+/// The key of a node port.
+const NODE_PORT: [Field; 2] = [Field::Protocol, AnyPort];
+
+/// The key of a frontend with an address.
+fn frontend(family: Family) -> [Field; 3] {
+    [Destination(family), Field::Protocol, AnyPort]
 }
 
-fn write_field(out: &mut String, field: Field) {
-    let result = match field {
-        Field::Address(ip) => write!(out, "{ip}"),
-        Field::Range(range) => write!(out, "{range}"),
-        Field::Protocol(protocol) => out.write_str(protocol.word()),
-        Field::Port(port) => write!(out, "{port}"),
-        Field::Slot(slot) => write!(out, "{slot}"),
-    };
-    result.expect("writing to a string does not fail");
+/// The key of a client at such a frontend. In an interval set, nftables 1.0 makes the kernel byte-swap `meta l4proto`,
+/// and newer kernels refuse to swap a single byte, so a listing with it could not be loaded.
+fn client(family: Family) -> [Field; 4] {
+    [Destination(family), Field::NextHeader(family), AnyPort, Source(family)]
 }
 
-/// Writes a chain with its rules.
-pub fn chain(out: &mut String, family: Family, name: &str, rules: &[String]) {
-    let word = family.word();
-    line(out, &format!("add chain {word} {TABLE} {name}"));
-    for rule in rules {
-        line(out, &format!("add rule {word} {TABLE} {name} {rule}"));
-    }
-}
-
-fn line(out: &mut String, text: &str) {
-    out.push_str(text);
-    out.push('\n');
-}
-
-/// Writes the commands that recreate the table with its sets, maps and hooks, but no Services. The first two lines
-/// delete the old table in the same transaction.
-pub fn skeleton(out: &mut String, family: Family, view: &NodeView) {
-    let (word, addr) = (family.word(), family.addr_type());
-    line(out, &format!("add table {word} {TABLE}"));
-    line(out, &format!("delete table {word} {TABLE}"));
-    line(out, &format!("add table {word} {TABLE} {{ comment \"Service rules of kube-proxy (isopod)\" ; }}"));
-    let tuple = format!("type {addr} . inet_proto . inet_service");
-    for (kind, name, body) in [
-        ("set", "cluster-ips", format!("type {addr} ;")),
-        ("set", "nodeport-ips", format!("type {addr} ;")),
-        ("set", "hairpin", format!("type {addr} . {addr} ;")),
-        ("set", "firewalled", format!("{tuple} ;")),
-        ("set", "firewall-allow", format!("{tuple} . {addr} ; flags interval ;")),
-        ("map", "affinity-ips", format!("{tuple} : verdict ;")),
-        ("map", "affinity-nodeports", "type inet_proto . inet_service : verdict ;".into()),
-        ("set", "refused-services", format!("{tuple} ;")),
-        ("set", "refused-nodeports", "type inet_proto . inet_service ;".into()),
-        ("set", "silent-services", format!("{tuple} ;")),
-        ("set", "silent-nodeports", "type inet_proto . inet_service ;".into()),
-        ("map", "service-ips", format!("{tuple} : verdict ;")),
-        ("map", "service-nodeports", "type inet_proto . inet_service : verdict ;".into()),
-    ] {
-        line(out, &format!("add {kind} {word} {TABLE} {name} {{ {body} }}"));
-    }
-    for proto in Protocol::ALL {
-        let proto = proto.word();
-        // A slot has no data type of its own, so maps with a slot are declared by the expressions that look it up.
-        let slot = format!("{proto} dport . numgen random mod 2");
-        let target = format!("{word} daddr . {proto} dport");
-        for (name, body) in [
-            ("endpoints", format!("typeof {word} daddr . {slot} : {target} ;")),
-            ("nodeport-endpoints", format!("typeof {slot} : {target} ;")),
-            (
-                "affinity",
-                format!(
-                    "typeof {word} daddr . {proto} dport . {word} saddr : {target} ; \
-                     flags dynamic,timeout ; size {AFFINITY_CLIENTS_MAX} ;"
-                ),
-            ),
-        ] {
-            line(out, &format!("add map {word} {TABLE} {name}-{proto} {{ {body} }}"));
-        }
-    }
+/// Writes the commands that replace the table with one that has its sets, maps and hooks, but no Services.
+pub fn skeleton(script: &mut Script, family: Family, view: &NodeView) {
+    let mut table = script.table(family, TABLE);
+    table.recreate(Some("Service rules of kube-proxy (isopod)"));
+    sets(family, view).into_iter().for_each(|set| table.set(set));
     for (name, rules) in plain_chains(family, view) {
-        chain(out, family, name, &rules);
+        table.chain(name, rules);
     }
-    for (name, hook, rules) in hooks(family, view) {
-        line(out, &format!("add chain {word} {TABLE} {name} {{ {hook} ; }}"));
-        for rule in rules {
-            line(out, &format!("add rule {word} {TABLE} {name} {rule}"));
-        }
+    for (name, base, rules) in hooks(family, view) {
+        table.base_chain(name, base, rules);
     }
+}
+
+fn sets(family: Family, view: &NodeView) -> Vec<Set> {
+    let (address, frontend) = (Destination(family), frontend(family));
+    let mut sets = vec![
+        Set::new("cluster-ips", &[address]),
+        Set::new("nodeport-ips", &[address]),
+        Set::new("hairpin", &[Source(family), address]),
+        Set::new("firewalled", &frontend),
+        Set { kind: SetKind::Ranges, ..Set::new("firewall-allow", &client(family)) },
+        Set::map("affinity-ips", &frontend, SetData::Verdict),
+        Set::map("affinity-nodeports", &NODE_PORT, SetData::Verdict),
+        Set::new("refused-services", &frontend),
+        Set::new("refused-nodeports", &NODE_PORT),
+        Set::new("silent-services", &frontend),
+        Set::new("silent-nodeports", &NODE_PORT),
+        Set::map("service-ips", &frontend, SetData::Verdict),
+        Set::map("service-nodeports", &NODE_PORT, SetData::Verdict),
+    ];
+    let slot = slot_field(Field::Random { count: 2, first: 0 }, view);
+    for protocol in Protocol::ALL {
+        let (word, port) = (protocol.word(), Port(protocol));
+        let map = |name: &str, key: &[Field]| Set::map(name, key, SetData::Endpoint(family, protocol));
+        sets.extend([
+            map(&format!("endpoints-{word}"), &[address, port, slot]),
+            map(&format!("nodeport-endpoints-{word}"), &[port, slot]),
+            Set {
+                kind: SetKind::Dynamic(AFFINITY_CLIENTS_MAX),
+                ..map(affinity_map(protocol), &[address, port, Source(family)])
+            },
+        ]);
+    }
+    sets
 }
 
 /// Chains that the hooks jump to, in an order in which none names a later one.
-fn plain_chains(family: Family, view: &NodeView) -> Vec<(&'static str, Vec<String>)> {
-    let word = family.word();
-    let bit = 1u32 << view.masquerade_bit;
-    let frontend = format!("{word} daddr . meta l4proto . th dport");
-    // In an interval set, nftables 1.0 makes the kernel byte-swap `meta l4proto`, and newer kernels refuse to swap a
-    // single byte.
-    let protocol = if family == Family::V4 { "protocol" } else { "nexthdr" };
-    let client = format!("{word} daddr . {word} {protocol} . th dport . {word} saddr");
+fn plain_chains(family: Family, view: &NodeView) -> Vec<(&'static str, Vec<Rule>)> {
+    let (address, frontend) = (Destination(family), frontend(family));
     let local = to_node_port_address(family, &view.node_port_addresses);
-    let mut unallocated = vec![format!("{word} daddr @cluster-ips goto refuse")];
+    let at_node_port = |rest: &[Statement]| [&local[..], rest].concat();
+    let to_refuse = || Statement::goto("refuse");
+    let mut unallocated = vec![vec![Statement::is_in(&[address], "cluster-ips"), to_refuse()]];
     for cidr in view.service_cidrs.iter().filter(|n| Family::of(n.addr()) == family) {
-        unallocated.push(format!("{word} daddr {cidr} drop"));
+        unallocated.push(vec![Statement::is(address, Constant::Cidr(*cidr)), Statement::DROP]);
     }
     let mut learn = Vec::new();
-    for proto in Protocol::ALL {
-        let proto = proto.word();
-        learn.push(format!(
-            "meta l4proto {proto} ct original {word} daddr . meta l4proto . ct original proto-dst vmap @affinity-ips"
-        ));
-        learn.push(format!(
-            "meta l4proto {proto} meta l4proto . ct original proto-dst vmap @affinity-nodeports"
-        ));
+    for protocol in Protocol::ALL {
+        let original = [OriginalDestination(family), Field::Protocol, OriginalPort];
+        for (key, map) in [(&original[..], "affinity-ips"), (&original[1..], "affinity-nodeports")] {
+            let dispatch = Statement::Dispatch(key.to_vec(), map.into());
+            learn.push(vec![Statement::is(Field::Protocol, protocol.into()), dispatch]);
+        }
     }
+    let services = vec![
+        vec![Statement::Dispatch(frontend.to_vec(), "service-ips".into())],
+        at_node_port(&[Statement::Dispatch(NODE_PORT.to_vec(), "service-nodeports".into())]),
+    ];
+    let firewall = vec![
+        Statement::is_in(&frontend, "firewalled"),
+        Statement::is_not_in(&client(family), "firewall-allow"),
+        Statement::DROP,
+    ];
+    let unserved = vec![
+        vec![Statement::is_in(&frontend, "refused-services"), to_refuse()],
+        vec![Statement::is_in(&frontend, "silent-services"), Statement::DROP],
+        at_node_port(&[Statement::is_in(&NODE_PORT, "refused-nodeports"), to_refuse()]),
+        at_node_port(&[Statement::is_in(&NODE_PORT, "silent-nodeports"), Statement::DROP]),
+    ];
     vec![
-        ("mark-masquerade", vec![format!("meta mark set meta mark or {bit:#x}")]),
+        ("mark-masquerade", vec![vec![Statement::SetMark(1 << view.masquerade_bit)]]),
         ("refuse", refuse(family)),
-        (
-            "services",
-            vec![
-                format!("{frontend} vmap @service-ips"),
-                format!("{local} meta l4proto . th dport vmap @service-nodeports"),
-            ],
-        ),
-        ("firewall", vec![format!("{frontend} @firewalled {client} != @firewall-allow drop")]),
-        (
-            "unserved",
-            vec![
-                format!("{frontend} @refused-services goto refuse"),
-                format!("{frontend} @silent-services drop"),
-                format!("{local} meta l4proto . th dport @refused-nodeports goto refuse"),
-                format!("{local} meta l4proto . th dport @silent-nodeports drop"),
-            ],
-        ),
+        ("services", services),
+        ("firewall", vec![firewall]),
+        ("unserved", unserved),
         ("unallocated", unallocated),
         ("learn", learn),
     ]
 }
 
-/// The expression that matches packets to an address on which NodePorts are served.
-fn to_node_port_address(family: Family, addresses: &NodePortAddresses) -> String {
-    let word = family.word();
+/// The statements that match packets to an address on which NodePorts are served.
+fn to_node_port_address(family: Family, addresses: &NodePortAddresses) -> Vec<Statement> {
+    let address = Destination(family);
     if matches!(addresses, NodePortAddresses::Only(_)) {
-        return format!("{word} daddr @nodeport-ips");
+        return vec![Statement::is_in(&[address], "nodeport-ips")];
     }
-    let loopback = if family == Family::V4 { "127.0.0.0/8" } else { "::1" };
-    let local = format!("fib daddr type local {word} daddr != {loopback}");
-    let ranges: Vec<String> = addresses.ranges(family).iter().map(ToString::to_string).collect();
-    if ranges.is_empty() { local } else { format!("{word} daddr {{ {} }} {local}", ranges.join(", ")) }
+    let ranges: Vec<Constant> = addresses.ranges(family).into_iter().map(Constant::Cidr).collect();
+    let within = (!ranges.is_empty()).then_some(Statement::AnyOf(address, Relation::Is, ranges));
+    let local = [Statement::ToLocal, Statement::is_not(address, Constant::loopback(family))];
+    within.into_iter().chain(local).collect()
 }
 
 /// The rules that reject a packet. In IPv6, redirects to pods count against the per-host ICMP rate limit and cannot be
 /// disabled, so TCP is rejected with a reset there.
-fn refuse(family: Family) -> Vec<String> {
-    let by_tcp = (family == Family::V6).then(|| "meta l4proto tcp reject with tcp reset".to_owned());
-    by_tcp.into_iter().chain(["reject".to_owned()]).collect()
+fn refuse(family: Family) -> Vec<Rule> {
+    let reset = || vec![Statement::is(Field::Protocol, Protocol::Tcp.into()), Statement::Reset];
+    (family == Family::V6).then(reset).into_iter().chain([vec![Statement::Reject]]).collect()
 }
 
 /// Base chains: name, hook, rules. Only the first packet of a connection is evaluated: filter chains check that, and
 /// the kernel ensures it for nat chains.
-fn hooks(family: Family, view: &NodeView) -> Vec<(&'static str, &'static str, Vec<String>)> {
-    let bit = 1u32 << view.masquerade_bit;
-    let on_new = |chains: &[&str]| -> Vec<String> {
-        chains.iter().map(|c| format!("ct state new jump {c}")).collect()
-    };
-    let learn = "ct state new ct status dnat jump learn".to_owned();
-    let services = || vec!["jump services".to_owned()];
-    let mut input = on_new(&["unserved"]);
-    input.push(learn.clone());
-    let mut passing = on_new(&["unserved", "unallocated"]);
-    passing.push(learn);
+fn hooks(family: Family, view: &NodeView) -> Vec<(&'static str, BaseChain, Vec<Rule>)> {
+    use BaseChain::{Filter, Nat};
+    use HookPoint::{Forward, Input, Output, Postrouting, Prerouting};
+    let on_new = |chain: &str| vec![Statement::IsNew, Statement::jump(chain)];
+    let learn = || vec![Statement::IsNew, Statement::IsDnat, Statement::jump("learn")];
+    let services = || vec![vec![Statement::jump("services")]];
+    let passing = || vec![on_new("unserved"), on_new("unallocated"), learn()];
     vec![
         // Before DNAT, while the packet still has the frontend's address.
-        ("firewall-prerouting", "type filter hook prerouting priority -110", on_new(&["firewall"])),
-        ("firewall-output", "type filter hook output priority -110", on_new(&["firewall"])),
-        ("nat-prerouting", "type nat hook prerouting priority -100", services()),
-        ("nat-output", "type nat hook output priority -100", services()),
+        ("firewall-prerouting", Filter(Prerouting, -110), vec![on_new("firewall")]),
+        ("firewall-output", Filter(Output, -110), vec![on_new("firewall")]),
+        ("nat-prerouting", Nat(Prerouting, -100), services()),
+        ("nat-output", Nat(Output, -100), services()),
         // After DNAT: a packet that still has a frontend's address was not NATed.
-        ("filter-input", "type filter hook input priority 0", input),
-        ("filter-forward", "type filter hook forward priority 0", passing.clone()),
-        ("filter-output", "type filter hook output priority 0", passing),
-        ("nat-postrouting", "type nat hook postrouting priority 100", postrouting(family.word(), bit)),
+        ("filter-input", Filter(Input, 0), vec![on_new("unserved"), learn()]),
+        ("filter-forward", Filter(Forward, 0), passing()),
+        ("filter-output", Filter(Output, 0), passing()),
+        ("nat-postrouting", Nat(Postrouting, 100), postrouting(family, 1 << view.masquerade_bit)),
     ]
 }
 
-fn postrouting(ip: &str, bit: u32) -> Vec<String> {
+fn postrouting(family: Family, bit: u32) -> Vec<Rule> {
+    // A pod that reaches itself through a Service must be masqueraded.
+    let hairpin = Statement::is_in(&[Source(family), Destination(family)], "hairpin");
     vec![
-        // Hairpin: a pod that reaches itself through a Service must be masqueraded.
-        format!("ct status dnat {ip} saddr . {ip} daddr @hairpin masquerade fully-random"),
-        format!("meta mark and {bit:#x} == 0 return"),
-        format!("meta mark set meta mark xor {bit:#x}"),
-        "masquerade fully-random".into(),
+        vec![Statement::IsDnat, hairpin, Statement::Masquerade],
+        vec![Statement::Unmarked(bit), Statement::RETURN],
+        vec![Statement::ToggleMark(bit)],
+        vec![Statement::Masquerade],
     ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nftables::rule_text;
 
     #[test]
     fn cidrs_restrict_the_node_port_addresses_of_their_family() {
         let within = |cidrs: &[&str]| {
             NodePortAddresses::Within(cidrs.iter().map(|cidr| cidr.parse().expect("a CIDR")).collect())
         };
+        let text =
+            |family, addresses: &NodePortAddresses| rule_text(&to_node_port_address(family, addresses));
         let any = "fib daddr type local ip daddr != 127.0.0.0/8";
         let private = within(&["10.1.2.3/16", "10.0.0.0/8"]);
-        assert_eq!(to_node_port_address(Family::V4, &private), format!("ip daddr {{ 10.0.0.0/8 }} {any}"));
-        assert_eq!(to_node_port_address(Family::V6, &private), "fib daddr type local ip6 daddr != ::1");
-        assert_eq!(to_node_port_address(Family::V4, &within(&["0.0.0.0/0"])), any);
+        assert_eq!(text(Family::V4, &private), format!("ip daddr {{ 10.0.0.0/8 }} {any}"));
+        assert_eq!(text(Family::V6, &private), "fib daddr type local ip6 daddr != ::1");
+        assert_eq!(text(Family::V4, &within(&["0.0.0.0/0"])), any);
         let includes = |ip: &str| private.includes(ip.parse().expect("an IP"));
         assert_eq!(["10.9.0.1", "192.0.2.1", "fd00::1", "::1"].map(includes), [true, false, true, false]);
     }

@@ -12,9 +12,10 @@ use crate::claims::Claims;
 use crate::frontends::Frontend;
 use crate::input::{Family, NodeView, Protocol};
 use crate::model::{Key, Port, Tuple, Value};
+use crate::nftables::Script;
 use crate::plan::{Elements, node_elements};
-use crate::render;
 use crate::transaction::{Change, Transaction};
+use crate::{TABLE, render};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -63,22 +64,13 @@ impl OnDemand {
         chain.into_iter().flat_map(Chain::draws).map(Self::DnatChain)
     }
 
-    /// The affinity chain, if its rule has to be sent over netlink.
-    fn learning(&self) -> Option<AffinityChain> {
-        match self {
-            Self::AffinityChain(learn) if learn.family == Family::V6 => Some(*learn),
-            _ => None,
-        }
-    }
-
-    fn render(&self, out: &mut String, view: &NodeView) {
-        match self {
-            Self::DnatChain(draw) => render::chain(out, draw.family, &draw.to_string(), &draw.rules()),
-            Self::Balance(chain) => render::chain(out, chain.family, &chain.to_string(), &chain.rules(view)),
-            Self::AffinityChain(learn) => {
-                render::chain(out, learn.family, &learn.to_string(), &learn.rules())
-            }
-        }
+    fn render(&self, script: &mut Script, view: &NodeView) {
+        let (family, name, rules) = match self {
+            Self::DnatChain(draw) => (draw.family, draw.to_string(), draw.rules(view)),
+            Self::Balance(chain) => (chain.family, chain.to_string(), chain.rules(view)),
+            Self::AffinityChain(learn) => (learn.family, learn.to_string(), learn.rules()),
+        };
+        script.table(family, TABLE).chain(&name, rules);
     }
 }
 
@@ -215,7 +207,7 @@ impl Ruleset {
     }
 
     /// Creates a chain and those it jumps to, unless they exist. Returns whether it was created.
-    fn install(&mut self, chain: OnDemand, structure: &mut String) -> bool {
+    fn install(&mut self, chain: OnDemand, structure: &mut Script) -> bool {
         let is_new = self.installed.insert(chain);
         if is_new {
             for next in chain.leads_to() {
@@ -234,7 +226,7 @@ impl Ruleset {
         let mut stale_affinity = BTreeSet::new();
         let mut elements = Vec::new();
         let mut adds = Vec::new();
-        let (mut structure, mut learning) = (String::new(), Vec::new());
+        let mut structure = Script::default();
         for (key, before) in std::mem::take(&mut self.touched) {
             let after = self.effective(&key);
             if before == after {
@@ -246,15 +238,13 @@ impl Ruleset {
             }
             if let Some(after) = after {
                 adds.push(Change::Add(key, after));
-                if let Some(chain) = OnDemand::of(&after)
-                    && self.install(chain, &mut structure)
-                {
-                    learning.extend(chain.learning());
+                if let Some(chain) = OnDemand::of(&after) {
+                    self.install(chain, &mut structure);
                 }
             }
         }
         elements.extend(adds);
-        Transaction { structure, elements, learning, full: false, stale_affinity }
+        Transaction { structure, elements, full: false, stale_affinity }
     }
 
     /// The whole ruleset, replacing whatever is there under our table names.
@@ -262,7 +252,7 @@ impl Ruleset {
         self.touched.clear();
         let used = self.used.keys();
         self.installed = used.flat_map(|chain| chain.leads_to().chain([*chain])).collect();
-        let mut structure = String::new();
+        let mut structure = Script::default();
         for family in &self.view.families {
             render::skeleton(&mut structure, *family, &self.view);
         }
@@ -270,8 +260,7 @@ impl Ruleset {
             chain.render(&mut structure, &self.view);
         }
         let elements = self.elements().map(|(key, value)| Change::Add(key, value)).collect();
-        let learning = self.installed.iter().filter_map(OnDemand::learning).collect();
-        Transaction { structure, elements, learning, full: true, stale_affinity: BTreeSet::new() }
+        Transaction { structure, elements, full: true, stale_affinity: BTreeSet::new() }
     }
 
     /// Extends a transaction that creates chains with those that its Services will need next. Later changes then

@@ -1,9 +1,9 @@
-//! An atomic nftables transaction, rendered as `nft` text or as netlink messages.
+//! An atomic change of kube-proxy's tables.
 
-use crate::chains::AffinityChain;
+use crate::TABLE;
 use crate::input::{Family, Protocol};
 use crate::model::{Key, Value};
-use crate::{TABLE, netlink, render};
+use crate::nftables::{Element, Script};
 use std::collections::BTreeSet;
 
 /// A change of one element.
@@ -22,17 +22,22 @@ impl Change {
         let (Self::Add(key, _) | Self::Delete(key)) = self;
         key
     }
+
+    fn element(&self) -> Element {
+        match self {
+            Self::Add(key, value) => Element { key: key.fields(), data: value.data() },
+            Self::Delete(key) => Element::member(key.fields()),
+        }
+    }
 }
 
 /// Changes that are applied together or not at all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// Commands that make tables, sets, chains and rules. They come before the elements.
-    pub structure: String,
+    pub structure: Script,
     /// Changes of elements, in order.
     pub elements: Vec<Change>,
-    /// New IPv6 affinity chains, whose rules [`crate::learning::rules`] adds after everything else.
-    pub learning: Vec<AffinityChain>,
     /// Whether it replaces the whole ruleset.
     pub full: bool,
     /// The affinity maps that may have entries for removed endpoints.
@@ -46,38 +51,22 @@ impl Transaction {
         self.structure.is_empty() && self.elements.is_empty()
     }
 
-    /// All of it as a script for `nft -f -`.
+    /// All its commands.
     #[must_use]
-    pub fn text(&self) -> String {
-        let mut out = self.structure.clone();
-        write_elements(&mut out, &self.elements);
-        out
-    }
-
-    /// The transaction as one netlink batch. `None` if it changes more than elements.
-    #[must_use]
-    pub fn messages(&self) -> Option<Vec<u8>> {
-        self.structure.is_empty().then(|| netlink::batch(&self.elements))
+    pub fn script(&self) -> Script {
+        let mut script = self.structure.clone();
+        write_elements(&mut script, &self.elements);
+        script
     }
 }
 
 /// Writes changes of elements, one command for each run that concerns one set.
-pub(crate) fn write_elements(out: &mut String, changes: &[Change]) {
+pub fn write_elements(script: &mut Script, changes: &[Change]) {
     let place =
         |change: &Change| (matches!(change, Change::Add(..)), change.key().family(), change.key().set());
     for run in changes.chunk_by(|a, b| place(a) == place(b)) {
-        let (add, family, set) = place(&run[0]);
-        let verb = if add { "add" } else { "delete" };
-        out.extend([verb, " element ", family.word(), " ", TABLE, " ", set]);
-        let mut before = " { ";
-        for change in run {
-            out.push_str(before);
-            match change {
-                Change::Add(key, value) => render::element(out, key, Some(value)),
-                Change::Delete(key) => render::element(out, key, None),
-            }
-            before = ", ";
-        }
-        out.push_str(" }\n");
+        let (is_add, family, set) = place(&run[0]);
+        let (mut table, elements) = (script.table(family, TABLE), run.iter().map(Change::element).collect());
+        if is_add { table.add_elements(set, elements) } else { table.delete_elements(set, elements) }
     }
 }

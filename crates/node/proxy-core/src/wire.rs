@@ -74,6 +74,21 @@ pub fn attribute(out: &mut Vec<u8>, kind: u16, write: impl FnOnce(&mut Vec<u8>))
     out.resize(out.len().next_multiple_of(4), 0);
 }
 
+/// Adds flags to the message at the start of `message`, if there is one.
+pub fn add_flags(message: &mut [u8], flags: u16) {
+    message.iter_mut().skip(6).zip(flags.to_ne_bytes()).for_each(|(byte, flag)| *byte |= flag);
+}
+
+/// Writes a string attribute.
+pub fn text(out: &mut Vec<u8>, kind: u16, text: &str) {
+    attribute(out, kind, |out| out.extend(text.bytes().chain([0])));
+}
+
+/// Writes a 32-bit attribute in network byte order.
+pub fn number(out: &mut Vec<u8>, kind: u16, value: u32) {
+    attribute(out, kind, |out| out.extend(value.to_be_bytes()));
+}
+
 /// Writes an attribute made of attributes.
 pub fn nested(out: &mut Vec<u8>, kind: u16, write: impl FnOnce(&mut Vec<u8>)) {
     attribute(out, kind | NESTED, write);

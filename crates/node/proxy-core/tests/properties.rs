@@ -1,14 +1,11 @@
-//! Property tests: for any sequence of Service changes, the incremental transactions add up to the full ruleset, the
-//! kernel would accept every command, and netlink messages are equivalent to the text.
+//! Property tests: for any sequence of Service changes, the incremental transactions add up to the full ruleset, and
+//! the kernel would accept every command.
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 
-mod decode;
-
-use decode::SetTypes;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 use isopod_proxy_core::model::{Key, Value};
-use isopod_proxy_core::{Change, Ruleset, Transaction, netlink, plan};
+use isopod_proxy_core::{Change, Ruleset, plan};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A small generator, so that a failure names its seed and needs nothing else.
@@ -120,27 +117,6 @@ fn endpoints(r: &mut Random, service: &Service) -> Vec<Endpoint> {
         .collect()
 }
 
-/// Two kernels that are given the same, one as text and one as messages.
-#[derive(Default)]
-struct KernelPair {
-    by_text: Kernel,
-    by_netlink: Kernel,
-    declared: SetTypes,
-}
-
-impl KernelPair {
-    fn apply(&mut self, change: &Transaction) {
-        self.declared.learn(&change.structure);
-        self.by_text.apply(&change.text());
-        self.by_netlink.apply(&change.structure);
-        assert_eq!(change.messages().is_some(), change.structure.is_empty());
-        if !change.elements.is_empty() {
-            self.by_netlink.apply(&self.declared.text(&netlink::batch(&change.elements)));
-        }
-        assert_eq!(self.by_netlink, self.by_text);
-    }
-}
-
 #[test]
 fn changes_add_up_to_the_whole() {
     for seed in 1..=60u64 {
@@ -151,10 +127,10 @@ fn changes_add_up_to_the_whole() {
             ..NodeView::default()
         };
         let mut rules = Ruleset::new(view.clone());
-        let mut kernel = KernelPair::default();
+        let mut kernel = Kernel::default();
         let mut change = rules.render_full();
         rules.make_ahead(&mut change);
-        kernel.apply(&change);
+        kernel.apply(&change.script().to_string());
         let mut alive: BTreeMap<String, plan::Elements> = BTreeMap::new();
         for step in 0..60 {
             for _ in 0..=r.below(3) {
@@ -172,14 +148,13 @@ fn changes_add_up_to_the_whole() {
             }
             let mut change = rules.take_changes();
             rules.make_ahead(&mut change);
-            kernel.apply(&change);
-            let kernel = &kernel.by_text;
+            kernel.apply(&change.script().to_string());
             let mut fresh = Ruleset::new(view.clone());
             for (name, elements) in &alive {
                 fresh.set_service(name, elements.clone());
             }
             let mut whole = Kernel::default();
-            whole.apply(&fresh.render_full().text());
+            whole.apply(&fresh.render_full().script().to_string());
             assert_eq!(kernel.elements, whole.elements, "seed {seed}, step {step}");
             assert!(kernel.chains.is_superset(&whole.chains), "seed {seed}, step {step}");
         }
@@ -221,12 +196,12 @@ fn a_change_among_ten_thousand_services_is_small() {
     // One endpoint more, and others that have none and get their first.
     rules.set_service("ns/svc-77", plain_service(77, 4, &view));
     let change = rules.take_changes();
-    assert_eq!((change.full, change.structure.as_str(), change.elements.len()), (false, "", 1));
+    assert_eq!((change.full, change.structure.commands.len(), change.elements.len()), (false, 0, 1));
     rules.set_service("ns/new", plain_service(10_000, 0, &view));
     rules.take_changes();
     rules.set_service("ns/new", plain_service(10_000, 1, &view));
     let first = rules.take_changes();
-    assert_eq!((first.structure.as_str(), first.elements.len()), ("", 2));
+    assert_eq!((first.structure.commands.len(), first.elements.len()), (0, 2));
     // Elements that jump to a chain make the kernel validate their whole map.
     let leads_to_chain =
         |change: &Change| matches!(change, Change::Add(_, Value::Chain(_) | Value::AffinityChain(_)));
@@ -280,7 +255,7 @@ fn scaling_finds_its_chains_made() {
         let mut change = rules.take_changes();
         rules.make_ahead(&mut change);
         assert!(!change.full);
-        change.structure.matches("add chain").count()
+        change.structure.to_string().matches("add chain").count()
     };
     // For four and eight slots a chain that Services lead to, and one that draws.
     assert_eq!(scale(1, 2), 4);

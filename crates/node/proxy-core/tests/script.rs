@@ -68,8 +68,8 @@ impl World {
             "start" => {
                 self.rules.render_full();
             }
-            "full" => return self.rules.render_full().text(),
-            "changes" => return self.rules.take_changes().text(),
+            "full" => return self.rules.render_full().script().to_string(),
+            "changes" => return self.rules.take_changes().script().to_string(),
             other => panic!("unknown command {other}"),
         }
         String::new()

@@ -4,10 +4,8 @@
 
 use isopod_proxy::Kernel;
 use isopod_proxy_core::input::{Endpoint, NodeView, Protocol, Service, ServicePort};
-use isopod_proxy_core::{Ruleset, Transaction, plan};
+use isopod_proxy_core::{Ruleset, plan};
 use isopod_testkit::netns::isolated;
-use std::io::Write;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 const SERVICES: u16 = 10_000;
@@ -38,15 +36,6 @@ fn elements(n: u16, endpoints: impl Iterator<Item = u8>, view: &NodeView) -> pla
     plan::service_elements(&service, &endpoints.map(endpoint).collect::<Vec<_>>(), view)
 }
 
-/// Loads a change as text, for comparison.
-fn load_by_nft(change: &Transaction) -> Duration {
-    let start = Instant::now();
-    let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn().expect("start nft");
-    nft.stdin.take().expect("stdin is piped").write_all(change.text().as_bytes()).expect("write to nft");
-    assert!(nft.wait().expect("wait for nft").success(), "nft refused");
-    start.elapsed()
-}
-
 struct World {
     view: NodeView,
     rules: Ruleset,
@@ -68,12 +57,7 @@ impl World {
     }
 
     /// Changes one Service after the other; `endpoints` says for each change which it has.
-    async fn change<I: Iterator<Item = u8>>(
-        &mut self,
-        what: &str,
-        by_nft: bool,
-        endpoints: impl Fn(u16) -> I,
-    ) {
+    async fn change<I: Iterator<Item = u8>>(&mut self, what: &str, endpoints: impl Fn(u16) -> I) {
         let mut times = Vec::new();
         for i in 0..CHANGES {
             let n = i / 2 * 97;
@@ -82,13 +66,8 @@ impl World {
             let mut change = self.rules.take_changes();
             self.rules.make_ahead(&mut change);
             let rendered = start.elapsed();
-            let both = if by_nft {
-                rendered + load_by_nft(&change)
-            } else {
-                self.kernel.apply(&change).await.expect("a change");
-                start.elapsed()
-            };
-            times.push((both, rendered));
+            self.kernel.apply(&change).await.expect("a change");
+            times.push((start.elapsed(), rendered));
             tokio::time::sleep(PAUSE).await;
         }
         times.sort();
@@ -116,11 +95,8 @@ fn main() {
             world.full().await;
             world.full().await;
             let comes_and_goes = |i| 0..3 + (i + 1) as u8 % 2;
-            world.change("one endpoint comes or goes", false, comes_and_goes).await;
-            world
-                .change("one endpoint is replaced", false, |i| [0, 1, 2 + (i + 1) as u8 % 2].into_iter())
-                .await;
-            world.change("one endpoint comes or goes, by the program nft", true, comes_and_goes).await;
+            world.change("one endpoint comes or goes", comes_and_goes).await;
+            world.change("one endpoint is replaced", |i| [0, 1, 2 + (i + 1) as u8 % 2].into_iter()).await;
         });
     });
 }

@@ -7,8 +7,8 @@ use crate::nftables::Nftables;
 use crate::userspace::{self, Userspace, UserspaceError};
 use crate::{Config, Error};
 use futures::future::BoxFuture;
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::NetlinkError;
-use isopod_netfilter::nft::{self, NftError};
 use isopod_proxy_core::Frontend;
 use isopod_proxy_core::input::{Endpoint, NodeView, Service};
 use std::fmt;
@@ -49,12 +49,6 @@ pub(crate) trait Backend: Send {
 
     /// Whether the kernel state is intact. If not, the next [`sync`](Self::sync) does a full resync.
     fn check(&mut self) -> BoxFuture<'_, Result<bool, Failure>>;
-
-    /// Whether a fallback meant for other kernels was needed.
-    #[cfg(test)]
-    fn fell_back(&self) -> bool {
-        false
-    }
 }
 
 /// The result of one [`Backend::sync`].
@@ -98,9 +92,9 @@ impl PortProblem {
 /// Why a backend failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// `nft` failed.
+    /// Rules were not applied.
     #[error(transparent)]
-    Nftables(#[from] NftError),
+    Nftables(#[from] NftablesError),
     /// A netlink request to nftables failed.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
@@ -110,12 +104,9 @@ pub(crate) enum Failure {
 }
 
 /// Detects the proxy mode: nftables if available, otherwise userspace, with the reason.
-pub(crate) async fn find_mode() -> (Mode, Option<NftError>) {
-    match nft::probe().await {
-        Ok(version) => {
-            tracing::debug!(version, "nftables is available");
-            (Mode::Nftables, None)
-        }
+pub(crate) async fn find_mode() -> (Mode, Option<NftablesError>) {
+    match isopod_netfilter::probe().await {
+        Ok(()) => (Mode::Nftables, None),
         Err(error) => (Mode::Userspace, Some(error)),
     }
 }
@@ -124,15 +115,14 @@ pub(crate) async fn find_mode() -> (Mode, Option<NftError>) {
 pub(crate) async fn choose(config: &Config) -> Result<Mode, Error> {
     let mode = match config.mode {
         Some(Mode::Nftables) => {
-            nft::probe().await.map_err(Error::NoBackend)?;
+            isopod_netfilter::probe().await.map_err(Error::NoBackend)?;
             Mode::Nftables
         }
         Some(Mode::Userspace) => Mode::Userspace,
         None => {
             let (mode, why) = find_mode().await;
             if let Some(error) = why {
-                tracing::warn!(error = %error, source = ?std::error::Error::source(&error),
-                    "nftables is unavailable, falling back to the slower userspace proxy mode");
+                tracing::warn!(%error, "nftables is unavailable, falling back to the slower userspace proxy mode");
             }
             mode
         }
@@ -148,7 +138,7 @@ pub(crate) async fn start(mode: Mode, view: NodeView) -> Result<Box<dyn Backend>
         Mode::Nftables => {
             let purged = userspace::purge().await;
             purged.map_err(|error| Error::Purge(error.to_string()))?;
-            Box::new(Nftables::new(view))
+            Box::new(Nftables::new(view).await)
         }
         Mode::Userspace => {
             crate::purge().await?;

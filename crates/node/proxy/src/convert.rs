@@ -93,6 +93,7 @@ impl NodeInfo {
                 NodePortAddresses::Primary => input::NodePortAddresses::Only(self.addresses.clone()),
                 NodePortAddresses::Within(ranges) => input::NodePortAddresses::Within(ranges.clone()),
             },
+            ..NodeView::default()
         }
     }
 }

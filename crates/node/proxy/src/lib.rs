@@ -25,7 +25,7 @@ mod packets;
 pub use backend::Mode;
 pub use config::{Config, DetectLocal, NodePortAddresses};
 pub use conntrack::Conntrack;
-pub use isopod_netfilter::nft::NftError;
+pub use isopod_netfilter::NftablesError;
 pub use local_dns::LocalDns;
 pub use nftables::Kernel;
 pub use userspace::UserspaceError;
@@ -43,7 +43,7 @@ pub enum Error {
     Config(String),
     /// nftables mode is configured but unavailable.
     #[error("--proxy-mode nftables cannot be used: {0}")]
-    NoBackend(#[source] NftError),
+    NoBackend(#[source] NftablesError),
     /// The userspace proxy failed to start.
     #[error("--proxy-mode userspace cannot be used: {0}")]
     Userspace(#[source] UserspaceError),
@@ -87,7 +87,7 @@ pub fn run_shared(
 }
 
 /// Detects the proxy mode for a node that configures none. Also returns the reason if that is not nftables.
-pub fn find_mode() -> BoxFuture<'static, (Mode, Option<NftError>)> {
+pub fn find_mode() -> BoxFuture<'static, (Mode, Option<NftablesError>)> {
     Box::pin(backend::find_mode())
 }
 

@@ -14,7 +14,6 @@ pub(crate) struct Metrics {
     pub(crate) sync_seconds: Histogram,
     pub(crate) last_sync: Gauge,
     pub(crate) sync_failures: IntCounter,
-    pub(crate) netlink_refusals: IntCounter,
     pub(crate) service_changes: IntCounter,
     pub(crate) endpoint_changes: IntCounter,
     pub(crate) conntrack_deleted: IntCounter,
@@ -39,11 +38,7 @@ pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
         .expect("a metric registered once"),
         sync_failures: counter(
             "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
-            "Transactions that nft refused",
-        ),
-        netlink_refusals: counter(
-            "kubeproxy_sync_proxy_rules_netlink_refusals_total",
-            "Transactions that the kernel refused as messages and took from nft",
+            "Transactions that the kernel refused",
         ),
         service_changes: counter("kubeproxy_sync_proxy_rules_service_changes_total", "Changes of Services"),
         endpoint_changes: counter(

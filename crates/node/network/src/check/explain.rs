@@ -152,14 +152,14 @@ mod tests {
 
     #[test]
     fn each_chain_is_named_once() {
-        let ruleset = "table inet host {\nchain in {\ntype filter hook input priority 10; policy drop;\n}\n\
+        let ruleset = "table inet host {\nchain incoming {\ntype filter hook input priority 10; policy drop;\n}\n\
                        chain through {\ntype filter hook forward priority 10; policy accept;\nreject\n}\n}";
         check(
             &[Route::PodToNode, Route::PodToPod, Route::PodToDns],
             true,
-            firewalls::parse_nft(ruleset),
+            firewalls::tests::loaded(ruleset),
             expect![[r#"
-                traffic is cut (pod to node, pod to DNS) because chain in of the nftables table inet host blocks it: run `nft 'insert rule inet host in iifname "isopod*" accept'`, and make that permanent in the firewall's configuration
+                traffic is cut (pod to node, pod to DNS) because chain incoming of the nftables table inet host blocks it: run `nft 'insert rule inet host incoming iifname "isopod*" accept'`, and make that permanent in the firewall's configuration
                 traffic is cut (pod to pod) because chain through of the nftables table inet host blocks it: run `nft 'insert rule inet host through ip saddr 10.42.0.0/16 accept; insert rule inet host through ip daddr 10.42.0.0/16 accept'`, and make that permanent in the firewall's configuration
             "#]],
         );

@@ -3,7 +3,8 @@
 //! Rules are read only to explain a test that has failed, never to predict its result. Matches are not evaluated: a
 //! rule counts as unconditional, as meant for pods, or as one that may apply.
 
-use isopod_netfilter::nft;
+use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
+use isopod_netfilter::ruleset::{self, Condition};
 use std::process::Stdio;
 
 /// Jumps that are followed in a row; the kernel's limit.
@@ -57,6 +58,7 @@ struct Chain {
 
 #[derive(Debug)]
 struct Rule {
+    /// Has the links, CIDRs, chains and comments that the rule names, in lower case.
     text: String,
     action: Action,
     unconditional: bool,
@@ -87,14 +89,12 @@ pub(super) struct Suspect<'a> {
     pub(super) verdict: Verdict,
 }
 
-/// The host's tables, as far as the programs that list them are installed.
+/// The host's tables. Those of iptables-legacy are missing unless it is installed.
 pub(super) async fn read() -> Vec<Table> {
-    let (ruleset, ipv4, ipv6) = tokio::join!(
-        nft::run(&["--stateless", "--terse", "list", "ruleset"], ""),
-        read_legacy("ip"),
-        read_legacy("ip6")
-    );
-    parse_nft(&ruleset.unwrap_or_default()).into_iter().chain(ipv4).chain(ipv6).collect()
+    let mut netlink = Netlink::default();
+    let (tables, ipv4, ipv6) =
+        tokio::join!(netlink.with(read_nftables), read_legacy("ip"), read_legacy("ip6"));
+    tables.unwrap_or_default().into_iter().chain(ipv4).chain(ipv6).collect()
 }
 
 async fn read_legacy(family: &str) -> Option<Table> {
@@ -107,50 +107,53 @@ async fn read_legacy(family: &str) -> Option<Table> {
     Some(parse_legacy(family, &String::from_utf8_lossy(&output.stdout)))
 }
 
-/// Parses the output of `nft list ruleset`.
-pub(super) fn parse_nft(ruleset: &str) -> Vec<Table> {
-    let mut tables: Vec<Table> = Vec::new();
-    for line in ruleset.lines() {
-        let words: Vec<&str> = line.split_whitespace().map(|word| word.trim_end_matches(';')).collect();
-        if let ["table", family, name, "{", ..] = words[..] {
-            let (family, name) = (family.to_owned(), name.to_owned());
-            tables.push(Table { frontend: Frontend::Nft, family, name, chains: Vec::new() });
-            continue;
-        }
-        let Some(table) = tables.last_mut() else { continue };
-        if let ["chain", name, "{", ..] = words[..] {
-            if table.name == "firewalld" && name.ends_with("_ZONES") {
-                table.frontend = Frontend::Firewalld;
-            } else if table.name == "filter"
-                && table.family != "inet"
-                && matches!(name, "INPUT" | "FORWARD" | "OUTPUT")
-            {
-                table.frontend = Frontend::Iptables;
-            }
-            table.chains.push(Chain { name: name.to_owned(), ..Chain::default() });
-            continue;
-        }
-        let Some(chain) = table.chains.last_mut() else { continue };
-        if let ["type", _, "hook", hook, ..] = words[..] {
-            chain.hook = Hook::parse(hook);
-            chain.drops_by_default = words.ends_with(&["policy", "drop"]);
+fn read_nftables(channel: &mut Channel) -> Result<Vec<Table>, NetlinkError> {
+    let mut out = Vec::new();
+    for mut table in ruleset::tables(channel)?.into_iter().filter(|table| !table.name.starts_with("isopod")) {
+        ruleset::read_rules(channel, &mut table)?;
+        let names = || table.chains.iter().map(|chain| chain.name.as_str());
+        let frontend = if table.name == "firewalld" && names().any(|name| name.ends_with("_ZONES")) {
+            Frontend::Firewalld
+        } else if table.name == "filter"
+            && table.family != ruleset::Family::Inet
+            && names().any(|name| matches!(name, "INPUT" | "FORWARD" | "OUTPUT"))
+        {
+            Frontend::Iptables
         } else {
-            chain.rules.extend(nft_rule(line, &words));
-        }
+            Frontend::Nft
+        };
+        let chains = table.chains.iter().map(nft_chain).collect();
+        out.push(Table { frontend, family: table.family.word().to_owned(), name: table.name, chains });
     }
-    tables.retain(|table| !table.name.starts_with("isopod"));
-    tables
+    Ok(out)
 }
 
-fn nft_rule(line: &str, words: &[&str]) -> Option<Rule> {
-    let (at, action) = words.iter().enumerate().find_map(|(at, word)| match *word {
-        "accept" => Some((at, Action::Accept)),
-        "drop" | "reject" | "REJECT" | "\"REJECT\"" => Some((at, Action::Drop)),
-        "jump" | "goto" => Some((at, Action::Jump((*words.get(at + 1)?).to_owned()))),
-        _ => None,
-    })?;
-    let unconditional = words[..at].iter().all(|word| matches!(*word, "counter" | "log" | "xt" | "target"));
-    Some(Rule { text: line.to_lowercase(), action, unconditional })
+fn nft_chain(chain: &ruleset::Chain) -> Chain {
+    let hook = match chain.hook {
+        Some(ruleset::Hook::Input) => Some(Hook::Input),
+        Some(ruleset::Hook::Forward) => Some(Hook::Forward),
+        Some(ruleset::Hook::Output) => Some(Hook::Output),
+        Some(ruleset::Hook::Other) | None => None,
+    };
+    let rules = chain.rules.iter().filter_map(nft_rule).collect();
+    Chain { name: chain.name.clone(), hook, drops_by_default: chain.has_drop_policy, rules }
+}
+
+fn nft_rule(rule: &ruleset::Rule) -> Option<Rule> {
+    let mut words = rule.links.clone();
+    words.extend(rule.cidrs.iter().map(|(address, prefix)| format!("{address}/{prefix}")));
+    words.push(rule.comment.clone());
+    let action = match &rule.verdict {
+        ruleset::Verdict::Accept => Action::Accept,
+        ruleset::Verdict::Deny => Action::Drop,
+        ruleset::Verdict::Jump(chain) | ruleset::Verdict::Goto(chain) => {
+            words.push(chain.clone());
+            Action::Jump(chain.clone())
+        }
+        _ => return None,
+    };
+    let unconditional = rule.condition == Condition::Always;
+    Some(Rule { text: words.join(" ").to_lowercase(), action, unconditional })
 }
 
 /// Parses the output of `iptables-save -t filter`.
@@ -224,8 +227,18 @@ pub(super) fn suspect<'a>(tables: &'a [Table], hooks: &[Hook], cidr: ipnet::IpNe
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use isopod_testkit::netns::isolated;
+    use isopod_testkit::nft;
+
+    /// Loads a ruleset in a network namespace, which needs root, and reads it back.
+    pub(in crate::check) fn loaded(ruleset: &str) -> Vec<Table> {
+        isolated(|| {
+            nft::load(ruleset);
+            nft::block_on(Netlink::default().with(read_nftables)).unwrap()
+        })
+    }
 
     fn forward(tables: &[Table]) -> Option<(&str, Verdict)> {
         let found = suspect(tables, &[Hook::Forward], "10.42.0.0/16".parse().unwrap());
@@ -250,9 +263,9 @@ mod tests {
             ("accept", "tcp dport 25 drop", Some(Verdict::MayDrop)),
             ("accept", "counter jump x\n}\nchain x {\ncounter reject", Some(Verdict::Drops)),
             ("accept", "iifname \"eth0\" jump x\n}\nchain x {\ndrop", Some(Verdict::MayDrop)),
-            ("accept", "jump f", None),
+            ("drop", "ip saddr 10.42.0.0/17 accept", Some(Verdict::Drops)),
         ] {
-            let tables = parse_nft(&table("inet t", policy, rules));
+            let tables = loaded(&table("inet t", policy, rules));
             assert_eq!(forward(&tables).map(|found| found.1), want, "{rules}");
         }
     }
@@ -265,7 +278,7 @@ mod tests {
             table("ip mild", "accept", "ct state invalid drop"),
             table("inet strict", "drop", ""),
         ];
-        assert_eq!(forward(&parse_nft(&ruleset.concat())), Some(("strict", Verdict::Drops)));
+        assert_eq!(forward(&loaded(&ruleset.concat())), Some(("strict", Verdict::Drops)));
     }
 
     #[test]

@@ -1,10 +1,11 @@
-//! The traffic that a host firewall must accept for the pod network, in the syntax of iptables and of `nft`. Pure.
+//! The traffic that a host firewall must accept for the pod network, as rules of iptables and of nftables. Pure.
 //!
 //! Nothing here admits an outside client to a port of the host. Such a client reaches only what a Service, an Ingress
 //! or a `hostPort` publishes, which is recognized by its DNAT.
 
 use super::ufw::{Match, UserRule};
 use ipnet::IpNet;
+use isopod_netfilter::nftables::{Constant, Field, Rule, Statement};
 use isopod_netfilter::ruleset::{Family, Hook};
 use std::net::IpAddr;
 
@@ -12,7 +13,7 @@ use std::net::IpAddr;
 pub(super) const LINK_PREFIX: &str = "isopod";
 
 /// The mark with which kube-proxy selects packets for masquerading.
-const MASQUERADE_MARK: &str = "0x4000";
+const MASQUERADE_MARK: u32 = 0x4000;
 
 /// The addresses that the exceptions depend on.
 #[derive(Debug, Clone, Default)]
@@ -101,7 +102,7 @@ impl Exception {
             Self::PublishedTo(range) => format!("-d {range} -m conntrack --ctstate DNAT -j ACCEPT"),
             Self::PublishedMasqueraded => {
                 format!(
-                    "-m mark --mark {MASQUERADE_MARK}/{MASQUERADE_MARK} -m conntrack --ctstate DNAT -j ACCEPT"
+                    "-m mark --mark {MASQUERADE_MARK:#x}/{MASQUERADE_MARK:#x} -m conntrack --ctstate DNAT -j ACCEPT"
                 )
             }
             Self::Skip => "-j RETURN".to_owned(),
@@ -111,24 +112,24 @@ impl Exception {
         }
     }
 
-    pub(super) fn nft(&self) -> String {
-        let ip = |range: &IpNet| if range.addr().is_ipv6() { "ip6" } else { "ip" };
+    pub(super) fn nft(&self) -> Rule {
+        use Statement::{IsDnat, IsEstablished};
+        let own = |field| Statement::is(field, Constant::Link(format!("{LINK_PREFIX}*")));
+        let within = |field: fn(isopod_netfilter::Family) -> Field, range: &IpNet| {
+            Statement::is(field(isopod_netfilter::Family::of(range.addr())), Constant::Cidr(*range))
+        };
         match self {
-            Self::FromOwnLinks => format!("iifname \"{LINK_PREFIX}*\" accept"),
-            Self::EstablishedToOwnLinks => {
-                format!("oifname \"{LINK_PREFIX}*\" ct state established,related accept")
+            Self::FromOwnLinks => vec![own(Field::InputLink), Statement::ACCEPT],
+            Self::EstablishedToOwnLinks => vec![own(Field::OutputLink), IsEstablished, Statement::ACCEPT],
+            Self::EstablishedPublished => vec![IsEstablished, IsDnat, Statement::ACCEPT],
+            Self::Between(from, to) => {
+                vec![within(Field::Source, from), within(Field::Destination, to), Statement::ACCEPT]
             }
-            Self::EstablishedPublished => "ct state established,related ct status dnat accept".to_owned(),
-            Self::Between(from, to) => format!("{0} saddr {from} {0} daddr {to} accept", ip(to)),
-            Self::SkipClusterIps(range) => format!("ct original {} daddr {range} return", ip(range)),
-            Self::PublishedTo(range) => format!("{} daddr {range} ct status dnat accept", ip(range)),
-            Self::PublishedMasqueraded => {
-                format!("meta mark and {MASQUERADE_MARK} != 0 ct status dnat accept")
-            }
-            Self::Skip => "return".to_owned(),
-            Self::Matching(matches, then) => {
-                matches.iter().map(|one| one.nft() + " ").chain([then.nft()]).collect()
-            }
+            Self::SkipClusterIps(range) => vec![within(Field::OriginalDestination, range), Statement::RETURN],
+            Self::PublishedTo(range) => vec![within(Field::Destination, range), IsDnat, Statement::ACCEPT],
+            Self::PublishedMasqueraded => vec![Statement::Marked(MASQUERADE_MARK), IsDnat, Statement::ACCEPT],
+            Self::Skip => vec![Statement::RETURN],
+            Self::Matching(matches, then) => matches.iter().map(Match::nft).chain(then.nft()).collect(),
         }
     }
 }
@@ -137,6 +138,7 @@ impl Exception {
 pub(super) mod tests {
     use super::*;
     use expect_test::expect;
+    use isopod_netfilter::nftables::rule_text;
 
     pub(in crate::firewall) fn ranges(direct_nodes: &[&str]) -> Ranges {
         Ranges {
@@ -177,6 +179,6 @@ pub(super) mod tests {
             ip6 daddr fd42::/48 ct status dnat accept
             meta mark and 0x4000 != 0 ct status dnat accept
         "#]]
-        .assert_eq(&lines(&ranges, Family::Inet, Hook::Forward, Exception::nft));
+        .assert_eq(&lines(&ranges, Family::Inet, Hook::Forward, |rule| rule_text(&rule.nft())));
     }
 }

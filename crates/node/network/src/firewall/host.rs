@@ -1,6 +1,6 @@
-//! Finds the tables of the host's firewalls, and changes each with the program that suits it.
+//! Finds the tables of the host's firewalls, and changes each in the way that suits it.
 
-use super::exceptions::Ranges;
+use super::exceptions::{Exception, Ranges};
 use super::firewalld::{self, TrustedZone};
 use super::iptables;
 use super::plan::{self, Step};
@@ -8,7 +8,7 @@ use super::program::FirewallError;
 use super::ufw;
 use isopod_netfilter::monitor::OWN_PREFIX;
 use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
-use isopod_netfilter::nft;
+use isopod_netfilter::nftables::{Action, Script, Statement};
 use isopod_netfilter::ruleset::{self, Family, Hook, Table};
 use std::io::ErrorKind;
 
@@ -99,38 +99,47 @@ async fn sync_table(backend: Backend, table: &Table, ranges: &Ranges) -> Result<
     } else if backend == Backend::IptablesLegacy {
         iptables::apply(variant, table, &steps).await?;
     } else if !iptables::is_iptables_nft(table) || !apply_with_iptables(table, &steps).await? {
-        nft::apply(&nft_script(&name, &steps)).await?;
+        isopod_netfilter::apply(&mut Netlink::default(), script(table, &steps)).await?;
     }
     tracing::info!(table = name, ?backend, "updated the pod network's rules in the host firewall");
     Ok(())
 }
 
-/// False if iptables is not installed or cannot read the table, which then is not its own.
+/// False if the table is not that of iptables: iptables cannot read it, or is not installed and wrote none of its rules.
 async fn apply_with_iptables(table: &Table, steps: &[Step<'_>]) -> Result<bool, FirewallError> {
+    // In a container that shares the host's network, iptables may be missing although the host uses it.
+    let has_extension = table.chains.iter().flat_map(|chain| &chain.rules).any(|rule| rule.has_extension);
+    let only_removes = steps.iter().all(|step| matches!(step, Step::Unlink { .. } | Step::Remove { .. }));
     match iptables::apply("nft", table, steps).await {
-        Err(error) if error.is_not_installed() => Ok(false),
+        Err(error) if error.is_not_installed() && (only_removes || !has_extension) => Ok(false),
         Err(FirewallError::Refused { message, .. }) if message.contains("incompatible") => Ok(false),
         other => other.map(|()| true),
     }
 }
 
-fn nft_script(table: &str, steps: &[Step<'_>]) -> String {
-    let line = |step: &Step<'_>| match step {
-        Step::Fill { own, rules, stamp } => {
-            let add = format!("add rule {table} {own}");
-            let rules: String = rules.iter().map(|rule| format!("{add} {}\n", rule.nft())).collect();
-            format!(
-                "add chain {table} {own}\nflush chain {table} {own}\n{rules}{add} return comment \"{stamp}\"\n"
-            )
+fn script(table: &Table, steps: &[Step<'_>]) -> Script {
+    let mut script = Script::default();
+    let mut table = script.table(table.family, table.name.clone());
+    for step in steps {
+        match *step {
+            Step::Fill { own, ref rules, ref stamp } => {
+                table.chain(own, Vec::new());
+                table.push(Action::FlushChain(own.into()));
+                let last = vec![Statement::RETURN, Statement::Comment(stamp.clone())];
+                table.rules(own, rules.iter().map(Exception::nft).chain([last]).collect());
+            }
+            Step::Unlink { chain, handle, .. } => table.push(Action::DeleteRule(chain.into(), handle)),
+            Step::Link { own, chain, before: Some((_, handle)) } => {
+                table.push(Action::InsertRule(chain.into(), handle, vec![Statement::jump(own)]));
+            }
+            Step::Link { own, chain, before: None } => table.rules(chain, vec![vec![Statement::jump(own)]]),
+            Step::Remove { own } => {
+                table.push(Action::FlushChain(own.into()));
+                table.push(Action::DeleteChain(own.into()));
+            }
         }
-        Step::Unlink { chain, handle, .. } => format!("delete rule {table} {chain} handle {handle}\n"),
-        Step::Link { own, chain, before: Some((_, handle)) } => {
-            format!("insert rule {table} {chain} handle {handle} jump {own}\n")
-        }
-        Step::Link { own, chain, before: None } => format!("add rule {table} {chain} jump {own}\n"),
-        Step::Remove { own } => format!("flush chain {table} {own}\ndelete chain {table} {own}\n"),
-    };
-    steps.iter().map(line).collect()
+    }
+    script
 }
 
 fn hint(backend: Backend, table: &Table) -> Option<String> {
@@ -158,6 +167,48 @@ fn hint(backend: Backend, table: &Table) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::firewall::exceptions::tests::ranges;
+    use crate::firewall::ufw::{Match, UserRule};
+    use isopod_testkit::netns::{isolated, run};
+    use isopod_testkit::nft;
+
+    /// In network namespaces, which needs root.
+    #[test]
+    fn the_kernel_gets_what_nft_makes_of_the_text() {
+        let mut ranges = ranges(&["192.0.2.7", "2001:db8::7"]);
+        ranges.pods.push("fd42::/47".parse().unwrap());
+        ranges.services.push("fd43::/112".parse().unwrap());
+        let matches = vec![
+            Match::Interface("eth+".into()),
+            Match::Protocol("tcp".into()),
+            Match::Source("192.0.2.0/25".parse().unwrap()),
+            Match::Destination("192.0.2.1/32".parse().unwrap()),
+            Match::SourcePorts(1, 1_023),
+            Match::DestinationPorts(80, 80),
+        ];
+        let ufw = [UserRule { matches, is_allow: false }];
+        let states = |apply: fn(Script)| {
+            nft::load(
+                "table inet host {
+                    chain incoming { type filter hook input priority 0; tcp dport 22 accept; reject; }
+                    chain through { type filter hook forward priority 0; policy drop; }
+                }",
+            );
+            [&ranges, &Ranges::default()].map(|ranges| {
+                let table = nft::block_on(Netlink::default().with(filter_tables)).unwrap().remove(0);
+                apply(script(&table, &plan::steps(&table, ranges, &ufw)));
+                let listing = run("nft list ruleset");
+                isolated(|| nft::load(&listing));
+                nft::state()
+            })
+        };
+        let real = isolated(|| states(|script| nft::load(&script.to_string())));
+        let own = isolated(|| {
+            states(|script| nft::block_on(isopod_netfilter::apply(&mut Netlink::default(), script)).unwrap())
+        });
+        assert_eq!(own, real);
+        assert_eq!(own.map(|state| state.matches("jump ISOPOD-").count()), [2, 0]);
+    }
 
     #[test]
     fn the_hint_names_the_firewall_and_its_command() {

@@ -6,6 +6,7 @@
 use super::exceptions::{Exception, Ranges};
 use super::firewalld;
 use super::ufw::UserRule;
+use isopod_netfilter::nftables::rule_text;
 use isopod_netfilter::ruleset::{Chain, Condition, Hook, Rule, Table, Verdict};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -77,7 +78,7 @@ pub(super) fn denying_chain(table: &Table, hook: Hook) -> Option<&Chain> {
 /// Identifies a list of rules, which are too hard to compare once the kernel has compiled them.
 fn stamp(rules: &[Exception]) -> String {
     let mut hasher = DefaultHasher::new();
-    rules.iter().for_each(|rule| rule.nft().hash(&mut hasher));
+    rules.iter().for_each(|rule| rule_text(&rule.nft()).hash(&mut hasher));
     format!("isopod-{:016x}", hasher.finish())
 }
 

@@ -1,7 +1,7 @@
 //! Runs the programs of a host firewall.
 
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::NetlinkError;
-use isopod_netfilter::nft::NftError;
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
@@ -37,9 +37,9 @@ pub enum FirewallError {
     /// The ruleset cannot be listed.
     #[error("failed to list the nftables ruleset")]
     List(#[from] NetlinkError),
-    /// `nft` is missing or refused the rules.
+    /// The kernel refused the rules.
     #[error(transparent)]
-    Nft(#[from] NftError),
+    Nftables(#[from] NftablesError),
     /// The record of what was added to firewalld cannot be written.
     #[error("failed to record the changes to firewalld")]
     Record(#[source] io::Error),

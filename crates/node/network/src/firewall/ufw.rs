@@ -7,6 +7,8 @@
 use super::iptables;
 use super::program::FirewallError;
 use ipnet::IpNet;
+use isopod_netfilter::Family as IpFamily;
+use isopod_netfilter::nftables::{Constant, Field, Statement};
 use isopod_netfilter::ruleset::{Table, Verdict};
 
 /// The chains with the rules for incoming connections, for IPv4 and IPv6.
@@ -42,17 +44,25 @@ impl Match {
         }
     }
 
-    pub(super) fn nft(&self) -> String {
-        let ip = |range: &IpNet| if range.addr().is_ipv6() { "ip6" } else { "ip" };
-        match self {
-            Self::Interface(name) => format!("iifname \"{}\"", name.replace('+', "*")),
-            Self::Protocol(name) => format!("meta l4proto {name}"),
-            Self::Source(range) => format!("{} saddr {range}", ip(range)),
-            Self::Destination(range) => format!("ct original {} daddr {range}", ip(range)),
-            Self::SourcePorts(first, last) => format!("ct original proto-src {first}-{last}"),
-            Self::DestinationPorts(first, last) => format!("ct original proto-dst {first}-{last}"),
-        }
+    pub(super) fn nft(&self) -> Statement {
+        let (field, value) = match *self {
+            Self::Interface(ref name) => (Field::InputLink, Constant::Link(name.replace('+', "*"))),
+            Self::Protocol(ref name) => (Field::Protocol, Constant::Protocol(protocol_number(name))),
+            Self::Source(range) => (Field::Source(IpFamily::of(range.addr())), Constant::Cidr(range)),
+            Self::Destination(range) => {
+                (Field::OriginalDestination(IpFamily::of(range.addr())), Constant::Cidr(range))
+            }
+            Self::SourcePorts(first, last) => (Field::OriginalSourcePort, Constant::ports(first, last)),
+            Self::DestinationPorts(first, last) => (Field::OriginalPort, Constant::ports(first, last)),
+        };
+        Statement::is(field, value)
     }
+}
+
+/// Only protocols with ports can be published. Other names get a reserved number, which matches nothing.
+fn protocol_number(name: &str) -> u8 {
+    let known = isopod_netfilter::Protocol::ALL.into_iter().find(|protocol| protocol.word() == name);
+    known.map(isopod_netfilter::Protocol::number).or_else(|| name.parse().ok()).unwrap_or(u8::MAX)
 }
 
 /// ufw's rules in a table, up to the last that denies. `variant` is `legacy` or `nft`.

@@ -1,19 +1,10 @@
-//! Applies rules to the kernel: elements over netlink, everything else with `nft`.
-//!
-//! Nearly every Service change only adds and deletes elements, which costs one netlink message. Tables, chains, rules
-//! and sets are created with `nft`. It is also the fallback when the kernel rejects a message, so that Services still
-//! work on a kernel that expects another encoding.
-//!
-//! Rules stay text because a mistake in their binary form shows only in packet behaviour, and because loaded rules can
-//! be read back in the same syntax. A full ruleset that replaces an existing one is also text, so that chains are
-//! replaced in the same transaction. If none exists, as after a reboot, the elements follow over netlink.
+//! Applies kube-proxy's transactions to the kernel, and reads back what the kernel adds or loses.
 
-use crate::metrics::METRICS;
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::{Netlink, NetlinkError};
-use isopod_netfilter::nft::{self, NftError};
-use isopod_proxy_core::chains::AffinityChain;
 use isopod_proxy_core::input::{Family, Protocol};
-use isopod_proxy_core::{Change, Ruleset, Transaction, affinity, learning, netlink};
+use isopod_proxy_core::nftables::{Batch, Script};
+use isopod_proxy_core::{Change, Ruleset, Transaction, affinity, netlink, write_elements};
 
 /// Entries deleted from a map in one batch: about 100 KB.
 const BATCH_ELEMENTS: usize = 1_000;
@@ -22,71 +13,12 @@ const BATCH_ELEMENTS: usize = 1_000;
 #[derive(Default)]
 pub struct Kernel {
     netlink: Netlink,
-    /// Whether the fallback from netlink to `nft` has been logged.
-    pub(crate) refusal_told: bool,
 }
 
 impl Kernel {
     /// Applies a transaction. After an error, either nothing was applied or the kernel's state is unknown.
-    pub async fn apply(&mut self, change: &Transaction) -> Result<(), NftError> {
-        if change.is_empty() {
-            return Ok(());
-        }
-        if change.full && self.is_empty().await && nft::apply(&change.structure).await.is_ok() {
-            let batch = netlink::batch(&change.elements);
-            if change.elements.is_empty()
-                || self.netlink.with(move |channel| channel.ask(&batch, |_| {})).await.is_ok()
-            {
-                self.learn(&change.learning).await;
-                return Ok(());
-            }
-            // The script below replaces what was applied.
-        }
-        let mut refused = None;
-        if let Some(batch) = change.messages() {
-            match self.netlink.with(move |channel| channel.ask(&batch, |_| {})).await {
-                Ok(()) => return Ok(()),
-                Err(error) => refused = Some(error),
-            }
-        }
-        nft::apply(&change.text()).await?;
-        self.learn(&change.learning).await;
-        let Some(error) = refused else { return Ok(()) };
-        METRICS.netlink_refusals.inc();
-        if !std::mem::replace(&mut self.refusal_told, true) {
-            tracing::warn!(error = %error, source = ?std::error::Error::source(&error),
-                element = ?first_refused(&error, change),
-                "failed to apply Service change over netlink, fell back to the slower nft");
-        }
-        Ok(())
-    }
-
-    /// Adds the IPv6 session affinity rules. If that fails, clients are served without affinity.
-    async fn learn(&mut self, chains: &[AffinityChain]) {
-        if chains.is_empty() {
-            return;
-        }
-        let batch = learning::rules(chains);
-        if let Err(error) = self.netlink.with(move |channel| channel.ask(&batch, |_| {})).await {
-            tracing::warn!(error = %error, source = ?std::error::Error::source(&error),
-                "failed to set up IPv6 session affinity, continuing without it");
-        }
-    }
-
-    /// Whether none of the proxy's tables exists.
-    async fn is_empty(&mut self) -> bool {
-        let tables = [self.has_table(Family::V4).await, self.has_table(Family::V6).await];
-        tables.iter().all(|there| matches!(there, Ok(false)))
-    }
-
-    /// Whether the proxy's table exists in a family.
-    pub(crate) async fn has_table(&mut self, family: Family) -> Result<bool, NetlinkError> {
-        let request = netlink::get_chain(family, "nat-prerouting");
-        match self.netlink.with(move |channel| channel.ask(&request, |_| {})).await {
-            Ok(()) => Ok(true),
-            Err(error) if error.is_not_found() => Ok(false),
-            Err(error) => Err(error),
-        }
+    pub async fn apply(&mut self, change: &Transaction) -> Result<(), NftablesError> {
+        isopod_netfilter::apply(&mut self.netlink, change.script()).await
     }
 
     /// Whether the rules that all Service traffic passes exist. `nft flush table` leaves the chains but empties them.
@@ -133,7 +65,7 @@ fn delete(
     mut apply: impl FnMut(&[u8]) -> Result<(), NetlinkError>,
 ) -> Result<(), NetlinkError> {
     while !elements.is_empty() {
-        let refused = match apply(&netlink::batch(&elements)) {
+        let refused = match apply(&one_by_one(&elements)) {
             Err(NetlinkError::Refused(refused)) if refused.iter().all(|r| r.is_not_found()) => refused,
             other => return other,
         };
@@ -147,9 +79,11 @@ fn delete(
     Ok(())
 }
 
-fn first_refused(error: &NetlinkError, change: &Transaction) -> Option<Change> {
-    let NetlinkError::Refused(all) = error else { return None };
-    change.elements.get(all.first()?.sequence as usize).copied()
+/// A batch in which the message with sequence number `n` carries change `n`.
+fn one_by_one(changes: &[Change]) -> Vec<u8> {
+    let mut script = Script::default();
+    changes.chunks(1).for_each(|change| write_elements(&mut script, change));
+    Batch::new(&script).commit()
 }
 
 #[cfg(test)]
@@ -158,8 +92,10 @@ mod tests {
     use isopod_netfilter::netlink::Refusal;
     use isopod_proxy_core::input::{Endpoint, NodePortAddresses, NodeView, Service, ServicePort};
     use isopod_proxy_core::model::{Key, Tuple, Value};
+    use isopod_proxy_core::nftables::{Action, TableFamily};
     use isopod_proxy_core::plan;
     use isopod_testkit::netns::{isolated, run};
+    use isopod_testkit::nft;
     use std::net::IpAddr;
 
     fn service(last: u8, protocol: Protocol) -> Service {
@@ -179,12 +115,8 @@ mod tests {
     }
 
     /// Elements of every kind in both families, with the sets and chains they need.
-    fn everything() -> Transaction {
-        let view = NodeView {
-            families: vec![Family::V4, Family::V6],
-            node_port_addresses: NodePortAddresses::Only(vec![[192, 0, 2, 1].into(), [0xfd00; 8].into()]),
-            ..NodeView::default()
-        };
+    fn everything(view: NodeView) -> Transaction {
+        let view = NodeView { families: vec![Family::V4, Family::V6], ..view };
         let mut rules = Ruleset::new(view.clone());
         let mut remembered = Vec::new();
         for (n, protocol) in (1..).zip(Protocol::ALL) {
@@ -223,112 +155,53 @@ mod tests {
         all
     }
 
-    /// The kernel's rules as `nft` reads them, without the order of elements, which is the kernel's own.
-    fn listing() -> Vec<Vec<String>> {
-        let text = run("nft list ruleset");
-        let words = |block: &str| -> Vec<String> {
-            let mut words: Vec<_> = block.split([',', '\n', '{', '}']).map(|w| w.trim().to_owned()).collect();
-            words.sort();
-            words
-        };
-        text.split("\n\t}").map(words).collect()
+    /// Views that between them lead to every kind of rule.
+    fn views() -> [NodeView; 3] {
+        let cidrs =
+            |all: &[&str]| -> Vec<ipnet::IpNet> { all.iter().map(|one| one.parse().unwrap()).collect() };
+        let only = NodePortAddresses::Only(vec![[192, 0, 2, 1].into(), [0xfd00; 8].into()]);
+        let within = cidrs(&["0.0.0.0/7", "192.0.2.9/32", "240.0.0.0/4", "fd00::/8", "2001:db8::/33"]);
+        [
+            NodeView {
+                cluster_cidrs: cidrs(&["10.42.0.0/16", "fd42::/47"]),
+                service_cidrs: cidrs(&["10.43.0.0/17", "fd43::/112"]),
+                node_port_addresses: only,
+                ..NodeView::default()
+            },
+            NodeView {
+                cluster_cidrs: cidrs(&["10.42.0.0/16", "10.41.0.0/16", "10.50.0.0/16"]),
+                node_port_addresses: NodePortAddresses::Within(within),
+                is_slot_in_priority: true,
+                ..NodeView::default()
+            },
+            NodeView { pod_interface: Some("cali*".into()), masquerade_bit: 31, ..NodeView::default() },
+        ]
     }
 
-    async fn by_netlink(elements: &[Change]) {
-        let batch = netlink::batch(elements);
-        Netlink::default().with(move |channel| channel.ask(&batch, |_| {})).await.unwrap();
+    fn apply(script: &Script) {
+        nft::block_on(isopod_netfilter::apply(&mut Netlink::default(), script.clone())).unwrap();
     }
 
-    async fn by_text(elements: &[Change]) {
-        let change = Transaction { elements: elements.to_vec(), ..Transaction::default() };
-        nft::apply(&change.text()).await.unwrap();
-    }
-
-    /// Runs a test on the elements, whose sets and chains are there; in a network namespace, which needs root.
-    fn check<T: Send>(test: impl AsyncFnOnce(&[Change]) -> T + Send) -> T {
-        isolated(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-            runtime.block_on(async {
-                let Transaction { structure, elements, .. } = everything();
-                nft::apply(&structure).await.unwrap();
-                test(&elements).await
-            })
-        })
-    }
-
+    /// In network namespaces, which needs root.
     #[test]
-    fn netlink_puts_in_what_text_puts_in() {
-        let empty = check(async |_| listing());
-        let deletions = |all: &[Change]| all.iter().map(|c| Change::Delete(*c.key())).collect::<Vec<_>>();
-        let text = check(async |all| {
-            by_text(all).await;
-            let full = listing();
-            by_netlink(&deletions(all)).await;
-            assert_eq!(listing(), empty);
-            full
-        });
-        let netlink = check(async |all| {
-            by_netlink(all).await;
-            let full = listing();
-            by_text(&deletions(all)).await;
-            assert_eq!(listing(), empty);
-            full
-        });
-        assert_eq!(netlink, text);
-        for (full, empty) in text.iter().zip(&empty) {
-            let is_set = full.iter().any(|word| word.starts_with("set ") || word.starts_with("map "));
-            assert!(!is_set || full.len() > empty.len(), "no element of this kind was tried: {full:?}");
+    fn the_kernel_gets_what_nft_makes_of_the_text() {
+        for view in views() {
+            let all = everything(view);
+            let mut full = all.script();
+            isolated(|| {
+                apply(&full);
+                assert!(run("nft list chain ip6 isopod-proxy learn-tcp-10").contains("update @affinity-tcp"));
+            });
+            // `nft` 1.0.6 runs out of registers for the rule that records IPv6 affinity. The packet tests cover it.
+            full.commands.retain(|command| {
+                let learns =
+                    matches!(&command.action, Action::AddRule(chain, _) if chain.starts_with("learn-"));
+                !learns || command.table.family == TableFamily::Ip
+            });
+            let elements = all.elements.iter().map(|change| Change::Delete(*change.key())).collect();
+            let deletion = Transaction { elements, ..Transaction::default() }.script();
+            nft::assert_equivalent(&[full.clone(), deletion, full], apply);
         }
-    }
-
-    #[test]
-    fn a_refused_batch_changes_nothing_and_says_why() {
-        check(async |all| {
-            by_netlink(all).await;
-            let before = listing();
-            let mut elements = vec![Change::Delete(*all[0].key()), Change::Delete(*all[1].key())];
-            elements.push(elements[0]);
-            let batch = netlink::batch(&elements);
-            let result = Netlink::default().with(move |channel| channel.ask(&batch, |_| {})).await;
-            let Err(NetlinkError::Refused(refused)) = result else { panic!("{result:?}") };
-            assert_eq!(
-                refused.iter().map(|r| (r.sequence, r.is_not_found())).collect::<Vec<_>>(),
-                [(2, true)]
-            );
-            assert_eq!(listing(), before);
-        });
-    }
-
-    #[test]
-    fn a_change_larger_than_the_usual_send_buffer() {
-        check(async |_| {
-            let ip = |n: u32| Key::ClusterIp(IpAddr::V4((0x0a2c_0000 + n).into()));
-            let many: Vec<_> = (0..20_000).map(|n| Change::Add(ip(n), Value::Unit)).collect();
-            by_netlink(&many).await;
-            assert_eq!(run("nft list set ip isopod-proxy cluster-ips").matches("10.44.").count(), many.len());
-        });
-    }
-
-    #[test]
-    fn what_netlink_refuses_goes_by_nft() {
-        // A socket that leads to another namespace, where our table is not.
-        let mut kernel = isolated(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            let mut kernel = Kernel::default();
-            assert!(!runtime.block_on(kernel.has_table(Family::V4)).unwrap());
-            kernel
-        });
-        check(async |all| {
-            let change = Transaction { elements: all.to_vec(), ..Transaction::default() };
-            kernel.apply(&change).await.unwrap();
-            assert!(kernel.refusal_told);
-            let there = listing();
-            // What nft refuses too is an error, and changes nothing.
-            let delete = Change::Delete(*all[0].key());
-            let twice = Transaction { elements: vec![delete, delete], ..Transaction::default() };
-            assert!(matches!(kernel.apply(&twice).await, Err(NftError::Refused(_))));
-            assert_eq!(listing(), there);
-        });
     }
 
     #[test]
@@ -348,7 +221,7 @@ mod tests {
                 .into_iter();
         let result = delete(all.clone(), |batch| {
             let (ports, answer) = answers.next().expect("no more attempts");
-            assert_eq!(batch, netlink::batch(&ports.into_iter().map(element).collect::<Vec<_>>()));
+            assert_eq!(batch, one_by_one(&ports.into_iter().map(element).collect::<Vec<_>>()));
             answer
         });
         assert!(result.is_ok() && answers.next().is_none());

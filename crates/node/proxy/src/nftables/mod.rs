@@ -4,6 +4,7 @@
 //! process exits, so a restart does not interrupt connections.
 
 mod kernel;
+mod old_nft;
 mod own_ports;
 
 pub use kernel::Kernel;
@@ -11,6 +12,7 @@ pub use kernel::Kernel;
 use crate::backend::{Backend, Failure, SyncOutcome};
 use crate::tracked;
 use futures::future::BoxFuture;
+use isopod_netfilter::NftablesError;
 use isopod_netfilter::monitor::OwnTables;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service};
 use isopod_proxy_core::{Flows, Frontend, FrontendTable, Ruleset, Transaction, frontends, plan};
@@ -31,7 +33,8 @@ pub(crate) struct Nftables {
 }
 
 impl Nftables {
-    pub(crate) fn new(view: NodeView) -> Self {
+    pub(crate) async fn new(view: NodeView) -> Self {
+        let view = NodeView { is_slot_in_priority: old_nft::is_installed().await, ..view };
         let (rules, kernel) = (Ruleset::new(view), Kernel::default());
         let (own_ports, udp) = (OwnPorts::new(), FrontendTable::default());
         let tables = OwnTables::new(isopod_proxy_core::TABLE);
@@ -47,7 +50,15 @@ impl Nftables {
         let mut changes = 0;
         if !change.is_empty() {
             self.needs_full = true;
-            self.kernel.apply(&change).await?;
+            match self.kernel.apply(&change).await {
+                // Only whole tables can be replaced in several transactions.
+                Err(NftablesError::TooLarge(_)) if !change.full => {
+                    change = self.rules.render_full();
+                    self.rules.make_ahead(&mut change);
+                    self.kernel.apply(&change).await?;
+                }
+                other => other?,
+            }
             self.needs_full = false;
             if change.full {
                 self.tables.record(self.kernel.netlink()).await;
@@ -85,7 +96,8 @@ impl Nftables {
 
 impl Backend for Nftables {
     fn set_node(&mut self, view: NodeView) {
-        self.rules = Ruleset::new(view);
+        let is_slot_in_priority = self.rules.view().is_slot_in_priority;
+        self.rules = Ruleset::new(NodeView { is_slot_in_priority, ..view });
         self.needs_full = true;
     }
 
@@ -126,10 +138,5 @@ impl Backend for Nftables {
             }
             Ok(there)
         })
-    }
-
-    #[cfg(test)]
-    fn fell_back(&self) -> bool {
-        self.kernel.refusal_told
     }
 }

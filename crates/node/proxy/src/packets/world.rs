@@ -208,7 +208,6 @@ pub(super) fn check(mode: Mode, family: Family, test: impl AsyncFnOnce(World, &m
             let addresses = vec![ip("192.0.2.1")];
             proxier.set_node(NodeInfo { addresses, zone: None, eligible: true, ..NodeInfo::default() });
             test(world, &mut proxier).await;
-            assert!(!proxier.backend.fell_back(), "what netlink refused was left to nft");
         });
     });
 }
