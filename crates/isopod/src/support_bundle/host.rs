@@ -16,8 +16,7 @@ const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
 const DEFAULT_CONFIG: &str = "/etc/isopod.yaml";
 
 /// Files of the archive, and the commands that print them.
-const COMMANDS: [(&str, &str); 11] = [
-    ("rules/nftables.txt", "nft list ruleset"),
+const COMMANDS: [(&str, &str); 10] = [
     ("rules/iptables.txt", "iptables-save"),
     ("rules/ip6tables.txt", "ip6tables-save"),
     ("rules/iptables-legacy.txt", "iptables-legacy-save"),
@@ -46,6 +45,7 @@ const FILES: [&str; 8] = [
 pub(super) async fn state() -> Vec<(String, Result<String>)> {
     let version = crate::version::text();
     let mut entries = vec![("version.txt".to_owned(), Ok(version))];
+    entries.push(("rules/nftables.txt".to_owned(), nftables().await));
     for (name, command) in COMMANDS {
         entries.push((name.to_owned(), output(command).await));
     }
@@ -54,6 +54,14 @@ pub(super) async fn state() -> Vec<(String, Result<String>)> {
         entries.push((format!("host/{name}"), std::fs::read_to_string(path).map_err(anyhow::Error::from)));
     }
     entries
+}
+
+/// The listing of `nft` is easier to read than isopod's own, but a node does not need that program.
+async fn nftables() -> Result<String> {
+    match output("nft list ruleset").await {
+        Ok(listing) => Ok(listing),
+        Err(_) => Ok(isopod_network::check::ruleset().await?),
+    }
 }
 
 async fn output(line: &str) -> Result<String> {

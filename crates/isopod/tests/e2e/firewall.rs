@@ -1,12 +1,13 @@
-//! Nodes behind a host firewall, and nodes whose nftables ruleset is flushed.
+//! Nodes behind a host firewall, nodes whose nftables ruleset is flushed, and nodes without `nft`.
 //!
 //! The rules here are the defaults of Docker, ufw and firewalld in short. The VM tests run the real programs.
 
-use crate::{BUSYBOX, cluster_with, sandbox};
+use crate::{BUSYBOX, binary, cluster_with, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Agent, Cluster, Host, busybox, run, run_ok, until};
+use isopod_testkit::{Agent, Cluster, ClusterOptions, Host, busybox, run, run_ok, until};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -56,16 +57,6 @@ END";
 
 /// Prints the rules of all firewalls. It fails if iptables cannot read its own table.
 const ALL_RULES: &str = "for ipt in iptables-nft ip6tables-nft iptables-legacy ip6tables-legacy; do $ipt -S; done; nft list chains";
-
-/// Stands in for nft 1.0.2, which Debian does not have, by refusing what that version refuses.
-const OLD_NFT: &str = r#"#!/bin/sh
-case "$*" in *"-f -") ;; *) exec REAL "$@" ;; esac
-script=$(cat)
-case "$script" in *" . numgen "*)
-    echo "Error: can not use variable sized data types (integer) in concat expressions" >&2; exit 1 ;;
-esac
-printf '%s\n' "$script" | REAL "$@"
-"#;
 
 fn shell(host: &Host, script: &str) -> Result<String> {
     run_ok(host.command("sh").args(["-ec", script]))
@@ -210,26 +201,36 @@ fn pods_work_behind_firewalls_that_stay_closed() -> Result<()> {
     wait_for_jumps(&server, ALL_RULES, "ISOPOD-", 0)
 }
 
-#[test]
-fn flushed_tables_come_back_also_with_an_old_nft() -> Result<()> {
-    sandbox!();
-    let programs = tempfile::tempdir()?;
-    let (real, old) = (programs.path().join("real"), programs.path().join("old"));
-    run_ok(Command::new("cp").arg("/usr/sbin/nft").arg(&real))?;
-    std::fs::write(&old, OLD_NFT.replace("REAL", &real.to_string_lossy()))?;
-    std::fs::set_permissions(&old, std::fs::Permissions::from_mode(0o755))?;
-    run_ok(Command::new("mount").arg("--bind").arg(&old).arg("/usr/sbin/nft"))?;
+fn write_script(path: &Path, line: &str) -> Result<()> {
+    std::fs::write(path, format!("#!/bin/sh\n{line}\n"))?;
+    Ok(std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?)
+}
 
-    let mut cluster = cluster_with(&[])?;
-    let (distant, outside) = (cluster.lan.distant_host()?, cluster.lan.host()?);
-    let _agent = deploy(&cluster, distant)?;
+#[test]
+fn nodes_need_no_programs_and_flushed_tables_come_back() -> Result<()> {
+    sandbox!();
+    let (directory, programs) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let isopod = directory.path().join("isopod");
+    write_script(&isopod, &format!("PATH={} exec {} \"$@\"", programs.path().display(), binary().display()))?;
+    let mut cluster = Cluster::start(&isopod, &ClusterOptions::default())?;
+    cluster.import(&busybox(BUSYBOX)?.write(directory.path())?)?;
+    let (server, distant, outside) = (cluster.host.clone(), cluster.lan.distant_host()?, cluster.lan.host()?);
+    let _agent = deploy(&cluster, distant.clone())?;
     serve(&outside)?;
-    cluster.apply(
-        "---\n{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: web}, spec: {\
-         podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 8080}]}]}}",
-    )?;
+    let policy = |port: u16| {
+        cluster.apply(&format!(
+            "---\n{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: web}}, spec: {{\
+             podSelector: {{matchLabels: {{app: web}}}}, ingress: [{{ports: [{{port: {port}}}, {{port: 1}}]}}]}}}}"
+        ))
+    };
+    policy(2)?;
+    until("the policy is enforced", MINUTE, || {
+        ensure!(shell(&server, "nft list table ip isopod-policy")?.contains("to-10."));
+        is_closed(&outside, &format!("{}:8081", server.address))
+    })?;
+    policy(8080)?;
     let all_tables = || {
-        let tables = shell(&cluster.host, "nft list tables")?;
+        let tables = shell(&server, "nft list tables")?;
         for name in
             ["ip isopod-net", "bridge isopod-net", "ip isopod-proxy", "ip isopod-policy", "ip isopod-overlay"]
         {
@@ -241,14 +242,47 @@ fn flushed_tables_come_back_also_with_an_old_nft() -> Result<()> {
     // Shorter than the periodic checks, which must not be what restores them.
     let limit = Duration::from_secs(20);
     for _ in 0..2 {
-        shell(&cluster.host, "nft flush ruleset")?;
+        shell(&server, "nft flush ruleset")?;
         let flushed = Instant::now();
         until("all tables are back", limit, all_tables)?;
         println!("all tables were back after {:?}", flushed.elapsed());
     }
+    // The overlay's port is the administrator's to open.
+    let firewall = FIREWALLD.replace("ip saddr $PEER", "udp dport 8472 accept; ip saddr $PEER");
+    shell(&server, &format!("PEER={}\n{firewall}", distant.address))?;
+    wait_for_jumps(&server, "nft list table inet firewalld", "jump ISOPOD-", 2)?;
     everything_works(&cluster, &outside)?;
     let web = cluster.kubectl(&["get", "pod/web", "-o", "jsonpath={.status.podIP}"])?;
-    ensure!(shell(&cluster.host, "nft list map ip isopod-policy entering")?.contains(&web));
-    ensure!(shell(&cluster.host, "nft list chain ip isopod-proxy draw-tcp-4")?.contains("meta priority"));
+    ensure!(shell(&server, "nft list map ip isopod-policy entering")?.contains(&web));
+    shell(&server, "nft list ruleset | unshare --net nft -f -")?;
+
+    let check = run(&mut cluster.isopod_command(&["check"], &[]), None)?.out;
+    ensure!(
+        check.contains("ok       nftables") && check.contains("ok       kube-proxy mode nftables"),
+        "{check}"
+    );
+    let archive = directory.path().join("bundle.tar.gz");
+    cluster.isopod(&["support-bundle"], &["-o", &archive.to_string_lossy()])?;
+    let rules =
+        run_ok(Command::new("tar").args(["--wildcards", "-xzOf"]).arg(&archive).arg("*rules/nftables.txt"))?;
+    ensure!(
+        rules.contains("table ip isopod-proxy") && rules.contains(&format!(" : {web} . 8080")),
+        "{rules}"
+    );
+
+    // An `nft` that could not list `numgen` in a key gets rules without it.
+    cluster.terminate()?;
+    write_script(&programs.path().join("nft"), "echo 'nftables v1.0.2 (Lester Gooch)'")?;
+    cluster.launch()?;
+    until("the rules suit the old nft", MINUTE, || {
+        ensure!(shell(&server, "nft list chain ip isopod-proxy draw-tcp-4")?.contains("meta priority"));
+        curl(&outside, &format!("http://{}:30080/", server.address))
+    })?;
+
+    std::fs::remove_file(programs.path().join("nft"))?;
+    cluster.terminate()?;
+    cluster.isopod(&["down", "--purge"], &[])?;
+    let rules = shell(&server, "nft list ruleset")?;
+    ensure!(!rules.to_lowercase().contains("isopod") && rules.contains("firewalld"), "{rules}");
     Ok(())
 }
