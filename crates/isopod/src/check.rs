@@ -94,8 +94,8 @@ async fn proxy_mode(config: &Config) -> Finding {
         name: format!("kube-proxy mode {mode}"),
         problem: why.map(|error| format!("nftables cannot be used: {error}")),
         hint:
-            "Services use the userspace proxy, which is slower and hides client IPs from pods; for nftables: \
-             apt-get install nftables"
+            "Services use the userspace proxy, which is slower and hides client IPs from pods; nftables mode \
+             needs the kernel module nf_tables"
                 .into(),
         optional: true,
     }

@@ -63,8 +63,8 @@ fn pods_names_services_and_host_ports_without_nftables() -> Result<()> {
     contains(&status, "kube-proxy  userspace")?;
     contains(&status, "without nftables")?;
     let check = until("the checks pass", MINUTE, || cluster.isopod(&["check"], &[]))?;
-    contains(&check, "warning  nftables: nft refused")?;
-    contains(&check, "warning  kube-proxy mode userspace: nftables cannot be used: nft refused")?;
+    contains(&check, "warning  nftables: cannot reach nftables")?;
+    contains(&check, "warning  kube-proxy mode userspace: nftables cannot be used: cannot reach nftables")?;
 
     cluster.kill()?;
     cluster.launch()?;
