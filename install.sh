@@ -311,10 +311,11 @@ start() {
     [ -z "$server" ] || offer_token
     attempt "failed to reload systemd" systemctl daemon-reload
     echo "starting $unit"
-    restarted=yes began=$(date +%s.%6N) code=0
-    timeout --foreground "$seconds" systemctl restart "$unit" 2> /dev/null || code=$?
-    [ $code != 0 ] || return 0
-    [ $code = 124 ] || die "$unit failed to start: $(failure)"
+    restarted=yes began=$(date +%s.%N | sed 's/\.%*N*$//')
+    # In the background, so that a signal ends the wait.
+    timeout "$seconds" systemctl --no-ask-password restart "$unit" 2> /dev/null 9>&- &
+    if wait $!; then return; else code=$?; fi
+    [ $code -ge 124 ] || die "$unit failed to start: $(failure)"
     # A server of an HA cluster waits for quorum, which may take the installation of the next one.
     if [ -e "$data_dir/cluster.json" ] && [ -z "$was_installed" ]; then
         commit
@@ -393,9 +394,11 @@ install_release() {
     [ -n "$was_installed" ] || check_machine
     state=$(systemctl is-active "$unit") || true
     case $state in active | activating) was_running=yes ;; esac
+    # Without the installed binary there is no trial, and the service is restarted.
+    [ -e "$binary" ] || state=inactive
 
     put_files
-    if [ "$state" = active ] && [ -e "$binary" ] &&
+    if [ "$state" = active ] &&
         ! same "$work/isopod" "/proc/$(systemctl show --property MainPID --value "$unit")/exe"; then
         upgrade
     else
