@@ -39,7 +39,8 @@ fn machines() -> Result<()> {
     cluster.import(image)?;
     // A router lies between these and the server. That of the second lets nobody in.
     let hosts = [("node-2", cluster.lan.distant_host()?), ("node-3", cluster.lan.hidden_host()?)];
-    let agents = hosts.map(|(name, host)| Agent::join(&cluster, host, name, image));
+    let agents = hosts.into_iter().map(|(name, host)| Agent::join(&cluster, host, name, image));
+    let agents = agents.collect::<Result<Vec<_>>>()?;
     let mut pods = Vec::new();
     for node in ["node-1", "node-2", "node-3"] {
         let serve = format!("mkdir /tmp/www; echo {node} > /tmp/www/index.html; httpd -f -p 80 -h /tmp/www");
@@ -69,8 +70,7 @@ fn machines() -> Result<()> {
         ensure!(status.contains(by_wireguard), "{status}");
         Ok(())
     })?;
-    for agent in agents {
-        let agent = agent?;
+    for agent in &agents {
         let status = until("the agent is healthy", LIMIT, || {
             run_ok(agent.isopod("status").arg("--timeout-seconds=30"))
         })?;
