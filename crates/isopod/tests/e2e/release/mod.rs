@@ -84,7 +84,7 @@ fn a_release_is_complete_and_reproducible() -> Result<()> {
 
     let listed = shell(directory, "cd out; sha256sum --check SHA256SUMS | sed 's/: OK$//'")?;
     assert_eq!(listed, shell(directory, "ls out | grep -vx SHA256SUMS")?);
-    has("cat out/install.sh", &["\nDEFAULT_BASE_URL='http://127.0.0.1:8000/v1'\n"])?;
+    has("cat out/install.sh", &["\ndefault_url='http://127.0.0.1:8000/v1'\n"])?;
     let notices =
         ["\nglibc 2.", "\nlibseccomp 2.", "GNU LESSER GENERAL PUBLIC LICENSE", "\njs-yaml ", "\ntokio "];
     has("cat out/THIRD-PARTY-NOTICES", &notices)?;
