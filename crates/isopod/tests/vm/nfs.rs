@@ -1,4 +1,4 @@
-//! Volumes on the kernel NFS server. Container hosts may have neither the NFS server nor the client.
+//! Volumes, and a data directory, on the kernel NFS server. Container hosts may have neither the NFS server nor the client.
 
 use super::{binary, boot, expect, kubectl, sections};
 use anyhow::{Context, Result, ensure};
@@ -44,5 +44,6 @@ fn pods_keep_files_on_an_nfs_server() -> Result<()> {
     is("server-back", &["ended", "row"])?;
     // What is on the server is not the cluster's to remove.
     is("clean", &["row"])?;
+    is("data-dir", &["snapshotter native", "written", "1"])?;
     is("end", &[])
 }

@@ -228,9 +228,11 @@ impl ImageStore {
 
     fn busy_file(&self) -> Result<(File, std::path::PathBuf), Error> {
         let path = self.root.join("images/busy");
+        // NFS grants a shared lock only on a file that is open for reading.
         let file = File::options()
             .create(true)
             .truncate(false)
+            .read(true)
             .write(true)
             .mode(0o600)
             .open(&path)
