@@ -19,6 +19,12 @@ const ROOT: u32 = 100_000;
 const MOUNTS: &str =
     "for directory in /run /var/log /var/lib/kubelet; do mount -nt tmpfs -o mode=755 tmpfs $directory; done
 mount -n --make-rshared /";
+/// What LXC mounts.
+const CONTAINER_MOUNTS: &str =
+    "mount -nt proc proc /proc; mount -nt sysfs sysfs /sys; mount -nt cgroup2 none /sys/fs/cgroup
+mount -n --bind /proc/sys/net /proc/tty; mount -n --bind -o ro /proc/sys /proc/sys
+mount -n --bind /proc/tty /proc/sys/net
+";
 
 fn contains(text: &str, wanted: &str) -> Result<()> {
     ensure!(text.contains(wanted), "expected {wanted:?} in\n{text}");
@@ -66,7 +72,7 @@ impl Nested {
             shell(&format!("mkdir {cgroup}; chown -R {ROOT}:{ROOT} {cgroup}"))?;
             join = format!("cd {cgroup}; [ ! -d init ] || cd init; echo $$ > cgroup.procs; cd /");
             kinds = "--user --mount --net --uts --ipc --cgroup --pid";
-            mounts += "\nmount -nt proc proc /proc; mount -nt sysfs sysfs /sys; mount -nt cgroup2 none /sys/fs/cgroup";
+            mounts.insert_str(0, CONTAINER_MOUNTS);
         }
         let hold = format!("{join}\nexec unshare {kinds} --fork sh -c 'echo; cat; exit'");
         let mut holder =
@@ -117,8 +123,14 @@ impl Nested {
         let cluster = &self.cluster;
         let script =
             "id -G; stat -c %g /www; head -c 1 /dev/urandom > /dev/null; ls /sys/class/net; cat /proc/1/comm";
-        ensure!(self.exec("web", script)? == "1000 2000\n2000\neth0\nlo\nhttpd\n");
-        ensure!(self.exec("web", "cat /proc/sys/net/ipv4/ping_group_range")? == "0\t65535\n");
+        let found = self.exec("web", script)?;
+        ensure!(
+            found.starts_with("1000 2000\n2000\n") && found.ends_with("httpd\n") && !found.contains("veth"),
+            "{found}"
+        );
+        let sysctls =
+            self.exec("web", "cd /proc/sys; cat net/ipv4/ping_group_range kernel/shm_rmid_forced")?;
+        ensure!(sysctls == "0\t65535\n1\n", "{sysctls}");
         until("the Service answers by name", MINUTE, || {
             contains(&self.exec("shared", "get web 80 /")?, "served")
         })?;

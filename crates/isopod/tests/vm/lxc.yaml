@@ -3,8 +3,6 @@ kind: Pod
 metadata: {name: limits}
 spec:
   terminationGracePeriodSeconds: 1
-  securityContext:
-    sysctls: [{name: kernel.shm_rmid_forced, value: "1"}]
   containers:
   - name: main
     image: test.local/busybox:1

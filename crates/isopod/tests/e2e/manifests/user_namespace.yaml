@@ -3,7 +3,11 @@ kind: Pod
 metadata: {name: web, labels: {app: web}}
 spec:
   terminationGracePeriodSeconds: 1
-  securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 2000}
+  securityContext:
+    runAsUser: 1000
+    runAsGroup: 1000
+    fsGroup: 2000
+    sysctls: [{name: kernel.shm_rmid_forced, value: "1"}]
   containers:
   - name: web
     image: BUSYBOX
