@@ -16,7 +16,6 @@ Release: 1
 Summary: Kubernetes in one static binary
 License: Apache-2.0
 AutoReqProv: no
-Requires: nftables
 
 %description
 A whole cluster of one node or of many: API server, scheduler, controllers,

@@ -24,7 +24,7 @@ for program in systemctl isopod; do
     chmod 755 root/sbin/$program
 done
 if [ $format = deb ]; then
-    manager() { dpkg --root="$root" --log=/dev/null --force-depends --refuse-downgrade "$@" >&2; }
+    manager() { dpkg --root="$root" --log=/dev/null --refuse-downgrade "$@" >&2; }
     install=--install remove=--remove
 else
     manager() { rpm --root="$root" --dbpath=/var/lib/rpm --nodeps "$@" >&2; }
