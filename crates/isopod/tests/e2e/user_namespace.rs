@@ -64,7 +64,8 @@ impl Nested {
     fn start(confinement: Confinement) -> Result<Self> {
         let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
         let directory = cluster.directory.path().to_owned();
-        std::os::unix::fs::chown(&directory, Some(ROOT), Some(ROOT))?;
+        // kubectl would create `.kube` as the host's root, and `isopod down` reads it.
+        shell(&format!("cd {}; mkdir .kube; chown -R {ROOT}:{ROOT} .", directory.display()))?;
         let (mut join, mut kinds, mut mounts) =
             (String::new(), "--user --mount --net --uts", MOUNTS.to_owned());
         if confinement == Confinement::Container {
@@ -125,7 +126,9 @@ impl Nested {
             "id -G; stat -c %g /www; head -c 1 /dev/urandom > /dev/null; ls /sys/class/net; cat /proc/1/comm";
         let found = self.exec("web", script)?;
         ensure!(
-            found.starts_with("1000 2000\n2000\n") && found.ends_with("httpd\n") && !found.contains("veth"),
+            found.starts_with("1000 2000\n2000\n")
+                && found.ends_with("httpd\n")
+                && !found.contains("isopod0"),
             "{found}"
         );
         let sysctls =
@@ -138,7 +141,7 @@ impl Nested {
         contains(&run_ok(cluster.host.command("curl").args(["-sf", "--max-time", "9", &url]))?, "served")?;
         // A privileged pod in the node's namespaces sees its processes and links, and can mount.
         let node = self.exec("host", "ps; ls /sys/class/net /dev/mqueue; mount -t tmpfs tmpfs /root")?;
-        ["isopod server", "veth"].iter().try_for_each(|wanted| contains(&node, wanted))?;
+        ["isopod server", "isopod0"].iter().try_for_each(|wanted| contains(&node, wanted))?;
         ensure!(
             self.exec("shared", "! mount -t tmpfs tmpfs /root 2> /dev/null && ls /sys/firmware")?.is_empty()
         );
