@@ -91,6 +91,11 @@ impl Process {
     /// Asks the process to stop and waits; after `patience` it is killed.
     pub(crate) fn stop(&self, patience: Duration) {
         self.signal_and_wait(Signal::SIGTERM, patience);
+        self.kill();
+    }
+
+    /// Kills the process and waits for it to exit.
+    pub(crate) fn kill(&self) {
         if self.alive() {
             self.signal_and_wait(Signal::SIGKILL, Duration::from_secs(5));
         }

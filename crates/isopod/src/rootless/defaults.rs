@@ -12,6 +12,7 @@ use std::ffi::OsString;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 
+const FLAG: &str = "rootless";
 /// Flags about addresses that other machines reach, of which the node has none.
 const UNSUPPORTED: [&str; 5] = ["bind-address", "node-ip", "api-vip", "server", "cluster-init"];
 
@@ -83,7 +84,7 @@ fn complete(given: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
     let flags = merged(given.clone())?;
     let directory = data_dir_of(&flags);
     let state = directory.as_deref().and_then(StateDir::open);
-    let is_implied = state.is_some() && !flags.values.0.contains_key("rootless") && !flags.args.disable_agent;
+    let is_implied = state.is_some() && !flags.values.0.contains_key(FLAG) && !flags.args.disable_agent;
     if !flags.args.rootless.rootless && !is_implied {
         return Ok(given);
     }
@@ -102,7 +103,7 @@ fn complete(given: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
     };
     let ParsedFlags { mut values, locations, .. } = flags;
     for (name, default) in [
-        ("rootless", Some("true".into())),
+        (FLAG, Some("true".into())),
         ("data-dir", Some(directory)),
         ("run-dir", run_dir.or(Some(RUN_DIR.into()))),
         ("private-registry", config("registries.yaml")),

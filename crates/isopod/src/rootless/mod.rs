@@ -15,6 +15,7 @@ mod helper;
 mod ids;
 mod mounts;
 mod namespaces;
+mod orphans;
 mod pasta;
 mod ports;
 mod resolver;
@@ -124,6 +125,7 @@ fn create(state: &StateDir, flags: &ServerArgs, resolv_conf: &str) -> Result<()>
     let (mapping, pasta) = (IdMapping::of_this_user()?, pasta::find()?);
     // They are attached to namespaces that are gone.
     helper::stop(&state.helpers());
+    orphans::kill(state)?;
     let scope = cgroup::create_scope();
     let holder = Holder::start(&mapping, scope.is_some())?;
     let process = holder.process();
@@ -134,6 +136,7 @@ fn create(state: &StateDir, flags: &ServerArgs, resolv_conf: &str) -> Result<()>
     pasta::start(&pasta, state, process)?;
     namespaces::join(process)?;
     mounts::set_up(state.path(), scope.is_some())?;
+    orphans::mark(state)?;
     resolver::install(resolv_conf)?;
     state.record(HelperKind::Holder, process)?;
     holder.keep()
@@ -193,6 +196,8 @@ fn join_or_create(directories: &Directories) -> Result<Vec<Process>> {
     if let Some(member) = state.member() {
         namespaces::join(member)?;
     } else {
+        helper::stop(&state.helpers());
+        orphans::kill(&state)?;
         // These namespaces end with the command.
         let holder = Holder::start(&IdMapping::of_this_user()?, false)?;
         namespaces::join(holder.process())?;

@@ -5,7 +5,7 @@ mod account;
 use crate::{BUSYBOX, binary, sandbox};
 use account::{ANSWER, Account, UID, serve_dns};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Host, busybox, run, run_ok, until};
+use isopod_testkit::{Host, busybox, eventually, run, run_ok, until};
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::process::Command;
@@ -28,6 +28,12 @@ fn exec(user: &Account, pod: &str, script: &str) -> Result<String> {
 
 fn curl(from: &Host, address: &str) -> Result<String> {
     run_ok(from.command("curl").args(["-sS", "--max-time", "3", address]))
+}
+
+fn kill(user: &Account, pid_file: &str) -> Result<()> {
+    let pid = user.pid(pid_file)?;
+    user.run(&format!("kill -KILL {pid}"))?;
+    eventually("the process exits", MINUTE, || fs::metadata(format!("/proc/{pid}")).is_err())
 }
 
 fn nothing_runs(user: &Account) -> Result<()> {
@@ -59,7 +65,7 @@ fn an_ordinary_user_runs_a_cluster() -> Result<()> {
     user.kubectl(&["wait", "--for=condition=Ready", "pods", "--all", "--timeout=60s"])?;
 
     prints("logs", "1234", || user.kubectl(&["logs", "web"]))?;
-    prints("a Service by its name", PAGE, || exec(&user, "web", "get web 80 /"))?;
+    prints("a Service by its name", PAGE, || exec(&user, "web", "get web.default 80 /"))?;
     for pod in ["web", "on-node"] {
         prints("a name from the host's resolver", ANSWER, || {
             exec(&user, pod, "nslookup -type=a a.example.")
@@ -79,6 +85,11 @@ fn an_ordinary_user_runs_a_cluster() -> Result<()> {
     user.run("isopod down")?;
     nothing_runs(&user)?;
     ensure!(user.run("isopod image list")?.contains(BUSYBOX));
+    user.run("isopod up --ignore-checks")?;
+    prints("the volume after a stop", "started\nstarted\n", || exec(&user, "web", "cat /data/own/starts"))?;
+    // Without these two, the containers are in namespaces that no command can enter.
+    kill(&user, "server.pid")?;
+    kill(&user, "rootless/holder.pid")?;
     user.run("isopod down --purge")?;
     nothing_runs(&user)?;
     ensure!(!user.data_dir().exists() && !user.path("run/isopod").exists(), "a directory is left");
@@ -119,15 +130,9 @@ fn only_other_machines_are_reached(user: &Account, outside: &Host) -> Result<()>
 
 /// Containers and their ports outlive the server. Its next start replaces pasta and the published ports.
 fn restart(user: &Account) -> Result<()> {
-    let (server, pasta) = (user.pid("server.pid")?, user.pid("rootless/pasta.pid")?);
-    user.run(&format!("kill -KILL {server}"))?;
+    kill(user, "server.pid")?;
     ensure!(curl(&user.host, "127.0.0.1:30080")? == PAGE);
-    user.run(&format!("kill -KILL {pasta}"))?;
-    until("both have exited", MINUTE, || {
-        let states = run(Command::new("ps").args(["-o", "stat=", &server, &pasta]), None)?.out;
-        ensure!(states.is_empty(), "{states}");
-        Ok(())
-    })?;
+    kill(user, "rootless/pasta.pid")?;
     user.run("env -u XDG_RUNTIME_DIR isopod up --publish 8081:80")?;
     prints("the new port", PAGE, || curl(&user.host, "127.0.0.1:8081"))?;
     ensure!(curl(&user.host, "127.0.0.1:8080").is_err(), "the old port is still published");
