@@ -50,6 +50,7 @@ fn things_go_where_contributing_says() {
         .collect();
 
     let (_, section) = page.split_once("## Where things go").expect("the section");
+    let section = section.split_once("\n## ").map_or(section, |(own, _)| own);
     let rows: Vec<&str> = section.lines().filter(|line| line.starts_with('|')).collect();
     // Titles and a line come first.
     assert!(rows.len() > 2, "the table is gone");
