@@ -147,6 +147,11 @@ impl Cgroups {
         self.pinned.as_ref().map_or(Ok(()), |pinned| pinned.create(group))
     }
 
+    /// Without cgroups, removes the namespaces of all containers with their processes, even if no record names them.
+    pub(crate) fn remove_namespaces(&self) -> Result<(), Error> {
+        self.pinned.iter().flat_map(PinnedGroups::all).try_for_each(|group| self.remove(&group))
+    }
+
     /// Without cgroups, kills all descendants of a shim, including those that left their container's namespace.
     pub(crate) fn kill_untracked(&self, shim: i32) {
         if self.pinned.is_some() {

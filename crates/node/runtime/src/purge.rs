@@ -36,6 +36,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     shim_pids(root, state).into_iter().for_each(|shim| cgroups.kill_untracked(shim));
     // The shims must exit before their mounts are removed.
     kill_shims(root, state);
+    failed = failed.and(cgroups.remove_namespaces());
     if root.join("sandboxes").exists() {
         for dir in directories(&root.join("sandboxes"))? {
             let loaded = load::<SandboxRecord, isopod_cri::v1::PodSandboxConfig>(&dir);

@@ -48,6 +48,12 @@ impl PinnedGroups {
         mount(Some("/proc/self/ns/cgroup"), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>).what(what)
     }
 
+    /// The names of all groups.
+    pub(super) fn all(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(&self.0).into_iter().flatten().flatten();
+        entries.map(|entry| entry.file_name().to_string_lossy().replace(SEPARATOR, "/")).collect()
+    }
+
     /// The file of a container's group, or the files of the groups below that of a pod.
     fn files(&self, group: &str) -> Vec<PathBuf> {
         let own = self.path(group);
@@ -142,6 +148,6 @@ mod tests {
         // A file that is no namespace, as after a crash, has no processes.
         assert!(groups.pids("/kubepods").is_empty());
         groups.remove("/kubepods/pod1").unwrap();
-        assert_eq!(count("/kubepods"), 1);
+        assert_eq!(groups.all(), ["kubepods/pod10/a"]);
     }
 }
