@@ -170,13 +170,15 @@ mod tests {
     fn the_kernel_gets_what_nft_makes_of_the_text() {
         let cidrs = |all: &[&str]| -> Vec<IpNet> { all.iter().map(|one| one.parse().unwrap()).collect() };
         let ips: [IpAddr; 2] = [[10, 42, 0, 2].into(), [0xfd42, 0, 0, 0, 0, 0, 0, 2].into()];
-        let leases = ips.map(|ip| (ip, lease())).into();
+        // The last port repeats the first in IPv6, and an element cannot be deleted twice.
+        let lease = Lease { host_ports: lease().host_ports[..2].to_vec(), ..lease() };
+        let leases = ips.map(|ip| (ip, lease.clone())).into();
         let cluster = cidrs(&["10.42.0.0/16", "fd42::/47"]);
         let services = cidrs(&["10.43.0.0/16", "10.96.0.0/12", "10.96.0.0/24", "fd43::/112"]);
         let tables = full(&Inputs { cluster_cidrs: &cluster, service_cidrs: &services, leases: &leases });
-        let mut deletion = crate::sources::pod(Verb::Delete, &lease().link, ips);
+        let mut deletion = crate::sources::pod(Verb::Delete, &lease.link, ips);
         for ip in ips {
-            host_ports(&mut deletion, Verb::Delete, ip, &lease());
+            host_ports(&mut deletion, Verb::Delete, ip, &lease);
         }
         let sources = crate::sources::table(Some([10, 42, 0, 1].into()), &leases);
         let [overlay, overlay6] =
