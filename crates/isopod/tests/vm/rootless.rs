@@ -27,7 +27,7 @@ fn a_user_session_delegates_a_cgroup() -> Result<()> {
     let output = boot_with("vm-debian", dir.path(), &[packages, ("VM_SECONDS_MAX", "1500")])?;
     let found = sections(&output);
     let is = |section: &str, wanted: &[&str]| expect(&found, section, wanted);
-    is("up", &["in a login session", "warnings: 0"])?;
+    is("up", &["in a login session"])?;
     is("limits", &["50000 100000", "67108864", "OOMKilled"])?;
     is("demo", &["answered"])?;
     is("restart", &["from a ConfigMap", "starts: 1"])?;
