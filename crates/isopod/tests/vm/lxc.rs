@@ -33,7 +33,7 @@ fn a_node_in_unprivileged_lxc() -> Result<()> {
     let is = |section: &str, wanted: &[&str]| expect(&found, section, wanted);
     is("warnings", &["warning: user namespace", "warning: apparmor"])?;
     is("all", &[" 0 100000 65536", "cpu.max:50000 100000", "memory.max:67108864", "OOMKilled"])?;
-    is("pods", &["character special file", "answered"])?;
+    is("pods", &["character special file", "limits"])?;
     is("clean", &[])?;
     let warning = "cgroups: CPU limits are not enforced: the delegated cgroup has no cpu controller";
     is("some", &[warning, "memory.max:67108864", "OOMKilled"])?;

@@ -1,13 +1,18 @@
 apiVersion: v1
 kind: Pod
-metadata: {name: limits}
+metadata: {name: limits, labels: {app: limits}}
 spec:
   terminationGracePeriodSeconds: 1
   containers:
   - name: main
     image: test.local/busybox:1
-    command: [sleep, "100000"]
+    command: [httpd, -f, -h, /etc]
     resources: {limits: {cpu: 500m, memory: 64Mi}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: limits}
+spec: {selector: {app: limits}, ports: [{port: 80}]}
 ---
 apiVersion: v1
 kind: Pod
