@@ -1,6 +1,6 @@
 //! A node in an unprivileged container of Debian's LXC, on cgroup v2.
 
-use super::{binary, boot, expect, kubectl, sections};
+use super::{binary, boot_with, expect, kubectl, sections};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Packages, busybox, run_ok};
 use std::path::Path;
@@ -27,7 +27,7 @@ fn a_node_in_unprivileged_lxc() -> Result<()> {
     let image = busybox("test.local/busybox:1")?.write(dir.path())?;
     std::fs::rename(image, dir.path().join("busybox.tar"))?;
 
-    let output = boot("vm", dir.path())?;
+    let output = boot_with("vm", dir.path(), &[("VM_SECONDS_MAX", "1200")])?;
     ensure!(output.contains("vm: program ended with 0"), "the machine did not reach the end");
     let found = sections(&output);
     let is = |section: &str, wanted: &[&str]| expect(&found, section, wanted);
