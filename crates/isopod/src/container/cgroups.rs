@@ -3,10 +3,10 @@
 //! Invariant: pods are created below the container's cgroup. They then count against its limits, and several nodes on one
 //! host do not share `/kubepods`.
 
-use super::mount_table::{self, MountEntry};
 use super::mounts::set_propagation;
 use crate::process::pause;
 use anyhow::{Context, Result};
+use isopod_mount_table::Mount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{AccessFlags, access};
@@ -27,8 +27,8 @@ pub(super) fn prepare() -> Result<()> {
     if own.lines().any(|line| !line.ends_with(":/")) {
         unshare(CloneFlags::CLONE_NEWCGROUP).context("failed to create a cgroup namespace")?;
     }
-    let table = mount_table::read()?;
-    let foreign: Vec<&MountEntry> = table.iter().filter(|entry| needs_remount(entry)).collect();
+    let table = isopod_mount_table::read().context("failed to read the mount table")?;
+    let foreign: Vec<&Mount> = table.iter().filter(|entry| needs_remount(entry)).collect();
     if !foreign.is_empty() {
         // If these are shared volumes, unmounting would propagate to the host.
         set_propagation(Path::new("/sys"), MsFlags::MS_PRIVATE)?;
@@ -64,15 +64,15 @@ pub(super) fn leave_root() {
 }
 
 /// Whether a mount shows another cgroup than the root of the cgroup namespace, or cannot be written.
-fn needs_remount(entry: &MountEntry) -> bool {
+fn needs_remount(entry: &Mount) -> bool {
     ["cgroup", "cgroup2"].contains(&entry.fs_type.as_str())
         && entry.point.starts_with(ROOT)
-        && (entry.root != "/" || entry.is_read_only)
+        && (entry.root != Path::new("/") || entry.is_read_only)
 }
 
 /// The mount options that select the same hierarchy. `own` is the text of `/proc/self/cgroup`.
-fn hierarchy_options(entry: &MountEntry, own: &str) -> String {
-    let is_mounted = |list: &&str| list.split(',').all(|name| entry.options.split(',').any(|o| o == name));
+fn hierarchy_options(entry: &Mount, own: &str) -> String {
+    let is_mounted = |list: &&str| list.split(',').all(|name| entry.has_option(name));
     match own.lines().filter_map(|line| line.split(':').nth(1)).find(is_mounted) {
         Some(name) if name.starts_with("name=") => format!("none,{name}"),
         controllers => controllers.unwrap_or_default().to_owned(),
@@ -125,7 +125,7 @@ mod tests {
                 Some("none,name=systemd"),
             ),
         ] {
-            let entry = &mount_table::parse(&format!("2 1 0:1 {mount} - {filesystem}"))[0];
+            let entry = &isopod_mount_table::parse(format!("2 1 0:1 {mount} - {filesystem}").as_bytes())[0];
             let options = needs_remount(entry).then(|| hierarchy_options(entry, own));
             assert_eq!(options.as_deref(), wanted, "{mount}");
         }

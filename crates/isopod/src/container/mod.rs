@@ -8,7 +8,6 @@
 
 mod cgroups;
 mod init;
-mod mount_table;
 mod mounts;
 
 use crate::cli::Command;
@@ -70,7 +69,7 @@ fn prepare() -> Result<()> {
         "{VARIABLE} is set, but this process is in the host's PID namespace: remove --pid=host, or unset the variable \
          outside a container"
     );
-    let table = mount_table::read()?;
+    let table = isopod_mount_table::read().context("failed to read the mount table")?;
     // A second process, as from `docker exec`, must not hide the state of the first.
     if mounts::is_prepared(&table) {
         return Ok(());

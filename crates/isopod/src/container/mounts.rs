@@ -2,8 +2,8 @@
 //!
 //! A container's own `/run` survives a restart, and the runtime would take its files for those of running pods.
 
-use super::mount_table::MountEntry;
 use anyhow::{Context, Result};
+use isopod_mount_table::Mount;
 use nix::mount::{MsFlags, mount};
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -14,11 +14,11 @@ const RUN: &str = "/run";
 const SOURCE: &str = "isopod";
 
 /// Whether [`prepare`] has run since the container started.
-pub(super) fn is_prepared(table: &[MountEntry]) -> bool {
+pub(super) fn is_prepared(table: &[Mount]) -> bool {
     table.iter().any(|entry| entry.point == Path::new(RUN) && entry.source == SOURCE)
 }
 
-pub(super) fn prepare(table: &[MountEntry]) -> Result<()> {
+pub(super) fn prepare(table: &[Mount]) -> Result<()> {
     std::fs::create_dir_all(RUN).context("failed to create /run")?;
     // If it is a shared volume, the tmpfs would cover the host's directory too.
     if table.iter().any(|entry| entry.point == Path::new(RUN)) {
@@ -37,7 +37,7 @@ pub(super) fn prepare(table: &[MountEntry]) -> Result<()> {
 }
 
 /// What the engine has mounted below `/run`, such as secrets, relative to it and without nested mounts.
-fn volumes_in_run(table: &[MountEntry]) -> Vec<&Path> {
+fn volumes_in_run(table: &[Mount]) -> Vec<&Path> {
     let mut names: Vec<&Path> = table.iter().filter_map(|entry| entry.point.strip_prefix(RUN).ok()).collect();
     names.retain(|name| !name.as_os_str().is_empty());
     names.sort();
@@ -62,12 +62,11 @@ pub(super) fn set_propagation(point: &Path, flags: MsFlags) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::mount_table::parse;
     use super::*;
 
-    fn table(mounts: &[(&str, &str)]) -> Vec<MountEntry> {
+    fn table(mounts: &[(&str, &str)]) -> Vec<Mount> {
         let line = |(point, source): &(&str, &str)| format!("2 1 0:1 / {point} rw - tmpfs {source} rw\n");
-        parse(&mounts.iter().map(line).collect::<String>())
+        isopod_mount_table::parse(mounts.iter().map(line).collect::<String>().as_bytes())
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use isopod_mount_table::Mount;
 use isopod_userns::{CGROUP_MOUNT, Delegation, may_use_controller};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -96,9 +97,8 @@ impl Cgroups {
             let v2 = (namespace.cgroup != Delegation::Unavailable).then(|| CGROUP_MOUNT.into());
             return Ok(Self { v1: BTreeMap::new(), v2, pinned: None });
         }
-        let path = "/proc/self/mountinfo";
-        let mounts = std::fs::read_to_string(path).what(|| format!("read {path}"))?;
-        let found = Self::parse(&mounts);
+        let mounts = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
+        let found = Self::from_mounts(&mounts);
         if found.v1.is_empty() && found.v2.is_none() {
             return Err(Error::Precondition("no cgroup filesystem is mounted at /sys/fs/cgroup".to_owned()));
         }
@@ -159,21 +159,18 @@ impl Cgroups {
         }
     }
 
-    fn parse(mountinfo: &str) -> Self {
+    fn from_mounts(mounts: &[Mount]) -> Self {
         let mut found = Self { v1: BTreeMap::new(), v2: None, pinned: None };
-        for line in mountinfo.lines() {
-            let Some((left, right)) = line.split_once(" - ") else { continue };
-            let Some(mount_point) = left.split(' ').nth(4) else { continue };
-            let mut right = right.split(' ');
-            match (right.next(), right.nth(1)) {
-                (Some("cgroup"), Some(options)) => {
-                    for option in options.split(',') {
-                        if CONTROLLERS.contains(&option) || option.starts_with("name=") {
-                            found.v1.entry(option.to_owned()).or_insert_with(|| mount_point.into());
+        for mount in mounts {
+            match mount.fs_type.as_str() {
+                "cgroup" => {
+                    for option in &mount.options {
+                        if CONTROLLERS.contains(&option.as_str()) || option.starts_with("name=") {
+                            found.v1.entry(option.clone()).or_insert_with(|| mount.point.clone());
                         }
                     }
                 }
-                (Some("cgroup2"), _) if found.v2.is_none() => found.v2 = Some(mount_point.into()),
+                "cgroup2" if found.v2.is_none() => found.v2 = Some(mount.point.clone()),
                 _ => {}
             }
         }
@@ -596,12 +593,12 @@ mod tests {
                       31 25 0:27 / /sys/fs/cgroup/memory rw shared:1 - cgroup cgroup rw,memory\n\
                       32 25 0:28 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n\
                       33 25 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
-        let found = Cgroups::parse(hybrid);
+        let of_table = |table: &str| Cgroups::from_mounts(&isopod_mount_table::parse(table.as_bytes()));
+        let found = of_table(hybrid);
         assert!(!found.is_v2());
         assert_eq!(found.dir("cpuacct", "/a/b"), Some("/sys/fs/cgroup/cpu,cpuacct/a/b".into()));
         assert_eq!(found.dirs("/a").len(), 4);
-        let unified =
-            Cgroups::parse("24 19 0:22 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n");
+        let unified = of_table("24 19 0:22 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n");
         assert!(unified.is_v2());
         assert_eq!(unified.dir("memory", "/a/b"), Some("/sys/fs/cgroup/a/b".into()));
     }

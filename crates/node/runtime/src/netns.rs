@@ -25,8 +25,8 @@ pub(crate) fn prepare_host_dir() -> Result<(), Error> {
     std::fs::create_dir_all(HOST_DIR).what(|| format!("create {HOST_DIR}"))?;
     let dir = std::fs::canonicalize(HOST_DIR).what(|| format!("resolve {HOST_DIR}"))?;
     nix::unistd::access(&dir, nix::unistd::AccessFlags::W_OK).what(|| format!("write to {HOST_DIR}"))?;
-    let table = std::fs::read("/proc/self/mountinfo").what(|| "read the mount table".to_owned())?;
-    if is_shared(&String::from_utf8_lossy(&table), &dir) {
+    let table = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
+    if isopod_mount_table::containing(&table, &dir).is_some_and(|mount| mount.is_shared) {
         return Ok(());
     }
     let share =
@@ -40,16 +40,6 @@ pub(crate) fn prepare_host_dir() -> Result<(), Error> {
         result => result,
     };
     shared.what(|| format!("make {HOST_DIR} a shared mount"))
-}
-
-/// Whether the mount that contains a resolved path has shared propagation. Of stacked mounts, the last one is visible.
-fn is_shared(mountinfo: &str, path: &Path) -> bool {
-    let mounts = mountinfo.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(4).take_while(|field| *field != "-");
-        let point = fields.next().filter(|point| path.starts_with(point))?;
-        Some((point.len(), fields.any(|field| field.starts_with("shared:"))))
-    });
-    mounts.max_by_key(|(length, _)| *length).is_some_and(|(_, shared)| shared)
 }
 
 /// Unmounts and removes a pinned namespace, if there is one.
@@ -80,17 +70,4 @@ fn enter(path: Option<&str>) -> Result<(), Error> {
     let Some(path) = path else { return Ok(()) };
     let file = std::fs::File::open(path).what(|| format!("open {path}"))?;
     setns(file, CloneFlags::CLONE_NEWNET).what(|| format!("enter {path}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_innermost_mount_decides_propagation() {
-        let table = "1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 0:5 / /run rw - tmpfs shared:x rw\n\
-                     3 2 0:5 /n /run/n rw - tmpfs t rw\n4 3 0:5 /n /run/n rw shared:2 - tmpfs t rw\n";
-        let shared = ["/var/run/netns", "/run/netns", "/run/n"].map(|path| is_shared(table, Path::new(path)));
-        assert_eq!(shared, [true, false, true]);
-    }
 }

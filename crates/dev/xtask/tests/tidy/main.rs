@@ -125,6 +125,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-pki"
         | "isopod-streaming"
         | "isopod-netfilter"
+        | "isopod-mount-table"
         | "isopod-userns"
         | "isopod-dir-tree" => 2,
         // For shells too, and stands on clients and certificates.

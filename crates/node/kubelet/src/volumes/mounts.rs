@@ -103,12 +103,13 @@ pub(crate) fn share(root: &Path) -> Result<(), MountError> {
 
 /// Whether the mount that contains a resolved path has shared propagation.
 fn is_shared(path: &Path) -> bool {
-    mount_table::containing(&mount_table::read(), path).is_some_and(|mount| mount.shared)
+    mount_table::containing(&mount_table::read(), path).is_some_and(|mount| mount.is_shared)
 }
 
 /// Whether the files at a mount point have SELinux labels.
 pub(crate) fn has_labels(path: &Path) -> bool {
-    mount_table::containing(&mount_table::read(), &resolve_parent(path)).is_some_and(|mount| mount.labelled)
+    mount_table::containing(&mount_table::read(), &resolve_parent(path))
+        .is_some_and(|mount| mount.has_option("seclabel"))
 }
 
 /// The other mount points that show the directory or file system at a path, which is not followed if it is a symlink.
