@@ -6,8 +6,10 @@
 //! In a user namespace only a delegated cgroup v2 subtree is used, and limits that its controllers cannot enforce are
 //! left out. Without one, [`pinned`] finds the processes of a container.
 
+mod limits;
 mod pinned;
 mod process_table;
+mod stats;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,13 +17,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use isopod_mount_table::Mount;
-use isopod_userns::{CGROUP_MOUNT, Delegation, may_use_controller};
+use isopod_userns::{CGROUP_MOUNT, Delegation};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::error::{Context, Error};
+pub use limits::Limits;
 use pinned::PinnedGroups;
 use process_table::ProcessTable;
+pub use stats::Stats;
 
 /// The cgroup mount points of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,50 +36,6 @@ pub struct Cgroups {
     pub v2: Option<PathBuf>,
     /// What stands in for cgroups if none can be created.
     pinned: Option<PinnedGroups>,
-}
-
-/// Resource usage of a cgroup.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Stats {
-    /// Cumulative CPU time in nanoseconds.
-    pub cpu_nanos: u64,
-    /// Memory in use with page cache, bytes.
-    pub memory_usage_bytes: u64,
-    /// The working set in bytes: usage without inactive page cache.
-    pub working_set_bytes: u64,
-    /// Anonymous memory, bytes.
-    pub rss_bytes: u64,
-    /// Page faults.
-    pub page_faults: u64,
-    /// Page faults that read from disk.
-    pub major_page_faults: u64,
-    /// Limit of memory, bytes; none if unlimited.
-    pub memory_limit_bytes: Option<u64>,
-    /// Swap in use, bytes.
-    pub swap_bytes: u64,
-    /// Processes and threads.
-    pub pids: u64,
-}
-
-/// Limits that can be changed while a container runs. Zero and empty leave a limit as it is.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Limits {
-    /// Relative weight, 2 to 262144.
-    pub cpu_shares: u64,
-    /// Microseconds of CPU time in each period; negative means unlimited.
-    pub cpu_quota: i64,
-    /// Length of a period in microseconds.
-    pub cpu_period: u64,
-    /// CPUs, as a list.
-    pub cpus: String,
-    /// NUMA nodes, as a list.
-    pub mems: String,
-    /// Bytes; negative means unlimited.
-    pub memory: i64,
-    /// Bytes of memory and swap together; negative means unlimited.
-    pub memory_swap: i64,
-    /// cgroup v2 file values, by file name.
-    pub unified: BTreeMap<String, String>,
 }
 
 /// Attempts to follow a container's init process into another cgroup.
@@ -351,69 +311,6 @@ impl Cgroups {
         let text = std::fs::read_to_string(dir.join(file)).unwrap_or_default();
         field(&text, "oom_kill").unwrap_or(0)
     }
-
-    /// The resource usage of a cgroup.
-    pub fn stats(&self, group: &str) -> Result<Stats, Error> {
-        let missing = || Error::NotFound(format!("cgroup {group} not found"));
-        if let Some(pinned) = &self.pinned {
-            return pinned.stats(group).ok_or_else(missing);
-        }
-        let memory = self.dir("memory", group).ok_or_else(missing)?;
-        if !memory.exists() {
-            return Err(missing());
-        }
-        if !may_use_controller("memory") {
-            // CPU time is accounted without a controller.
-            let cpu_nanos = stats_v2(&memory).cpu_nanos;
-            return Ok(Stats { cpu_nanos, ..ProcessTable::recent().usage(&self.pids(group)) });
-        }
-        Ok(if self.is_v2() { stats_v2(&memory) } else { self.stats_v1(group, &memory) })
-    }
-
-    fn stats_v1(&self, group: &str, memory: &Path) -> Stats {
-        let mut stats = Stats::default();
-        if let Some(dir) = self.dir("cpuacct", group) {
-            stats.cpu_nanos = number(&dir.join("cpuacct.usage")).unwrap_or(0);
-        }
-        if let Some(dir) = self.dir("pids", group) {
-            stats.pids = number(&dir.join("pids.current")).unwrap_or(0);
-        }
-        let text = std::fs::read_to_string(memory.join("memory.stat")).unwrap_or_default();
-        stats.memory_usage_bytes = number(&memory.join("memory.usage_in_bytes")).unwrap_or(0);
-        let inactive = field(&text, "total_inactive_file").unwrap_or(0);
-        stats.working_set_bytes = stats.memory_usage_bytes.saturating_sub(inactive);
-        stats.rss_bytes = field(&text, "total_rss").unwrap_or(0);
-        stats.page_faults = field(&text, "total_pgfault").unwrap_or(0);
-        stats.major_page_faults = field(&text, "total_pgmajfault").unwrap_or(0);
-        stats.swap_bytes = field(&text, "total_swap").unwrap_or(0);
-        // "Unlimited" is the largest number of pages.
-        stats.memory_limit_bytes =
-            number(&memory.join("memory.limit_in_bytes")).filter(|limit| *limit < 1 << 62);
-        stats
-    }
-
-    /// Applies limits to a cgroup.
-    pub fn update(&self, group: &str, limits: &Limits) -> Result<(), Error> {
-        let mut files = if self.is_v2() { limits.files_v2() } else { limits.files_v1() };
-        if !self.is_v2() && limits.memory_swap != 0 {
-            let both =
-                ("memory", "memory.memsw.limit_in_bytes".to_owned(), limits.memory_swap.max(-1).to_string());
-            let known = self.dir("memory", group).and_then(|dir| number(&dir.join("memory.limit_in_bytes")));
-            let grows = limits.memory < 0 || known.is_some_and(|known| limits.memory.unsigned_abs() > known);
-            // The memory+swap limit must never be below the memory limit.
-            let at = files.iter().position(|(_, name, _)| name == "memory.limit_in_bytes");
-            files.insert(at.map_or(files.len(), |at| if grows { at } else { at + 1 }), both);
-        }
-        files.retain(|(_, name, _)| may_use_controller(name));
-        for (controller, name, value) in files {
-            let Some(dir) = self.dir(controller, group) else {
-                return Err(Error::Precondition(format!("cgroup controller {controller} is not available")));
-            };
-            let path = dir.join(name);
-            std::fs::write(&path, &value).what(|| format!("write {value} to {}", path.display()))?;
-        }
-        Ok(())
-    }
 }
 
 const CONTROLLERS: &[&str] = &[
@@ -431,104 +328,6 @@ const CONTROLLERS: &[&str] = &[
     "pids",
     "rdma",
 ];
-
-impl Limits {
-    fn files_v1(&self) -> Vec<(&'static str, String, String)> {
-        let mut files = Vec::new();
-        let mut set =
-            |controller, name: &str, value: String| files.push((controller, name.to_owned(), value));
-        if self.cpu_shares > 0 {
-            set("cpu", "cpu.shares", self.cpu_shares.to_string());
-        }
-        if self.cpu_period > 0 {
-            set("cpu", "cpu.cfs_period_us", self.cpu_period.to_string());
-        }
-        if self.cpu_quota != 0 {
-            set("cpu", "cpu.cfs_quota_us", self.cpu_quota.max(-1).to_string());
-        }
-        if !self.cpus.is_empty() {
-            set("cpuset", "cpuset.cpus", self.cpus.clone());
-        }
-        if !self.mems.is_empty() {
-            set("cpuset", "cpuset.mems", self.mems.clone());
-        }
-        if self.memory != 0 {
-            set("memory", "memory.limit_in_bytes", self.memory.max(-1).to_string());
-        }
-        files
-    }
-
-    fn files_v2(&self) -> Vec<(&'static str, String, String)> {
-        let mut files = Vec::new();
-        let mut set = |name: &str, value: String| files.push(("", name.to_owned(), value));
-        if self.cpu_shares > 0 {
-            set("cpu.weight", weight_of_shares(self.cpu_shares).to_string());
-        }
-        if self.cpu_quota != 0 || self.cpu_period > 0 {
-            let period = if self.cpu_period > 0 { self.cpu_period } else { 100_000 };
-            let quota = if self.cpu_quota > 0 { self.cpu_quota.to_string() } else { "max".to_owned() };
-            set("cpu.max", format!("{quota} {period}"));
-        }
-        if !self.cpus.is_empty() {
-            set("cpuset.cpus", self.cpus.clone());
-        }
-        if !self.mems.is_empty() {
-            set("cpuset.mems", self.mems.clone());
-        }
-        let bytes = |value: i64| if value < 0 { "max".to_owned() } else { value.to_string() };
-        if self.memory != 0 {
-            set("memory.max", bytes(self.memory));
-        }
-        if self.memory_swap != 0 {
-            // cgroup v2 limits swap separately from memory.
-            let swap = if self.memory_swap < 0 { -1 } else { (self.memory_swap - self.memory.max(0)).max(0) };
-            set("memory.swap.max", bytes(swap));
-        }
-        for (name, value) in &self.unified {
-            set(name, value.clone());
-        }
-        files
-    }
-}
-
-/// Converts cgroup v1 CPU shares to a v2 weight as OCI runtimes have since 2025: the default of 1024 shares maps to the
-/// default weight of 100.
-pub(crate) fn weight_of_shares(shares: u64) -> u64 {
-    if shares <= 2 {
-        return 1;
-    }
-    if shares >= 262_144 {
-        return 10_000;
-    }
-    #[allow(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "between 1 and 10,000"
-    )]
-    let weight = {
-        let l = (shares as f64).log2();
-        10f64.powf((l * l + 125.0 * l) / 612.0 - 7.0 / 34.0).ceil() as u64
-    };
-    weight
-}
-
-fn stats_v2(dir: &Path) -> Stats {
-    let text = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
-    let memory = text("memory.stat");
-    let usage = number(&dir.join("memory.current")).unwrap_or(0);
-    Stats {
-        cpu_nanos: field(&text("cpu.stat"), "usage_usec").unwrap_or(0) * 1000,
-        memory_usage_bytes: usage,
-        working_set_bytes: usage.saturating_sub(field(&memory, "inactive_file").unwrap_or(0)),
-        rss_bytes: field(&memory, "anon").unwrap_or(0),
-        page_faults: field(&memory, "pgfault").unwrap_or(0),
-        major_page_faults: field(&memory, "pgmajfault").unwrap_or(0),
-        memory_limit_bytes: number(&dir.join("memory.max")),
-        swap_bytes: number(&dir.join("memory.swap.current")).unwrap_or(0),
-        pids: number(&dir.join("pids.current")).unwrap_or(0),
-    }
-}
 
 fn remove_tree(dir: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(dir) {
@@ -637,28 +436,5 @@ mod tests {
         groups.remove(&moved_to).unwrap();
         joined.unwrap();
         assert!(found.contains(&moved_to), "{found}");
-    }
-
-    #[test]
-    fn limits_in_each_version() {
-        let limits = Limits {
-            cpu_shares: 1024,
-            cpu_quota: 50_000,
-            cpu_period: 100_000,
-            memory: 1 << 20,
-            memory_swap: 1 << 20,
-            ..Limits::default()
-        };
-        let show = |files: Vec<(&str, String, String)>| {
-            files.into_iter().map(|(_, name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
-        };
-        assert_eq!(
-            show(limits.files_v1()),
-            "cpu.shares=1024 cpu.cfs_period_us=100000 cpu.cfs_quota_us=50000 memory.limit_in_bytes=1048576"
-        );
-        assert_eq!(
-            show(limits.files_v2()),
-            "cpu.weight=100 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0"
-        );
     }
 }
