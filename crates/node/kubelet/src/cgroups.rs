@@ -425,8 +425,9 @@ fn put(dir: &Path, file: &str, value: &str) -> io::Result<()> {
     }
     let path = dir.join(file);
     match fs::write(&path, value) {
-        // Without the controller the limit is not enforced, but the pod still runs.
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        // Without the controller the limit is not enforced, but the pod still runs. The error is then EACCES, since
+        // files cannot be created in the cgroup filesystem.
+        Err(_) if !path.exists() => Ok(()),
         Err(e) => Err(io::Error::new(e.kind(), format!("write {value:?} to {}: {e}", path.display()))),
         Ok(()) => Ok(()),
     }
@@ -501,6 +502,13 @@ mod tests {
         // The file is missing without the memory controller.
         fs::write(root.path().join("cgroup.controllers"), "cpu pids\n").unwrap();
         assert_eq!(of(v2(), None), None);
+    }
+
+    /// sysfs and the cgroup filesystem are both kernfs, and refuse new files alike.
+    #[test]
+    fn a_limit_without_its_controller_is_left_out() {
+        put(Path::new("/sys/kernel"), "pids.max", "1").unwrap();
+        assert!(put(Path::new("/sys/kernel"), "mm", "1").is_err());
     }
 
     #[test]
