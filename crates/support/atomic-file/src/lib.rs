@@ -104,7 +104,8 @@ fn remove_stale(temporary: &Path) -> io::Result<()> {
     if !fs::symlink_metadata(temporary)?.is_file() {
         return fs::remove_file(temporary);
     }
-    let file = File::open(temporary)?;
+    // NFS grants an exclusive lock only on a file that is open for writing. The file's mode may forbid that.
+    let file = OpenOptions::new().write(true).open(temporary).or_else(|_| File::open(temporary))?;
     if lock(&file, temporary)? { fs::remove_file(temporary) } else { Ok(()) }
 }
 
