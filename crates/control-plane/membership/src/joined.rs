@@ -67,6 +67,7 @@ impl Joined {
         // Set up front, because the machine may have no system CA certificates.
         let ca_certs = isopod_pki::tls::certificates(&self.settings.serving_ca)?;
         config.root_cert = Some(ca_certs.iter().map(|der| der.to_vec()).collect());
+        isopod_client::Component::Kubelet.identify(&mut config);
         Ok(config)
     }
 }

@@ -265,7 +265,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     };
     config.validate()?;
     feature_gates::warn_about_ignored(&flags.feature_gates);
-    let client = super::client(&flags.kubeconfig).await?;
+    let client = super::client(&flags.kubeconfig, isopod_client::Component::ControllerManager).await?;
     let own = flags.use_service_account_credentials;
     let path = flags.kubeconfig.clone();
     let serving_flags = flags.serving.clone();

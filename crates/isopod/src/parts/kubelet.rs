@@ -169,7 +169,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             let client = certificates::client(&flags.kubeconfig, &kubelet_files, shutdown.clone()).await;
             client.with_context(|| format!("--kubeconfig: {}", flags.kubeconfig.display()))?
         } else {
-            super::client(&flags.kubeconfig).await?
+            super::client(&flags.kubeconfig, isopod_client::Component::Kubelet).await?
         };
         if flags.rotate_server_certificates {
             let (client, stop) = (client.clone(), shutdown.clone());

@@ -32,8 +32,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// A client from the kubeconfig named by a flag.
-pub(crate) async fn client(path: &Path) -> Result<kube::Client> {
-    isopod_client::from_kubeconfig(path).await.with_context(|| format!("--kubeconfig: {}", path.display()))
+pub(crate) async fn client(path: &Path, component: isopod_client::Component) -> Result<kube::Client> {
+    isopod_client::from_kubeconfig_as(path, component)
+        .await
+        .with_context(|| format!("--kubeconfig: {}", path.display()))
 }
 
 /// A leaf certificate out of two files.

@@ -86,7 +86,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         metrics_bind_address: Some(flags.metrics_bind_address),
         ..flags.proxy.config(&node_name)?
     };
-    let client = super::client(&flags.kubeconfig).await?;
+    let client = super::client(&flags.kubeconfig, isopod_client::Component::Proxy).await?;
     crate::shutdown::until_signal(async |shutdown| {
         let mut parts = tokio::task::JoinSet::new();
         // Routes to other nodes' pods only need to read Nodes, which kube-proxy may. WireGuard needs more permissions.

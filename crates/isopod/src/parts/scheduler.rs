@@ -46,7 +46,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     config.gang_scheduling = gangs(&flags.feature_gates)?;
     feature_gates::warn_about_ignored(&flags.feature_gates);
     config.leader_elect = flags.election.config(config.election.clone(), leader_election)?;
-    let client = super::client(&flags.kubeconfig).await?;
+    let client = super::client(&flags.kubeconfig, isopod_client::Component::Scheduler).await?;
     crate::shutdown::until_signal(async |shutdown| {
         serving::start(&flags.serving, PORT, client.clone(), shutdown.clone()).await?;
         let informers = Informers::new(client.clone(), shutdown.clone());

@@ -111,6 +111,7 @@ impl LocalNode {
         let mut config = kube::Config::new(url.parse().with_context(|| format!("{url:?} is not a URL"))?);
         config.root_cert = Some(isopod_pki::tls::certificates(&ca)?.iter().map(|der| der.to_vec()).collect());
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
+        isopod_client::Component::Command.identify(&mut config);
         let server = Servers::new(config)?;
         server.set_certificate(&certificate, &key)?;
         Ok(server.client())

@@ -10,6 +10,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::kubeconfig::read_kubeconfig;
+use crate::user_agent::Component;
 
 /// An error creating a client.
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +67,17 @@ pub enum ConnectError {
 /// # Errors
 /// When the file is unreadable, incomplete or its credentials are unusable.
 pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<kube::Client, ConnectError>> {
+    from_kubeconfig_as(path, Component::Command)
+}
+
+/// As [`from_kubeconfig`], for a component.
+///
+/// # Errors
+/// When the file is unreadable, incomplete or its credentials are unusable.
+pub fn from_kubeconfig_as(
+    path: &Path,
+    component: Component,
+) -> BoxFuture<'_, Result<kube::Client, ConnectError>> {
     Box::pin(async move {
         let fail = |source| ConnectError::Kubeconfig { path: path.to_owned(), source };
         let options = KubeConfigOptions::default();
@@ -73,6 +85,7 @@ pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<kube::Client, Connec
             kube::Config::from_custom_kubeconfig(read_kubeconfig(path)?, &options).await.map_err(fail)?;
         // Connect to the API server directly, ignoring proxy environment variables.
         config.proxy_url = None;
+        component.identify(&mut config);
         let url = config.cluster_url.to_string();
         kube::Client::try_from(config)
             .map_err(|source| ConnectError::Client { url, source: Box::new(source) })
@@ -99,6 +112,7 @@ pub fn from_tls(
         return Err(ConnectError::CaBundle);
     }
     config.root_cert = Some(roots);
+    Component::Command.identify(&mut config);
     config.auth_info = certificate_auth(cert_pem, key_pem);
     kube::Client::try_from(config)
         .map_err(|source| ConnectError::Client { url: url.to_owned(), source: Box::new(source) })

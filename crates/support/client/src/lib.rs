@@ -22,11 +22,12 @@ pub mod leader_election;
 pub mod list_watch;
 pub mod servers;
 pub mod store;
+mod user_agent;
 pub mod workqueue;
 mod workqueue_metrics;
 
 pub use clock::{Clock, ManualClock, SystemClock};
-pub use connect::{from_kubeconfig, from_tls};
+pub use connect::{from_kubeconfig, from_kubeconfig_as, from_tls};
 pub use event_recorder::{EventRecorder, EventType, object_reference};
 pub use expectations::Expectations;
 pub use in_process::{InProcessIdentity, in_process};
@@ -38,4 +39,5 @@ pub use leader_election::{ElectionSettings, LeaderElectionConfig, LeaderElector}
 pub use list_watch::{Event, Watch};
 pub use servers::Servers;
 pub use store::Store;
+pub use user_agent::Component;
 pub use workqueue::WorkQueue;

@@ -4,7 +4,7 @@ use super::error::unusable;
 use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use isopod_client::{Servers, read_kubeconfig};
+use isopod_client::{Component, Servers, read_kubeconfig};
 use isopod_pki::{Identity, Leaf};
 use kube::config::{AuthInfo, KubeConfigOptions};
 use std::path::Path;
@@ -28,7 +28,7 @@ pub async fn client(
     let config = config.map_err(|error| unusable("the kubeconfig")(&error))?;
     let Some(given) = given(&config)? else {
         // Without a certificate there is none to renew.
-        return Ok(isopod_client::from_kubeconfig(kubeconfig).await?);
+        return Ok(isopod_client::from_kubeconfig_as(kubeconfig, Component::Kubelet).await?);
     };
     Ok(connect(config, Some(given), directory, None, shutdown)?.client())
 }
@@ -39,7 +39,7 @@ pub async fn client(
 /// # Errors
 /// There is no usable certificate.
 pub fn connect(
-    config: kube::Config,
+    mut config: kube::Config,
     given: Option<Certificate>,
     directory: &Path,
     signers: Signers,
@@ -53,6 +53,7 @@ pub fn connect(
     let kept = Certificate::kept(&path, Purpose::Client).filter(own);
     let current = newer(given, kept);
     let current = current.ok_or_else(|| Error::Missing { path: path.clone() })?;
+    Component::Kubelet.identify(&mut config);
     let servers = Servers::new(config)?;
     let use_it = |servers: &Servers, leaf: &Leaf| -> Result<(), Error> {
         Ok(servers.set_certificate(&leaf.certificate_pem, &leaf.key_pem)?)
@@ -79,7 +80,7 @@ pub async fn bootstrap(kubeconfig: &Path, first: &Path, node: &str, directory: &
         return Ok(());
     }
     let mut file = read_kubeconfig(first)?;
-    let client = isopod_client::from_kubeconfig(first).await?;
+    let client = isopod_client::from_kubeconfig_as(first, Component::Kubelet).await?;
     let identity = Identity::client(&format!("system:node:{node}"), Some("system:nodes"));
     let leaf = super::request(&client, Purpose::Client, &identity).await?;
     let path = directory.join(FILE);
