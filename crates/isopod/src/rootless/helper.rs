@@ -82,7 +82,7 @@ pub(super) fn find_program(name: &str, package: &str) -> Result<PathBuf> {
 /// Runs a program to its end. The error has what it printed, on one line.
 pub(super) fn run(command: &mut Command) -> Result<()> {
     let name = Path::new(command.get_program()).file_name().unwrap_or_default().display().to_string();
-    let output = command.stdin(Stdio::null()).output().with_context(|| format!("failed to run {name}"))?;
+    let output = command.output().with_context(|| format!("failed to run {name}"))?;
     if output.status.success() {
         return Ok(());
     }

@@ -46,7 +46,15 @@ pub(super) fn start(program: &Path, state: &StateDir, member: Process) -> Result
     for (flag, address) in [("address", NODE_IP), ("gateway", GATEWAY), ("dns-forward", NAMESERVER)] {
         command.arg(format!("--{flag}={address}"));
     }
-    helper::run(command.arg("--pid").arg(&pid_file).arg(member.pid.to_string()))?;
+    // Not by PID, for which pasta would need ptrace access to `member`: Debian 12's AppArmor profile lets it open
+    // namespaces but not trace. As standard streams, because newer versions close all other descriptors.
+    let namespace = |kind: &str| {
+        let path = format!("/proc/{}/ns/{kind}", member.pid);
+        std::fs::File::open(&path).with_context(|| format!("failed to open {path}"))
+    };
+    command.stdin(namespace("user")?).stdout(namespace("net")?);
+    command.args(["--userns=/proc/self/fd/0", "--netns=/proc/self/fd/1", "--no-netns-quit"]);
+    helper::run(command.arg("--pid").arg(&pid_file))?;
     let pid = std::fs::read_to_string(&pid_file).ok().and_then(|text| text.trim().parse().ok());
     state.record(HelperKind::Pasta, pid.and_then(Process::with_pid).context("pasta exited during startup")?)
 }
