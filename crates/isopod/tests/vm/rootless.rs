@@ -29,6 +29,7 @@ fn a_user_session_delegates_a_cgroup() -> Result<()> {
     let is = |section: &str, wanted: &[&str]| expect(&found, section, wanted);
     is("up", &["in a login session"])?;
     is("limits", &["50000 100000", "67108864", "OOMKilled"])?;
+    is("outside", &["passt (enforce)", "Hello from vm"])?;
     is("demo", &["answered"])?;
     is("restart", &["from a ConfigMap", "starts: 1"])?;
     is("unit", &["active", "active", "from a ConfigMap", "starts: 1"])?;
