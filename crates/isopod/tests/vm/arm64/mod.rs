@@ -15,7 +15,7 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const UP: &str = "isopod up --no-context --timeout-seconds 300 --node-name pi";
 const IMPORT: &str = "for image in /test/*.tar; do isopod image import $image || exit; done";
-const PURGE: &str = "isopod down --purge && ! grep isopod /proc/mounts && ! ps | grep '[i]sopod'";
+const PURGE: &str = "isopod down --purge && ! grep isopod /proc/mounts && ! ls -l /proc/*/exe | grep isopod";
 const PAGE: &str = "from the volume";
 
 /// The administrator's workstation.
@@ -79,7 +79,7 @@ fn check_server(page_size: PageSize) -> Result<()> {
     let cluster = client.kubectl("config view -o jsonpath={.clusters[0].name}")?;
     client.kubectl(&format!("config set-cluster {cluster} --server=https://{}:6443", node.address))?;
     check_workloads(&client, &node)?;
-    for command in ["isopod demo", "isopod status", "free -m", PURGE] {
+    for command in ["isopod demo", "isopod status --timeout-seconds 60", "free -m", PURGE] {
         println!("{}", machine.run(command)?);
     }
     Ok(())
