@@ -131,7 +131,7 @@ fn layer(name: &str) -> u8 {
         // For shells too, and stands on clients and certificates.
         "isopod-component-server" => 3,
         // They stand on shells: the store, and a kubelet's certificates.
-        "isopod-membership" | "isopod-snapshot" => 5,
+        "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 5,
         "isopod" => 6,
         _ => 4,
     }
