@@ -4,7 +4,7 @@ use crate::flag_file;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_kubelet::{CredentialProviders, CredentialVerification};
-use isopod_runtime::images::{Proxies, Registries, RegistryFiles};
+use isopod_runtime::images::{Proxies, Registries, RegistryFiles, SharedStores};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -45,6 +45,12 @@ pub(crate) struct ImageFlags {
     /// Directory of credential provider plugin binaries
     #[arg(long, value_name = "DIR", help_heading = "Images and registries")]
     image_credential_provider_bin_dir: Option<PathBuf>,
+    /// Image store that this node of a local cluster shares with others, and from which it removes nothing
+    #[arg(long, hide = true, value_name = "DIR")]
+    shared_image_store: Option<PathBuf>,
+    /// Images from a local cluster's snapshot, which take precedence over --shared-image-store
+    #[arg(long, hide = true, requires = "shared_image_store", value_name = "DIR")]
+    saved_image_store: Option<PathBuf>,
 }
 
 impl ImageFlags {
@@ -57,6 +63,11 @@ impl ImageFlags {
         };
         let proxies = Proxies::read(|name| std::env::var(name).ok());
         Registries { endpoints: Arc::new(move |image| files.endpoints(image)), proxies }
+    }
+
+    /// The stores that replace the one in the data directory.
+    pub(crate) fn shared_stores(&self) -> Option<SharedStores> {
+        Some(SharedStores { shared: self.shared_image_store.clone()?, saved: self.saved_image_store.clone() })
     }
 
     /// The policy for verifying pull credentials of images already on the node.

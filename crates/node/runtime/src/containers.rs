@@ -20,7 +20,7 @@ use crate::clock::now;
 use crate::error::{Context, Error};
 use crate::handlers::is_gvisor;
 use crate::image_mounts;
-use crate::images::{ImageConfig, ImageRecord, User, remove_tree, resolve_user};
+use crate::images::{ImageConfig, ImageRecord, ImageStore, User, remove_tree, resolve_user};
 use crate::record::{ContainerRecord, save, save_container};
 use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
 use crate::sandboxes::modes;
@@ -53,10 +53,9 @@ impl Inner {
             return Err(Error::invalid("container config has no metadata"));
         }
         let wanted = config.image.clone().unwrap_or_default().image;
-        let image = self
-            .images
-            .find(&wanted)?
-            .ok_or_else(|| Error::NotFound(format!("image {wanted:?} not found")))?;
+        let held = self.images.hold()?;
+        let (store, image) = self.images.get(&wanted)?;
+        let store = store.clone();
         image_mounts::resolve(&self.images, &mut config)?;
         let id = new_id();
         let dir = self.config.root.join("containers").join(&id);
@@ -74,8 +73,9 @@ impl Inner {
         };
         let prepared = {
             let (inner, sandbox, config, dir) = (self.clone(), sandbox.clone(), config.clone(), dir.clone());
-            blocking(move || inner.prepare(&sandbox, &config, &image, &dir, record)).await
+            blocking(move || inner.prepare(&sandbox, &config, &store, &image, &dir, record)).await
         };
+        drop(held);
         let record = match prepared {
             Ok(record) => record,
             Err(e) => {
@@ -112,6 +112,7 @@ impl Inner {
         &self,
         sandbox: &Sandbox,
         config: &ContainerConfig,
+        store: &ImageStore,
         image: &ImageRecord,
         dir: &Path,
         mut record: ContainerRecord,
@@ -123,18 +124,17 @@ impl Inner {
         for dir in [dir, &bundle] {
             std::fs::create_dir(dir).what(|| format!("create {}", dir.display()))?;
         }
-        let image_config = self.images.config(image)?;
+        let image_config = store.config(image)?;
         let oci_runtime = self.oci_runtime(sandbox)?;
         let users = sandbox.users()?;
         let security = security(config);
         let labels = sandbox.labels(security.selinux_options.as_ref(), security.privileged)?;
-        let mapped = users.as_ref().map(|users| (users, dir.join(LAYERS)));
-        let layers = Layers::open(&self.images, self.config.snapshotter, mapped)?;
+        let mapped = || users.as_ref().map(|users| (users, dir.join(LAYERS)));
+        let layers = |store| Layers::open(store, self.config.snapshotter, mapped());
         let snapshot = Snapshot::new(dir);
-        snapshot.mount(&layers, image, labels.as_ref())?;
+        snapshot.mount(&layers(store)?, image, labels.as_ref())?;
         let user = user(&snapshot, config, &image_config)?;
         let image_mounts = image_mounts::mount(&self.images, dir, &layers, config, labels.as_ref())?;
-        drop(layers);
         let volumes = crate::volumes::make(
             dir,
             &snapshot.rootfs(),

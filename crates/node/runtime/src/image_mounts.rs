@@ -8,7 +8,7 @@ use isopod_cri::v1::ContainerConfig;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 use crate::error::{Context, Error};
-use crate::images::ImageStore;
+use crate::images::{ImageStore, NodeImages};
 use crate::selinux::Labels;
 use crate::snapshot::Layers;
 
@@ -16,7 +16,7 @@ use crate::snapshot::Layers;
 pub(crate) const IMAGES: &str = "images";
 
 /// Checks the image volumes of a new container, and records the ID of each image for the container's status.
-pub(crate) fn resolve(images: &ImageStore, config: &mut ContainerConfig) -> Result<(), Error> {
+pub(crate) fn resolve(images: &NodeImages, config: &mut ContainerConfig) -> Result<(), Error> {
     for mount in &mut config.mounts {
         let Some(wanted) = &mut mount.image else { continue };
         if !mount.readonly || !mount.host_path.is_empty() {
@@ -25,26 +25,25 @@ pub(crate) fn resolve(images: &ImageStore, config: &mut ContainerConfig) -> Resu
                 mount.container_path
             )));
         }
-        let found = images.find(&wanted.image)?;
-        wanted.image_ref = found.ok_or_else(|| not_found(&wanted.image))?.id;
+        wanted.image_ref = images.get(&wanted.image)?.1.id;
     }
     Ok(())
 }
 
 /// Mounts the resolved image volumes below the container's directory. Returns the target and source of each.
-pub(crate) fn mount(
-    images: &ImageStore,
+pub(crate) fn mount<'a>(
+    images: &'a NodeImages,
     dir: &Path,
-    layers: &Layers<'_>,
+    layers: &dyn Fn(&'a ImageStore) -> Result<Layers<'a>, Error>,
     config: &ContainerConfig,
     labels: Option<&Labels>,
 ) -> Result<Vec<(String, PathBuf)>, Error> {
     let mut mounts = Vec::new();
     for (i, mount) in config.mounts.iter().enumerate() {
         let Some(wanted) = &mount.image else { continue };
-        let image = images.find(&wanted.image_ref)?.ok_or_else(|| not_found(&wanted.image))?;
+        let (store, image) = images.get(&wanted.image_ref)?;
         let root = dir.join(IMAGES).join(i.to_string());
-        layers.mount_read_only(&image, &root, labels)?;
+        layers(store)?.mount_read_only(&image, &root, labels)?;
         let source = match mount.image_sub_path.as_str() {
             "" => root,
             path => sub_path(&root, path)?,
@@ -52,10 +51,6 @@ pub(crate) fn mount(
         mounts.push((mount.container_path.clone(), source));
     }
     Ok(mounts)
-}
-
-fn not_found(image: &str) -> Error {
-    Error::NotFound(format!("image {image:?} not found"))
 }
 
 /// Resolves a path in a mounted image, following symlinks as if `root` were `/`. The image is read-only, so the result

@@ -8,10 +8,10 @@ use isopod_cri::{Error, ImageService};
 
 use crate::client::blocking;
 use crate::clock::now;
-use crate::images::{Credentials, ImageRecord};
+use crate::images::{Credentials, ImageRecord, NodeImages};
 use crate::runtime::{Inner, Runtime};
 
-fn item(image: &ImageRecord) -> Image {
+fn item(images: &NodeImages, image: &ImageRecord) -> Image {
     let user = image.user.split(':').next().unwrap_or_default();
     let (uid, username) = match (user, user.parse::<i64>()) {
         ("", _) => (Some(Int64Value { value: 0 }), String::new()),
@@ -26,8 +26,7 @@ fn item(image: &ImageRecord) -> Image {
         uid,
         username,
         spec: Some(ImageSpec { image: image.id.clone(), ..ImageSpec::default() }),
-        // An image that lost its tags to a newer one no longer needs to be pinned.
-        pinned: image.pinned && !image.tags.is_empty(),
+        pinned: images.is_pinned(image),
     }
 }
 
@@ -38,21 +37,23 @@ impl ImageService for Runtime {
             request.filter.and_then(|filter| filter.image).map(|image| image.image).unwrap_or_default();
         let images = match wanted.as_str() {
             "" => self.inner.images.list()?,
-            name => self.inner.images.find(name)?.into_iter().collect(),
+            name => self.inner.images.find(name)?.into_iter().map(|(_, image)| image).collect(),
         };
-        Ok(ListImagesResponse { images: images.iter().map(item).collect() })
+        Ok(ListImagesResponse {
+            images: images.iter().map(|image| item(&self.inner.images, image)).collect(),
+        })
     }
 
     async fn image_status(&self, request: ImageStatusRequest) -> Result<ImageStatusResponse, Error> {
         let name = request.image.unwrap_or_default().image;
-        let image = self.inner.images.find(&name)?;
+        let image = self.inner.images.find(&name)?.map(|(_, image)| image);
         let mut info = BTreeMap::new();
         if request.verbose
             && let Some(image) = &image
         {
             info.insert("info".to_owned(), serde_json::to_string(image).map_err(Error::internal)?);
         }
-        Ok(ImageStatusResponse { image: image.as_ref().map(item), info })
+        Ok(ImageStatusResponse { image: image.map(|image| item(&self.inner.images, &image)), info })
     }
 
     async fn pull_image(&self, request: PullImageRequest) -> Result<PullImageResponse, Error> {
@@ -65,7 +66,7 @@ impl ImageService for Runtime {
     async fn remove_image(&self, request: RemoveImageRequest) -> Result<RemoveImageResponse, Error> {
         let name = request.image.unwrap_or_default().image;
         let images = self.inner.images.clone();
-        blocking(move || images.remove_image(&name)).await?;
+        blocking(move || images.remove(&name)).await?;
         Ok(RemoveImageResponse {})
     }
 
@@ -74,22 +75,8 @@ impl ImageService for Runtime {
         let images = &self.inner.images;
         let containers = self.inner.config.root.join("containers");
         Ok(ImageFsInfoResponse {
-            image_filesystems: vec![Inner::fs_usage(&images.images_root(), images.usage()?, at)],
+            image_filesystems: vec![Inner::fs_usage(&images.main.images_root(), images.usage()?, at)],
             container_filesystems: vec![Inner::fs_usage(&containers, self.inner.containers_usage(), at)],
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pinned_image_stays_as_long_as_it_has_a_name() {
-        let pinned = |tags: &[&str]| {
-            let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
-            item(&ImageRecord { tags, pinned: true, ..ImageRecord::default() }).pinned
-        };
-        assert_eq!([pinned(&["a:1"]), pinned(&[])], [true, false]);
     }
 }

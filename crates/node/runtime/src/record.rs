@@ -169,19 +169,32 @@ pub(crate) fn move_secrets(dir: &Path, bundle: &Path) -> Result<(), Error> {
     save_container(dir, bundle, &config)
 }
 
-/// The names and IDs of the images that containers use as root filesystems or volumes.
-pub(crate) fn images_in_use(root: &Path) -> Result<Vec<String>, Error> {
-    let dir = root.join("containers");
-    let mut images = Vec::new();
-    if dir.exists() {
-        for dir in directories(&dir)? {
-            // An unreadable record has no running container.
-            let Ok((record, config)) = load::<ContainerRecord, ContainerConfig>(&dir) else { continue };
-            images.push(record.image_id);
-            images.extend(config.mounts.into_iter().filter_map(|mount| Some(mount.image?.image)));
+/// The images that a container uses.
+pub(crate) struct ContainerImages {
+    /// The IDs or references of its root filesystem and its image volumes.
+    pub(crate) ids: Vec<String>,
+    /// The name of its root filesystem's image, which another image may have by now.
+    pub(crate) name: String,
+}
+
+/// The images of the containers of the runtime in `root`, which may be another node's, or be deleted meanwhile.
+pub(crate) fn containers_images(root: &Path) -> Result<Vec<ContainerImages>, Error> {
+    let dirs = match directories(&root.join("containers")) {
+        Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        other => other?,
+    };
+    let images = |dir: PathBuf| {
+        // In a node from an imported snapshot these could be anything, such as a FIFO.
+        let is_file = |name| std::fs::symlink_metadata(dir.join(name)).is_ok_and(|found| found.is_file());
+        if !is_file("record.json") || !is_file("config.pb") {
+            return None;
         }
-    }
-    Ok(images)
+        // An unreadable record has no running container.
+        let (record, config) = load::<ContainerRecord, ContainerConfig>(&dir).ok()?;
+        let volumes = config.mounts.into_iter().filter_map(|mount| Some(mount.image?.image));
+        Some(ContainerImages { ids: volumes.chain([record.image_id]).collect(), name: record.image_name })
+    };
+    Ok(dirs.into_iter().filter_map(images).collect())
 }
 
 /// The directories below `dir`.

@@ -17,7 +17,7 @@ use crate::cgroup::Cgroups;
 use crate::client::ShimClient;
 use crate::error::{Context, Error};
 use crate::handlers::Handlers;
-use crate::images::{ImageStore, Registries};
+use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
 use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save};
 use crate::selinux;
 use crate::snapshotter::Snapshotter;
@@ -33,6 +33,8 @@ const EVENTS_MAX: usize = 4096;
 pub struct Config {
     /// Images, root filesystems and records.
     pub root: PathBuf,
+    /// Stores to use for images instead of `root`.
+    pub shared_images: Option<SharedStores>,
     /// How root filesystems are built.
     pub snapshotter: Snapshotter,
     /// Sockets, namespaces and mounts that do not survive a reboot, such as `/run/isopod`.
@@ -78,7 +80,7 @@ impl std::fmt::Debug for Runtime {
 
 pub(crate) struct Inner {
     pub(crate) config: Config,
-    pub(crate) images: ImageStore,
+    pub(crate) images: NodeImages,
     pub(crate) cgroups: Cgroups,
     pub(crate) node: Node,
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
@@ -156,7 +158,7 @@ impl Runtime {
                 std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
             }
             let node = Node::detect(&cgroups)?;
-            let images = ImageStore::open_for(&config.root, Some(config.snapshotter))?;
+            let images = NodeImages::open(&config.root, config.shared_images.as_ref(), config.snapshotter)?;
             let inner = Arc::new(Inner {
                 config,
                 images,
@@ -204,9 +206,9 @@ impl Runtime {
         isopod_cri::grpc::serve(path, runtime.clone(), runtime, shutdown).await
     }
 
-    /// The image store.
+    /// The image store that receives pulls.
     pub fn images(&self) -> &ImageStore {
-        &self.inner.images
+        &self.inner.images.main
     }
 }
 

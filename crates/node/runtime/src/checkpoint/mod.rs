@@ -21,7 +21,7 @@ use tokio::process::Command;
 
 use crate::client::blocking;
 use crate::error::{Context, Error};
-use crate::images::ImageStore;
+use crate::images::NodeImages;
 use crate::record::ContainerRecord;
 use crate::runtime::{Container, Inner};
 use crate::snapshot::Snapshot;
@@ -112,18 +112,17 @@ fn reason(log: &str, status: std::process::ExitStatus) -> String {
 
 /// Writes the container's changes to its root filesystem to `target`, as an image layer.
 fn export_changes(
-    images: &ImageStore,
+    images: &NodeImages,
     record: &ContainerRecord,
     snapshot: &Snapshot,
     target: &Path,
 ) -> Result<(), Error> {
-    let format = images.format()?;
+    let (store, image) = images.get(&record.image_id)?;
+    let format = store.format()?;
     let Some(copied) = snapshot.copy_time() else {
         return diff::write(&snapshot.upper(), &diff::Source::Upper(format), target);
     };
-    let image = images.find(&record.image_id)?;
-    let image = image.ok_or_else(|| Error::NotFound(format!("image {} not found", record.image_id)))?;
-    let layers = images.merged(&images.layer_dirs(&image)?, format);
+    let layers = store.merged(&store.layer_dirs(&image)?, format);
     diff::write(&snapshot.rootfs(), &diff::Source::Copy(layers, copied), target)
 }
 

@@ -22,6 +22,14 @@ const ARCHIVE_BYTES_MAX: u64 = 512 << 30;
 /// Imports every image of the archive.
 pub(crate) fn import(store: &ImageStore, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {
     let busy = store.busy()?;
+    let imported = install_all(store, path, options);
+    drop(busy);
+    // After a failure, this removes the layers that were installed before it.
+    let collected = store.collect_garbage();
+    imported.and_then(|names| collected.map(|()| names))
+}
+
+fn install_all(store: &ImageStore, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {
     let archive = Archive::open(store, path)?;
     let mut images = if archive.has("manifest.json") {
         docker_images(&archive)?
@@ -55,8 +63,6 @@ pub(crate) fn import(store: &ImageStore, path: &Path, options: &ImportOptions) -
     for image in images {
         imported.extend(install(store, &archive, image, options.pinned)?);
     }
-    drop(busy);
-    store.collect_garbage()?;
     Ok(imported)
 }
 

@@ -33,6 +33,16 @@ pub struct ImageRecord {
     /// `user` of the configuration; may be empty, `name`, `uid`, either with `:group`.
     #[serde(default)]
     pub user: String,
+    /// Whether another image has taken one of its tags.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lost_tag: bool,
+}
+
+impl ImageRecord {
+    /// Whether newer images have taken its tags, unlike an image that never had one.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.lost_tag && self.tags.is_empty()
+    }
 }
 
 /// An unpacked layer.
@@ -47,7 +57,7 @@ pub struct LayerRecord {
 }
 
 /// The whole index.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Index {
     /// The format version; a newer one is rejected.
     pub(crate) version: u32,
@@ -77,6 +87,10 @@ impl Index {
     pub(crate) fn find(&self, name: &str) -> Option<&ImageRecord> {
         let position = self.position(name)?;
         self.images.get(position)
+    }
+
+    pub(crate) fn layer(&self, chain_id: &str) -> Result<&LayerRecord, Error> {
+        self.layers.get(chain_id).ok_or_else(|| Error::Invalid(format!("layer {chain_id} is missing")))
     }
 
     pub(crate) fn find_mut(&mut self, name: &str) -> Option<&mut ImageRecord> {
@@ -130,13 +144,25 @@ impl Index {
         changed
     }
 
+    /// Removes tags from all images but the one with this ID.
+    pub(crate) fn move_tags(&mut self, tags: &[String], id: &str) {
+        for other in self.images.iter_mut().filter(|other| other.id != id) {
+            other.lost_tag |= other.tags.iter().any(|tag| tags.contains(tag));
+            other.tags.retain(|tag| !tags.contains(tag));
+        }
+    }
+
+    /// Adds the images of another index, whose names win. Their layers are not added.
+    pub(crate) fn with_images_of(mut self, other: &Self) -> Self {
+        for image in &other.images {
+            self.insert(image.clone());
+        }
+        self
+    }
+
     /// Inserts an image, merges it with its existing record, and removes its names from other images.
     pub(crate) fn insert(&mut self, mut image: ImageRecord) {
-        for other in &mut self.images {
-            if other.id != image.id {
-                other.tags.retain(|tag| !image.tags.contains(tag));
-            }
-        }
+        self.move_tags(&image.tags, &image.id);
         if let Some(known) = self.images.iter_mut().find(|known| known.id == image.id) {
             for tag in known.tags.drain(..) {
                 if !image.tags.contains(&tag) {
@@ -179,8 +205,12 @@ impl Index {
 }
 
 impl ImageStore {
+    pub(super) fn index_path(&self) -> std::path::PathBuf {
+        self.root.join("images/index.json")
+    }
+
     pub(crate) fn index(&self) -> Result<Index, Error> {
-        let path = self.root.join("images/index.json");
+        let path = self.index_path();
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Index::default()),
@@ -200,34 +230,35 @@ impl ImageStore {
 
     /// Updates the index under an exclusive lock. Readers see either the old or the new version.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Index) -> Result<T, Error>) -> Result<T, Error> {
-        let dir = self.root.join("images");
-        let lock_path = dir.join("lock");
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(&lock_path)
-            .what(|| format!("open {}", lock_path.display()))?;
-        lock.lock().what(|| format!("lock {}", lock_path.display()))?;
-        let mut index = self.index()?;
+        let (lock, path) = self.lock_file("lock")?;
+        lock.lock().what(|| format!("lock {}", path.display()))?;
+        let before = self.index()?;
+        let mut index = before.clone();
         let answer = change(&mut index)?;
-        index.version = if index.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
-        let bytes = serde_json::to_vec(&index).map_err(Error::invalid)?;
-        write_atomically(&dir.join("index.json"), &bytes)?;
+        // Every node collects garbage when it starts, and would wait for the others' writes.
+        if index != before || index.version == 0 {
+            self.write_index(&mut index)?;
+        }
         Ok(answer)
+    }
+
+    /// Replaces the index, with the oldest format version that describes it.
+    pub(super) fn write_index(&self, index: &mut Index) -> Result<(), Error> {
+        index.version = if index.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
+        write_atomically(&self.index_path(), &serde_json::to_vec(index).map_err(Error::invalid)?)
     }
 
     /// Keeps [`collect_garbage`](Self::collect_garbage), in this process and in others, from removing layers
     /// that are installed but not yet named by an image.
     pub(crate) fn busy(&self) -> Result<File, Error> {
-        let (file, path) = self.busy_file()?;
+        let (file, path) = self.lock_file("busy")?;
         file.lock_shared().what(|| format!("lock {}", path.display()))?;
         Ok(file)
     }
 
-    fn busy_file(&self) -> Result<(File, std::path::PathBuf), Error> {
-        let path = self.root.join("images/busy");
+    /// Opens or creates one of the store's lock files.
+    pub(super) fn lock_file(&self, name: &str) -> Result<(File, std::path::PathBuf), Error> {
+        let path = self.images_root().join(name);
         // NFS grants a shared lock only on a file that is open for reading.
         let file = File::options()
             .create(true)
@@ -243,7 +274,7 @@ impl ImageStore {
     /// Removes unreferenced layers and blobs. While a pull or import is running, this is left to the last one to
     /// finish.
     pub(crate) fn collect_garbage(&self) -> Result<(), Error> {
-        let (file, _) = self.busy_file()?;
+        let (file, _) = self.lock_file("busy")?;
         if file.try_lock().is_err() {
             return Ok(());
         }
@@ -253,8 +284,7 @@ impl ImageStore {
                 index.layers.keys().filter(|chain| !used.contains(chain)).cloned().collect();
             for chain in unused {
                 if let Some(layer) = index.layers.remove(&chain) {
-                    let path = self.layers_root().join(layer.dir.to_string());
-                    remove_tree(&path)?;
+                    remove_tree(&self.layer_path(layer.dir))?;
                 }
             }
             self.remove_stray_layers(index)?;
@@ -389,11 +419,7 @@ mod tests {
         ImageRecord {
             id: format!("sha256:{}", digit.to_string().repeat(64)),
             tags: tags.iter().map(|t| (*t).to_owned()).collect(),
-            digests: Vec::new(),
-            chain_ids: Vec::new(),
-            bytes: 1,
-            pinned: false,
-            user: String::new(),
+            ..ImageRecord::default()
         }
     }
 

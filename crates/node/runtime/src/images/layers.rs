@@ -138,7 +138,7 @@ impl ImageStore {
             index.next_dir += 1;
             Ok(index.next_dir)
         })?;
-        let dir = self.layers_root().join(number.to_string());
+        let dir = self.layer_path(number);
         remove_tree(&dir)?;
         std::fs::create_dir(&dir).what(|| format!("create {}", dir.display()))?;
         // The root of a container has the mode of its top layer.
@@ -186,8 +186,8 @@ impl ImageStore {
                     .ok_or_else(|| Error::Invalid(format!("layer {chain} was removed concurrently")))?
                     .bytes;
             }
-            let record =
-                ImageRecord { id, tags, digests, chain_ids, bytes, pinned, user: config.user.clone() };
+            let user = config.user.clone();
+            let record = ImageRecord { id, tags, digests, chain_ids, bytes, pinned, user, lost_tag: false };
             index.insert(record.clone());
             Ok(record)
         })

@@ -7,6 +7,7 @@
 //! layer must be pulled again.
 //!
 //! Several processes may share a store: every change takes a file lock and rereads the state from disk.
+//! The nodes of local clusters do so, and keep their containers elsewhere: see [`shared`] and [`saved`].
 
 mod archive;
 mod config;
@@ -14,10 +15,13 @@ mod index;
 mod keyed_locks;
 mod layers;
 mod lower;
+mod node;
 mod pack;
 mod pull;
 mod registry;
 mod registry_files;
+mod saved;
+mod shared;
 mod unpack;
 mod users;
 mod zstd;
@@ -31,9 +35,13 @@ pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
 use keyed_locks::KeyedLocks;
 pub(crate) use lower::{LowerEntry, LowerLayers};
+pub(crate) use node::NodeImages;
+pub use node::SharedStores;
 pub use pack::{PackOptions, pack_binary};
 pub use registry::{Credentials, Endpoint, Endpoints, Proxies, Registries};
 pub use registry_files::RegistryFiles;
+pub use saved::check_saved;
+pub use shared::ClusterImages;
 pub use users::{User, resolve_user};
 
 use isopod_cri::Reference;
@@ -131,10 +139,7 @@ impl ImageStore {
 
     /// The merged view of layer directories, which are given top first.
     pub(crate) fn merged(&self, layers: &[u64], format: LayerFormat) -> LowerLayers {
-        LowerLayers::new(
-            layers.iter().map(|layer| self.layers_root().join(layer.to_string())).collect(),
-            format,
-        )
+        LowerLayers::new(layers.iter().map(|layer| self.layer_path(*layer)).collect(), format)
     }
 
     /// All images.
@@ -161,16 +166,16 @@ impl ImageStore {
     /// Names of the directories of layers by their chain ids, in reverse order.
     fn layer_numbers(&self, chain_ids: &[String]) -> Result<Vec<u64>, Error> {
         let index = self.index()?;
-        let number = |chain: &String| match index.layers.get(chain) {
-            Some(layer) => Ok(layer.dir),
-            None => Err(Error::Invalid(format!("layer {chain} is missing"))),
-        };
-        chain_ids.iter().rev().map(number).collect()
+        chain_ids.iter().rev().map(|chain| Ok(index.layer(chain)?.dir)).collect()
     }
 
     /// The directory that holds the layer directories.
     pub fn layers_root(&self) -> PathBuf {
         self.root.join("l")
+    }
+
+    fn layer_path(&self, number: u64) -> PathBuf {
+        self.layers_root().join(number.to_string())
     }
 
     /// The directory of images, whose file system the kubelet watches.
@@ -196,8 +201,9 @@ impl ImageStore {
 
     fn remove_by(&self, name: &str, remove: fn(&mut Index, &str) -> bool) -> Result<bool, Error> {
         let removed = self.change(|index| {
-            let used: Vec<String> = crate::record::images_in_use(&self.root)?
+            let used: Vec<String> = crate::record::containers_images(&self.root)?
                 .iter()
+                .flat_map(|container| &container.ids)
                 .filter_map(|used| Some(index.find(used)?.id.clone()))
                 .collect();
             let removed = remove(index, name);
@@ -217,8 +223,8 @@ impl ImageStore {
         let index = self.index()?;
         let mut usage = Usage::default();
         for layer in index.layers.values() {
-            usage.bytes += layer.bytes;
-            usage.inodes += layer.inodes;
+            usage.bytes = usage.bytes.saturating_add(layer.bytes);
+            usage.inodes = usage.inodes.saturating_add(layer.inodes);
         }
         Ok(usage)
     }

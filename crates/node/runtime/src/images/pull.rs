@@ -1,15 +1,19 @@
 //! Pulls images from registries (OCI distribution, Docker schema 2).
 //!
 //! Layers are downloaded in parallel and unpacked bottom-up, since each depends on those below it. Partial downloads
-//! are kept, so that the next pull can resume after a failure.
+//! are kept, so that the next pull can resume after a failure. Of the processes that share a store, one downloads a
+//! layer while the others wait.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use isopod_cri::Reference;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 use super::config::{Descriptor, Manifest};
 use super::registry::{PartialBlob, Registry, ResolvedImage};
@@ -24,6 +28,18 @@ use crate::error::{Context, Error};
 const PARALLEL_LAYERS: usize = 3;
 /// Limit on the layers of an image, since overlayfs limits its mount options to one page.
 const LAYERS_MAX: usize = 250;
+
+/// How long to wait for another process whose download does not grow. Its node may be partitioned or frozen.
+const STALL_TIME_MAX: Duration = Duration::from_secs(15);
+/// How often to look at another process's download. A blocking wait for its lock could not be cancelled.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The file that a layer is downloaded to.
+struct Download {
+    file: File,
+    /// Whether it is the store's partial download, which is locked while it is open, or a temporary file.
+    is_shared: bool,
+}
 
 /// An image that is being pulled.
 struct Pull<'a> {
@@ -125,26 +141,60 @@ impl ImageStore {
         // Another pull may be fetching the same layer. It waits only for lower layers, so this cannot deadlock.
         let _guard = self.layer_locks.lock(chain_id).await;
         let mut blob = None;
-        if !self.has_layer(chain_id)? {
+        let download = self.claim_layer(chain_id).await?;
+        if let Some(download) = &download {
             let _slot = pull.downloads.acquire().await;
-            let partial = PartialBlob::open(self.partial(chain_id)?).await?;
-            blob = Some(pull.registry.blob(layer, partial).await?);
+            let file = download.file.try_clone().what(|| "open a partially downloaded blob".to_owned())?;
+            blob = Some(pull.registry.blob(layer, PartialBlob::open(file).await?).await?);
         }
         // The sender lives as long as this does.
         let _ = pull.installed.subscribe().wait_for(|installed| *installed >= i).await;
-        if let Some(blob) = blob {
+        if let Some((blob, download)) = blob.zip(download) {
             let (store, busy) = (self.clone(), pull.busy.clone());
             let (chain_ids, diff_id) = (pull.chain_ids[..=i].to_vec(), pull.config.diff_ids[i].clone());
             blocking(move || {
                 let outcome = store.install_layer(&chain_ids, &diff_id, blob);
-                store.remove_partial(&chain_ids[i])?;
-                drop(busy);
+                if download.is_shared {
+                    store.remove_partial(&chain_ids[i])?;
+                }
+                drop((download, busy));
                 outcome
             })
             .await?;
         }
         pull.installed.send_replace(i + 1);
         Ok(())
+    }
+
+    /// Waits for another process that downloads the layer. Returns the file to download to, unless the layer is then
+    /// installed.
+    async fn claim_layer(&self, chain_id: &str) -> Result<Option<Download>, Error> {
+        let (mut length, mut since) = (0, Instant::now());
+        while !self.has_layer(chain_id)? {
+            let what = || format!("lock the download of layer {chain_id}");
+            let file = self.partial(chain_id)?;
+            let is_locked = match file.try_lock() {
+                Ok(()) => true,
+                Err(TryLockError::WouldBlock) => false,
+                Err(TryLockError::Error(e)) => return Err(e).what(what),
+            };
+            let found = file.metadata().what(what)?;
+            // The previous holder removes the file when it is done.
+            if is_locked && found.nlink() > 0 {
+                if !self.has_layer(chain_id)? {
+                    return Ok(Some(Download { file, is_shared: true }));
+                }
+                self.remove_partial(chain_id)?;
+                break;
+            }
+            if found.len() != length {
+                (length, since) = (found.len(), Instant::now());
+            } else if since.elapsed() >= STALL_TIME_MAX {
+                return Ok(Some(Download { file: self.temporary()?, is_shared: false }));
+            }
+            tokio::time::sleep(CLAIM_INTERVAL).await;
+        }
+        Ok(None)
     }
 }
 
@@ -163,4 +213,39 @@ fn image_config<'a>(image: &Reference, manifest: &'a Manifest) -> Result<&'a Des
         return Err(Error::TooLarge(format!("{image}: more than {LAYERS_MAX} layers")));
     }
     Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::images::LayerRecord;
+
+    const LAYER: &str = "sha256:1234";
+
+    #[tokio::test(start_paused = true)]
+    async fn one_process_downloads_a_layer() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open_for(dir.path(), None).unwrap();
+        let claim = || store.claim_layer(LAYER);
+        let is_shared = |download: Result<Option<Download>, Error>| download.unwrap().map(|d| d.is_shared);
+        let first = claim().await.unwrap().unwrap();
+        assert!(first.is_shared);
+        assert_eq!(is_shared(claim().await), Some(false), "a stalled download is not waited for");
+
+        let slow_then_failed = async move {
+            for length in 1..5 {
+                tokio::time::sleep(STALL_TIME_MAX / 2).await;
+                first.file.set_len(length).unwrap();
+            }
+        };
+        let second = tokio::join!(claim(), slow_then_failed).0.unwrap().unwrap();
+        assert_eq!((second.is_shared, second.file.metadata().unwrap().len()), (true, 4));
+
+        let finished = async {
+            tokio::time::sleep(STALL_TIME_MAX / 2).await;
+            let layer = LayerRecord { dir: 1, bytes: 0, inodes: 0 };
+            store.change(|index| Ok(index.layers.insert(LAYER.to_owned(), layer))).unwrap();
+        };
+        assert_eq!(is_shared(tokio::join!(claim(), finished).0), None);
+    }
 }

@@ -164,6 +164,7 @@ pub(crate) fn sandbox_in(dir: &Path, cgroup: &str, name: &str) -> PodSandboxConf
 pub(crate) fn config(dir: &Path) -> Config {
     Config {
         root: dir.join("root"),
+        shared_images: None,
         snapshotter: isopod_runtime::Snapshotter::Auto,
         state: dir.join("state"),
         network: Arc::new(NoPodNetwork),

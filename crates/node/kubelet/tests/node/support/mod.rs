@@ -410,6 +410,7 @@ fn api_config(pki: &isopod_pki::Pki, address: IpAddr, port: u16) -> isopod_apise
 fn runtime_config(dir: &Path) -> isopod_runtime::Config {
     isopod_runtime::Config {
         root: dir.join("runtime"),
+        shared_images: None,
         snapshotter: isopod_runtime::Snapshotter::Auto,
         state: dir.join("state"),
         network: Arc::new(Addresses(AtomicU8::new(2))),

@@ -1,0 +1,197 @@
+//! Saved images: a small store with the images of one cluster, for its snapshot and for the copies made from that.
+//!
+//! The store never gains or loses a layer. It only gives up a tag when another image is imported or pulled under it.
+//! Its layers may come from a file of unknown origin and cannot be verified, since layer blobs are not kept, so
+//! nothing moves them into the shared store.
+
+use std::collections::BTreeSet;
+use std::fs::Metadata;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::index::Index;
+use super::{ClusterImages, DOCUMENT_BYTES_MAX, ImageRecord, ImageStore, LayerRecord};
+use crate::error::{Context, Error};
+use crate::layer_format::LayerFormat;
+use crate::snapshotter::probe_overlay;
+
+/// Limit on an index from elsewhere, which is read into memory. It fits thousands of images.
+const INDEX_BYTES_MAX: u64 = 16 << 20;
+
+impl ImageStore {
+    /// Creates a store in `target` with the images of a cluster that uses this shared store: those of its containers,
+    /// its saved ones, and all imported ones, which it could not pull. Returns their names.
+    ///
+    /// `link_tree` creates its second argument as a copy of the first, preferably of hard links.
+    pub fn save(
+        &self,
+        cluster: &ClusterImages,
+        target: &Path,
+        link_tree: &dyn Fn(&Path, &Path) -> io::Result<()>,
+    ) -> Result<Vec<String>, Error> {
+        let _busy = self.busy()?;
+        let earlier = ImageStore::at(&cluster.saved);
+        let (shared_index, earlier_index) = (self.index()?, earlier.index()?);
+        let images = select(&shared_index, &earlier_index, &cluster.references()?);
+        let store = ImageStore::at(target);
+        // Layer 0 is the empty layer.
+        for dir in [target.join("images/blobs/sha256"), store.layers_root().join("0")] {
+            std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
+        }
+        let mut index = Index::default();
+        for image in &images {
+            let (source, from) = match earlier_index.find(&image.id) {
+                Some(_) => (&earlier, &earlier_index),
+                None => (self, &shared_index),
+            };
+            if index.format_in_use().is_some_and(|format| format != from.format) {
+                return Err(Error::Precondition(
+                    "the cluster's images have different layer formats, since its snapshot was made as another \
+                     user or on another filesystem"
+                        .to_owned(),
+                ));
+            }
+            index.format = from.format;
+            store.write_blob(&source.read_blob(&image.id)?)?;
+            for chain in &image.chain_ids {
+                if index.layers.contains_key(chain) {
+                    continue;
+                }
+                let layer = from.layer(chain)?;
+                index.next_dir += 1;
+                let (old, new) = (source.layer_path(layer.dir), store.layer_path(index.next_dir));
+                link_tree(&old, &new).what(|| format!("link {} to {}", old.display(), new.display()))?;
+                index.layers.insert(chain.clone(), LayerRecord { dir: index.next_dir, ..*layer });
+            }
+        }
+        let names = images.iter().flat_map(names_of).collect();
+        index.images = images;
+        // Without the lock, whose file all copies would share.
+        store.write_index(&mut index)?;
+        Ok(names)
+    }
+
+    /// Takes a tag from a saved image, unless that is the image `id`.
+    pub(super) fn yield_tag(&self, tag: &str, id: &str) -> Result<(), Error> {
+        let has_it = |image: &ImageRecord| image.id != id && image.tags.iter().any(|known| known == tag);
+        if !self.index()?.images.iter().any(has_it) {
+            return Ok(());
+        }
+        let changed = self.change(|index| {
+            index.move_tags(&[tag.to_owned()], id);
+            Ok(())
+        });
+        match changed {
+            // The cluster was deleted meanwhile.
+            Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other,
+        }
+    }
+}
+
+/// The images to save, with the names that they have in the cluster.
+fn select(shared: &Index, saved: &Index, references: &[String]) -> Vec<ImageRecord> {
+    let all = shared.clone().with_images_of(saved);
+    let used: BTreeSet<&str> =
+        references.iter().filter_map(|name| Some(all.find(name)?.id.as_str())).collect();
+    let is_wanted = |image: &&ImageRecord| match (image.is_superseded(), used.contains(image.id.as_str())) {
+        // The containers of a copy are created again, by name.
+        (true, is_used) => is_used && !image.digests.is_empty(),
+        (false, is_used) => is_used || image.pinned || saved.find(&image.id).is_some(),
+    };
+    all.images.iter().filter(is_wanted).cloned().collect()
+}
+
+fn names_of(image: &ImageRecord) -> Vec<String> {
+    match image.tags.is_empty() {
+        true => vec![image.digests.first().unwrap_or(&image.id).clone()],
+        false => image.tags.clone(),
+    }
+}
+
+/// Checks that `root` is a complete store as [`ImageStore::save`] makes it, in which no path that the runtime opens
+/// leads elsewhere, and that its layers can be mounted here. The content of layers is not checked.
+pub fn check_saved(root: &Path) -> Result<(), Error> {
+    let store = ImageStore::at(root);
+    let blobs = root.join("images/blobs/sha256");
+    let directories = [root.join("images"), root.join("images/blobs"), blobs.clone(), store.layers_root()];
+    let is_expected = |path: &Path, found: &Metadata| match path.parent() {
+        Some(parent) if parent == blobs => found.is_file() && found.len() <= DOCUMENT_BYTES_MAX,
+        Some(parent) if parent == store.layers_root() => found.is_dir(),
+        _ if path == store.index_path() => found.is_file() && found.len() <= INDEX_BYTES_MAX,
+        _ => found.is_dir() && (path == root || directories.iter().any(|known| known == path)),
+    };
+    let check = |path: &Path| {
+        let found = std::fs::symlink_metadata(path).what(|| format!("stat {}", path.display()))?;
+        match is_expected(path, &found) {
+            true => Ok(()),
+            false => Err(Error::Invalid(format!("{} does not belong in an image store", path.display()))),
+        }
+    };
+    check(root)?;
+    // Each directory is checked as an entry of an earlier one before it is listed.
+    for dir in [root].into_iter().chain(directories.iter().map(PathBuf::as_path)) {
+        let what = || format!("list {}", dir.display());
+        for entry in std::fs::read_dir(dir).what(what)? {
+            check(&entry.what(what)?.path())?;
+        }
+    }
+    check(&store.index_path())?;
+    let index = store.index()?;
+    for layer in index.layers.values() {
+        check(&store.layer_path(layer.dir))?;
+    }
+    for image in &index.images {
+        if !image.id.starts_with("sha256:") {
+            return Err(Error::Invalid(format!("{:?} is not an image ID", image.id)));
+        }
+        if store.config(image)?.chain_ids() != image.chain_ids {
+            return Err(Error::Invalid(format!(
+                "image {} lists other layers than its configuration",
+                image.id
+            )));
+        }
+        image.chain_ids.iter().try_for_each(|chain| index.layer(chain).map(drop))?;
+    }
+    match index.format_in_use() {
+        None | Some(LayerFormat::Portable) => Ok(()),
+        Some(format) => probe_overlay(root, format).map_err(|why| {
+            Error::Precondition(format!(
+                "the images were unpacked for an overlayfs that does not work here, as when root saved them and \
+                 another user imports them: {why}"
+            ))
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn index(images: &[(char, &str, bool)]) -> Index {
+        let mut index = Index::default();
+        for (digit, name, pinned) in images {
+            let id = format!("sha256:{}", digit.to_string().repeat(64));
+            let tags = vec![format!("r.example/{name}:1")];
+            index.insert(ImageRecord { id, tags, pinned: *pinned, ..ImageRecord::default() });
+        }
+        index
+    }
+
+    #[test]
+    fn what_a_cluster_uses_or_could_not_pull_is_saved() {
+        let shared = index(&[
+            ('1', "pulled", false),
+            ('2', "pulled-by-another", false),
+            ('3', "imported", true),
+            ('4', "imported", true),
+            ('5', "from-snapshot", true),
+        ]);
+        let saved = index(&[('6', "from-snapshot", false)]);
+        let references = ["r.example/pulled:1".to_owned(), "3".repeat(64)];
+        let selected = select(&shared, &saved, &references);
+        let found: Vec<_> =
+            selected.iter().map(|i| format!("{} {}", &i.id[7..8], i.tags.join(","))).collect();
+        assert_eq!(found, ["1 r.example/pulled:1", "4 r.example/imported:1", "6 r.example/from-snapshot:1"]);
+    }
+}
