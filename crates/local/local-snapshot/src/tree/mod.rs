@@ -1,0 +1,123 @@
+//! A directory tree as a sequence of entries, each directory before its contents.
+//!
+//! Copying, exporting and importing all [read](walk) or [write](Writer) such a sequence. It keeps owners, modes,
+//! modification times, extended attributes, hard links and holes. Sockets and device nodes are left out.
+
+pub(crate) mod content;
+mod read;
+mod write;
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Context, Error};
+pub(crate) use read::{Source, SourceFile, walk};
+pub(crate) use write::Writer;
+
+/// The deepest nesting. A copy keeps three descriptors open per level, and a process usually has 1,024.
+const DEPTH_MAX: usize = 256;
+/// The disk space to allow for an inode and its last, partly filled block.
+const ENTRY_BYTES: u64 = 4096;
+const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+
+/// One name in a tree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    /// Relative to the root, whose own path is empty.
+    pub(crate) path: PathBuf,
+    pub(crate) kind: Kind,
+    pub(crate) metadata: Metadata,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory,
+    File {
+        size: u64,
+    },
+    Symlink {
+        target: PathBuf,
+    },
+    /// Another name of the earlier entry with this path.
+    HardLink {
+        target: PathBuf,
+    },
+    Fifo,
+    /// The character device 0/0, with which an image layer deletes a file.
+    Whiteout,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Metadata {
+    /// Permission, setuid, setgid and sticky bits.
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) modified_seconds: i64,
+    pub(crate) modified_nanos: u32,
+    /// Names and values, only of files and directories.
+    pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// The size of a tree, which is the same on every filesystem.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    /// Files, directories and links.
+    pub entries: u64,
+    /// The length of all files, holes included.
+    pub bytes: u64,
+}
+
+impl Totals {
+    pub(crate) fn add(&mut self, entry: &Entry) {
+        self.entries += 1;
+        if let Kind::File { size } = entry.kind {
+            self.bytes = self.bytes.saturating_add(size);
+        }
+    }
+
+    /// The disk space for this many entries with `data_bytes` in them.
+    pub(crate) fn disk_bytes(self, data_bytes: u64) -> u64 {
+        self.entries.saturating_mul(ENTRY_BYTES).saturating_add(data_bytes)
+    }
+}
+
+/// Whether an extended attribute belongs to the file. Others, such as SELinux labels, belong to the host.
+pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
+    const NAMES: [&[u8]; 4] = [
+        b"security.capability",
+        b"system.posix_acl_access",
+        b"system.posix_acl_default",
+        b"trusted.overlay.opaque",
+    ];
+    name.starts_with(b"user.") || NAMES.contains(&name)
+}
+
+pub(crate) fn open_directory(path: &Path) -> io::Result<OwnedFd> {
+    Ok(rustix::fs::open(path, DIRECTORY, Mode::empty())?)
+}
+
+/// Opens a directory below `dir`, or `dir` itself for an empty path, without following symlinks.
+pub(crate) fn open_beneath(dir: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
+    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    Ok(openat2(dir, path, DIRECTORY, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?)
+}
+
+/// Recreates the tree `from` as the new directory `to`, with hard links to its files. Neither tree's files may be changed
+/// in place afterwards. A file that cannot be linked is copied.
+///
+/// # Errors
+/// `to` exists, or a file cannot be read or created.
+pub fn link_tree(from: &Path, to: &Path) -> Result<(), Error> {
+    let mut writer = Writer::create(to).context("create", to)?;
+    walk(&Source::plain(from), &mut |entry, file| match file {
+        Some(file) if writer.link(entry, file)? => Ok(()),
+        Some(file) => writer.add(entry, &mut |to| content::copy(&file.file, to, &mut |_| Ok(()))),
+        None => writer.add(entry, &mut |_| Ok(())),
+    })?;
+    writer.finish().context("write", to)
+}

@@ -1,0 +1,184 @@
+//! Creates a tree from entries that may come from anyone.
+//!
+//! An entry is created by its last path component, in a directory that this writer made and still has open, and never
+//! replaces a name. So no path is resolved, and neither `..` nor a symlink can lead outside. Only the target of a hard
+//! link is looked up, beneath the root and without symlinks.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid, XattrFlags, chmodat,
+    chownat, fchmod, fchown, fsetxattr, futimens, linkat, mkdirat, mknodat, openat, symlinkat, utimensat,
+};
+use rustix::io::Errno;
+
+use super::{DEPTH_MAX, Entry, Kind, Metadata, SourceFile, open_beneath, open_directory};
+use crate::error::invalid;
+
+/// Writes one tree.
+pub(crate) struct Writer {
+    root: OwnedFd,
+    root_metadata: Option<Metadata>,
+    /// The directories from the root down to the last entry.
+    open: Vec<OpenDirectory>,
+}
+
+/// A directory that gets its metadata once it is complete: new entries would change its time and inherit its ACL.
+struct OpenDirectory {
+    dir: OwnedFd,
+    path: PathBuf,
+    metadata: Metadata,
+}
+
+impl Writer {
+    /// Creates the root directory.
+    pub(crate) fn create(root: &Path) -> io::Result<Self> {
+        std::fs::DirBuilder::new().mode(0o700).create(root)?;
+        Self::open(root)
+    }
+
+    /// Writes into an existing directory.
+    pub(crate) fn open(root: &Path) -> io::Result<Self> {
+        Ok(Self { root: open_directory(root)?, root_metadata: None, open: Vec::new() })
+    }
+
+    /// Creates an entry. `fill` writes the content if it is a file.
+    pub(crate) fn add(
+        &mut self,
+        entry: &Entry,
+        fill: &mut dyn FnMut(&File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Entry { path, kind, metadata } = entry;
+        if path.as_os_str().is_empty() {
+            self.root_metadata = Some(metadata.clone());
+            return Ok(());
+        }
+        let name = self.go_to_parent(path)?;
+        let parent = self.current();
+        match kind {
+            Kind::Directory if self.open.len() >= DEPTH_MAX => Err(invalid("too many nested directories")),
+            Kind::Directory => {
+                mkdirat(parent, name, Mode::RWXU)?;
+                let dir = open_beneath(parent, Path::new(name))?;
+                self.open.push(OpenDirectory { dir, path: path.clone(), metadata: metadata.clone() });
+                Ok(())
+            }
+            Kind::File { size } => {
+                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+                let file = File::from(openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
+                fill(&file)?;
+                file.set_len(*size)?;
+                apply(file.as_fd(), metadata)
+            }
+            Kind::HardLink { target } => {
+                let (dir, first) = split(target)?;
+                Ok(linkat(open_beneath(&self.root, dir)?, first, parent, name, AtFlags::empty())?)
+            }
+            Kind::Symlink { target } => {
+                symlinkat(target, parent, name)?;
+                apply_at(parent, name, metadata)
+            }
+            Kind::Fifo | Kind::Whiteout => {
+                let file_type = if *kind == Kind::Fifo { FileType::Fifo } else { FileType::CharacterDevice };
+                mknodat(parent, name, file_type, Mode::empty(), 0)?;
+                apply_at(parent, name, metadata)?;
+                Ok(chmodat(parent, name, Mode::from_raw_mode(metadata.mode), AtFlags::empty())?)
+            }
+        }
+    }
+
+    /// Creates an entry as a hard link to its source. Returns false if the filesystem cannot do that.
+    pub(crate) fn link(&mut self, entry: &Entry, source: &SourceFile<'_>) -> io::Result<bool> {
+        let name = self.go_to_parent(&entry.path)?;
+        source.link_into(self.current(), name)
+    }
+
+    /// Completes the directories that are still open.
+    pub(crate) fn finish(mut self) -> io::Result<()> {
+        while let Some(done) = self.open.pop() {
+            apply(done.dir.as_fd(), &done.metadata)?;
+        }
+        self.root_metadata.map_or(Ok(()), |metadata| apply(self.root.as_fd(), &metadata))
+    }
+
+    fn current(&self) -> BorrowedFd<'_> {
+        self.open.last().map_or(&self.root, |open| &open.dir).as_fd()
+    }
+
+    /// Completes directories until the parent of `path` is the current one, and returns the name in it.
+    fn go_to_parent<'p>(&mut self, path: &'p Path) -> io::Result<&'p OsStr> {
+        let (parent, name) = split(path)?;
+        while let Some(done) = self.open.pop_if(|open| open.path != parent) {
+            apply(done.dir.as_fd(), &done.metadata)?;
+        }
+        if self.open.is_empty() && !parent.as_os_str().is_empty() {
+            return Err(invalid("its parent is not a directory of the snapshot"));
+        }
+        Ok(name)
+    }
+}
+
+impl SourceFile<'_> {
+    /// Links the file into `dir` under its own name. Returns false if the filesystem cannot do that.
+    pub(crate) fn link_into(&self, dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<bool> {
+        match linkat(self.parent, name, dir, name, AtFlags::empty()) {
+            Err(Errno::MLINK | Errno::XDEV | Errno::PERM) => Ok(false),
+            linked => Ok(linked.map(|()| true)?),
+        }
+    }
+}
+
+/// The parent and the name, which is never `.` or `..`.
+fn split(path: &Path) -> io::Result<(&Path, &OsStr)> {
+    path.parent().zip(path.file_name()).ok_or_else(|| invalid("invalid path"))
+}
+
+/// The order matters: a change of owner clears the setuid bit and file capabilities.
+fn apply(file: BorrowedFd<'_>, metadata: &Metadata) -> io::Result<()> {
+    set_owner(metadata, |uid, gid| fchown(file, Some(uid), Some(gid)))?;
+    for (name, value) in &metadata.xattrs {
+        match fsetxattr(file, name.as_slice(), value, XattrFlags::empty()) {
+            Err(Errno::PERM) if name.starts_with(b"trusted.") => {
+                return Err(io::Error::other("only root can use the images of a cluster that root saved"));
+            }
+            set => set?,
+        }
+    }
+    fchmod(file, Mode::from_raw_mode(metadata.mode))?;
+    Ok(futimens(file, &times(metadata))?)
+}
+
+/// Sets the owner and time of what cannot be opened.
+fn apply_at(dir: BorrowedFd<'_>, name: &OsStr, metadata: &Metadata) -> io::Result<()> {
+    set_owner(metadata, |uid, gid| chownat(dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW))?;
+    Ok(utimensat(dir, name, &times(metadata), AtFlags::SYMLINK_NOFOLLOW)?)
+}
+
+fn set_owner(metadata: &Metadata, chown: impl FnOnce(Uid, Gid) -> Result<(), Errno>) -> io::Result<()> {
+    let Metadata { uid, gid, .. } = *metadata;
+    // To the kernel, -1 means "unchanged".
+    if uid == u32::MAX || gid == u32::MAX {
+        return Err(invalid("invalid owner"));
+    }
+    match chown(Uid::from_raw(uid), Gid::from_raw(gid)) {
+        Err(Errno::INVAL) => Err(io::Error::other(format!(
+            "its owner {uid}:{gid} is beyond this user's subordinate IDs (/etc/subuid, /etc/subgid)"
+        ))),
+        changed => Ok(changed?),
+    }
+}
+
+fn times(metadata: &Metadata) -> Timestamps {
+    Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec {
+            tv_sec: metadata.modified_seconds,
+            tv_nsec: metadata.modified_nanos.into(),
+        },
+    }
+}
