@@ -53,7 +53,11 @@ pub(crate) fn remove(root: &Path, name: &str) -> io::Result<()> {
         return Ok(());
     }
     fs::create_dir(&old)?;
-    fs::rename(&path, old.join("volume"))?;
+    match fs::rename(&path, old.join("volume")) {
+        // A rootless overlay, as in the copy of a local cluster, cannot rename a directory of its lower layer.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => mounts::remove_tree(&path)?,
+        moved => moved?,
+    }
     mounts::remove_tree(&old)
 }
 

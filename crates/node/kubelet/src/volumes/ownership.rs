@@ -140,16 +140,19 @@ fn open_entry(dir: BorrowedFd<'_>, name: &CStr) -> io::Result<Option<OwnedFd>> {
 /// Changes the group and mode of exactly the file that the descriptor refers to.
 fn change(file: BorrowedFd<'_>, gid: u32, mask: u32) -> io::Result<()> {
     let stat = fstat(file)?;
+    let wanted = if kind(&stat) == SFlag::S_IFDIR { mask | SET_GID | EXEC_DIR } else { mask };
+    // On overlayfs, even a change to the same values copies the whole file.
+    if stat.st_gid == gid && stat.st_mode & wanted == wanted {
+        return Ok(());
+    }
     let owned = fchownat(file, "", None, Some(Gid::from_raw(gid)), AtFlags::AT_EMPTY_PATH);
-    let more = match kind(&stat) {
-        // A symbolic link has no mode of its own.
-        SFlag::S_IFLNK => return Ok(owned?),
-        SFlag::S_IFDIR => SET_GID | EXEC_DIR,
-        _ => 0,
-    };
+    // A symbolic link has no mode of its own.
+    if kind(&stat) == SFlag::S_IFLNK {
+        return Ok(owned?);
+    }
     // The file is not a symlink, so the magic link resolves no further.
     let by_fd = format!("/proc/self/fd/{}", file.as_raw_fd());
-    fs::set_permissions(by_fd, fs::Permissions::from_mode((stat.st_mode | mask | more) & 0o7777))?;
+    fs::set_permissions(by_fd, fs::Permissions::from_mode((stat.st_mode | wanted) & 0o7777))?;
     Ok(owned?)
 }
 
@@ -191,6 +194,18 @@ mod tests {
         assert_eq!(seen(&volume.join("a")), (2000, 0o700));
         apply(&volume, 2001, true, true).unwrap();
         assert_eq!(seen(&volume.join("a")), (2001, 0o2750));
+    }
+
+    #[test]
+    fn a_file_that_has_the_group_is_not_touched() {
+        let tmp = tempfile::tempdir().unwrap();
+        let file = fs::File::create(tmp.path().join("f")).unwrap();
+        apply(tmp.path(), 2000, false, false).unwrap();
+        let changed = || file.metadata().map(|meta| (meta.ctime(), meta.ctime_nsec())).unwrap();
+        let before = changed();
+        // Long enough for the clock of timestamps to tick.
+        (0..2000).for_each(|_| apply(tmp.path(), 2000, false, false).unwrap());
+        assert_eq!(changed(), before);
     }
 
     #[test]
