@@ -33,7 +33,7 @@ mod wal;
 
 pub use bootstrap::{BootstrapError, InitialCluster};
 pub use config::{AutoCompaction, Config, DEFAULT_QUOTA_BYTES, WhenFull};
-pub use engine::{Backup, Engine, is_member, open, open_in, open_member};
+pub use engine::{Backup, Engine, VERSION, is_member, open, open_in, open_member};
 pub use error::{Divergence, OpenError};
 pub use peer::{GroupInfo, PeerTls, discover, serve_peers};
 pub use server::{Listeners, serve};

@@ -15,6 +15,9 @@ use isopod_apiserver::{RuntimeConfig, admission, audit, limits};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// More concurrent requests than a process can hold, even in the smallest priority level.
+const SEATS_UNLIMITED: u32 = 1 << 24;
+
 /// Audit, encryption, admission and other API server settings.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct ApiFlags {
@@ -84,7 +87,7 @@ pub(crate) struct ApiFlags {
     /// Fairness divides among priority levels
     #[arg(long, default_value_t = limits::INFLIGHT_READ_MAX, value_name = "N", help_heading = "API server")]
     pub(crate) max_requests_inflight: u32,
-    /// Added to --max-requests-inflight to give the total concurrency limit
+    /// Added to --max-requests-inflight to give the total concurrency limit; a sum of 0 means no limit
     #[arg(long, default_value_t = limits::INFLIGHT_WRITE_MAX, value_name = "N", help_heading = "API server")]
     pub(crate) max_mutating_requests_inflight: u32,
     /// Serve the web console at /console/
@@ -119,7 +122,10 @@ impl ApiFlags {
             config.encryption = Some(Arc::new(self.follow(parsed, path)));
         }
         self.identity.apply(config)?;
-        config.seats = self.max_requests_inflight.saturating_add(self.max_mutating_requests_inflight);
+        config.seats = match self.max_requests_inflight.saturating_add(self.max_mutating_requests_inflight) {
+            0 => SEATS_UNLIMITED,
+            sum => sum.min(SEATS_UNLIMITED),
+        };
         config.console = self.console;
         self.apply_admission(&mut config.admission)?;
         config.authentication.strict_token_expiration = !self.service_account_extend_token_expiration;
@@ -207,6 +213,10 @@ mod tests {
         let config = applied(&flags).expect("valid");
         let times = [config.shutdown_delay, config.request_timeout, config.watch_timeout_min];
         assert_eq!(times.map(|time| time.as_secs()), [5, 120, 9]);
+        for (mutating, seats) in [("0", SEATS_UNLIMITED), ("7", 7)] {
+            let limits = ["--max-requests-inflight=0", "--max-mutating-requests-inflight", mutating];
+            assert_eq!(applied(&limits).expect("valid").seats, seats);
+        }
         assert!(config.audit.is_some_and(|audit| audit.log.is_none() && audit.webhook.is_some()));
         for flag in [
             "--audit-webhook-mode=blocking-strict",

@@ -1,6 +1,7 @@
 //! `isopod kube-apiserver`.
 
-use super::certificate_reload::CertificateFiles;
+use super::envtest::Components;
+use super::serving_certificate::CertificateSource;
 use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -8,11 +9,13 @@ use isopod_apiserver::authn::{IdentityHeaders, ServiceAccountTokens};
 use isopod_apiserver::egress::Egress;
 use isopod_apiserver::trust::ShownCertificate;
 use isopod_apiserver::{ApiServer, Controllers};
-use isopod_pki::tls::{ClientTls, Clients, ServingCertificate, server_config_with};
+use isopod_pki::Identity;
+use isopod_pki::tls::{ClientTls, Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Upstream's flags that are supported.
@@ -46,12 +49,15 @@ pub(crate) struct Flags {
     /// Host name in the URLs that discovery publishes [default: --advertise-address]
     #[arg(long, value_name = "HOST", help_heading = "Serving")]
     external_hostname: Option<String>,
-    /// Serving certificate
-    #[arg(long, value_name = "FILE", help_heading = "Serving")]
-    tls_cert_file: PathBuf,
+    /// Serving certificate [default: from --cert-dir, else self-signed and not stored]
+    #[arg(long, requires = "tls_private_key_file", value_name = "FILE", help_heading = "Serving")]
+    tls_cert_file: Option<PathBuf>,
     /// Private key for --tls-cert-file
-    #[arg(long, value_name = "FILE", help_heading = "Serving")]
-    tls_private_key_file: PathBuf,
+    #[arg(long, requires = "tls_cert_file", value_name = "FILE", help_heading = "Serving")]
+    tls_private_key_file: Option<PathBuf>,
+    /// Directory with apiserver.crt and apiserver.key, used without --tls-cert-file; a missing pair is generated
+    #[arg(long, value_name = "DIR", help_heading = "Serving")]
+    cert_dir: Option<PathBuf>,
     /// CA bundle that verifies client certificates
     #[arg(long, value_name = "FILE", help_heading = "Authentication")]
     client_ca_file: Option<PathBuf>,
@@ -104,7 +110,7 @@ pub(crate) struct Flags {
     /// Private key that signs service account tokens
     #[arg(long, value_name = "FILE", help_heading = "Authentication")]
     service_account_signing_key_file: PathBuf,
-    /// Additional keys that verify service account tokens
+    /// Files with additional keys that verify service account tokens: public keys, private keys or certificates
     #[arg(long, value_delimiter = ',', value_name = "FILE", help_heading = "Authentication")]
     service_account_key_file: Vec<PathBuf>,
     /// Service CIDR, or an IPv4 and an IPv6 CIDR for dual-stack
@@ -134,6 +140,10 @@ pub(crate) struct Flags {
     #[arg(default_value_t = true, action = clap::ArgAction::Set)]
     #[arg(value_name = "BOOL", help_heading = "Admission")]
     allow_privileged: bool,
+    /// Serve a test: enable only upstream's default admission plugins, and also run the listed components: all,
+    /// controllers, scheduler, nodes, nodes=N, or controllers by name
+    #[arg(long, value_parser = Components::parse, value_name = "LIST", help_heading = "API server")]
+    envtest: Option<Components>,
     #[command(flatten)]
     oidc: super::oidc_flags::OidcFlags,
     #[command(flatten)]
@@ -233,7 +243,32 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
         }
         config.authentication.anonymous = (!open).then(Vec::new);
     }
+    if let Some(components) = &flags.envtest {
+        components.configure(&mut config);
+    }
     Ok(config)
+}
+
+/// The names in a self-signed certificate, as in upstream's.
+fn identity(flags: &Flags, advertised: IpAddr) -> Identity {
+    let names =
+        ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned);
+    let service =
+        flags.service_cluster_ip_range.first().and_then(|cidr| cidr.hosts().find(|ip| *ip != cidr.network()));
+    let bound = Some(flags.bind_address).filter(|address| !address.is_unspecified());
+    Identity::server("kube-apiserver", names, [Some(advertised), service, bound].into_iter().flatten())
+}
+
+/// Makes the API server ready, and returns the components that `--envtest` runs beside it.
+async fn start(
+    api: &Arc<ApiServer>,
+    flags: &Flags,
+    config: &isopod_apiserver::Config,
+    shutdown: &CancellationToken,
+) -> Result<JoinSet<Result<()>>> {
+    api.start().await.context("failed to start the API server")?;
+    let Some(components) = &flags.envtest else { return Ok(JoinSet::new()) };
+    Ok(components.start(api, config, tokens(flags, &config.external_address())?, shutdown).await)
 }
 
 /// Runs the component.
@@ -254,18 +289,12 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
         }
     });
     let config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
-    let leaf = super::leaf(
-        "tls-cert-file",
-        &flags.tls_cert_file,
-        "tls-private-key-file",
-        &flags.tls_private_key_file,
-    )?;
     let hint = format!("{}{}", config.authentication.client_ca_pem, config.authentication.front_proxy_ca_pem);
     let clients = if hint.is_empty() { Clients::Anonymous } else { Clients::Optional { hint_pem: hint } };
     let options = flags.api.tls.options()?;
-    let shown = ServingCertificate::new(&leaf)?;
-    CertificateFiles::new((flags.tls_cert_file.clone(), flags.tls_private_key_file.clone()))
-        .follow(shown.clone());
+    let files = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone());
+    let source = CertificateSource { files, directory: flags.cert_dir.as_deref(), stem: "apiserver" };
+    let shown = source.load(&identity(&flags, advertised))?;
     let tls = server_config_with(shown, &clients, &["h2", "http/1.1"], &options)?;
     let store = super::etcd_client(
         &flags.etcd_servers,
@@ -274,16 +303,28 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
         flags.etcd_keyfile.as_deref(),
     )
     .await?;
-    let api = ApiServer::new(config, store).await.context("failed to start the API server")?;
+    let api = ApiServer::new(config.clone(), store).await.context("failed to start the API server")?;
     crate::shutdown::until_signal(async |shutdown| {
         let closing = CancellationToken::new();
-        let mut serving = tokio::spawn(api.clone().serve(listener, tls, closing.clone()));
-        tokio::select! {
-            started = api.start() => started.context("failed to start the API server")?,
-            () = shutdown.cancelled() => {}
-        }
+        let serve = || tokio::spawn(api.clone().serve(listener, tls, closing.clone()));
+        let start = shutdown.run_until_cancelled(start(&api, &flags, &config, &shutdown));
+        // envtest sleeps for 100 ms after a failed health check, so its connection is left waiting until one succeeds.
+        let (mut serving, started) = if flags.envtest.is_some() {
+            let started = start.await;
+            (serve(), started)
+        } else {
+            (serve(), start.await)
+        };
+        let mut components = started.transpose()?.unwrap_or_default();
+        let failure = async {
+            while let Some(ended) = components.join_next().await {
+                ended.context("a component panicked")??;
+            }
+            std::future::pending::<Result<()>>().await
+        };
         let served = tokio::select! {
             served = &mut serving => served,
+            failed = failure => return failed,
             () = shutdown.cancelled() => {
                 api.drain().await;
                 closing.cancel();

@@ -74,7 +74,7 @@ impl Features {
     /// Whether a feature gate is enabled.
     fn is_on(&self, name: &str) -> Result<bool> {
         let mut on = false;
-        for pair in &self.feature_gates {
+        for pair in self.feature_gates.iter().filter(|pair| !pair.is_empty()) {
             let (gate, value) = super::feature_gates::switch(pair)?;
             match GATES.iter().find(|known| known.name == gate) {
                 None => {

@@ -97,11 +97,8 @@ pub(super) fn switch(pair: &str) -> Result<(&str, bool)> {
         pair.split_once('=').with_context(|| format!("--feature-gates: {pair:?} is not NAME=true"))?;
     // Upstream allows a component prefix; `kube` is the only component.
     let gate = gate.trim().trim_start_matches("kube:");
-    match value.trim() {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok((gate, true)),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok((gate, false)),
-        _ => bail!("--feature-gates: {pair:?} must be true or false"),
-    }
+    let on = super::upstream::boolean(value.trim());
+    Ok((gate, on.with_context(|| format!("--feature-gates: {pair:?} must be true or false"))?))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod certificate_reload;
 pub(crate) mod certificate_signer;
 pub(crate) mod controller_manager;
 mod election;
+pub(crate) mod envtest;
 pub(crate) mod etcd;
 mod etcd_features;
 pub(crate) mod etcdutl;
@@ -23,6 +24,7 @@ mod oidc_flags;
 pub(crate) mod proxy;
 pub(crate) mod scheduler;
 pub(crate) mod serving;
+mod serving_certificate;
 pub(crate) mod token_signer;
 pub(crate) mod upstream;
 

@@ -1,21 +1,17 @@
 //! Flags for a standalone component's health and metrics endpoints, served over TLS and by default on loopback.
 
-use super::certificate_reload::CertificateFiles;
+use super::serving_certificate::CertificateSource;
 use anyhow::{Context, Result};
 use clap::Args;
-use isopod_client::{Clock, SystemClock};
+use isopod_client::SystemClock;
 use isopod_component_server::{Delegated, Memory};
-use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
+use isopod_pki::tls::{ClientTrust, Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
-
-/// Lifetime of a self-signed serving certificate.
-const OWN_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Upstream's flags that are supported.
 #[derive(Args, Debug, Clone)]
@@ -28,12 +24,15 @@ pub(crate) struct ServingFlags {
     /// kube-controller-manager]
     #[arg(long, value_name = "PORT", help_heading = "Health and metrics")]
     secure_port: Option<u16>,
-    /// Serving certificate [default: self-signed, generated at startup]
+    /// Serving certificate [default: from --cert-dir, else self-signed and not stored]
     #[arg(long, requires = "tls_private_key_file", value_name = "FILE", help_heading = "Health and metrics")]
     tls_cert_file: Option<PathBuf>,
     /// Private key for --tls-cert-file
     #[arg(long, requires = "tls_cert_file", value_name = "FILE", help_heading = "Health and metrics")]
     tls_private_key_file: Option<PathBuf>,
+    /// Directory with COMPONENT.crt and COMPONENT.key, used without --tls-cert-file; a missing pair is generated
+    #[arg(long, value_name = "DIR", help_heading = "Health and metrics")]
+    cert_dir: Option<PathBuf>,
     /// CA bundle that verifies client certificates [default: the API server's client CA]
     #[arg(long, value_name = "FILE", help_heading = "Health and metrics")]
     client_ca_file: Option<PathBuf>,
@@ -44,6 +43,7 @@ pub(crate) struct ServingFlags {
 /// Starts serving; invalid flags fail immediately.
 pub(crate) async fn start(
     flags: &ServingFlags,
+    component: &str,
     default_port: u16,
     client: kube::Client,
     shutdown: CancellationToken,
@@ -52,22 +52,14 @@ pub(crate) async fn start(
     if port == 0 {
         return Ok(());
     }
-    let leaf = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
-        (Some(cert), Some(key)) => super::leaf("tls-cert-file", cert, "tls-private-key-file", key)?,
-        _ => {
-            let names = ["localhost".to_owned()];
-            let identity = isopod_pki::Identity::server("localhost", names, [flags.bind_address]);
-            isopod_pki::Leaf::self_signed(&identity, OWN_LIFE, SystemClock.now())?
-        }
-    };
+    let files = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone());
+    let identity = isopod_pki::Identity::server("localhost", ["localhost".to_owned()], [flags.bind_address]);
+    let shown =
+        CertificateSource { files, directory: flags.cert_dir.as_deref(), stem: component }.load(&identity)?;
     let ca = flags.client_ca_file.as_deref().map(|path| super::read("client-ca-file", path)).transpose()?;
     let trust = ca.map(|pem| ClientTrust::new(&pem)).transpose().context("--client-ca-file")?;
     let delegated = Delegated::new(client, trust.map(Arc::new), Memory::default());
     let clients = Clients::Optional { hint_pem: String::new() };
-    let shown = ServingCertificate::new(&leaf)?;
-    if let Some(files) = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone()) {
-        CertificateFiles::new(files).follow(shown.clone());
-    }
     let tls = server_config_with(shown, &clients, &["http/1.1"], &flags.tls.options()?)?;
     let address = SocketAddr::new(flags.bind_address, port);
     let listener = TcpListener::bind(address)

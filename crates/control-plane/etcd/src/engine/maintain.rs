@@ -13,7 +13,7 @@ use super::{Engine, expect_reply};
 use crate::member::{Change, Outcome};
 
 /// The version reported to clients, which tells them what the API can do.
-pub(crate) const VERSION: &str = "3.6.0";
+pub const VERSION: &str = "3.6.0";
 
 impl Engine {
     /// The member's version, sizes, log position and errors.

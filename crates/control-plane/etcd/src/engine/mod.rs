@@ -33,7 +33,7 @@ pub use backup::Backup;
 pub(crate) use caller::{as_caller, current as current_caller};
 pub(crate) use live::RuntimeState;
 pub(crate) use lone::lend_thread;
-pub(crate) use maintain::VERSION;
+pub use maintain::VERSION;
 pub(crate) use transport::Transport;
 pub(crate) use watch::compacted;
 

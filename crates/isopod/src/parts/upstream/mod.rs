@@ -4,6 +4,7 @@
 //! command line before parsing. Configuration file fields are mapped to flags.
 
 mod file;
+mod syntax;
 mod table;
 
 use super::feature_gates;
@@ -15,6 +16,8 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use table::{Flag, Handling, Table};
 
+pub(super) use syntax::boolean;
+
 /// A component's command line, without the upstream flags that isopod does not declare.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct TranslatedArguments {
@@ -25,23 +28,29 @@ pub(crate) struct TranslatedArguments {
     pub(crate) locations: SettingLocations,
 }
 
-/// Components that accept upstream's flags through the table; etcd declares all of its flags itself.
-const PARTS: [&str; 5] =
-    ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
+/// Components that accept upstream's flags through the table.
+const PARTS: [&str; 6] =
+    ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
 
 /// Removes undeclared upstream flags from a command line whose first `head` words name the program and the component.
 /// `command` is the component's declaration.
 pub(crate) fn translate(
     command: &Command,
-    arguments: Vec<OsString>,
+    mut arguments: Vec<OsString>,
     head: usize,
 ) -> Result<TranslatedArguments> {
     let part = command.get_name().to_owned();
     if !PARTS.contains(&part.as_str()) {
+        syntax::spell_booleans(command, &mut arguments);
         return Ok(TranslatedArguments { arguments, ..TranslatedArguments::default() });
     }
     let table = Table::of(&part);
-    let arguments: Vec<OsString> = arguments.into_iter().map(dashed).collect();
+    if part == "etcd" {
+        let is_flag = |name: &str| own(command, name).is_some() || table.flag(name).is_some();
+        arguments = arguments.into_iter().map(|word| syntax::double_dashed(word, is_flag)).collect();
+    }
+    let mut arguments: Vec<OsString> = arguments.into_iter().map(syntax::dashed).collect();
+    syntax::spell_booleans(command, &mut arguments);
     let mut given = Vec::new();
     let mut notes = Vec::new();
     let mut rest = arguments.iter().skip(head);
@@ -53,7 +62,9 @@ pub(crate) fn translate(
             continue;
         };
         let value = match value {
-            Some(value) => value.to_owned(),
+            Some(value) => {
+                boolean(value).filter(|_| flag.switch).map_or_else(|| value.to_owned(), |on| on.to_string())
+            }
             None if flag.switch => "true".to_owned(),
             None => match rest.next() {
                 Some(value) => value.to_string_lossy().into_owned(),
@@ -70,15 +81,9 @@ pub(crate) fn translate(
     if let Some(source) = file::Source::of(&part, &given) {
         from_file(command, &table, &source, &given, &mut translated)?;
     }
-    translated.arguments.extend(given);
+    // Last, since an empty value also overrides the file.
+    translated.arguments.extend(syntax::without_empty_values(command, &given));
     Ok(translated)
-}
-
-/// Normalizes a flag name: upstream accepts `_` for `-`.
-fn dashed(word: OsString) -> OsString {
-    let Some(flag) = word.to_str().filter(|word| word.starts_with("--")) else { return word };
-    let (name, value) = flag.split_at(flag.find('=').unwrap_or(flag.len()));
-    if name.contains('_') { format!("{}{value}", name.replace('_', "-")).into() } else { word }
 }
 
 /// Name and value of a word that is a flag; upstream has `-v`.
@@ -155,10 +160,17 @@ fn check(command: &Command, place: &str, word: &str) -> Result<()> {
     }
 }
 
-/// Whether a command line asks one of these parts for its version, as kubeadm asks the kubelet.
-pub(crate) fn asks_version(part: Option<&OsStr>, arguments: &[OsString]) -> bool {
-    let asks = |word: &OsString| word == "--version" || word == "--version=true";
-    part.is_some_and(|name| PARTS.iter().any(|part| name == *part)) && arguments.iter().any(asks)
+/// What a component prints if its command line asks for the version. kubeadm and kwokctl parse upstream's format.
+pub(crate) fn requested_version(part: Option<&OsStr>, arguments: &[OsString]) -> Option<String> {
+    let part = PARTS.into_iter().find(|name| part.is_some_and(|part| part == *name))?;
+    let asks = |word: &OsString| match word.to_str().and_then(flag) {
+        Some(("version", value)) => value.map_or(Some(true), boolean) == Some(true),
+        _ => false,
+    };
+    arguments.iter().any(asks).then(|| match part {
+        "etcd" => format!("etcd Version: {}\nGit SHA: {}", isopod_etcd::VERSION, env!("ISOPOD_COMMIT")),
+        _ => format!("Kubernetes {}", isopod_apiserver::GIT_VERSION),
+    })
 }
 
 /// Logs which configuration file was loaded.
@@ -178,7 +190,7 @@ mod tests {
         Cli::command().find_subcommand(name).expect("a part").clone()
     }
 
-    fn translated(name: &str, words: &[&str]) -> Result<(Vec<String>, Vec<String>), String> {
+    pub(super) fn translated(name: &str, words: &[&str]) -> Result<(Vec<String>, Vec<String>), String> {
         let arguments = [name].iter().chain(words).map(OsString::from).collect();
         let translated = translate(&part(name), arguments, 1).map_err(|error| format!("{error:#}"))?;
         let rest = translated.arguments[1..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
@@ -190,10 +202,20 @@ mod tests {
     fn the_table_names_what_the_parts_do_not_have() {
         for name in PARTS {
             let (command, table) = (part(name), Table::of(name));
-            assert!(table.names().count() > 30, "{name}");
+            assert!(table.names().count() > 20, "{name}");
             let twice = table.names().filter(|flag| !Table::is_shared(flag) && own(&command, flag).is_some());
             assert_eq!(twice.collect::<Vec<_>>(), [""; 0], "{name} has these itself");
         }
+    }
+
+    #[test]
+    fn versions_are_in_upstreams_formats() {
+        let version = |part: &str, word: &str| requested_version(Some(part.as_ref()), &[word.into()]);
+        for word in ["--version", "-version", "--version=1"] {
+            assert!(version("etcd", word).is_some_and(|text| text.starts_with("etcd Version: 3.")), "{word}");
+        }
+        assert!(version("kubelet", "--version").is_some_and(|text| text.starts_with("Kubernetes v1.")));
+        assert_eq!([version("etcd", "--version=false"), version("upgrade", "--version")], [None, None]);
     }
 
     #[test]
