@@ -49,14 +49,14 @@ pub(super) fn encode(text: &str) -> String {
 impl ApiServer {
     /// The kubelet of a node.
     pub(crate) async fn kubelet(&self, node: &str) -> Result<Backend, Status> {
+        let object = self.objects.get_latest("", "nodes", "", node).await?;
+        if object.as_ref().is_some_and(is_simulated) {
+            return Err(Status::bad_request(format!("node {node:?} is simulated and has no kubelet")));
+        }
         let tls = self.config.kubelet_tls.as_ref().map(|tls| tls.current());
         let tls =
             tls.ok_or_else(|| Status::service_unavailable("this server has no credentials for kubelets"))?;
-        let object = self
-            .objects
-            .get_latest("", "nodes", "", node)
-            .await?
-            .ok_or_else(|| Status::not_found("", "nodes", node))?;
+        let object = object.ok_or_else(|| Status::not_found("", "nodes", node))?;
         let addresses = object["status"]["addresses"].as_array().cloned().unwrap_or_default();
         let host = preferred_host(&addresses).ok_or_else(|| {
             Status::failure(
@@ -65,8 +65,7 @@ impl ApiServer {
                 format!("no preferred addresses found; known addresses: {addresses:?}"),
             )
         })?;
-        let port = object["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
-        let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(KUBELET_PORT);
+        let port = reported_port(&object).unwrap_or(KUBELET_PORT);
         // An IP address needs no lookup.
         let mut found = tokio::net::lookup_host((host, port)).await.map_err(dial_error)?;
         let address = found.next().ok_or_else(|| dial_error(format!("{host} has no address")))?;
@@ -74,6 +73,16 @@ impl ApiServer {
         let (tunnel, egress) = (self.tunnels.to(node), self.config.egress.clone());
         Ok(Backend { address, tls, tunnel, egress })
     }
+}
+
+fn reported_port(node: &Value) -> Option<u16> {
+    let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?;
+    u16::try_from(port).ok().filter(|port| *port != 0)
+}
+
+/// Whether nothing listens at a node's address. KWOK itself may serve a kubelet's API, and then reports a port.
+fn is_simulated(node: &Value) -> bool {
+    !node["metadata"]["annotations"]["kwok.x-k8s.io/node"].is_null() && reported_port(node).is_none()
 }
 
 /// The address at which a node's kubelet is called: an IP address if the node has one, else a host name.
@@ -280,6 +289,16 @@ mod tests {
             "a container name must be specified for pod p, choose one of: [i a b]"
         );
         assert_eq!(text(container(&pod(&["a"]), "x")), "container x is not valid for pod p");
+    }
+
+    #[test]
+    fn a_simulated_node_has_a_kubelet_only_if_it_reports_a_port() {
+        let node = |annotation: &str, port: u16| {
+            json!({"metadata": {"annotations": {(annotation): "fake"}},
+                "status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}})
+        };
+        let nodes = [node("kwok.x-k8s.io/node", 0), node("kwok.x-k8s.io/node", 10247), node("other", 0)];
+        assert_eq!(nodes.each_ref().map(is_simulated), [true, false, false]);
     }
 
     #[test]
