@@ -142,6 +142,12 @@ impl Compiler<'_> {
             Statement::Dnat(family, key, map) => self.dnat(*family, key, map),
             Statement::Update { map, key, seconds, data } => self.update(map, key, *seconds, data),
             Statement::Masquerade => self.simple("masq", &[(1, NAT_FULLY_RANDOM)]),
+            Statement::Tproxy(port) => {
+                self.expression("immediate", &[(1, FIRST_REGISTER)], &|out| {
+                    data(out, 2, &port.to_be_bytes())
+                });
+                self.simple("tproxy", &[(1, self.family as u32), (3, FIRST_REGISTER)]);
+            }
             Statement::Reject => {
                 self.reject(REJECT_ICMP, if self.family == TableFamily::Ip6 { 4 } else { 3 })
             }

@@ -88,6 +88,9 @@ pub enum Statement {
     },
     /// Translates the source to the address of the outgoing link and a random port.
     Masquerade,
+    /// Hands the packet, unchanged, to the transparent socket on this port of the incoming link's address. Only for the
+    /// families `ip` and `ip6`, after a match on TCP or UDP.
+    Tproxy(u16),
     /// Answers with an ICMP "port unreachable". Only for the families `ip` and `ip6`.
     Reject,
     /// Answers with a TCP reset.
@@ -198,6 +201,7 @@ impl fmt::Display for Statement {
                 write!(f, "update @{map} {{ {} timeout {seconds}s : {} }}", concat(key), concat(data))
             }
             Self::Masquerade => f.write_str("masquerade fully-random"),
+            Self::Tproxy(port) => write!(f, "tproxy to :{port}"),
             Self::Reject => f.write_str("reject"),
             Self::Reset => f.write_str("reject with tcp reset"),
             Self::Verdict(verdict) => write!(f, "{verdict}"),
