@@ -1,14 +1,20 @@
 //! `isopod demo`: a Deployment of three pods behind a Service, using an image built from this binary.
+//!
+//! The Services of a local cluster cannot be reached from the host, so there a pod sends the requests.
 
 use crate::config::NodeRecord;
 use crate::flags::Directories;
-use anyhow::{Context, Result, bail};
+use crate::image::stores::was_typed;
+use crate::local::ClustersDirArgs;
+use crate::process::Process;
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use isopod_api::json;
+use isopod_local_cluster::{ClusterDir, Name};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::Api;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{DeleteParams, LogParams, Patch, PatchParams};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -20,14 +26,45 @@ use tokio::time::timeout;
 pub(crate) struct DemoArgs {
     #[command(flatten)]
     pub(crate) directories: Directories,
+    #[command(flatten)]
+    clusters_dir: ClustersDirArgs,
+    /// Local cluster to use [default: $ISOPOD_CLUSTER, else this machine's server, else the only running local cluster]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<Name>,
     /// Delete the demo
     #[arg(long)]
     pub(crate) delete: bool,
 }
 
+impl DemoArgs {
+    /// The local cluster to use; `None` for the server of the data directory.
+    pub(crate) fn local_cluster(&self) -> Result<Option<ClusterDir>> {
+        let named = |name: &Name| Ok(Some(self.clusters_dir.state()?.cluster(name)));
+        if let Some(name) = &self.cluster {
+            return named(name);
+        }
+        if was_typed("--data-dir") {
+            return Ok(None);
+        }
+        if let Some(name) = std::env::var("ISOPOD_CLUSTER").ok().filter(|name| !name.is_empty()) {
+            return named(&name.parse().map_err(|error| anyhow::anyhow!("ISOPOD_CLUSTER: {error}"))?);
+        }
+        if Process::of(&self.directories.data_dir).is_some() && !was_typed("--clusters-dir") {
+            return Ok(None);
+        }
+        let mut running =
+            self.clusters_dir.state().and_then(|state| Ok(state.clusters()?)).unwrap_or_default();
+        running.retain(ClusterDir::is_running);
+        ensure!(running.len() < 2, "{} local clusters are running: select one with --cluster", running.len());
+        ensure!(!running.is_empty() || !was_typed("--clusters-dir"), "no local cluster is running");
+        Ok(running.pop())
+    }
+}
+
 /// Name of the image that the binary is packed as.
 pub(crate) const IMAGE: &str = "isopod.local/demo:v1";
 const NAME: &str = "isopod-demo";
+const CLIENT: &str = "isopod-demo-client";
 const NAMESPACE: &str = "default";
 const PORT: u16 = 8080;
 const REQUESTS: usize = 30;
@@ -44,10 +81,16 @@ pub(crate) struct ServerFlags {
     /// Port to listen on.
     #[arg(long, default_value_t = PORT)]
     port: u16,
+    /// Send the demo's requests to this address instead, and exit.
+    #[arg(long)]
+    ask: Option<String>,
 }
 
 /// Answers every request with the pod's name.
 pub(crate) async fn serve(flags: ServerFlags) -> Result<()> {
+    if let Some(address) = &flags.ask {
+        return report(address).await;
+    }
     let listener = TcpListener::bind(("0.0.0.0", flags.port)).await.context("failed to listen")?;
     let name = crate::config::hostname()?;
     let slots = std::sync::Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX));
@@ -83,6 +126,13 @@ async fn answer(stream: TcpStream, name: &str) -> std::io::Result<()> {
     stream.shutdown().await
 }
 
+fn security_context() -> isopod_api::Value {
+    json!({
+        "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "runAsNonRoot": true, "runAsUser": 65532,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    })
+}
+
 /// The pods stay on `node`, since no other has the image, and another may have a different architecture.
 fn deployment(node: Option<&str>) -> isopod_api::Value {
     let mut deployment = json!({
@@ -101,9 +151,7 @@ fn deployment(node: Option<&str>) -> isopod_api::Value {
                         "ports": [{"name": "http", "containerPort": PORT}],
                         "readinessProbe": {"httpGet": {"path": "/", "port": "http"}, "periodSeconds": 2},
                         "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}, "limits": {"memory": "64Mi"}},
-                        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
-                            "runAsNonRoot": true, "runAsUser": 65532, "capabilities": {"drop": ["ALL"]},
-                            "seccompProfile": {"type": "RuntimeDefault"}},
+                        "securityContext": security_context(),
                     }],
                 },
             },
@@ -149,7 +197,11 @@ async fn rolled_out(client: kube::Client) -> Result<()> {
 
 /// Runs the demo against a running cluster.
 pub(crate) async fn run(args: DemoArgs) -> Result<()> {
-    let client = crate::admin::admin_client(&args.directories.data_dir).await?;
+    let local = args.local_cluster()?;
+    let client = match &local {
+        Some(cluster) => local_client(cluster).await?,
+        None => crate::admin::admin_client(&args.directories.data_dir).await?,
+    };
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
     let services: Api<Service> = Api::namespaced(client.clone(), NAMESPACE);
     if args.delete {
@@ -165,8 +217,13 @@ pub(crate) async fn run(args: DemoArgs) -> Result<()> {
         println!("demo deleted");
         return Ok(());
     }
-    crate::image::ensure_demo_image(&args.directories)?;
-    let node = NodeRecord::node_name(&args.directories.data_dir)?;
+    let node = match &local {
+        Some(cluster) => crate::image::ensure_shared_demo_image(cluster.state()).map(|()| None)?,
+        None => {
+            crate::image::ensure_demo_image(&args.directories)?;
+            NodeRecord::node_name(&args.directories.data_dir)?
+        }
+    };
     let params = PatchParams::apply("isopod-demo").force();
     deployments
         .patch(NAME, &params, &Patch::Apply(deployment(node.as_deref())))
@@ -177,16 +234,60 @@ pub(crate) async fn run(args: DemoArgs) -> Result<()> {
     rolled_out(client.clone()).await?;
     let address =
         services.get(NAME).await?.spec.and_then(|s| s.cluster_ip).context("the Service has no cluster IP")?;
-    let answers = ask(&address).await?;
+    match local {
+        Some(_) => report_from_pod(client, &address).await,
+        None => report(&address).await,
+    }
+}
+
+async fn local_client(cluster: &ClusterDir) -> Result<kube::Client> {
+    cluster.read_spec()?;
+    let (name, path) = (cluster.name(), cluster.kubeconfig());
+    ensure!(cluster.is_running(), "cluster {name} is stopped: run `isopod cluster start {name}`");
+    isopod_client::from_kubeconfig(&path).await.with_context(|| format!("failed to load {}", path.display()))
+}
+
+/// Runs [`report`] in a pod, and prints its output.
+async fn report_from_pod(client: kube::Client, address: &str) -> Result<()> {
+    let pods: Api<Pod> = Api::namespaced(client.clone(), NAMESPACE);
+    // A name of its own, since the pod of an interrupted demo may still exist.
+    let name = format!("{CLIENT}-{}", jiff::Timestamp::now().as_millisecond());
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": name.as_str(), "namespace": NAMESPACE},
+        "spec": {"restartPolicy": "Never", "containers": [{
+            "name": "client", "image": IMAGE, "imagePullPolicy": "IfNotPresent",
+            "args": ["demo-server", "--ask", address], "securityContext": security_context(),
+        }]},
+    });
+    let params = PatchParams::apply("isopod-demo");
+    pods.patch(&name, &params, &Patch::Apply(pod)).await.context("failed to create the client pod")?;
+    let has_phase =
+        |pod: &Pod, phase: &str| pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some(phase);
+    let outcome = async {
+        let mut watch = isopod_client::Watch::object(client, Some(NAMESPACE), &name);
+        let ended = watch.until(|pod: &Pod| has_phase(pod, "Succeeded") || has_phase(pod, "Failed"));
+        timeout(ROLLOUT_TIME_MAX, ended).await.context("the client pod did not finish")?;
+        print!(
+            "{}",
+            pods.logs(&name, &LogParams::default()).await.context("failed to read the client's log")?
+        );
+        ensure!(has_phase(&pods.get(&name).await?, "Succeeded"), "the client pod failed");
+        Ok(())
+    };
+    let outcome: Result<()> = outcome.await;
+    let deleted = pods.delete(&name, &DeleteParams::default()).await;
+    outcome.and(deleted.map(drop).context("failed to delete the client pod"))
+}
+
+/// Prints which pods answer requests to the Service.
+async fn report(address: &str) -> Result<()> {
+    let answers = ask(address).await?;
     println!("demo: {REQUESTS} requests to the Service's cluster IP {address}:80 were answered by");
     for (pod, count) in &answers {
         println!("  {count:>3} × {pod}");
     }
-    let pods: Api<Pod> = Api::namespaced(client, NAMESPACE);
-    let running = pods.list(&ListParams::default().labels(&format!("app={NAME}"))).await?.items.len();
-    if answers.len() < 2 {
-        bail!("all requests were answered by one of {running} pods");
-    }
+    ensure!(answers.len() > 1, "all requests were answered by one pod");
     Ok(())
 }
 
