@@ -144,7 +144,7 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         outcome.with_context(|| format!("see {}", server.log.display()))?;
     }
     if !args.no_context {
-        let ours = LocalCluster { admin: config.kubeconfig.clone(), pki: config.data_dir.join("pki") };
+        let ours = LocalCluster::of_server(config.kubeconfig.clone(), &config.data_dir);
         if let Some(file) = user_files(&config.kubeconfig).add(&ours)? {
             step(begin, &format!("context \"{}\" is in {}", user_kubeconfig::NAME, file.display()));
         }
@@ -172,11 +172,12 @@ async fn check_traffic(config: &Config, begin: Instant, expected: bool, timeout:
 }
 
 /// The files in which the user's kubectl may look for contexts.
-fn user_files(admin: &Path) -> Files {
+pub(crate) fn user_files(admin: &Path) -> Files {
     Files::new(&std::env::var_os("KUBECONFIG").unwrap_or_default(), std::env::home_dir(), admin)
 }
 
-fn tail(path: &Path, from: u64) -> String {
+/// The last lines of a log, of those after the offset `from`.
+pub(crate) fn tail(path: &Path, from: u64) -> String {
     let mut text = String::new();
     if let Ok(mut file) = File::open(path)
         && file.seek(SeekFrom::Start(from)).is_ok()

@@ -1,9 +1,10 @@
-//! Adds and removes the context `isopod` in the user's kubeconfig, leaving the rest unchanged.
+//! Adds and removes a cluster's context in the user's kubeconfig, leaving the rest unchanged.
 //!
-//! The context refers to the admin certificate by path, so it stays valid when the server renews the certificate. The
+//! The context of a server refers to the admin certificate by path, so it stays valid when the server renews the certificate. The
 //! kubeconfig of another user, who cannot read those files, gets embedded copies, which `isopod up` refreshes.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use nix::unistd::geteuid;
 
 use crate::error::{Context, Error, refused};
 
-/// Name of cluster, user and context.
+/// Name of the cluster, user and context of the machine's own server.
 pub const NAME: &str = "isopod";
 
 /// The lists that a context is made of.
@@ -39,13 +40,18 @@ impl Files {
         Files { named: named.collect(), home: home.map(|home| home.join(".kube/config")) }
     }
 
+    /// Only this file.
+    pub fn single(path: PathBuf) -> Self {
+        Files { named: vec![path], home: None }
+    }
+
     fn all(&self) -> impl Iterator<Item = &PathBuf> {
         self.named.iter().chain(&self.home)
     }
 
     /// Where kubectl writes a new context: the first file of $KUBECONFIG that exists, else the last, else that in the
     /// home directory.
-    fn usual(&self) -> Option<&PathBuf> {
+    pub fn usual(&self) -> Option<&PathBuf> {
         self.named.iter().find(|path| path.exists()).or(self.named.last()).or(self.home.as_ref())
     }
 
@@ -58,7 +64,7 @@ impl Files {
         for path in self.all() {
             if Some(path) == usual {
                 add(path, ours)?;
-            } else if read(path).is_ok_and(|config| has_context(&config)) {
+            } else if read(path).is_ok_and(|config| has_context(&config, &ours.name)) {
                 // Errors in a file that kubectl does not currently read are ignored.
                 let _ = add(path, ours);
             }
@@ -77,18 +83,29 @@ impl Files {
 
 /// The cluster of a data directory.
 pub struct LocalCluster {
+    /// The name of its cluster, user and context entries.
+    pub name: String,
     /// The administrator's kubeconfig.
     pub admin: PathBuf,
-    /// The PKI directory.
-    pub pki: PathBuf,
+    /// The PKI directory. Without one, the certificates are always embedded.
+    pub pki: Option<PathBuf>,
 }
 
 impl LocalCluster {
+    /// The cluster of the machine's own server.
+    pub fn of_server(admin: PathBuf, data_dir: &Path) -> Self {
+        LocalCluster { name: NAME.to_owned(), admin, pki: Some(data_dir.join("pki")) }
+    }
+
+    fn owns(&self, item: &Value) -> bool {
+        item["name"] == self.name.as_str()
+    }
+
     /// Whether a kubeconfig's cluster entry trusts another cluster's CA; false if its CA file is missing.
     fn is_another(&self, cluster: &Value) -> bool {
         const DATA: &str = "certificate-authority-data";
         if let Some(file) = cluster["certificate-authority"].as_str() {
-            let own = self.pki.join("serving-ca.crt").canonicalize().ok();
+            let own = self.pki.as_ref().and_then(|pki| pki.join("serving-ca.crt").canonicalize().ok());
             return Path::new(file).canonicalize().is_ok_and(|file| Some(file) != own);
         }
         !self.items(false).is_ok_and(|[own, ..]| own["cluster"][DATA] == cluster[DATA])
@@ -102,15 +119,16 @@ impl LocalCluster {
             item.cloned().context(format!("{} has no {list}", self.admin.display()))
         };
         let (mut cluster, mut user) = (first("clusters", "cluster")?, first("users", "user")?);
-        if reads_files {
-            let file = |name: &str| self.pki.join(name).to_string_lossy().into_owned();
+        if let Some(pki) = self.pki.as_ref().filter(|_| reads_files) {
+            let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
             cluster = json!({"server": cluster["server"], "certificate-authority": file("serving-ca.crt")});
             user = json!({"client-certificate": file("admin.crt"), "client-key": file("admin.key")});
         }
+        let name = self.name.as_str();
         Ok([
-            json!({"name": NAME, "cluster": cluster}),
-            json!({"name": NAME, "user": user}),
-            json!({"name": NAME, "context": {"cluster": NAME, "user": NAME}}),
+            json!({"name": name, "cluster": cluster}),
+            json!({"name": name, "user": user}),
+            json!({"name": name, "context": {"cluster": name, "user": name}}),
         ])
     }
 }
@@ -135,24 +153,39 @@ fn owner(path: &Path) -> Option<(u32, u32)> {
     Some((metadata.uid(), metadata.gid()))
 }
 
+/// Gives a file that root has written to its owner.
+fn give(path: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
+    match owner.filter(|(user, _)| *user != geteuid().as_raw()) {
+        Some((user, group)) => std::os::unix::fs::chown(path, Some(user), Some(group))
+            .context(format!("failed to change the owner of {}", path.display())),
+        None => Ok(()),
+    }
+}
+
+/// Creates the directory of a file, for the owner of the directory above.
+fn create_directory(path: &Path) -> Result<(), Error> {
+    let Some(directory) = path.parent().filter(|directory| !directory.exists()) else { return Ok(()) };
+    let owner = owner(directory);
+    std::fs::create_dir_all(directory).context(format!("failed to create {}", directory.display()))?;
+    give(directory, owner)
+}
+
+/// Keeps commands that run at the same time from losing each other's contexts. The lock is on the directory, because
+/// the file is replaced. On a filesystem without locks, the file is edited all the same.
+fn lock(path: &Path) -> Option<File> {
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path)).ok()?;
+    File::open(path.parent()?).ok().filter(|directory| directory.lock().is_ok())
+}
+
 /// Writes the file and preserves its owner, also when root writes to a user's home directory.
 fn write(path: &Path, config: Map) -> Result<(), Error> {
     // Follow a symlink, so that it is not replaced.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let owner = owner(&path).filter(|(user, _)| *user != geteuid().as_raw());
-    let give = |path: &Path| match owner {
-        Some((user, group)) => std::os::unix::fs::chown(path, Some(user), Some(group))
-            .context(format!("failed to change the owner of {}", path.display())),
-        None => Ok(()),
-    };
-    if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
-        std::fs::create_dir_all(directory).context(format!("failed to create {}", directory.display()))?;
-        give(directory)?;
-    }
+    let owner = owner(&path);
     let text = yaml::to_string(&Value::Object(config));
     isopod_pki::write_private(&path, text.as_bytes())
         .context(format!("failed to write {}", path.display()))?;
-    give(&path)
+    give(&path, owner)
 }
 
 fn named<'a>(config: &'a mut Map, list: &str) -> Result<&'a mut Vec<Value>, Error> {
@@ -163,16 +196,14 @@ fn named<'a>(config: &'a mut Map, list: &str) -> Result<&'a mut Vec<Value>, Erro
     entry.as_array_mut().context(format!("kubeconfig: {list} is not a list"))
 }
 
-fn is_ours(item: &Value) -> bool {
-    item["name"] == NAME
-}
-
-fn has_context(config: &Map) -> bool {
-    config.get("contexts").and_then(Value::as_array).is_some_and(|contexts| contexts.iter().any(is_ours))
+fn has_context(config: &Map, name: &str) -> bool {
+    config.get("contexts").and_then(Value::as_array).into_iter().flatten().any(|item| item["name"] == name)
 }
 
 /// Adds the context; it becomes the current one only when there is none.
 fn add(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
+    create_directory(path)?;
+    let _lock = lock(path);
     let reads_files = owner(path).is_none_or(|(user, _)| user == geteuid().as_raw());
     let before = read(path)?;
     let mut after = before.clone();
@@ -180,31 +211,32 @@ fn add(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
     after.get_or_insert_with("kind", || "Config".into());
     for (list, item) in LISTS.into_iter().zip(ours.items(reads_files)?) {
         let items = named(&mut after, list)?;
-        match items.iter_mut().find(|item| is_ours(item)) {
+        match items.iter_mut().find(|item| ours.owns(item)) {
             Some(known) => *known = item,
             None => items.push(item),
         }
     }
     if after.get("current-context").and_then(Value::as_str).unwrap_or_default().is_empty() {
-        after.insert("current-context", NAME.into());
+        after.insert("current-context", ours.name.as_str().into());
     }
     if after == before { Ok(()) } else { write(path, after) }
 }
 
 /// Removes the context.
 fn remove(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
+    let _lock = lock(path);
     let before = read(path)?;
     let mut clusters = before.get("clusters").and_then(Value::as_array).into_iter().flatten();
-    if clusters.any(|item| is_ours(item) && ours.is_another(&item["cluster"])) {
+    if clusters.any(|item| ours.owns(item) && ours.is_another(&item["cluster"])) {
         return Ok(());
     }
     let mut after = before.clone();
     for list in LISTS {
         if after.contains_key(list) {
-            named(&mut after, list)?.retain(|item| !is_ours(item));
+            named(&mut after, list)?.retain(|item| !ours.owns(item));
         }
     }
-    if after.get("current-context").and_then(Value::as_str) == Some(NAME) {
+    if after.get("current-context").and_then(Value::as_str) == Some(&ours.name) {
         after.insert("current-context", "".into());
     }
     if after == before { Ok(()) } else { write(path, after) }
@@ -223,8 +255,8 @@ mod tests {
     impl World {
         fn new() -> Self {
             let directory = tempfile::tempdir().expect("a directory");
-            let (admin, pki) = (directory.path().join("admin.kubeconfig"), directory.path().join("pki"));
-            let world = World { ours: LocalCluster { admin, pki }, directory };
+            let ours = LocalCluster::of_server(directory.path().join("admin.kubeconfig"), directory.path());
+            let world = World { ours, directory };
             world.put(
                 "admin.kubeconfig",
                 "clusters: [{name: x, cluster: {server: s, certificate-authority-data: Y2E=}}]\n\
@@ -306,6 +338,23 @@ mod tests {
         assert_eq!([world.get("by-file"), world.get("by-data")], before);
         files.remove(&other.ours).expect("removed");
         assert_eq!(world.get("by-file")["clusters"], json!([]));
+    }
+
+    #[test]
+    fn contexts_that_are_added_at_the_same_time_all_stay() {
+        let world = World::new();
+        let cluster = |n| LocalCluster { name: format!("c{n}"), admin: world.ours.admin.clone(), pki: None };
+        let files = world.files(&[]);
+        std::thread::scope(|scope| {
+            for ours in (0..8).map(cluster) {
+                let files = &files;
+                scope.spawn(move || files.add(&ours).expect("added"));
+            }
+        });
+        files.remove(&cluster(3)).expect("removed");
+        let config = world.get("home/.kube/config");
+        assert_eq!(config["contexts"].as_array().expect("a list").len(), 7);
+        assert_eq!(config["users"][0]["user"], json!({"client-key-data": "a2V5"}));
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
         return Ok(());
     }
     let kubeconfig = admin::kubeconfig(data_dir);
-    user_files(&kubeconfig).remove(&LocalCluster { admin: kubeconfig.clone(), pki: data_dir.join("pki") })?;
+    user_files(&kubeconfig).remove(&LocalCluster::of_server(kubeconfig.clone(), data_dir))?;
     if kubeconfig.exists() {
         std::fs::remove_file(&kubeconfig)
             .with_context(|| format!("failed to remove {}", kubeconfig.display()))?;
