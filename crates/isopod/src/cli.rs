@@ -38,12 +38,16 @@ pub(crate) enum Command {
     Top(crate::top::TopArgs),
     /// Deploy a sample Deployment and Service and verify that requests reach the pods
     Demo(crate::demo::DemoArgs),
+    /// Write a directory for KUBEBUILDER_ASSETS, so that envtest suites run on isopod
+    Envtest(crate::parts::envtest::EnvtestArgs),
     /// Write certificates and kubeconfigs for a standalone kubelet and kube-proxy
     NodeFiles(crate::parts::node_files::NodeFilesArgs),
     /// List and renew this server's certificates, and rotate the cluster's CAs
     Certificate(crate::certificates::command::CertificateArgs),
     /// Print the admin kubeconfig, for use outside this machine or container
     Kubeconfig(crate::kubeconfig::KubeconfigArgs),
+    /// Create, save and delete disposable clusters on this machine
+    Cluster(crate::local::ClusterArgs),
     /// Create, list and delete join tokens for agents and servers
     Token(crate::cluster::token_command::TokenArgs),
     /// List the servers of an HA cluster, and remove one

@@ -26,6 +26,7 @@ mod flags;
 mod image;
 mod kubeconfig;
 mod lifecycle;
+mod local;
 mod manual;
 mod node_ip;
 mod parts;
@@ -153,9 +154,11 @@ async fn run(command: Command) -> Result<()> {
         Command::Console(args) => console::run(args).await,
         Command::Top(args) => top::run(args).await,
         Command::Demo(args) => demo::run(args).await,
+        Command::Envtest(args) => parts::envtest::run(&args),
         Command::NodeFiles(args) => parts::node_files::run(args),
         Command::Certificate(args) => certificates::command::run(args).await,
         Command::Kubeconfig(args) => kubeconfig::run(args).await,
+        Command::Cluster(_) => unreachable!("it starts before there is a runtime"),
         Command::Token(args) => cluster::token_command::run(args).await,
         Command::Member(args) => cluster::member_command::run(args).await,
         Command::User(args) => cluster::user_command::run(args).await,
@@ -221,8 +224,13 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|a| a == rootless::HELPER_SUBCOMMAND) {
         return rootless::helper_main(&arguments[2..]);
     }
-    if upstream::asks_version(called(&arguments).0.as_deref(), &arguments) {
-        println!("Kubernetes {}", isopod_apiserver::GIT_VERSION);
+    if arguments.get(1).is_some_and(|a| a == isopod_local_cluster::SUBCOMMAND) {
+        let _ = set_thp_disable(true);
+        let _ = log_to_stderr("info");
+        return isopod_local_cluster::main(&arguments[2..], std::env::vars_os());
+    }
+    if let Some(version) = upstream::requested_version(called(&arguments).0.as_deref(), &arguments) {
+        println!("{version}");
         return ExitCode::SUCCESS;
     }
     // With transparent huge pages, which many systems enable by default, the allocator's arenas would take twice the
@@ -234,6 +242,9 @@ fn main() -> ExitCode {
     let started = with_config_file(cli.command, &mut translated.notes).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        if let Command::Cluster(args) = command {
+            return local::main(args);
+        }
         container::enter(&command)?;
         // Only a process with one thread can enter a user namespace.
         let session = rootless::enter(&command)?;
@@ -246,10 +257,10 @@ fn main() -> ExitCode {
         // Remaining tasks are blocked on a disk or a file server, possibly forever.
         runtime.shutdown_timeout(left_over);
         session.finish(ran.is_ok());
-        ran
+        ran.map(|()| ExitCode::SUCCESS)
     });
     match started {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(error) => {
             eprintln!("isopod: {}", translated.locations.annotate(output::format_error(&error)));
             ExitCode::FAILURE

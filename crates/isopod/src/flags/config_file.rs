@@ -45,7 +45,7 @@ pub(crate) fn without_default(mut values: FlagValues) -> FlagValues {
 pub(crate) fn merge(mut flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
     let Some(path) = flags.args.config.take() else { return Ok(flags) };
     flags.values.0.remove(CONFIG);
-    merge_document(flags.values, &path, &document(&path)?)
+    merge_document(flags.values, &path, &document(&path)?, parse)
 }
 
 /// [`merge`] for an agent, which keeps `--config`. The default file may be shared with servers, so their keys in it only
@@ -64,25 +64,29 @@ pub(crate) fn merge_agent<A: NodeCommand>(
             notes.push(format!("{location} has no effect: it applies only to servers"));
         }
     }
-    merge_document(flags.values, &path, &document)
+    merge_document(flags.values, &path, &document, parse)
 }
 
 fn keys(command: &Command) -> impl Iterator<Item = &str> {
     command.get_arguments().filter_map(Arg::get_long)
 }
 
-fn invalid(path: &Path) -> String {
+/// The context of an error in the file.
+pub(crate) fn invalid(path: &Path) -> String {
     format!("{} is not valid", path.display())
 }
 
-fn document(path: &Path) -> Result<Document> {
+/// Reads the file.
+pub(crate) fn document(path: &Path) -> Result<Document> {
     Document::parse(&flag_file::bytes(CONFIG, path)?).with_context(|| invalid(path))
 }
 
-fn merge_document<A: NodeCommand>(
+/// Adds the document's values to those of the command line, and passes the result to `parse`.
+pub(crate) fn merge_document<A: Args>(
     given: FlagValues,
     path: &Path,
     document: &Document,
+    parse: fn(&FlagValues) -> Result<ParsedFlags<A>>,
 ) -> Result<ParsedFlags<A>> {
     let mut values = read::<A>(document).with_context(|| invalid(path))?;
     let mut locations = SettingLocations::default();

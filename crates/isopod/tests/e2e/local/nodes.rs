@@ -1,0 +1,66 @@
+//! Adding, stopping, partitioning and removing nodes.
+
+use super::{LIMIT, Machine};
+use crate::sandbox;
+use anyhow::{Result, ensure};
+use isopod_testkit::until;
+
+/// Whether the node reaches the API server of server-1.
+fn reaches_server(machine: &Machine, node: &str) -> Result<bool> {
+    let server = &machine.json("node list")?[0]["address"];
+    let url = format!("https://{}:6443/livez", server.as_str().unwrap_or_default());
+    Ok(machine
+        .cluster(&format!("node exec default {node} -- curl -sk --noproxy * --connect-timeout 0.5 {url}"))
+        .is_ok())
+}
+
+#[test]
+fn an_agent_is_added_partitioned_stopped_and_removed() -> Result<()> {
+    sandbox!();
+    let machine = Machine::new()?;
+    machine.cluster("create --node-memory 512Mi")?;
+    ensure!(machine.cluster("node add default --zone z")? == "agent-1\n");
+    let line = "get nodes -l topology.kubernetes.io/zone=z -o jsonpath={.items[*].status.capacity.memory}";
+    ensure!(machine.kubectl("default", line)? == "512Mi");
+    machine.refuses("node add default agent-1", "already has a node agent-1")?;
+    let status = || anyhow::Ok(machine.json("node list")?[1]["status"].clone());
+
+    machine.cluster("node partition default agent-1")?;
+    ensure!(status()? == "Partitioned" && !reaches_server(&machine, "agent-1")?);
+    machine.cluster("node heal default agent-1")?;
+    until("the agent reaches the server", LIMIT, || {
+        ensure!(reaches_server(&machine, "agent-1")?);
+        Ok(())
+    })?;
+
+    machine.cluster("node stop default agent-1 --kill")?;
+    machine.cluster("start")?;
+    ensure!(status()? == "Stopped");
+    machine.cluster("node start default agent-1")?;
+    ensure!(status()? == "Running");
+
+    machine.refuses("node remove default server-1", "only server")?;
+    machine.cluster("node remove default agent-1")?;
+    ensure!(machine.kubectl("default", "get nodes -o name")? == "node/server-1\n");
+    ensure!(status()?.is_null() && !machine.path("state/clusters/default/nodes/agent-1").exists());
+    Ok(())
+}
+
+#[test]
+fn a_cluster_grows_to_three_servers_and_outlives_the_first() -> Result<()> {
+    sandbox!();
+    let machine = Machine::new()?;
+    machine.cluster("create")?;
+    for _ in 0..2 {
+        machine.cluster("node add default --server")?;
+    }
+    machine.cluster("node stop default server-1 --kill")?;
+    until("the kubeconfig leads to another server", LIMIT, || {
+        machine.kubectl("default", "label namespace default survived=yes --overwrite")
+    })?;
+    machine.refuses("node remove default server-2", "quorum")?;
+    machine.cluster("node remove default server-1")?;
+    let members = machine.cluster("node exec default server-2 -- /opt/isopod/isopod member list")?;
+    ensure!(members.matches("healthy").count() == 2 && !members.contains("server-1"), "{members}");
+    Ok(())
+}
