@@ -1,16 +1,18 @@
-//! A cluster that runs the real binary on an isolated host.
+//! A server that runs directly on an isolated host, for tests of its process, its files and what it does to that host.
 
 mod agent;
 mod reboot;
 
 pub use agent::Agent;
 
-use crate::command::{Finished, run, run_ok};
+use crate::command::{run, run_ok};
+use crate::kubectl::Kubectl;
 use crate::lan::{Host, Lan};
 use crate::refusals::refuse_netfilter_to;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::File;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -33,6 +35,7 @@ pub struct Cluster {
     server: Option<Child>,
     flags: Vec<String>,
     no_netfilter: bool,
+    kubectl: Kubectl,
     /// The network that the host is in; more hosts can be added.
     pub lan: Lan,
     /// The server's host.
@@ -52,16 +55,19 @@ impl Cluster {
 
     /// Makes network and directories, without starting anything.
     pub fn prepare(binary: &Path, options: &ClusterOptions) -> Result<Self> {
-        ensure!(is_root(), "this test runs containers and needs root");
+        ensure!(nix::unistd::geteuid().is_root(), "this test runs containers and needs root");
         let mut lan = Lan::new()?;
         let host = lan.host()?;
         let directory =
             tempfile::Builder::new().prefix("isopod-test-").tempdir().context("temporary directory")?;
+        let kubeconfig = directory.path().join("data/admin.kubeconfig");
+        let kubectl = Kubectl { host: host.clone(), kubeconfig, home: directory.path().into() };
         Ok(Cluster {
             binary: binary.to_owned(),
             server: None,
             flags: options.flags.clone(),
             no_netfilter: false,
+            kubectl,
             lan,
             host,
             directory,
@@ -74,10 +80,6 @@ impl Cluster {
     }
     fn run_dir(&self) -> PathBuf {
         self.directory.path().join("run")
-    }
-    /// The administrator's kubeconfig.
-    pub fn kubeconfig(&self) -> PathBuf {
-        self.data_dir().join("admin.kubeconfig")
     }
     /// The server's log.
     pub fn log(&self) -> PathBuf {
@@ -161,29 +163,6 @@ impl Cluster {
         })
     }
 
-    /// Runs kubectl as the administrator. A non-zero exit code is not an error.
-    pub fn kubectl_try(&self, arguments: &[&str]) -> Result<Finished> {
-        run(&mut self.kubectl_command(arguments), None)
-    }
-    /// kubectl that must succeed; gives its output.
-    pub fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        let finished = self.kubectl_try(arguments)?;
-        ensure!(finished.ok, "kubectl {}\n{}{}", arguments.join(" "), finished.out, finished.err);
-        Ok(finished.out)
-    }
-    /// `kubectl apply -f -` of a manifest.
-    pub fn apply(&self, manifest: &str) -> Result<String> {
-        let finished = run(&mut self.kubectl_command(&["apply", "-f", "-"]), Some(manifest))?;
-        ensure!(finished.ok, "kubectl apply\n{}{}", finished.out, finished.err);
-        Ok(finished.out)
-    }
-    /// A kubectl command, to be run by the caller.
-    pub fn kubectl_command(&self, arguments: &[&str]) -> Command {
-        let mut command = self.host.command("kubectl");
-        command.env("KUBECONFIG", self.kubeconfig()).env("HOME", self.directory.path()).args(arguments);
-        command
-    }
-
     fn binary_command(&self) -> Command {
         let mut command = self.host.command(&self.binary.to_string_lossy());
         if self.no_netfilter {
@@ -223,11 +202,12 @@ impl Cluster {
     }
 }
 
-fn is_root() -> bool {
-    std::fs::metadata("/proc/self").is_ok_and(|m| {
-        use std::os::unix::fs::MetadataExt;
-        m.uid() == 0
-    })
+impl Deref for Cluster {
+    type Target = Kubectl;
+
+    fn deref(&self) -> &Kubectl {
+        &self.kubectl
+    }
 }
 
 impl Drop for Cluster {

@@ -2,7 +2,7 @@
 //! real host's network.
 
 use crate::command::run_ok;
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, setns};
 use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
@@ -144,15 +144,20 @@ impl Host {
         command
     }
 
+    /// Runs `work` on a thread in this host's network. Its sockets and child processes stay there.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        let namespace = File::open(format!("/run/netns/{}", self.namespace)).context("the host")?;
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                setns(namespace, CloneFlags::CLONE_NEWNET)?;
+                work()
+            });
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
     /// A socket that listens in this host's network, for a server within this process.
     pub fn listen(&self, address: &str) -> Result<TcpListener> {
-        let namespace = File::open(format!("/run/netns/{}", self.namespace)).context("the host")?;
-        let address = address.to_owned();
-        // A socket stays in the network in which it was made.
-        let bound = std::thread::spawn(move || -> Result<TcpListener> {
-            setns(namespace, CloneFlags::CLONE_NEWNET)?;
-            Ok(TcpListener::bind(address)?)
-        });
-        bound.join().map_err(|_| anyhow!("listening panicked"))?.context("listen")
+        self.enter(|| TcpListener::bind(address).context("listen"))
     }
 }
