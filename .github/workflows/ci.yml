@@ -37,3 +37,9 @@ jobs:
       - run: rustup component add rustfmt clippy && apt-get update
       - run: make test
       - run: make audit
+      # This use also makes actionlint check action.yml.
+      - uses: ./
+        with:
+          binary: target/x86_64-unknown-linux-gnu/release/isopod
+          args: --agents 1
+      - run: target/tools/kubectl/usr/bin/kubectl wait --for=condition=Ready node/server-1 node/agent-1
