@@ -98,7 +98,7 @@ fn a_release_is_complete_and_reproducible() -> Result<()> {
         let tarball = format!("out/isopod-linux-{arch}.tar.gz");
         assert_eq!(
             shell(directory, &format!("tar -tf {tarball}"))?.replace('\n', " "),
-            "LICENSE THIRD-PARTY-NOTICES isopod isopod-agent.default isopod-agent.service isopod.service isopod.yaml "
+            "LICENSE THIRD-PARTY-NOTICES isopod isopod-agent.default isopod-agent.service isopod-clusters.service isopod.service isopod.yaml "
         );
         has(
             &format!("tar -tvf {tarball} isopod; tar -xOf {tarball} isopod | cmp - {arch}"),

@@ -57,7 +57,7 @@ systemctl daemon-reload
 systemctl try-restart isopod.service isopod-agent.service
 node-name: kitchen
 == remove
-systemctl disable --now isopod.service isopod-agent.service
+systemctl disable --now isopod.service isopod-agent.service isopod-clusters.service
 isopod down
 systemctl daemon-reload
 node-name: kitchen
