@@ -179,8 +179,18 @@ where
 }
 
 /// The identity of an in-process component.
-fn component(name: &str) -> UserInfo {
+pub(crate) fn component(name: &str) -> UserInfo {
     UserInfo::authenticated(name, &[])
+}
+
+/// In-process clients for the controller manager, and for each controller as its service account.
+pub(crate) fn controller_clients(api: Arc<ApiServer>) -> isopod_controller_manager::Clients {
+    Arc::new(move |name: &str| {
+        api.in_process(match name {
+            "kube-controller-manager" => component("system:kube-controller-manager"),
+            controller => UserInfo::service_account("kube-system", controller, ""),
+        })
+    })
 }
 
 impl ControlPlane {
@@ -220,6 +230,7 @@ impl ControlPlane {
         };
         certificates::write_kubeconfig(config, &plane.pki)?;
         plane.run_controllers(config, shutdown)?;
+        plane.run_fake_nodes(config, shutdown);
         let (member, admin) = (served.member.as_ref(), plane.admin_client());
         cluster::spawn_tasks(config, member, &plane.informers, admin, &mut plane.parts, shutdown);
         plane.parts.spawn(served.keep(config.clone(), shutdown.clone()));
@@ -251,6 +262,23 @@ impl ControlPlane {
         self.api.in_process(component(user))
     }
 
+    /// Starts the simulator of `--fake-nodes`.
+    fn run_fake_nodes(&mut self, config: &Config, shutdown: &CancellationToken) {
+        let Some(count) = config.flags.fake_nodes else { return };
+        let nodes = isopod_fake_nodes::Config {
+            taint: config.agent,
+            ip_families: config.cluster_cidrs.iter().map(Into::into).collect(),
+            identity: cluster::is_clustered(config).then(|| config.node_name.clone()),
+            ..isopod_fake_nodes::Config::new(count, isopod_apiserver::GIT_VERSION)
+        };
+        let run =
+            isopod_fake_nodes::run(nodes, self.admin_client(), self.informers.clone(), shutdown.clone());
+        self.parts.spawn(async move {
+            run.await;
+            Ok(())
+        });
+    }
+
     /// Starts the scheduler and the controllers, with leader election only in an HA cluster.
     fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
         let identity = cluster::is_clustered(config).then(|| config.node_name.clone());
@@ -267,13 +295,7 @@ impl ControlPlane {
             let lost = |error: &isopod_scheduler::Error| matches!(error, isopod_scheduler::Error::LostLease);
             lead_again("kube-scheduler", &stop, run, lost).await
         });
-        let api = self.api.clone();
-        let clients: isopod_controller_manager::Clients = Arc::new(move |name: &str| {
-            api.in_process(match name {
-                "kube-controller-manager" => component("system:kube-controller-manager"),
-                controller => UserInfo::service_account("kube-system", controller, ""),
-            })
-        });
+        let clients = controller_clients(self.api.clone());
         let informers = self.informers.clone();
         let mut manager = controller_config(config, &self.pki)?;
         manager.leader_elect = identity.as_deref().map(isopod_controller_manager::leader_election);

@@ -50,6 +50,11 @@ pub(crate) struct ServerArgs {
     /// Run only the control plane, without a node; does not require root
     #[arg(long, switch = false, help_heading = "Node")]
     pub(crate) disable_agent: bool,
+    /// Number of simulated nodes, whose pods become Running without containers; they are tainted unless
+    /// --disable-agent is set [default: no simulation]
+    #[arg(long, value_name = "N", help_heading = "Node")]
+    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(isopod_fake_nodes::COUNT_MAX)))]
+    pub(crate) fake_nodes: Option<u32>,
     /// Allow other servers to join this one; an existing single server keeps its data
     #[arg(long, switch = false, help_heading = "High availability")]
     pub(crate) cluster_init: bool,

@@ -29,9 +29,12 @@ pub(super) struct Coordinator {
     client: kube::Client,
 }
 
+/// The Nodes that have a binary to upgrade.
 async fn list_nodes(client: &kube::Client) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
-    Ok(nodes.context("failed to list the Nodes")?.items)
+    let mut nodes = nodes.context("failed to list the Nodes")?.items;
+    nodes.retain(|node| !isopod_fake_nodes::is_fake(node));
+    Ok(nodes)
 }
 
 fn name_of(node: &Node) -> &str {

@@ -9,6 +9,8 @@ use std::net::IpAddr;
 
 /// Only servers have this label; a node cannot set it on itself.
 const SERVER: &str = "node-role.kubernetes.io/control-plane";
+/// The annotation of a simulated node, whose pods have no network to route to.
+const FAKE: &str = "kwok.x-k8s.io/node";
 
 /// The routing-related fields of a Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,6 +32,9 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(crate) fn of(node: &Node) -> Self {
+        if node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(FAKE)) {
+            return Self::default();
+        }
         let spec = node.spec.as_ref();
         let mut ranges: Vec<&String> =
             spec.and_then(|s| s.pod_cidrs.as_ref()).into_iter().flatten().collect();
@@ -150,6 +155,15 @@ pub(crate) mod tests {
                 "{about}"
             );
         }
+    }
+
+    #[test]
+    fn a_simulated_node_has_nothing_to_route_to() {
+        let node = serde_json::json!({
+            "metadata": {"annotations": {FAKE: "fake"}},
+            "spec": {"podCIDR": "240.0.0.0/8"},
+        });
+        assert_eq!(Peer::of(&serde_json::from_value(node).unwrap()), Peer::default());
     }
 
     #[test]

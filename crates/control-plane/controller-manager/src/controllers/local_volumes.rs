@@ -20,6 +20,9 @@ use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
+/// The annotation of a simulated node, which has neither a kubelet nor directories.
+const FAKE_NODE: &str = "kwok.x-k8s.io/node";
+
 /// The last known state of PVs that [may disappear](reclaim::is_unprotected) before their directories are removed.
 type UnprotectedVolumes = Arc<Mutex<HashMap<ObjectKey, Arc<PersistentVolume>>>>;
 
@@ -142,7 +145,7 @@ async fn delete(cached: &PersistentVolume, node: Option<&Node>, executor: &Execu
         Err(error) if !error.is_not_found() => return SyncResult::failed(error),
         _ => return SyncResult::default(),
     };
-    if let Some(node) = node {
+    if let Some(node) = node.filter(|node| !node.annotations().contains_key(FAKE_NODE)) {
         let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{}", node.name(), cached.name());
         if let Err(error) = request::delete_path(executor.client(), path).await {
             let text = format!(
