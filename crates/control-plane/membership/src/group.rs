@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
+use isopod_backoff::Backoff;
 use isopod_kv::grpc::{TlsConfig, channels, connect, method, unary};
 use isopod_kv::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
@@ -17,6 +18,8 @@ use crate::error::{Context, Error};
 pub(crate) const CLIENT_PORT: u16 = 2379;
 /// Delay between retries of an operation that needs the other members.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
+/// Delays between the attempts of a starting server. In a new cluster, what it waits for takes milliseconds.
+pub(crate) const STARTUP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), RETRY);
 /// A member that does not report its status within this time, which is Raft's election timeout, counts as down.
 pub(crate) const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 

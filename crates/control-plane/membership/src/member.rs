@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::error::{Context, Error, refused};
-use crate::group::{CLIENT_PORT, Group, RETRY, client_tls, member_host};
+use crate::group::{CLIENT_PORT, Group, RETRY, STARTUP_BACKOFF, client_tls, member_host};
 use crate::rejoin::{self, TELL};
 use crate::server::Server;
 
@@ -166,6 +166,7 @@ impl Member {
     /// Waits for quorum: after a full outage, a server needs others to start too.
     async fn wait_for_quorum(&self, shutdown: &CancellationToken) -> Result<(), Error> {
         let mut told = tokio::time::Instant::now();
+        let mut backoff = STARTUP_BACKOFF;
         loop {
             match self.engine.range(&RangeRequest::key("health")).await {
                 Ok(_) => return Ok(()),
@@ -180,7 +181,7 @@ impl Member {
                 () = shutdown.cancelled() => {
                     return Err(refused("stopped while waiting for the other etcd members"));
                 }
-                () = tokio::time::sleep(RETRY) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
     }
@@ -214,6 +215,7 @@ impl Member {
         let until = tokio::time::Instant::now() + CATCH_UP_MAX;
         // A learner's list can be empty or outdated while it catches up, so the voters that it started with are kept.
         let mut voters: Vec<String> = Vec::new();
+        let mut backoff = STARTUP_BACKOFF;
         while learns() || self.engine.members().is_empty() {
             for voter in self.engine.members().iter().filter(|member| !member.is_learner).map(member_host) {
                 if !voter.is_empty() && !voters.contains(&voter) {
@@ -221,7 +223,10 @@ impl Member {
                 }
             }
             match Group::new(&voters, tls).promote(id).await {
-                Ok(()) => info!("this server is a voting member of the etcd cluster"),
+                Ok(()) => {
+                    info!("this server is a voting member of the etcd cluster");
+                    backoff.reset();
+                }
                 Err(error) if tokio::time::Instant::now() > until => {
                     return Err(error).context("failed to promote this server to a voting etcd member");
                 }
@@ -229,7 +234,7 @@ impl Member {
             }
             tokio::select! {
                 () = shutdown.cancelled() => return Err(refused("stopped while joining the cluster")),
-                () = tokio::time::sleep(RETRY) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
         Ok(())

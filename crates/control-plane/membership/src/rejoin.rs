@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
-use crate::group::{Group, RETRY, STATUS_TIME_MAX, client_tls, host_of, member_host, statuses};
+use crate::group::{Group, STARTUP_BACKOFF, STATUS_TIME_MAX, client_tls, host_of, member_host, statuses};
 use crate::members::{Health, MemberState, survey};
 use crate::server::Server;
 
@@ -118,6 +118,7 @@ async fn add_learner(
 ) -> Result<MemberAddResponse, Error> {
     let begin = Instant::now();
     let mut all_up_at = begin;
+    let mut backoff = STARTUP_BACKOFF;
     loop {
         match group.add_learner(peer_urls).await {
             Err(isopod_kv::Error::TooManyLearners | isopod_kv::Error::Unhealthy)
@@ -136,7 +137,7 @@ async fn add_learner(
             }
             Some(_) => {}
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -13,7 +13,7 @@ use super::Error;
 
 /// Initial and maximum interval between polls of a CSR, and the overall timeout. Automatic approval is immediate, but
 /// manual approval is slow.
-const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
 

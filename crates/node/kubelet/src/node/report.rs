@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use isopod_api::object::value_of;
 use isopod_api::{Map, Value, json};
+use isopod_backoff::Backoff;
 use isopod_cri::v1;
 use isopod_kubelet_core::restart_all;
 use jiff::{SignedDuration, Timestamp};
@@ -23,8 +24,10 @@ use crate::kubelet::Kubelet;
 
 /// Most names of one image.
 const IMAGE_NAMES_MAX: usize = 5;
-/// A shorter update interval while the node is not ready, so that it becomes ready sooner.
-const UNREADY_INTERVAL: Duration = Duration::from_millis(250);
+/// Shorter update intervals while the node is not ready. They start at the minimum after each change, since the pod
+/// network is up a few milliseconds after the node gets its pod CIDR.
+const UNREADY_INTERVAL_MIN: Duration = Duration::from_millis(4);
+const UNREADY_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The features that the node declares (KEP-5328), sorted. The scheduler and the API server's admission keep pods and
 /// resizes that need one from nodes that lack it.
@@ -235,6 +238,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
     let api: Api<Node> = Api::all(kubelet.client.clone());
     let mut written_at: Option<Timestamp> = None;
     let mut cordoned = false;
+    let mut unready = Backoff::new(UNREADY_INTERVAL_MIN, UNREADY_INTERVAL_MAX);
     loop {
         let node = kubelet.node();
         let new = status(&kubelet, &node).await;
@@ -275,11 +279,14 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
                 }
             }
         }
-        let wait =
-            if ready && written_at.is_some() { kubelet.config.node_status_update } else { UNREADY_INTERVAL };
+        let wait = if ready && written_at.is_some() {
+            kubelet.config.node_status_update
+        } else {
+            unready.next_delay()
+        };
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
-            () = changed.notified() => {}
+            () = changed.notified() => unready.reset(),
             () = kubelet.csi.registry.changed.notified() => {}
         }
     }
