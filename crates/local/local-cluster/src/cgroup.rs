@@ -89,8 +89,11 @@ impl Cgroup {
         let mut home = self.clone();
         // The host's root lacks this file, and may have both processes and controllers.
         for dir in home.0.iter_mut().filter(|dir| dir.path.join("cgroup.type").exists()) {
-            delegate_cgroup(&dir.path)?;
-            dir.path.push(LEAF);
+            // Beside cgroup v1, the unified hierarchy has no controllers to make way for.
+            if !controllers(&dir.path)?.is_empty() {
+                delegate_cgroup(&dir.path)?;
+                dir.path.push(LEAF);
+            }
         }
         home.enter()
     }

@@ -81,16 +81,6 @@ impl StateDir {
         self.0.join("snapshots")
     }
 
-    /// The directory of a snapshot.
-    pub fn snapshot(&self, name: &Name) -> PathBuf {
-        self.snapshots_dir().join(name.as_str())
-    }
-
-    /// The names of all snapshots, sorted.
-    pub fn snapshots(&self) -> Result<Vec<Name>> {
-        names_in(&self.snapshots_dir())
-    }
-
     /// The directory of a cluster.
     pub fn cluster(&self, name: &Name) -> ClusterDir {
         ClusterDir { state: self.clone(), name: name.clone(), path: self.clusters_dir().join(name.as_str()) }
