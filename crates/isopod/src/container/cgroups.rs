@@ -4,22 +4,16 @@
 //! host do not share `/kubepods`.
 
 use super::mounts::set_propagation;
-use crate::process::pause;
 use anyhow::{Context, Result};
+use isopod_local_cluster::delegate_cgroup;
 use isopod_mount_table::Mount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{AccessFlags, access};
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// The cgroup v2 leaf for the container's own processes. Engines put `docker exec` there too, with PID 1.
-const LEAF: &str = "init";
-/// Attempts to empty the root cgroup, which `docker exec` may enter at any time.
-const MOVE_ATTEMPTS: u32 = 200;
 
 pub(super) fn prepare() -> Result<()> {
     let own = fs::read_to_string("/proc/self/cgroup").context("failed to read /proc/self/cgroup")?;
@@ -43,7 +37,7 @@ pub(super) fn prepare() -> Result<()> {
     }
     // Only cgroup v2 has the file, and not in the host's root, which may have both processes and controllers.
     if Path::new(ROOT).join("cgroup.type").exists() {
-        delegate(Path::new(ROOT))?;
+        delegate_cgroup(Path::new(ROOT))?;
     }
     Ok(())
 }
@@ -57,7 +51,7 @@ pub(super) fn leave_root() {
     if root.join("cgroup.type").exists()
         && access(&root.join("cgroup.subtree_control"), AccessFlags::W_OK).is_ok()
         && is_in_root()
-        && let Err(error) = delegate(root)
+        && let Err(error) = delegate_cgroup(root).map_err(anyhow::Error::from)
     {
         tracing::warn!(error = format!("{error:#}"), "failed to move processes out of the root cgroup");
     }
@@ -76,31 +70,6 @@ fn hierarchy_options(entry: &Mount, own: &str) -> String {
     match own.lines().filter_map(|line| line.split(':').nth(1)).find(is_mounted) {
         Some(name) if name.starts_with("name=") => format!("none,{name}"),
         controllers => controllers.unwrap_or_default().to_owned(),
-    }
-}
-
-/// Moves all processes into a leaf and enables the controllers, which cgroup v2 allows only in a cgroup without processes.
-fn delegate(root: &Path) -> Result<()> {
-    let leaf = root.join(LEAF);
-    fs::create_dir_all(&leaf).with_context(|| format!("failed to create {}", leaf.display()))?;
-    let read =
-        |name: &str| fs::read_to_string(root.join(name)).with_context(|| format!("failed to read {name}"));
-    // In one write: with processes left, `cpu` alone would succeed and make the subtree unusable for `memory`.
-    let controllers: Vec<String> =
-        read("cgroup.controllers")?.split_whitespace().map(|name| format!("+{name}")).collect();
-    let mut attempts = 0;
-    loop {
-        for pid in read("cgroup.procs")?.lines() {
-            // It may have exited. If it stays, the next write fails.
-            let _ = fs::write(leaf.join("cgroup.procs"), pid);
-        }
-        attempts += 1;
-        match fs::write(root.join("cgroup.subtree_control"), controllers.join(" ")) {
-            Err(error) if error.kind() == ErrorKind::ResourceBusy && attempts < MOVE_ATTEMPTS => {
-                pause(Duration::from_millis(10));
-            }
-            written => return written.context("failed to enable the cgroup controllers"),
-        }
     }
 }
 

@@ -99,7 +99,7 @@ fn wait_for_token(values: &FlagValues) {
     }
     let until = Instant::now() + TOKEN_TIMEOUT;
     while !file.exists() && Instant::now() < until {
-        pause(Duration::from_millis(100));
+        pause(Duration::from_millis(5));
     }
 }
 
