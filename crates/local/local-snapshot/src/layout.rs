@@ -23,11 +23,13 @@ const DATA: &str = "var/lib/isopod";
 pub(crate) const CONTAINERS: &str = "var/lib/isopod/runtime/containers";
 /// The files that tell the runtime how a container ended. The rest of its directory is its root filesystem.
 const CONTAINER_RECORDS: [&str; 2] = ["record.json", "config.pb"];
-const POD_LOGS: &str = "var/lib/isopod/log/pods";
+/// Directories of logs, and of symlinks to logs.
+const LOGS: [&str; 4] =
+    ["var/log/pods", "var/log/containers", "var/lib/isopod/log/pods", "var/lib/isopod/log/audit"];
 /// In the data directory. Rotation appends a number.
 const NODE_LOG: &str = "server.log";
 /// The PersistentVolumes of the default storage class, and the `emptyDir` volumes.
-const VOLUMES: [&str; 2] = ["var/lib/isopod/local-volumes", "var/lib/isopod/kubelet/pods"];
+const VOLUMES: [&str; 2] = ["var/lib/isopod/kubelet/local-volumes", "var/lib/isopod/kubelet/pods"];
 /// Written from outside of the node, where no overlay is mounted.
 const CONFIGURATION: &str = "etc";
 
@@ -36,7 +38,7 @@ pub(crate) fn is_transient(path: &Path) -> bool {
     let Some((parent, name)) = path.parent().zip(path.file_name().map(OsStr::to_string_lossy)) else {
         return false;
     };
-    parent == Path::new(POD_LOGS)
+    LOGS.iter().any(|logs| parent == Path::new(logs))
         || (parent == Path::new(DATA) && name.starts_with(NODE_LOG))
         || (parent.parent() == Some(Path::new(CONTAINERS)) && !CONTAINER_RECORDS.contains(&&*name))
 }
@@ -69,7 +71,7 @@ mod tests {
     #[test]
     fn the_state_of_a_node_is_never_in_an_overlay() {
         for (path, volume) in [
-            ("var/lib/isopod/local-volumes/pvc-1/data", Some("var/lib/isopod/local-volumes")),
+            ("var/lib/isopod/kubelet/local-volumes/pvc-1/data", Some("var/lib/isopod/kubelet/local-volumes")),
             ("var/lib/isopod/kubelet/pods/uid/volumes/x", Some("var/lib/isopod/kubelet/pods")),
             ("data/a/b", Some("data")),
             ("var/db/a", Some("var/db")),

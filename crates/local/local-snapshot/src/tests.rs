@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::{Error, Manifest, Method, Snapshots, Totals, link_tree, mount_volumes};
 
-const VOLUME: &str = "var/lib/isopod/local-volumes/pvc";
+const VOLUME: &str = "var/lib/isopod/kubelet/local-volumes/pvc";
 
 /// A state directory with the cluster `a`, which has the node `n`.
 pub(crate) struct Fixture {
@@ -149,8 +149,9 @@ fn what_ends_with_a_reboot_is_left_out() {
         ("runtime/containers/id/record.json", true),
         ("runtime/containers/id/upper/file", false),
         ("log/pods/pod/0.log", false),
+        ("../../log/pods/pod/0.log", false),
         ("server.log.1", false),
-        ("local-volumes/pvc/server.log", true),
+        ("kubelet/local-volumes/pvc/server.log", true),
     ];
     files.iter().for_each(|(path, _)| put(&data.join(path), b""));
     UnixListener::bind(data.join("socket")).unwrap();

@@ -3,7 +3,7 @@
 use super::{LIMIT, Machine};
 use crate::{BUSYBOX, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{run_ok, until};
+use isopod_testkit::{run, run_ok, until};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -57,7 +57,9 @@ fn a_copy_has_the_objects_images_and_volumes_and_is_independent() -> Result<()> 
     machine.in_writer("a", "echo changed > /data/large")?;
 
     // No wait: `create` returns when the pod runs again.
-    machine.cluster("create b --from prepared")?;
+    let created = run(&mut machine.isopod("cluster create b --from prepared"), None)?;
+    let is_shared = ["by reflink", "in an overlay"].iter().any(|method| created.err.contains(method));
+    ensure!(created.ok && is_shared && !created.err.contains("warning"), "{created:?}");
     assert_eq!(machine.in_writer("b", "md5sum /data/large")?, checksum);
     let names = machine.kubectl("b", "get configmaps -o name")?;
     ensure!(names.contains("/before") && !names.contains("/after"), "{names}");
