@@ -54,9 +54,7 @@ pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
 pub(crate) use proxy::ProxyFlags;
 pub(crate) use remote_upgrade::RemoteUpgradeFlags;
-pub(crate) use rootless::{
-    PublishedPort, ROOTLESS_RUN_DIR, RootlessFlags, Transport, is_in_rootless_namespaces,
-};
+pub(crate) use rootless::{ROOTLESS_RUN_DIR, RootlessFlags, is_in_rootless_namespaces};
 pub(crate) use server::ServerArgs;
 pub(crate) use tls::TlsFlags;
 pub(crate) use values::{FlagValues, ParsedFlags};

@@ -1,12 +1,11 @@
 //! `--rootless` and `--publish`.
 
 use super::Switch;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
-use std::fmt;
+use isopod_local_network::{Error, PublishedPort, Transport};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::str::FromStr;
 
 /// A directory that exists only in the mount namespace of a rootless cluster.
 pub(crate) const ROOTLESS_RUN_DIR: &str = "/run/isopod-rootless";
@@ -24,7 +23,7 @@ pub(crate) struct RootlessFlags {
     pub(crate) rootless: bool,
     /// Ports of the rootless node to forward from the host, each as [[IP:]HOST_PORT:]NODE_PORT[/udp], e.g. 8080:80;
     /// the IP is 127.0.0.1 unless given, and the API server is always published
-    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Rootless")]
+    #[arg(long, value_delimiter = ',', value_name = "LIST", value_parser = fixed_port, help_heading = "Rootless")]
     pub(crate) publish: Vec<PublishedPort>,
 }
 
@@ -52,47 +51,10 @@ impl RootlessFlags {
     }
 }
 
-/// The protocol of a published port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Transport {
-    Tcp,
-    Udp,
-}
-
-/// An address of the host that leads to a port of the node IP.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PublishedPort {
-    pub(crate) host: SocketAddr,
-    pub(crate) node_port: u16,
-    pub(crate) transport: Transport,
-}
-
-impl FromStr for PublishedPort {
-    type Err = anyhow::Error;
-
-    fn from_str(text: &str) -> Result<Self> {
-        let (ports, transport) = match text.split_once('/') {
-            None => (text, Transport::Tcp),
-            Some((ports, "tcp")) => (ports, Transport::Tcp),
-            Some((ports, "udp")) => (ports, Transport::Udp),
-            Some((_, other)) => bail!("protocol {other:?} must be tcp or udp"),
-        };
-        let (host, node_port) = ports.rsplit_once(':').unwrap_or((ports, ports));
-        let on_loopback = host.parse::<u16>().ok().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        let host = on_loopback.or_else(|| host.parse().ok()).filter(|host| host.port() != 0);
-        let node_port = node_port.parse::<u16>().ok().filter(|port| *port != 0);
-        let (host, node_port) = host.zip(node_port).with_context(|| {
-            format!("{text:?} is not [[IP:]HOST_PORT:]NODE_PORT[/udp] with ports from 1 to 65535")
-        })?;
-        Ok(Self { host, node_port, transport })
-    }
-}
-
-impl fmt::Display for PublishedPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let suffix = if self.transport == Transport::Udp { "/udp" } else { "" };
-        write!(f, "{}:{}{suffix}", self.host, self.node_port)
-    }
+/// Nothing would tell the user which free port the kernel has chosen for port 0.
+fn fixed_port(text: &str) -> Result<PublishedPort, Error> {
+    let port: PublishedPort = text.parse()?;
+    if port.host.port() == 0 { Err(Error::InvalidPort(text.to_owned())) } else { Ok(port) }
 }
 
 #[cfg(test)]
@@ -101,20 +63,8 @@ mod tests {
     use crate::flags::tests::parse;
 
     #[test]
-    fn ports_are_on_loopback_unless_an_address_is_given() {
-        for (text, want) in [
-            ("30080", Some("127.0.0.1:30080:30080")),
-            ("8080:80/tcp", Some("127.0.0.1:8080:80")),
-            ("0.0.0.0:5353:30053/udp", Some("0.0.0.0:5353:30053/udp")),
-            ("[::1]:8443:443", Some("[::1]:8443:443")),
-            ("0.0.0.0:80", None),
-            ("0:80", None),
-            ("80:65536", None),
-            ("80/sctp", None),
-            ("", None),
-        ] {
-            assert_eq!(text.parse::<PublishedPort>().ok().map(|port| port.to_string()).as_deref(), want);
-        }
+    fn the_host_port_must_be_given() {
+        assert!(fixed_port("8080:80").is_ok() && fixed_port("0:80").is_err());
     }
 
     #[test]

@@ -2,9 +2,10 @@
 //!
 //! They apply with `--rootless`, and to all of a user's commands once that user has a rootless cluster there.
 
+use super::local_clusters::is_ordinary_user;
 use super::state::StateDir;
 use crate::cli::Command;
-use crate::flags::{ParsedFlags, RUN_DIR, ServerArgs, config_file, is_in_rootless_namespaces};
+use crate::flags::{ParsedFlags, RUN_DIR, ServerArgs, config_file};
 use crate::lifecycle::UpArgs;
 use anyhow::{Context, Result, bail};
 use nix::unistd::geteuid;
@@ -41,10 +42,6 @@ fn config(name: &str) -> Option<PathBuf> {
 pub(super) fn runtime_dir() -> Option<PathBuf> {
     let directory = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
     (directory.is_absolute() && directory.metadata().ok()?.uid() == geteuid().as_raw()).then_some(directory)
-}
-
-fn is_ordinary_user() -> bool {
-    !geteuid().is_root() || is_in_rootless_namespaces()
 }
 
 /// Adds the configuration file and the directories to the flags of a rootless server.

@@ -76,7 +76,7 @@ pub(super) fn find_program(name: &str, package: &str) -> Result<PathBuf> {
         file.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
     };
     let found = std::env::split_paths(&path).map(|directory| directory.join(name)).find(is_program);
-    found.with_context(|| format!("--rootless needs the program {name}: apt-get install {package}"))
+    found.with_context(|| format!("rootless mode needs the program {name}: apt-get install {package}"))
 }
 
 /// Runs a program to its end. The error has what it printed, on one line.

@@ -38,7 +38,7 @@ impl IdMapping {
             let suggested = format!("{free}-{}", free + COUNT_MIN - 1);
             ensure!(
                 count >= COUNT_MIN,
-                "--rootless needs {COUNT_MIN} subordinate IDs, but {path} has {count} for {name}: as root, run \
+                "rootless mode needs {COUNT_MIN} subordinate IDs, but {path} has {count} for {name}: as root, run \
                  `usermod --add-subuids {suggested} --add-subgids {suggested} {name}`"
             );
             Ok(IdMap { program: helper::find_program(program, "uidmap")?, own, subordinate })

@@ -8,11 +8,14 @@
 //! - the forwarder of published [`ports`].
 //!
 //! There is no PID namespace, so the pid file, signals and systemd's notifications work as for any server.
+//!
+//! An ordinary user's [`local_clusters`] share the ID map and the delegated cgroup, and need none of these processes.
 
 mod cgroup;
 mod defaults;
 mod helper;
 mod ids;
+mod local_clusters;
 mod mounts;
 mod namespaces;
 mod orphans;
@@ -23,6 +26,7 @@ mod state;
 
 pub(crate) use defaults::{add_data_dir, with_defaults};
 pub(crate) use helper::SUBCOMMAND as HELPER_SUBCOMMAND;
+pub(crate) use local_clusters::{enter_for_local_clusters, is_ordinary_user};
 
 use crate::cli::Command;
 use crate::flags::{Directories, ServerArgs, is_in_rootless_namespaces};
@@ -67,9 +71,22 @@ pub(crate) fn enter(command: &Command) -> Result<Session> {
         Command::Up(args) => start(&args.server.args, false),
         Command::Check(flags) => start(&flags.args, true),
         Command::Status(args) => join_if_running(&args.directories),
+        Command::Demo(args) if args.local_cluster()?.is_some() => {
+            enter_for_local_clusters(false).map(|()| Session::Passive)
+        }
         Command::Demo(args) => join_if_running(&args.directories),
         Command::SupportBundle(args) => join_if_running(&args.directories),
-        Command::Image(args) => join_or_create(&args.directories).map(|_| Session::Passive),
+        Command::Image(args) => {
+            let stores = args.stores()?;
+            if stores.node {
+                join_or_create(&args.directories)?;
+            }
+            // It does nothing in the namespaces of a rootless node, which have the same IDs.
+            if stores.clusters.is_some() {
+                enter_for_local_clusters(false)?;
+            }
+            Ok(Session::Passive)
+        }
         Command::Down(args) => join_or_create(&args.directories).map(Session::Stopping),
         _ => Ok(Session::Passive),
     }
