@@ -27,15 +27,14 @@ impl Address {
         if service.is_object() {
             let text = |key: &str| service[key].as_str().unwrap_or_default().to_owned();
             let port = service["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(HTTPS);
-            let path = text("path");
-            let path = if path.starts_with('/') { path } else { format!("/{path}") };
+            let path = clean_path(&text("path"));
             return Ok((Address::Service(text("namespace"), text("name"), port), path));
         }
         let url = config["url"].as_str().ok_or(ClientConfigError::NoAddress)?;
         let url: http::Uri = url.parse().map_err(ClientConfigError::Url)?;
         let host = url.host().filter(|host| !host.is_empty()).ok_or(ClientConfigError::NoHost)?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Ok((Address::Host(host, url.port_u16().unwrap_or(HTTPS)), url.path().to_owned()))
+        Ok((Address::Host(host, url.port_u16().unwrap_or(HTTPS)), clean_path(url.path())))
     }
 
     /// The server name that its certificate must be valid for.
@@ -77,6 +76,20 @@ impl Address {
         }
         Err(SendError::Dial(failures))
     }
+}
+
+/// The path without empty, `.` and `..` segments, as client-go sends it. envtest registers webhooks at `//PATH`, which
+/// Go's HTTP server answers with a redirect.
+fn clean_path(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => segments.truncate(segments.len().saturating_sub(1)),
+            name => segments.push(name),
+        }
+    }
+    format!("/{}", segments.join("/"))
 }
 
 /// Resolves a Service port to addresses that may be dialed.
@@ -129,6 +142,7 @@ mod tests {
     fn places() {
         for (config, want) in [
             (json!({"url": "https://hook.example/a/b"}), "hook.example:443 /a/b"),
+            (json!({"url": "https://hook.example//a/./b/../c/"}), "hook.example:443 /a/c"),
             (json!({"url": "https://[::1]:8443"}), "[::1]:8443 /"),
             (json!({"service": {"namespace": "ns", "name": "hook"}}), "hook.ns.svc:443 /"),
             (
