@@ -282,7 +282,8 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
         .await
         .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))?;
     let advertised = flags.advertise_address.unwrap_or_else(|| {
-        if flags.bind_address.is_unspecified() {
+        // envtest binds to loopback, which the `kubernetes` Endpoints cannot hold.
+        if flags.bind_address.is_unspecified() || flags.envtest.is_some() {
             crate::config::node_addresses(&flags.service_cluster_ip_range[..1])[0]
         } else {
             flags.bind_address
