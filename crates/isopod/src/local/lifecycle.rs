@@ -5,7 +5,7 @@ use super::running::{Running, WaitFlags};
 use super::{kubeconfig, resources};
 use crate::output::format_error;
 use crate::rootless::enter_for_local_clusters;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_local_cluster::{ClusterDir, ClusterSpec, Error, Name, StateDir, StopMode};
 
@@ -56,6 +56,9 @@ impl Selection {
 pub(super) fn stop(selection: &Selection, state: &StateDir, progress: &Progress) -> Result<()> {
     enter_for_local_clusters(false)?;
     for_each(&selection.clusters(state)?, selection.all, progress, &|cluster| {
+        if is_incomplete(cluster) {
+            return Ok(());
+        }
         let spec = cluster
             .read_spec()
             .and_then(|spec| cluster.write_spec(&ClusterSpec { is_stopped: true, ..spec }));
@@ -71,7 +74,12 @@ pub(super) fn start(args: &StartArgs, state: &StateDir, progress: &Progress) -> 
     enter_for_local_clusters(true)?;
     delete_abandoned(state, progress);
     let clusters = if args.resume { state.clusters()? } else { args.selection.clusters(state)? };
-    for_each(&clusters, args.resume || args.selection.all, progress, &|cluster| {
+    let is_named = !args.resume && !args.selection.all;
+    for_each(&clusters, !is_named, progress, &|cluster| {
+        if is_incomplete(cluster) {
+            ensure!(!is_named, "cluster {} is incomplete: delete it", cluster.name());
+            return Ok(());
+        }
         let spec = cluster.read_spec()?;
         if args.resume && spec.is_stopped {
             return Ok(());
@@ -131,6 +139,11 @@ pub(super) fn delete_abandoned(state: &StateDir, progress: &Progress) {
             warn("failed to delete it", cluster.delete().map_err(Into::into));
         }
     }
+}
+
+/// Whether the creation or deletion of a cluster was cut short. The caller holds its lock.
+fn is_incomplete(cluster: &ClusterDir) -> bool {
+    !cluster.spec_file().exists()
 }
 
 /// Calls `change` with the lock of each cluster. Returns the last error, and prints the others.

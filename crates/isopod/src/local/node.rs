@@ -187,7 +187,11 @@ fn remove(running: &mut Running, node: NodeSpec) -> Result<()> {
     let name = &node.name;
     if node.role == Role::Server {
         ensure!(arguments::servers(&running.spec).count() > 1, "{name} is the cluster's only server");
-        remove_member(running, &node)?;
+        let token = running.cluster.node(name).host_path(arguments::TOKEN_FILE);
+        // A joining server that has no token yet has no member either.
+        if !running::is_joining(running.cluster, name) || token.exists() {
+            remove_member(running, &node)?;
+        }
     }
     running.spec.nodes.retain(|other| other.name != *name);
     running.require_quorum()?;

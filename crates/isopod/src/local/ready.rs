@@ -11,7 +11,8 @@ const DNS_PORTS: [&str; 2] = [":0035", ":2745"];
 /// The API server is ready.
 pub(super) async fn api(client: &kube::Client) -> Result<()> {
     let text = crate::admin::text_of(client, "/readyz").await?;
-    ensure!(text.trim() == "ok", "/readyz: {}", text.trim());
+    let first_failure = text.lines().find_map(|line| line.strip_prefix("[-]"));
+    ensure!(text.trim() == "ok", "/readyz: {}", first_failure.unwrap_or(text.trim()));
     Ok(())
 }
 

@@ -52,6 +52,8 @@ struct AwaitedNode {
     /// When the command started it, if it ran before.
     restarted: Option<Timestamp>,
     is_joining: bool,
+    /// Whether it has never run.
+    is_new: bool,
     /// Its exits, and the length of its log, before the command.
     exits: u32,
     log_offset: u64,
@@ -153,14 +155,14 @@ impl<'a> Running<'a> {
                 continue;
             }
             let is_joining = is_joining(self.cluster, &spec.name);
-            let is_restart = status.is_none() && directory.host_path(DATA_DIR).exists();
-            let restarted = is_restart.then(|| SystemClock.now());
+            let is_new = !directory.host_path(DATA_DIR).exists();
+            let restarted = (status.is_none() && !is_new).then(|| SystemClock.now());
             let log_offset = directory.log().metadata().map_or(0, |log| log.len());
             ensure!(!is_joining || join.is_some(), "{} cannot join while no server is running", spec.name);
             let arguments = arguments::of_node(&self.spec, &spec, join.filter(|_| is_joining));
             self.supervisor.start_node(&spec.name, arguments)?;
             let exits = status.map_or(0, |status| status.exits);
-            awaited.push(AwaitedNode { spec, restarted, is_joining, exits, log_offset });
+            awaited.push(AwaitedNode { spec, restarted, is_joining, is_new, exits, log_offset });
         }
         Ok(awaited)
     }
@@ -286,8 +288,7 @@ impl Wait<'_, '_> {
             }
         }
         // Later, the user may have changed or deleted them.
-        let is_first_start =
-            self.nodes.first().is_some_and(|node| node.restarted.is_none() && !node.is_joining);
+        let is_first_start = self.nodes.first().is_some_and(|node| node.is_new && !node.is_joining);
         if spec.fake_nodes > 0 && is_first_start && !no_wait {
             let check = async |_: &ClusterStatus| ready::fake_nodes(client, spec.fake_nodes).await;
             self.until("the fake nodes", check).await?;

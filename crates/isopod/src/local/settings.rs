@@ -22,15 +22,23 @@ const MEMORY_BYTES_MIN: u64 = 192 << 20;
 /// Flags that only apply to nodes that have yet to register, so not to those of a snapshot.
 const ONLY_WHEN_NEW: [&str; 4] = ["servers", "agents", "node-label", "zones"];
 
+/// Thousandths of a CPU. A flag of a plain integer type would take only integers in the file.
+#[derive(Debug, Clone, Copy)]
+struct Cpus(u32);
+
+/// Bytes.
+#[derive(Debug, Clone, Copy)]
+struct Memory(u64);
+
 /// The size and labels of nodes.
 #[derive(Args, Debug, Clone)]
 pub(super) struct NodeSettings {
     /// CPU limit and capacity of a node, e.g. 2 or 500m [default: all of this machine's]
     #[arg(long, value_parser = parse_cpus, value_name = "CPUS", help_heading = "Nodes")]
-    node_cpus: Option<u32>,
+    node_cpus: Option<Cpus>,
     /// Memory limit and capacity of a node, e.g. 512Mi or 2Gi [default: all of this machine's]
     #[arg(long, value_parser = parse_memory, value_name = "SIZE", help_heading = "Nodes")]
-    node_memory: Option<u64>,
+    node_memory: Option<Memory>,
     /// Labels of a node, as KEY=VALUE
     #[arg(long, value_parser = parse_label, value_delimiter = ',', value_name = "LIST", help_heading = "Nodes")]
     node_label: Vec<(String, String)>,
@@ -176,8 +184,8 @@ impl Settings {
 impl NodeSettings {
     /// Changes what the flags set, and leaves the rest.
     pub(super) fn apply(&self, node: &mut NodeSpec) {
-        node.size.cpu_millis = self.node_cpus.or(node.size.cpu_millis);
-        node.size.memory_bytes = self.node_memory.or(node.size.memory_bytes);
+        node.size.cpu_millis = self.node_cpus.map(|Cpus(millis)| millis).or(node.size.cpu_millis);
+        node.size.memory_bytes = self.node_memory.map(|Memory(bytes)| bytes).or(node.size.memory_bytes);
         node.labels.extend(self.node_label.iter().cloned());
     }
 }
@@ -220,19 +228,19 @@ pub(super) fn parse_zone(text: &str) -> Result<String> {
     parse_label(&format!("{ZONE_LABEL}={text}")).map(|(_, zone)| zone)
 }
 
-fn parse_cpus(text: &str) -> Result<u32> {
+fn parse_cpus(text: &str) -> Result<Cpus> {
     let quantity = text.parse::<Quantity>().ok();
     let millis = quantity.and_then(|quantity| u32::try_from(quantity.milli_value()).ok());
     let millis = millis.with_context(|| format!("{text:?} is not a number of CPUs such as 2 or 500m"))?;
     ensure!(millis >= CPU_MILLIS_MIN, "a node needs at least {CPU_MILLIS_MIN}m of CPU");
-    Ok(millis)
+    Ok(Cpus(millis))
 }
 
-fn parse_memory(text: &str) -> Result<u64> {
+fn parse_memory(text: &str) -> Result<Memory> {
     let bytes = text.parse::<Quantity>().ok().and_then(|quantity| u64::try_from(quantity.value()).ok());
     let bytes = bytes.with_context(|| format!("{text:?} is not a size such as 512Mi or 2Gi"))?;
     ensure!(bytes >= MEMORY_BYTES_MIN, "a node needs at least {}Mi of memory", MEMORY_BYTES_MIN >> 20);
-    Ok(bytes)
+    Ok(Memory(bytes))
 }
 
 fn parse_label(text: &str) -> Result<(String, String)> {

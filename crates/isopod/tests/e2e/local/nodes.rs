@@ -51,6 +51,8 @@ fn a_cluster_grows_to_three_servers_and_outlives_the_first() -> Result<()> {
     sandbox!();
     let machine = Machine::new()?;
     machine.cluster("create")?;
+    machine.refuses("node add default --server --timeout 1ms", "timed out")?;
+    ensure!(machine.json("node list")?[1].is_null());
     for _ in 0..2 {
         machine.cluster("node add default --server")?;
     }
