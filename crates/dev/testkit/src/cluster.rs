@@ -1,7 +1,6 @@
 //! A server that runs directly on an isolated host, for tests of its process, its files and what it does to that host.
 
 mod agent;
-mod reboot;
 
 pub use agent::Agent;
 

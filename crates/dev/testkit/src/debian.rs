@@ -16,6 +16,10 @@ impl Packages {
     pub fn unpack(cache: &Path, name: &str, packages: &[&str]) -> Result<Self> {
         let root = cache.join(name);
         let done = cache.join(format!("{name}.done"));
+        // Tests in other processes may need the same tree, or apt's lock.
+        std::fs::create_dir_all(cache).context("make the cache directory")?;
+        let lock = std::fs::File::create(cache.join("lock"))?;
+        lock.lock().context("lock the cache directory")?;
         if done.exists() {
             return Ok(Packages { root });
         }

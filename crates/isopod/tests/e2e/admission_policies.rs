@@ -1,21 +1,21 @@
 //! Admission policies, published and hand-written, applied with kubectl.
 
-use crate::{control_plane, sandbox};
+use crate::{local_control_plane, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, Finished, run, until};
+use isopod_testkit::{Finished, Kubectl, run, until};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
 /// `kubectl apply` of a manifest that may be refused.
-pub(crate) fn apply(cluster: &Cluster, manifest: &str) -> Result<Finished> {
+pub(crate) fn apply(cluster: &Kubectl, manifest: &str) -> Result<Finished> {
     run(&mut cluster.kubectl_command(&["apply", "-f", "-"]), Some(manifest))
 }
 
 #[test]
 fn policies_are_applied() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     limits_by_parameters(&cluster)?;
     additions(&cluster)?;
     expressions_that_do_not_fit(&cluster)
@@ -51,7 +51,7 @@ spec:
   matchResources: {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: default}}}
 "#;
 
-fn limits_by_parameters(cluster: &Cluster) -> Result<()> {
+fn limits_by_parameters(cluster: &Kubectl) -> Result<()> {
     let told = apply(cluster, LIMIT)?;
     ensure!(told.ok && told.err.is_empty(), "{told:?}");
     cluster.kubectl(&["create", "deployment", "web", "--image=web:1", "--replicas=3"])?;
@@ -116,7 +116,7 @@ metadata: {name: sidecar.example.com}
 spec: {policyName: sidecar.example.com}
 "#;
 
-fn additions(cluster: &Cluster) -> Result<()> {
+fn additions(cluster: &Kubectl) -> Result<()> {
     let told = apply(cluster, SIDECAR)?;
     ensure!(told.ok && told.err.is_empty(), "{told:?}");
     let parts = "jsonpath={.spec.initContainers[0].name} {.spec.initContainers[0].args} {.metadata.labels}";
@@ -139,7 +139,7 @@ spec:
   - expression: object.spec.replicas > '1'
 "#;
 
-fn expressions_that_do_not_fit(cluster: &Cluster) -> Result<()> {
+fn expressions_that_do_not_fit(cluster: &Kubectl) -> Result<()> {
     let cut = apply(cluster, &WRONG.replace("> '1'", "> "))?;
     ensure!(!cut.ok && cut.err.contains("spec.validations[0].expression: Invalid value: "), "{cut:?}");
     cluster.apply(WRONG)?;

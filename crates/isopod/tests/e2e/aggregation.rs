@@ -4,11 +4,11 @@
 //! enough for kubectl to read a resource. `tests/extension` uses a server built with upstream's library.
 
 use crate::images::with_libraries;
-use crate::{cluster, sandbox};
+use crate::{local_cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use isopod_pki::{Identity, Leaf};
-use isopod_testkit::{Cluster, Packages, busybox, eventually, run};
+use isopod_testkit::{Kubectl, Packages, busybox, eventually, run};
 use std::path::Path;
 use std::time::Duration;
 
@@ -111,7 +111,7 @@ pub(crate) fn certificate(directory: &Path) -> Result<(Leaf, String)> {
 }
 
 /// The front proxy CA that extension servers trust is published to everyone with read access.
-pub(crate) fn front_proxy(cluster: &Cluster) -> Result<String> {
+pub(crate) fn front_proxy(cluster: &Kubectl) -> Result<String> {
     let published = ["get", "configmap", "extension-apiserver-authentication", "-n", "kube-system", "-o"];
     cluster.kubectl(&[&published[..], &["jsonpath={.data.requestheader-client-ca-file}"]].concat())
 }
@@ -119,7 +119,7 @@ pub(crate) fn front_proxy(cluster: &Cluster) -> Result<String> {
 #[test]
 fn a_server_in_a_pod_answers_for_its_kind() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     let directory = cluster.directory.path();
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     std::fs::create_dir_all(&cache)?;

@@ -1,6 +1,6 @@
 //! `kubectl autoscale` (HPA) on a workload that is busy and then idle.
 
-use crate::{BUSYBOX, cluster, sandbox};
+use crate::{BUSYBOX, local_cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::until;
 use std::time::Duration;
@@ -10,7 +10,7 @@ const MINUTES: Duration = Duration::from_secs(180);
 #[test]
 fn a_workload_grows_and_shrinks_with_its_load() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     cluster.apply(&format!(
         "apiVersion: apps/v1

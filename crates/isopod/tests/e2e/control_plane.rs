@@ -1,10 +1,10 @@
 //! The control plane without a node, as seen by clients.
 
-use crate::{control_plane, sandbox};
+use crate::{local_control_plane, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, run};
+use isopod_testkit::{Kubectl, run};
 
-fn fails_with(cluster: &Cluster, arguments: &[&str], wanted: &str) -> Result<()> {
+fn fails_with(cluster: &Kubectl, arguments: &[&str], wanted: &str) -> Result<()> {
     let finished = cluster.kubectl_try(arguments)?;
     ensure!(
         !finished.ok && finished.err.contains(wanted),
@@ -16,7 +16,7 @@ fn fails_with(cluster: &Cluster, arguments: &[&str], wanted: &str) -> Result<()>
 #[test]
 fn health_discovery_and_roles() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     for path in ["/healthz", "/livez", "/readyz"] {
         ensure!(k(&["get", "--raw", path])? == "ok", "{path}");
@@ -40,7 +40,7 @@ fn health_discovery_and_roles() -> Result<()> {
 #[test]
 fn a_service_account_may_do_what_its_role_says_and_no_more() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     k(&["create", "serviceaccount", "reader"])?;
     k(&["create", "role", "reader", "--verb=get,list", "--resource=configmaps"])?;
@@ -87,7 +87,7 @@ fn a_service_account_may_do_what_its_role_says_and_no_more() -> Result<()> {
 #[test]
 fn optimistic_concurrency_patches_and_finalizers() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     k(&["create", "configmap", "c", "--from-literal=a=1"])?;
     fails_with(&cluster, &["create", "configmap", "c"], "configmaps \"c\" already exists")?;

@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions and custom resources, through kubectl.
 
-use crate::{control_plane, sandbox};
+use crate::{local_control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::run;
 
@@ -49,7 +49,7 @@ spec: {cronSpec: "0 3 * * *", replicas: 1}
 #[test]
 fn a_kind_of_ones_own() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     let from_input =
         |arguments: &[&str], text: &str| run(&mut cluster.kubectl_command(arguments), Some(text));
@@ -157,7 +157,7 @@ spec:
 #[test]
 fn kubectl_reads_the_schemas() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     cluster.apply(BARS)?;
     let definitions = ["crd/foos.publish.example.com", "crd/opens.publish.example.com"];
     cluster

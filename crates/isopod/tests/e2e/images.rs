@@ -1,6 +1,6 @@
 //! Images pulled from a registry, with credentials, and images of real programs.
 
-use crate::{BUSYBOX, cluster, cluster_with, sandbox};
+use crate::{BUSYBOX, cluster, cluster_with, local_cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, Image, Packages, busybox, eventually, run_ok, until};
 use std::fs::Permissions;
@@ -222,7 +222,7 @@ pub(crate) fn with_libraries(mut image: Image, root: &Path, programs: &[&str]) -
 #[test]
 fn redis_serves_other_pods() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     cluster.import(&redis(cluster.directory.path())?)?;
     cluster.kubectl(&["run", "redis", "--image", "test.local/redis:1", "--port", "6379", "--expose"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/redis", "--timeout=60s"])?;

@@ -64,8 +64,8 @@ mod volumes;
 mod webhooks;
 mod workloads;
 
-use isopod_testkit::{Cluster, ClusterOptions, busybox, sandbox};
-use std::path::Path;
+use isopod_testkit::{Cluster, ClusterOptions, LocalCluster, busybox, sandbox};
+use std::path::{Path, PathBuf};
 
 fn binary() -> &'static Path {
     isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
@@ -82,7 +82,34 @@ const BUSYBOX: &str = "test.local/busybox:1";
 /// The same content under another tag, for updates.
 const BUSYBOX_2: &str = "test.local/busybox:2";
 
-/// A cluster that has the busybox images.
+/// Archives of the busybox images.
+fn busybox_images(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let write = |name| {
+        let mut image = busybox(name)?;
+        image.env.push(format!("IMAGE_NAME={name}"));
+        image.write(directory)
+    };
+    [BUSYBOX, BUSYBOX_2].into_iter().map(write).collect()
+}
+
+/// A local cluster that has the busybox images, for a test that needs only the Kubernetes API.
+fn local_cluster() -> anyhow::Result<LocalCluster> {
+    local_cluster_with(&[])
+}
+
+/// [`local_cluster`] with flags of `isopod cluster run`.
+fn local_cluster_with(flags: &[&str]) -> anyhow::Result<LocalCluster> {
+    let cluster = LocalCluster::start(binary(), flags)?;
+    busybox_images(cluster.directory.path())?.iter().try_for_each(|archive| cluster.import(archive))?;
+    Ok(cluster)
+}
+
+/// A local cluster without nodes.
+fn local_control_plane() -> anyhow::Result<LocalCluster> {
+    LocalCluster::start(binary(), &["--server-arg=--disable-agent"])
+}
+
+/// A server that has the busybox images, for a test of its process, its files or its host.
 fn cluster() -> anyhow::Result<Cluster> {
     cluster_with(&[])
 }
@@ -91,11 +118,9 @@ fn cluster() -> anyhow::Result<Cluster> {
 fn cluster_with(flags: &[&str]) -> anyhow::Result<Cluster> {
     let options = ClusterOptions { flags: flags.iter().map(ToString::to_string).collect() };
     let cluster = Cluster::start(binary(), &options)?;
-    for name in [BUSYBOX, BUSYBOX_2] {
-        let mut image = busybox(name)?;
-        image.env.push(format!("IMAGE_NAME={name}"));
-        cluster.import(&image.write(cluster.directory.path())?)?;
-    }
+    busybox_images(cluster.directory.path())?
+        .iter()
+        .try_for_each(|archive| cluster.import(archive).map(drop))?;
     Ok(cluster)
 }
 

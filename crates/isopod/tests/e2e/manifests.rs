@@ -2,14 +2,14 @@
 
 use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, ClusterOptions, until};
+use isopod_testkit::{LocalCluster, until};
 use std::time::Duration;
 
 /// Databases are installed like this; while a claim has no volume, their pods say what they wait for.
 #[test]
 fn a_stateful_set_with_claims_says_what_it_waits_for() -> Result<()> {
     sandbox!();
-    let cluster = Cluster::start(binary(), &ClusterOptions::default())?;
+    let cluster = LocalCluster::start(binary(), &[])?;
     let set = r#"
 apiVersion: apps/v1
 kind: StatefulSet

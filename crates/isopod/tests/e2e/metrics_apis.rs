@@ -4,10 +4,10 @@
 //! The server runs on a host outside the cluster, named by an EndpointSlice, and returns responses set by the test.
 
 use crate::aggregation::{certificate, front_proxy};
-use crate::{BUSYBOX, cluster, sandbox};
+use crate::{BUSYBOX, local_cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_pki::tls::{Clients, ServingCertificate, server_config};
-use isopod_testkit::{Cluster, until};
+use isopod_testkit::{LocalCluster, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -30,7 +30,7 @@ struct Server {
 
 impl Server {
     /// Starts one on a machine of its own, behind the Service `api`.
-    fn start(cluster: &mut Cluster) -> Result<Server> {
+    fn start(cluster: &mut LocalCluster) -> Result<Server> {
         let host = cluster.lan.host()?;
         let (leaf, bundle) = certificate(cluster.directory.path())?;
         let clients = Clients::Required { ca_pem: front_proxy(cluster)? };
@@ -60,7 +60,7 @@ impl Server {
     /// Serves a version of a group with these resources.
     fn register(
         &self,
-        cluster: &Cluster,
+        cluster: &LocalCluster,
         group: &str,
         version: &str,
         resources: &[(&str, &str)],
@@ -134,7 +134,7 @@ fn workload(name: &str, metric: &Value) -> String {
     format!("{deployment}\n---\n{autoscaler}")
 }
 
-fn replicas(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
+fn replicas(cluster: &LocalCluster, name: &str, wanted: &str) -> Result<()> {
     until(&format!("{name} has {wanted} replicas"), MINUTES, || {
         let path = "jsonpath={.status.readyReplicas} of {.spec.replicas}";
         let told = cluster.kubectl(&["get", "deployment", name, "-o", path])?;
@@ -144,7 +144,7 @@ fn replicas(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
     })
 }
 
-fn pods(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
+fn pods(cluster: &LocalCluster, name: &str) -> Result<Vec<String>> {
     let names = "jsonpath={.items[*].metadata.name}";
     let told = cluster.kubectl(&["get", "pods", "-l", &format!("app={name}"), "-o", names])?;
     Ok(told.split(' ').map(str::to_owned).collect())
@@ -153,7 +153,7 @@ fn pods(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
 #[test]
 fn workloads_follow_metrics_of_adapters() -> Result<()> {
     sandbox!();
-    let mut cluster = cluster()?;
+    let mut cluster = local_cluster()?;
     let server = Server::start(&mut cluster)?;
     server.register(&cluster, "custom.metrics.k8s.io", "v1beta1", &[("pods/rate", "MetricValueList")])?;
     server.register(
@@ -218,7 +218,7 @@ fn workloads_follow_metrics_of_adapters() -> Result<()> {
 #[test]
 fn a_foreign_metrics_server_takes_the_place_of_the_own_one() -> Result<()> {
     sandbox!();
-    let mut cluster = cluster()?;
+    let mut cluster = local_cluster()?;
     let server = Server::start(&mut cluster)?;
     let target = json!({"type": "Utilization", "averageUtilization": 100});
     cluster.apply(&workload(
@@ -235,7 +235,7 @@ fn a_foreign_metrics_server_takes_the_place_of_the_own_one() -> Result<()> {
     };
     let list = |kind: &str, name: &str| json!({"kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": {}, "items": [measured(name)]});
     let root = "/apis/metrics.k8s.io/v1beta1";
-    server.say(&format!("{root}/nodes"), list("NodeMetricsList", "node-1"));
+    server.say(&format!("{root}/nodes"), list("NodeMetricsList", "server-1"));
     let pod = pods(&cluster, "web")?.remove(0);
     server
         .say(&format!("{root}/namespaces/default/pods?labelSelector=app=web"), list("PodMetricsList", &pod));
@@ -248,11 +248,17 @@ fn a_foreign_metrics_server_takes_the_place_of_the_own_one() -> Result<()> {
     })?;
     replicas(&cluster, "web", "3")?;
 
+    // The pods are idle, and must stay until they have been measured.
+    let at_least = |count: u32| {
+        cluster.kubectl(&["patch", "hpa", "web", "-p", &json!({"spec": {"minReplicas": count}}).to_string()])
+    };
+    at_least(3)?;
     cluster.kubectl(&["delete", "apiservice", "v1beta1.metrics.k8s.io"])?;
     until("isopod's own figures are back", MINUTES, || {
         let told = top(&["pods", "-l", "app=web"])?;
         ensure!(told.lines().count() == 3 && !told.contains("4321m"), "{told}");
         Ok(())
     })?;
+    at_least(1)?;
     replicas(&cluster, "web", "1")
 }

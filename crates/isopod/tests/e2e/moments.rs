@@ -1,8 +1,8 @@
 //! Short-lived commands and pod restarts.
 
-use crate::{BUSYBOX, cluster, sandbox};
+use crate::{BUSYBOX, local_cluster, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, until};
+use isopod_testkit::{Kubectl, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -10,12 +10,12 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[test]
 fn short_commands_print_once_and_pods_restart_whole() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     printed_once(&cluster)?;
     restarted_whole(&cluster)
 }
 
-fn printed_once(cluster: &Cluster) -> Result<()> {
+fn printed_once(cluster: &Kubectl) -> Result<()> {
     let run = ["run", "short", "-i", "--rm", "--restart=Never", "--image", BUSYBOX, "--", "echo", "done"];
     let out = cluster.kubectl(&run)?;
     ensure!(out.lines().filter(|l| *l == "done").count() == 1, "{out:?}");
@@ -23,7 +23,7 @@ fn printed_once(cluster: &Cluster) -> Result<()> {
 }
 
 /// `RestartAllContainers`, and variables from a file that an init container writes.
-fn restarted_whole(cluster: &Cluster) -> Result<()> {
+fn restarted_whole(cluster: &Kubectl) -> Result<()> {
     cluster.apply(&format!(
         r#"{{apiVersion: v1, kind: Pod, metadata: {{name: restarted}}, spec: {{restartPolicy: Never,
           volumes: [{{name: v, emptyDir: {{}}}}],

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use isopod_testkit::{Image, until};
 
-use crate::{cluster, sandbox};
+use crate::{local_cluster, sandbox};
 
 /// `operator/main.rs`, compiled by `scripts/install-deps test`.
 const OPERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/operator/bin/operator");
@@ -53,7 +53,7 @@ spec: {whom: you}
 fn an_operator_and_its_kind() -> Result<()> {
     sandbox!();
     ensure!(Path::new(OPERATOR).exists(), "{OPERATOR} is missing: run scripts/install-deps test");
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     let mut image = Image::new("test.local/greeter:1").copy(Path::new(OPERATOR), "/operator")?;
     image.entrypoint = vec!["/operator".to_owned()];
     cluster.import(&image.write(cluster.directory.path())?)?;

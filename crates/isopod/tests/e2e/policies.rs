@@ -1,13 +1,13 @@
 //! NetworkPolicies applied with kubectl, on the server's node and on an agent.
 
-use crate::{BUSYBOX, agents, cluster, sandbox};
+use crate::{BUSYBOX, local_cluster_with, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, eventually, until};
+use isopod_testkit::{Kubectl, eventually, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn reaches(cluster: &Cluster, from: &str, ip: &str, port: &str) -> bool {
+fn reaches(cluster: &Kubectl, from: &str, ip: &str, port: &str) -> bool {
     cluster
         .kubectl(&["exec", from, "--", "timeout", "3", "get", ip, port, "/"])
         .is_ok_and(|page| page.contains("web-"))
@@ -16,9 +16,7 @@ fn reaches(cluster: &Cluster, from: &str, ip: &str, port: &str) -> bool {
 #[test]
 fn network_policies_hold_on_every_node() -> Result<()> {
     sandbox!();
-    let mut cluster = cluster()?;
-    let _agent = agents::join(&mut cluster, "node-2")?;
-    eventually("node-2 is there", MINUTE, || cluster.kubectl(&["get", "node", "node-2"]).is_ok())?;
+    let cluster = local_cluster_with(&["--agents=1"])?;
     cluster.kubectl(&["create", "namespace", "shop"])?;
     let account = ["-n", "shop", "get", "serviceaccount", "default"];
     eventually("the namespace is ready for pods", MINUTE, || cluster.kubectl(&account).is_ok())?;

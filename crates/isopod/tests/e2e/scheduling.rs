@@ -1,13 +1,13 @@
 //! Inter-pod affinity and preemption, on Node objects without kubelets or containers.
 
-use crate::{control_plane, sandbox};
+use crate::{local_control_plane, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, until};
+use isopod_testkit::{Kubectl, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn nodes(cluster: &Cluster, what: &[&str]) -> Result<Vec<String>> {
+fn nodes(cluster: &Kubectl, what: &[&str]) -> Result<Vec<String>> {
     let path = ["-o", "jsonpath={.spec.nodeName}{range .items[*]}{.spec.nodeName}{\" \"}{end}"];
     let told = cluster.kubectl(&[&["get", "pods"], what, &path].concat())?;
     let mut nodes: Vec<String> = told.split_whitespace().map(str::to_owned).collect();
@@ -18,7 +18,7 @@ fn nodes(cluster: &Cluster, what: &[&str]) -> Result<Vec<String>> {
 #[test]
 fn pods_go_where_others_are_and_make_room_for_the_urgent() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     cluster.apply(include_str!("manifests/zones.yaml"))?;
     let on = |what: &[&str], wanted: &dyn Fn(&[String]) -> bool| {
         until("the pods have their nodes", MINUTE, || {
@@ -65,7 +65,7 @@ fn pods_go_where_others_are_and_make_room_for_the_urgent() -> Result<()> {
 #[test]
 fn replicas_that_had_to_leave_come_back_only_where_there_is_room() -> Result<()> {
     sandbox!();
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     cluster.apply(include_str!("manifests/tokens.yaml"))?;
     // Names of the pods that have a node, and those that were refused one.
     let pods = || -> Result<[Vec<String>; 2]> {

@@ -1,12 +1,12 @@
 //! An admission webhook in a pod, reached through its Service.
 
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, Image, run_ok, until};
+use isopod_testkit::{Image, LocalCluster, run_ok, until};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{cluster, sandbox};
+use crate::{local_cluster, sandbox};
 
 /// Debian's HAProxy says itself what its answer is.
 const BEHAVIOUR: &str = r#"
@@ -64,7 +64,7 @@ fn certificate(directory: &Path) -> Result<()> {
 }
 
 /// Lets pods run Debian's HAProxy, as the image `test.local/haproxy:1`.
-pub(crate) fn import_haproxy(cluster: &Cluster) -> Result<()> {
+pub(crate) fn import_haproxy(cluster: &LocalCluster) -> Result<()> {
     let image = Image::new("test.local/haproxy:1").program(Path::new("/usr/sbin/haproxy"))?;
     let mut image = image.file("/etc/haproxy.cfg", BEHAVIOUR, 0o644);
     image.entrypoint = ["/usr/sbin/haproxy", "-db", "-f", "/etc/haproxy.cfg"].map(str::to_owned).into();
@@ -75,7 +75,7 @@ pub(crate) fn import_haproxy(cluster: &Cluster) -> Result<()> {
 #[test]
 fn a_webhook_in_a_pod_judges() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     let directory = cluster.directory.path();
     import_haproxy(&cluster)?;
     certificate(directory)?;

@@ -1,8 +1,8 @@
 //! The whole lifecycle of a typical set of workload manifests, with kubectl.
 
-use crate::{BUSYBOX, BUSYBOX_2, cluster, sandbox};
+use crate::{BUSYBOX, BUSYBOX_2, local_cluster, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, eventually, run, until};
+use isopod_testkit::{LocalCluster, eventually, run, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 #[test]
 fn a_shop_from_apply_to_delete() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     contains(&cluster.apply(&manifest())?, "deployment.apps/web created")?;
     k(&["-n", "shop", "rollout", "status", "deployment/web", "--timeout=60s"])?;
@@ -36,13 +36,13 @@ fn a_shop_from_apply_to_delete() -> Result<()> {
     Ok(())
 }
 
-fn job_completes(cluster: &Cluster) -> Result<()> {
+fn job_completes(cluster: &LocalCluster) -> Result<()> {
     cluster.kubectl(&["-n", "shop", "wait", "--for=condition=Complete", "job/migrate", "--timeout=60s"])?;
     let logs = cluster.kubectl(&["-n", "shop", "logs", "job/migrate"])?;
     contains(&logs, "migrated as app with s3cret")
 }
 
-fn mounts_and_environment(cluster: &Cluster) -> Result<()> {
+fn mounts_and_environment(cluster: &LocalCluster) -> Result<()> {
     let read = |path: &str| cluster.kubectl(&["-n", "shop", "exec", "deploy/web", "--", "cat", path]);
     contains(&read("/config/greeting")?, "hello from the shop")?;
     contains(&read("/secret/password")?, "s3cret")?;
@@ -70,7 +70,7 @@ fn mounts_and_environment(cluster: &Cluster) -> Result<()> {
     until("the mounted file follows", MINUTE, || contains(&read("/config/greeting")?, "changed"))
 }
 
-fn services_answer_by_name(cluster: &Cluster) -> Result<()> {
+fn services_answer_by_name(cluster: &LocalCluster) -> Result<()> {
     for name in ["web", "web.shop", "web.shop.svc.cluster.local"] {
         let answer = until("the Service answers by name", MINUTE, || {
             cluster.kubectl(&["-n", "shop", "exec", "client", "--", "get", name, "8080", "/index.html"])
@@ -91,7 +91,7 @@ fn services_answer_by_name(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn scale_update_rollback(cluster: &Cluster) -> Result<()> {
+fn scale_update_rollback(cluster: &LocalCluster) -> Result<()> {
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     k(&["-n", "shop", "scale", "deployment/web", "--replicas=4"])?;
     k(&["-n", "shop", "rollout", "status", "deployment/web", "--timeout=60s"])?;
@@ -118,7 +118,7 @@ fn scale_update_rollback(cluster: &Cluster) -> Result<()> {
     })
 }
 
-fn describe_and_tables(cluster: &Cluster) -> Result<()> {
+fn describe_and_tables(cluster: &LocalCluster) -> Result<()> {
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     let table = k(&["-n", "shop", "get", "deployments,pods,services,configmaps,jobs", "-o", "wide"])?;
     for wanted in
@@ -135,13 +135,13 @@ fn describe_and_tables(cluster: &Cluster) -> Result<()> {
     }
     contains(&k(&["-n", "shop", "describe", "deployment", "web"])?, "ScalingReplicaSet")?;
     contains(&k(&["-n", "shop", "describe", "service", "web"])?, "Endpoints:")?;
-    contains(&k(&["describe", "node", "node-1"])?, "Allocated resources")?;
+    contains(&k(&["describe", "node", "server-1"])?, "Allocated resources")?;
     contains(&k(&["explain", "pod.spec.containers.livenessProbe"])?, "FIELDS")?;
     contains(&k(&["api-resources"])?, "deployments")?;
     Ok(())
 }
 
-fn exec_logs_cp_port_forward(cluster: &Cluster) -> Result<()> {
+fn exec_logs_cp_port_forward(cluster: &LocalCluster) -> Result<()> {
     let mut command =
         cluster.kubectl_command(&["-n", "shop", "exec", "-i", "client", "--", "sh", "-c", "cat; exit 7"]);
     let finished = run(&mut command, Some("through stdin"))?;
@@ -176,7 +176,7 @@ fn exec_logs_cp_port_forward(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn quota_refuses(cluster: &Cluster) -> Result<()> {
+fn quota_refuses(cluster: &LocalCluster) -> Result<()> {
     let refused = cluster.kubectl_try(&["-n", "shop", "run", "greedy", "--image", BUSYBOX, "--overrides",
         "{\"spec\":{\"containers\":[{\"name\":\"greedy\",\"image\":\"x\",\"resources\":{\"requests\":{\"memory\":\"100Gi\"},\"limits\":{\"memory\":\"100Gi\"}}}]}}"])?;
     ensure!(!refused.ok, "over quota");

@@ -2,7 +2,7 @@
 
 use crate::admission_policies::apply;
 use crate::ingress::{answers, delete_and_release_ports, serve_ingress};
-use crate::{control_plane, sandbox};
+use crate::{local_control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{published_manifests, shared, until};
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn a_route_reaches_pods_beside_an_ingress() -> Result<()> {
 #[test]
 fn the_safe_upgrades_policy_is_enforced() -> Result<()> {
     sandbox!();
-    let cluster = &control_plane()?;
+    let cluster = &local_control_plane()?;
     let manifests = published_manifests()?;
     let of = |name: &str| -> Result<&str> {
         let found = manifests

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, run_ok, until};
+use isopod_testkit::{LocalCluster, run_ok, until};
 
 use crate::webhooks::import_haproxy;
-use crate::{BUSYBOX, cluster, sandbox};
+use crate::{BUSYBOX, local_cluster, sandbox};
 
 /// Files of the chart, by their place in it.
 const CHART: [(&str, &str); 6] = [
@@ -137,7 +137,7 @@ fn book(name: &str) -> String {
 /// Helm as its makers have it: `scripts/install-deps test` puts it there.
 const HELM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/helm/bin/helm");
 
-fn helm(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+fn helm(cluster: &LocalCluster, arguments: &[&str]) -> Result<String> {
     ensure!(Path::new(HELM).exists(), "{HELM} is missing: run scripts/install-deps compat");
     let mut command = cluster.host.command(HELM);
     command.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.directory.path()).args(arguments);
@@ -147,7 +147,7 @@ fn helm(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 #[test]
 fn a_chart_from_install_to_uninstall() -> Result<()> {
     sandbox!();
-    let cluster = cluster()?;
+    let cluster = local_cluster()?;
     import_haproxy(&cluster)?;
     let chart = cluster.directory.path().join("press");
     for (name, text) in CHART {

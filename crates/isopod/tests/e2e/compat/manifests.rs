@@ -1,6 +1,6 @@
 //! Manifests as their projects publish them, applied with kubectl.
 
-use crate::{control_plane, sandbox};
+use crate::{local_control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{published_manifests, run};
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ fn published_manifests_are_taken() -> Result<()> {
     });
     ensure!(all.len() > 100, "only {} objects were found", all.len());
 
-    let cluster = control_plane()?;
+    let cluster = local_control_plane()?;
     let namespaces: BTreeSet<&str> = all.iter().map(|document| field(document, "  namespace:")).collect();
     for namespace in namespaces.into_iter().filter(|name| !matches!(*name, "" | "default" | "kube-system")) {
         cluster.kubectl(&["create", "namespace", namespace])?;

@@ -4,9 +4,10 @@ use super::MINUTE;
 use super::rows::Databases;
 use anyhow::{Result, ensure};
 use isopod_testkit::until;
+use std::path::Path;
 
 /// Takes a backup out of the cluster, and into a database that has just been made.
-pub(super) fn into_a_fresh_database(db: &Databases) -> Result<()> {
+pub(super) fn into_a_fresh_database(db: &Databases, directory: &Path) -> Result<()> {
     let Databases { cluster, rows } = db;
     // One that is made now has all rows, and those of the schedule are made as well.
     cluster.kubectl(&["create", "job", "now", "--from=cronjob/backup"])?;
@@ -14,7 +15,7 @@ pub(super) fn into_a_fresh_database(db: &Databases) -> Result<()> {
     cluster.kubectl(&["wait", "job/now", "--for=condition=Complete", "--timeout=120s"])?;
     cluster.kubectl(&["wait", "pod/shelf", "--for=condition=Ready", "--timeout=120s"])?;
     let file = cluster.kubectl(&["exec", "shelf", "--", "sh", "-c", "ls /backup/now-*.sql"])?;
-    let local = cluster.directory.path().join("backup.sql").to_string_lossy().into_owned();
+    let local = directory.join("backup.sql").to_string_lossy().into_owned();
     cluster.kubectl(&["cp", &format!("shelf:{}", file.trim()), &local])?;
 
     db.ready()?;

@@ -4,9 +4,9 @@ mod backup;
 mod image;
 mod rows;
 
-use crate::{copy_binary, sandbox};
+use crate::{binary, copy_binary, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, ClusterOptions};
+use isopod_testkit::{Cluster, ClusterOptions, LocalCluster};
 use rows::Databases;
 use std::fs;
 use std::time::Duration;
@@ -14,46 +14,52 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
-fn every_committed_row_is_there() -> Result<()> {
+fn every_committed_row_survives_a_crash_and_an_upgrade_of_the_server() -> Result<()> {
     sandbox!();
     // Programs of its own, since an upgrade takes them away.
     let programs = tempfile::tempdir()?;
     let (old, new) = (programs.path().join("isopod-old"), programs.path().join("isopod-new"));
     copy_binary(&old)?;
-    let cluster = Cluster::start(&old, &ClusterOptions::default())?;
+    let mut cluster = Cluster::start(&old, &ClusterOptions::default())?;
     cluster.import(&image::postgres(cluster.directory.path())?)?;
-    cluster.apply(include_str!("../manifests/postgres.yaml"))?;
-    cluster.apply(include_str!("../manifests/postgres-backup.yaml"))?;
-    let mut db = Databases::fill(cluster)?;
+    let mut db = Databases::create(&cluster)?;
 
     let running = db.running_since()?;
-    db.write_until_killed()?;
-    db.cluster.launch()?;
-    db.cluster.wait_ready()?;
+    db.write_until(|| cluster.kill())?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
     db.whole("the server reaches the databases again")?;
-    grow(&db)?;
-    db.cluster.terminate()?;
+    cluster.terminate()?;
     copy_binary(&new)?;
-    db.cluster.exchange_binary(&new);
+    cluster.exchange_binary(&new);
     fs::remove_file(&old)?;
-    db.cluster.launch()?;
-    db.cluster.wait_ready()?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
     db.whole("a newer server reaches the databases")?;
     ensure!(db.running_since()? == running, "a database was started again");
+    cluster.kubectl(&["delete", "pod", "-l", "app=db"])?;
+    db.whole("the next pods have the data of the last")
+}
 
-    db.cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"])?;
-    db.cluster.kubectl(&["wait", "--for=delete", "pod/db-1", "pod/db-2", "--timeout=60s"])?;
-    db.cluster.kubectl(&["scale", "statefulset/db", "--replicas=3"])?;
-    db.whole("the databases are as many as before")?;
-    db.cluster.kubectl(&["delete", "pod", "-l", "app=db"])?;
-    db.whole("the next pods have the data of the last")?;
+#[test]
+fn every_committed_row_survives_a_power_failure_and_is_in_the_backup() -> Result<()> {
+    sandbox!();
+    let cluster = LocalCluster::start(binary(), &[])?;
+    cluster.import(&image::postgres(cluster.directory.path())?)?;
+    cluster.apply(include_str!("../manifests/postgres-backup.yaml"))?;
+    let mut db = Databases::create(&cluster)?;
 
-    db.cluster.cut_power()?;
-    db.cluster.launch()?;
-    db.cluster.wait_ready()?;
+    db.write_until(|| cluster.node("stop", &["server-1", "--kill"]).map(drop))?;
+    cluster.node("start", &["server-1"])?;
     db.whole("the databases come back with the machine")?;
 
-    backup::into_a_fresh_database(&db)
+    cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"])?;
+    cluster.kubectl(&["wait", "--for=delete", "pod/db-1", "pod/db-2", "--timeout=60s"])?;
+    cluster.kubectl(&["scale", "statefulset/db", "--replicas=3"])?;
+    db.whole("the databases are as many as before")?;
+    grow(&db)?;
+
+    backup::into_a_fresh_database(&db, cluster.directory.path())
 }
 
 /// A claim gets larger under a database that runs.

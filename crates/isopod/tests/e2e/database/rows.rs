@@ -2,7 +2,7 @@
 
 use super::MINUTE;
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, until};
+use isopod_testkit::{Kubectl, until};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
@@ -12,15 +12,16 @@ const ACKNOWLEDGED_MIN: usize = 20;
 
 /// Three databases; the first has a log with a row for each transaction.
 pub(super) struct Databases {
-    pub(super) cluster: Cluster,
+    pub(super) cluster: Kubectl,
     /// The last row that was acknowledged.
     pub(super) rows: usize,
 }
 
 impl Databases {
-    /// Waits for the databases, and writes into each whose it is.
-    pub(super) fn fill(cluster: Cluster) -> Result<Self> {
-        let db = Databases { cluster, rows: 0 };
+    /// Starts the databases, and writes into each whose it is.
+    pub(super) fn create(cluster: &Kubectl) -> Result<Self> {
+        cluster.apply(include_str!("../manifests/postgres.yaml"))?;
+        let db = Databases { cluster: cluster.clone(), rows: 0 };
         db.ready()?;
         for pod in PODS {
             db.sql(pod, "create table log (n int primary key); create table owner (name text)")?;
@@ -56,8 +57,8 @@ impl Databases {
         })
     }
 
-    /// Writes row after row, each a transaction, until the server is killed under it.
-    pub(super) fn write_until_killed(&mut self) -> Result<()> {
+    /// Writes row after row, each a transaction, until `kill` ends the server under it.
+    pub(super) fn write_until(&mut self, kill: impl FnOnce() -> Result<()>) -> Result<()> {
         let script =
             "n=1; while psql -qAt -c \"insert into log values ($n) returning n\"; do n=$((n + 1)); done";
         let mut writer = self
@@ -72,7 +73,7 @@ impl Databases {
         while self.rows < ACKNOWLEDGED_MIN {
             self.rows = rows.next().context("the writer ended early")??.parse()?;
         }
-        self.cluster.kill()?;
+        kill()?;
         for row in rows {
             self.rows = row?.parse().unwrap_or(self.rows);
         }

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: web-1, namespace: shop, labels: {app: web}}
 spec:
-  nodeName: node-1
+  nodeName: server-1
   terminationGracePeriodSeconds: 1
   containers:
   - name: web
@@ -15,7 +15,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: web-2, namespace: shop, labels: {app: web}}
 spec:
-  nodeName: node-2
+  nodeName: agent-1
   terminationGracePeriodSeconds: 1
   containers:
   - name: web
@@ -28,7 +28,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: friend, labels: {app: friend}}
 spec:
-  nodeName: node-1
+  nodeName: server-1
   terminationGracePeriodSeconds: 1
   containers: [{name: c, image: BUSYBOX, command: [sleep, "3600"]}]
 ---
@@ -36,7 +36,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: stranger, labels: {app: stranger}}
 spec:
-  nodeName: node-2
+  nodeName: agent-1
   terminationGracePeriodSeconds: 1
   containers: [{name: c, image: BUSYBOX, command: [sleep, "3600"]}]
 ---
