@@ -174,7 +174,7 @@ pub(crate) async fn start_node(
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("failed to listen on loopback")?;
     let runtime = Runtime::open(isopod_runtime::Config {
         root: node.data_dir.join(RUNTIME),
-        shared_images: node.flags.images.shared_stores(),
+        shared_images: node.flags.images.shared_stores()?,
         snapshotter: node.flags.runtime.snapshotter(),
         state: node.run_dir.join(RUNTIME_STATE),
         network: if is_enforced { policies.guard(pod_network) } else { pod_network },

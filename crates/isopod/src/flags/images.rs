@@ -1,7 +1,7 @@
 //! Image and registry flags shared by servers, agents and the standalone kubelet.
 
 use crate::flag_file;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_kubelet::{CredentialProviders, CredentialVerification};
 use isopod_runtime::images::{Proxies, Registries, RegistryFiles, SharedStores};
@@ -49,7 +49,7 @@ pub(crate) struct ImageFlags {
     #[arg(long, hide = true, value_name = "DIR")]
     shared_image_store: Option<PathBuf>,
     /// Images from a local cluster's snapshot, which take precedence over --shared-image-store
-    #[arg(long, hide = true, requires = "shared_image_store", value_name = "DIR")]
+    #[arg(long, hide = true, value_name = "DIR")]
     saved_image_store: Option<PathBuf>,
 }
 
@@ -66,8 +66,10 @@ impl ImageFlags {
     }
 
     /// The stores that replace the one in the data directory.
-    pub(crate) fn shared_stores(&self) -> Option<SharedStores> {
-        Some(SharedStores { shared: self.shared_image_store.clone()?, saved: self.saved_image_store.clone() })
+    pub(crate) fn shared_stores(&self) -> Result<Option<SharedStores>> {
+        let (shared, saved) = (self.shared_image_store.clone(), self.saved_image_store.clone());
+        ensure!(shared.is_some() || saved.is_none(), "--saved-image-store needs --shared-image-store");
+        Ok(shared.map(|shared| SharedStores { shared, saved }))
     }
 
     /// The policy for verifying pull credentials of images already on the node.

@@ -147,33 +147,6 @@ async fn a_copy_runs_its_saved_images_until_the_tag_is_loaded_again() {
     assert_eq!(run_app(&of_snapshot, "first").await.1, "v1");
 }
 
-#[test]
-fn a_damaged_store_is_refused() {
-    let host = Host::new();
-    host.load("v1", &[]);
-    let cluster = ClusterImages { name: "a".into(), saved: host.path("none"), runtimes: vec![] };
-    for (i, (damage, expected)) in [
-        ("mv l ../layers; ln -s ../layers l", "/l does not belong"),
-        ("mv l/1 ../layer; ln -s ../../layer l/1", "/l/1 does not belong"),
-        ("ln -s ../../outside images/lock", "/lock does not belong"),
-        ("rm images/index.json; mkfifo images/index.json", "/index.json does not belong"),
-        ("rm images/index.json", "failed to stat"),
-        ("rm -r l/1", "failed to stat"),
-        ("echo >> images/blobs/sha256/$(ls images/blobs/sha256)", "digest mismatch"),
-        (r#"sed -i 's/"id":"[^"]*"/"id":""/' images/index.json"#, "is not an image ID"),
-        (r#"sed -i 's/"version":[0-9]/"version":99/' images/index.json"#, "format version 99"),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let dir = host.path(&i.to_string());
-        host.store.save(&cluster, &dir, &link_tree).unwrap();
-        assert!(Command::new("sh").args(["-ec", damage]).current_dir(&dir).status().unwrap().success());
-        let error = check_saved(&dir).unwrap_err().to_string();
-        assert!(error.contains(expected), "{damage}: {error}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_pull_at_once_download_a_layer_once() {
     let host = Host::new();

@@ -30,11 +30,12 @@ fn version_on(machine: &Machine, cluster: &str, node: &str, pod: &str) -> Result
     let overrides = format!(r#"{{"spec":{{"nodeName":"{node}"}}}}"#);
     let line = format!("run {pod} --image=app:1 --restart=Never --overrides={overrides} -- cat /version");
     machine.kubectl(cluster, &line)?;
-    until("the pod has written its version", LIMIT, || {
-        let log = machine.kubectl(cluster, &format!("logs {pod}"))?;
-        ensure!(!log.is_empty());
-        Ok(log.trim().to_owned())
-    })
+    until("the pod has finished", LIMIT, || {
+        let phase = machine.kubectl(cluster, &format!("get pod {pod} -o jsonpath={{.status.phase}}"))?;
+        ensure!(phase == "Succeeded");
+        Ok(())
+    })?;
+    Ok(machine.kubectl(cluster, &format!("logs {pod}"))?.trim().to_owned())
 }
 
 fn fails(mut command: Command, message: &str) -> Result<()> {

@@ -167,6 +167,8 @@ pub fn check_saved(root: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::images::{PackOptions, pack_binary};
+    use std::process::Command;
 
     fn index(images: &[(char, &str, bool)]) -> Index {
         let mut index = Index::default();
@@ -193,5 +195,46 @@ mod tests {
         let found: Vec<_> =
             selected.iter().map(|i| format!("{} {}", &i.id[7..8], i.tags.join(","))).collect();
         assert_eq!(found, ["1 r.example/pulled:1", "4 r.example/imported:1", "6 r.example/from-snapshot:1"]);
+    }
+
+    /// Needs root, for the trial mount.
+    #[test]
+    fn a_damaged_store_is_refused() {
+        let tmp = tempfile::tempdir_in("/var/tmp").unwrap();
+        let store = ImageStore::open_shared(&tmp.path().join("shared")).unwrap();
+        let options = PackOptions {
+            tag: "r.example/app:1".into(),
+            target: "/app".into(),
+            entrypoint: vec![],
+            cmd: vec![],
+            links: vec![],
+            user: String::new(),
+            pinned: true,
+        };
+        pack_binary(&store, "/bin/true".as_ref(), &options).unwrap();
+        let link_tree =
+            |from: &Path, to: &Path| Command::new("cp").arg("-al").args([from, to]).status().map(drop);
+        let cluster = ClusterImages { name: "a".into(), saved: tmp.path().join("none"), runtimes: vec![] };
+        for (i, (damage, expected)) in [
+            ("mv l ../layers; ln -s ../layers l", "/l does not belong"),
+            ("mv l/1 ../layer; ln -s ../../layer l/1", "/l/1 does not belong"),
+            ("ln -s ../../outside images/lock", "/lock does not belong"),
+            ("rm images/index.json; mkfifo images/index.json", "/index.json does not belong"),
+            ("rm images/index.json", "failed to stat"),
+            ("rm -r l/1", "failed to stat"),
+            ("echo >> images/blobs/sha256/$(ls images/blobs/sha256)", "digest mismatch"),
+            (r#"sed -i 's/"id":"[^"]*"/"id":""/' images/index.json"#, "is not an image ID"),
+            (r#"sed -i 's/"version":[0-9]/"version":99/' images/index.json"#, "format version 99"),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let dir = tmp.path().join(i.to_string());
+            store.save(&cluster, &dir, &link_tree).unwrap();
+            check_saved(&dir).unwrap();
+            assert!(Command::new("sh").args(["-ec", damage]).current_dir(&dir).status().unwrap().success());
+            let error = check_saved(&dir).unwrap_err().to_string();
+            assert!(error.contains(expected), "{damage}: {error}");
+        }
     }
 }
