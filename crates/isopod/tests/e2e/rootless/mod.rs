@@ -1,6 +1,7 @@
 //! `isopod up --rootless` by an ordinary user, with Debian's newuidmap and pasta and without a delegated cgroup.
 
 mod account;
+mod local_clusters;
 
 use crate::{BUSYBOX, binary, sandbox};
 use account::{ANSWER, Account, UID, serve_dns};
@@ -120,7 +121,9 @@ fn only_other_machines_are_reached(user: &Account, outside: &Host) -> Result<()>
             let _ = client.write_all(b"remote\n");
         }
     });
-    prints("another machine", "remote", || exec(user, "web", &format!("nc {} 8099", outside.address)))?;
+    // Under load, pasta may never pass on the server's FIN if the client has sent its own first.
+    let connect = format!("timeout 2 nc {} 8099; true", outside.address);
+    prints("another machine", "remote", || exec(user, "web", &connect))?;
     exec(user, "on-node", "for ip in 127.0.0.1 10.41.0.2 10.41.0.3; do timeout 1 nc $ip 8099 & done; wait")?;
     local.set_nonblocking(true)?;
     let accepted = local.accept();
