@@ -23,6 +23,7 @@ use isopod_kubelet_core::{huge_pages, reserve};
 use isopod_userns::Delegation;
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::node::outer_cgroup::OuterCgroup;
 pub(crate) use gauges::{CgroupUsage, Gauges};
 use systemd::{Systemd, UnitChange};
 pub(crate) use units::stop_slices;
@@ -53,13 +54,16 @@ pub(crate) struct Cgroups {
     pids: i64,
     /// See `Config::cpu_quota_period`.
     cpu_period: Option<Duration>,
+    /// The quota of the container or local cluster node in which the kubelet runs. cgroup v1 refuses a larger one below it.
+    outer_quota_us: i64,
     /// Set with the systemd driver.
     systemd: Option<Arc<Systemd>>,
 }
 
 impl Cgroups {
     fn new(layout: Layout, base: &str) -> Self {
-        Self { layout, base: base.trim_end_matches('/').to_owned(), pids: 0, cpu_period: None, systemd: None }
+        let base = base.trim_end_matches('/').to_owned();
+        Self { layout, base, pids: 0, cpu_period: None, outer_quota_us: i64::MAX, systemd: None }
     }
 
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
@@ -74,7 +78,15 @@ impl Cgroups {
             let is_mounted = |(_, dir): &(&str, PathBuf)| dir.join("cgroup.procs").exists();
             Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(is_mounted).collect())
         };
-        Self { pids, cpu_period, ..Self::new(layout, base) }
+        let outer = OuterCgroup::of_node().cpu_quota_milli().and_then(|milli| i64::try_from(milli).ok());
+        let outer_quota_us = outer.map_or(i64::MAX, cgroup::quota_us);
+        Self { pids, cpu_period, outer_quota_us, ..Self::new(layout, base) }
+    }
+
+    /// The CFS quota and period to set for a limit, or `None` for none.
+    pub(crate) fn bandwidth(&self, quota_us: i64) -> Option<(i64, i64)> {
+        let quota_us = if self.is_v2() { quota_us } else { quota_us.min(self.outer_quota_us) };
+        cgroup::bandwidth(quota_us, self.cpu_period)
     }
 
     /// Whether the machine has the unified hierarchy.
@@ -250,7 +262,7 @@ impl Cgroups {
     }
 
     fn write(&self, name: &str, l: &Limits) -> io::Result<()> {
-        let bandwidth = cgroup::bandwidth(l.quota_us, self.cpu_period);
+        let bandwidth = self.bandwidth(l.quota_us);
         let bandwidth =
             if self.systemd.is_some() { bandwidth.map(slices::round_bandwidth) } else { bandwidth };
         for (controller, dir) in self.dirs(name) {
@@ -502,6 +514,20 @@ mod tests {
         // The file is missing without the memory controller.
         fs::write(root.path().join("cgroup.controllers"), "cpu pids\n").unwrap();
         assert_eq!(of(v2(), None), None);
+    }
+
+    #[test]
+    fn on_version_1_no_quota_exceeds_that_of_the_node() {
+        let on = |layout| Cgroups {
+            cpu_period: Some(Duration::from_millis(50)),
+            outer_quota_us: cgroup::quota_us(1000),
+            ..Cgroups::new(layout, "")
+        };
+        let (v1, v2) = (on(Layout::V1(BTreeMap::new())), on(Layout::V2(PathBuf::new())));
+        assert_eq!(v1.bandwidth(cgroup::quota_us(500)), Some((25_000, 50_000)));
+        assert_eq!(v1.bandwidth(cgroup::quota_us(2000)), Some((50_000, 50_000)));
+        assert_eq!(v1.bandwidth(cgroup::quota_us(0)), None);
+        assert_eq!(v2.bandwidth(cgroup::quota_us(2000)), Some((100_000, 50_000)));
     }
 
     /// sysfs and the cgroup filesystem are both kernfs, and refuse new files alike.

@@ -164,9 +164,9 @@ pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxCo
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let (cpuset_cpus, cpuset_mems) = kubelet.placement.sets(uid, &c.name);
     // Containers with exclusive CPUs get no CFS quota.
-    let period =
-        kubelet.config.cpu_quota_period.filter(|_| kubelet.placement.own_cpus(uid, &c.name).is_empty());
-    let (cpu_quota, cpu_period) = cgroup::bandwidth(l.quota_us, period).unwrap_or_default();
+    let bandwidth =
+        kubelet.cgroups.bandwidth(l.quota_us).filter(|_| kubelet.placement.own_cpus(uid, &c.name).is_empty());
+    let (cpu_quota, cpu_period) = bandwidth.unwrap_or_default();
     v1::LinuxContainerResources {
         cpuset_cpus,
         cpuset_mems,

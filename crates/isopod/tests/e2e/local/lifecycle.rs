@@ -32,6 +32,8 @@ spec:
   - name: web
     image: {BUSYBOX}
     command: [sh, -c, 'trap exit TERM; httpd -f -p 80 -h /site & wait']
+    # More than the node has.
+    resources: {{requests: {{cpu: 10m}}, limits: {{cpu: 2}}}}
     ports: [{{containerPort: 80, hostPort: 8080}}]
     volumeMounts: [{{name: site, mountPath: /site}}]
 "

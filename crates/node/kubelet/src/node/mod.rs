@@ -5,7 +5,7 @@ pub(crate) mod devices;
 pub(crate) mod facts;
 pub(crate) mod lease;
 mod machine;
-mod outer_cgroup;
+pub(crate) mod outer_cgroup;
 pub(crate) mod placement;
 pub(crate) mod register;
 pub(crate) mod report;
