@@ -1,5 +1,6 @@
 //! The Node, status and Lease of a simulated node, as pure functions.
 
+use isopod_api::well_known::FAKE_NODE;
 use isopod_api::{Value, json};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeCondition, NodeStatus, NodeSystemInfo};
@@ -7,9 +8,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::ResourceExt;
 
-/// The annotation that marks a Node as simulated, and the key of its taint.
-const ANNOTATION: &str = "kwok.x-k8s.io/node";
-/// The value of both.
+/// The value of the annotation [`FAKE_NODE`], and of the taint with that key.
 const FAKE: &str = "fake";
 /// The label of the Nodes that the simulator created, and may therefore delete.
 const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "isopod-fake-nodes");
@@ -32,11 +31,11 @@ const LEASE_SECONDS: i32 = 40;
 
 /// Whether no machine is behind this Node. It need not be simulated at present.
 pub fn is_fake(node: &Node) -> bool {
-    node.annotations().contains_key(ANNOTATION)
+    node.annotations().contains_key(FAKE_NODE)
 }
 
 pub(crate) fn is_simulated(node: &Node) -> bool {
-    node.annotations().get(ANNOTATION).is_some_and(|value| value == FAKE)
+    node.annotations().get(FAKE_NODE).is_some_and(|value| value == FAKE)
 }
 
 pub(crate) fn is_ready(node: &Node) -> bool {
@@ -75,9 +74,9 @@ pub(crate) fn manifest(name: &str, taint: bool, pod_cidrs: &[String]) -> Value {
         "spec": {"podCIDR": pod_cidrs.first(), "podCIDRs": pod_cidrs},
     });
     node["metadata"]["labels"][MANAGED_BY.0] = MANAGED_BY.1.into();
-    node["metadata"]["annotations"] = json!({ANNOTATION: FAKE, LOCAL_VOLUMES: "/var/lib/fake-volumes"});
+    node["metadata"]["annotations"] = json!({FAKE_NODE: FAKE, LOCAL_VOLUMES: "/var/lib/fake-volumes"});
     if taint {
-        node["spec"]["taints"] = json!([{"key": ANNOTATION, "value": FAKE, "effect": "NoSchedule"}]);
+        node["spec"]["taints"] = json!([{"key": FAKE_NODE, "value": FAKE, "effect": "NoSchedule"}]);
     }
     node
 }

@@ -2,6 +2,7 @@
 
 use crate::wireguard::WireguardAnnotation;
 use ipnet::IpNet;
+use isopod_api::well_known::FAKE_NODE;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::collections::BTreeSet;
@@ -9,8 +10,6 @@ use std::net::IpAddr;
 
 /// Only servers have this label; a node cannot set it on itself.
 const SERVER: &str = "node-role.kubernetes.io/control-plane";
-/// The annotation of a simulated node, whose pods have no network to route to.
-const FAKE: &str = "kwok.x-k8s.io/node";
 
 /// The routing-related fields of a Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,7 +31,7 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(crate) fn of(node: &Node) -> Self {
-        if node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(FAKE)) {
+        if node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(FAKE_NODE)) {
             return Self::default();
         }
         let spec = node.spec.as_ref();
@@ -160,7 +159,7 @@ pub(crate) mod tests {
     #[test]
     fn a_simulated_node_has_nothing_to_route_to() {
         let node = serde_json::json!({
-            "metadata": {"annotations": {FAKE: "fake"}},
+            "metadata": {"annotations": {FAKE_NODE: "fake"}},
             "spec": {"podCIDR": "240.0.0.0/8"},
         });
         assert_eq!(Peer::of(&serde_json::from_value(node).unwrap()), Peer::default());

@@ -31,6 +31,7 @@ pub mod stored;
 pub mod taints;
 pub mod value;
 pub mod volumes;
+pub mod well_known;
 pub mod yaml;
 
 pub use object::Object;

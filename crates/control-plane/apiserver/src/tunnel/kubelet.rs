@@ -9,6 +9,7 @@ use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
+use isopod_api::well_known::FAKE_NODE;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 
@@ -82,7 +83,7 @@ fn reported_port(node: &Value) -> Option<u16> {
 
 /// Whether nothing listens at a node's address. KWOK itself may serve a kubelet's API, and then reports a port.
 fn is_simulated(node: &Value) -> bool {
-    !node["metadata"]["annotations"]["kwok.x-k8s.io/node"].is_null() && reported_port(node).is_none()
+    !node["metadata"]["annotations"][FAKE_NODE].is_null() && reported_port(node).is_none()
 }
 
 /// The address at which a node's kubelet is called: an IP address if the node has one, else a host name.

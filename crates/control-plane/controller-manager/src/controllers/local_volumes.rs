@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use isopod_api::volumes::{SELECTED_NODE, class_of};
+use isopod_api::well_known::FAKE_NODE;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::local_volumes::{
     class, decline, ensure_class, is_asked, provision, reclaim,
@@ -19,9 +20,6 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
-
-/// The annotation of a simulated node, which has neither a kubelet nor directories.
-const FAKE_NODE: &str = "kwok.x-k8s.io/node";
 
 /// The last known state of PVs that [may disappear](reclaim::is_unprotected) before their directories are removed.
 type UnprotectedVolumes = Arc<Mutex<HashMap<ObjectKey, Arc<PersistentVolume>>>>;
