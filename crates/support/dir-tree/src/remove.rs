@@ -8,13 +8,17 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, CWD, Dir, DirEntry, Mode, OFlags, openat, renameat, unlinkat};
 use rustix::io::Errno;
 
 use crate::{DIRECTORY, LEVELS, enter, is_dots};
 
 /// The depth limit when directories cannot be moved up.
 const LEVELS_MAX: usize = 2 * LEVELS;
+
+/// How often a directory is listed again because the last listing had entries. Where offsets are positions in a list, as
+/// on some NFS servers, a listing skips entries once earlier ones are removed. The limit is for a process that keeps writing.
+const PASSES_MAX: u8 = 64;
 
 /// A directory that is being emptied.
 struct Level {
@@ -23,6 +27,28 @@ struct Level {
     name: CString,
     /// An entry was moved here after the listing began.
     more: bool,
+    /// The current listing has had an entry.
+    had_entry: bool,
+    passes: u8,
+}
+
+impl Level {
+    fn new(list: Dir, name: CString) -> Self {
+        Self { list, name, more: false, had_entry: false, passes: 0 }
+    }
+
+    /// Starts another listing if the one that has ended may have missed entries.
+    fn list_again(&mut self) -> bool {
+        let (more, had_entry) = (std::mem::take(&mut self.more), std::mem::take(&mut self.had_entry));
+        if !more {
+            if !had_entry || self.passes == PASSES_MAX {
+                return false;
+            }
+            self.passes += 1;
+        }
+        self.list.rewind();
+        true
+    }
 }
 
 /// Removes a file, symlink or directory tree. A missing path is not an error.
@@ -43,21 +69,20 @@ pub fn remove_at(dir: impl AsFd, path: &Path) -> io::Result<()> {
     }
     // `path` itself may be a mount point, unlike the directories below it.
     match openat(&dir, path, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
-        Ok(opened) => empty(Dir::new(opened)?)?,
+        Ok(opened) => empty(Dir::new(opened)?, Dir::read)?,
         Err(Errno::NOENT) => return Ok(()),
         Err(error) => return Err(error.into()),
     }
     gone(unlinkat(&dir, path, AtFlags::REMOVEDIR))
 }
 
-/// Removes all that is in a directory.
-fn empty(root: Dir) -> io::Result<()> {
-    let mut levels = vec![Level { list: root, name: CString::default(), more: false }];
+/// Removes all that is in a directory. `read` returns the next entry of a listing.
+fn empty(root: Dir, read: fn(&mut Dir) -> Option<rustix::io::Result<DirEntry>>) -> io::Result<()> {
+    let mut levels = vec![Level::new(root, CString::default())];
     let mut number = 0;
     while let Some(level) = levels.last_mut() {
-        let Some(entry) = level.list.read() else {
-            if std::mem::take(&mut level.more) {
-                level.list.rewind();
+        let Some(entry) = read(&mut level.list) else {
+            if level.list_again() {
                 continue;
             }
             let done = levels.pop();
@@ -68,6 +93,7 @@ fn empty(root: Dir) -> io::Result<()> {
         };
         let entry = entry?;
         let name = entry.file_name();
+        level.had_entry |= !is_dots(name);
         if is_dots(name) || is_removed(unlinkat(level.list.fd()?, name, AtFlags::empty()))? {
             continue;
         }
@@ -79,7 +105,7 @@ fn empty(root: Dir) -> io::Result<()> {
         }
         let Some(level) = levels.last() else { break };
         match enter(level.list.fd()?, name) {
-            Ok(below) => levels.push(Level { list: Dir::new(below)?, name: name.to_owned(), more: false }),
+            Ok(below) => levels.push(Level::new(Dir::new(below)?, name.to_owned())),
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
@@ -157,6 +183,26 @@ mod tests {
         check(&std::env::temp_dir(), 100);
         // Deep enough to overflow the stack of a recursive implementation. On tmpfs, because a disk would be slow.
         check(Path::new("/dev/shm"), 30_000);
+    }
+
+    #[test]
+    fn entries_that_a_listing_skips_are_removed_too() {
+        let tmp = tempfile::tempdir().unwrap();
+        fs::create_dir(tmp.path().join("below")).unwrap();
+        for number in 0..200 {
+            fs::write(tmp.path().join(number.to_string()), "").unwrap();
+            fs::write(tmp.path().join(format!("below/{number}")), "").unwrap();
+        }
+        let every_second = |list: &mut Dir| {
+            let entry = list.read()?;
+            if entry.as_ref().is_ok_and(|entry| !is_dots(entry.file_name())) {
+                list.read();
+            }
+            Some(entry)
+        };
+        let root = Dir::new(openat(CWD, tmp.path(), DIRECTORY, Mode::empty()).unwrap()).unwrap();
+        empty(root, every_second).unwrap();
+        assert_eq!(fs::read_dir(tmp.path()).unwrap().count(), 0);
     }
 
     /// Needs root, as the kubelet and the runtime do.
