@@ -27,7 +27,9 @@ fn a_user_session_delegates_a_cgroup() -> Result<()> {
     let output = boot_with("vm-debian", dir.path(), &[packages, ("VM_SECONDS_MAX", "1500")])?;
     let found = sections(&output);
     let is = |section: &str, wanted: &[&str]| expect(&found, section, wanted);
-    is("up", &["in a login session"])?;
+    let apparmor = "warning: apparmor: profiles cannot be loaded in this user namespace; containers get no profile of \
+                    their own, and pods that ask for one are rejected";
+    is("up", &["in a login session", apparmor])?;
     is("limits", &["50000 100000", "67108864", "OOMKilled"])?;
     is("outside", &["passt (enforce)", "Hello from vm"])?;
     is("demo", &["answered"])?;
