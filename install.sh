@@ -13,6 +13,7 @@ bin_dir=/usr/local/bin
 binary=$bin_dir/isopod
 share_dir=/usr/local/share/isopod
 unit_dir=/etc/systemd/system
+clusters_unit=isopod-clusters.service
 data_dir=/var/lib/isopod
 # Beside the binary, since /tmp may be in memory or mounted noexec, and a rename must not cross filesystems.
 work=$bin_dir/.isopod-install
@@ -210,7 +211,8 @@ get_release() {
     [ "$(digest "$work/$archive")" = "$expected" ] ||
         die "$base/$archive does not match its checksum in SHA256SUMS: it is incomplete, damaged or of another release"
     attempt "failed to unpack $archive" tar -xzof "$work/$archive" -C "$work" \
-        isopod isopod.service isopod-agent.service isopod.yaml isopod-agent.default LICENSE THIRD-PARTY-NOTICES
+        isopod isopod.service isopod-agent.service isopod-clusters.service isopod.yaml isopod-agent.default \
+        LICENSE THIRD-PARTY-NOTICES
     rm "$work/$archive"
     attempt "the binary in $archive does not run on this machine" "$work/isopod" --version
     version=$output
@@ -262,15 +264,25 @@ put() {
 
 is_changed() { case "$changed " in *" $1 "*) ;; *) return 1 ;; esac; }
 
+# put_unit NAME DIRECTORY
+put_unit() {
+    {
+        echo "$marker, and replaced by it. To change a setting: systemctl edit $1"
+        sed "/^Documentation=man:/d; s|/usr/bin/isopod|$binary|" "$work/$1"
+    } > "$work/unit"
+    put 644 unit "$2/$1"
+}
+
 # Everything but the binary.
 put_files() {
     uninstaller > "$work/uninstall"
-    {
-        echo "$marker, and replaced by it. To change a setting: systemctl edit $unit"
-        sed "/^Documentation=man:/d; s|/usr/bin/isopod|$binary|" "$work/$unit"
-    } > "$work/unit"
     put 755 uninstall "$bin_dir/isopod-uninstall"
-    put 644 unit "$unit_dir/$unit"
+    put_unit "$unit" "$unit_dir"
+    for dir in "$unit_dir" /etc/systemd/user; do
+        # An administrator's own unit or mask stays.
+        [ ! -e "$dir/$clusters_unit" ] || grep -qs "^$marker" "$dir/$clusters_unit" || continue
+        put_unit $clusters_unit "$dir"
+    done
     put 644 LICENSE "$share_dir/LICENSE"
     put 644 THIRD-PARTY-NOTICES "$share_dir/THIRD-PARTY-NOTICES"
     # Both may come to hold secrets.
@@ -397,6 +409,7 @@ install_release() {
     # Without the installed binary there is no trial, and the service is restarted.
     [ -e "$binary" ] || state=inactive
 
+    [ -e "$unit_dir/$clusters_unit" ] && had_clusters_unit=yes || had_clusters_unit=''
     put_files
     if [ "$state" = active ] &&
         ! same "$work/isopod" "/proc/$(systemctl show --property MainPID --value "$unit")/exe"; then
@@ -413,6 +426,8 @@ install_release() {
     fi
     if [ -n "$changed$restarted$enabled" ]; then result="is installed"; else result="is up to date"; fi
     commit
+    # Only once, so that it can be disabled.
+    [ -n "$had_clusters_unit" ] || attempt "failed to enable $clusters_unit" systemctl enable --no-reload $clusters_unit
     withdraw_token
     wait_ready
     echo "$version $result as $unit; to remove it: isopod-uninstall"
@@ -435,10 +450,20 @@ case $#:${1:-}:${2:-} in
 esac
 [ "$(id -u)" = 0 ] || { echo "isopod-uninstall: run this command as root, for example with sudo" >&2; exit 1; }
 
-units=$(grep -ls '^# Written by install.sh' /etc/systemd/system/isopod.service /etc/systemd/system/isopod-agent.service) || true
+written() { grep -ls '^# Written by install.sh' "$@" || true; }
+units=$(written /etc/systemd/system/isopod.service /etc/systemd/system/isopod-agent.service \
+    /etc/systemd/system/isopod-clusters.service)
 for unit in $units; do systemctl stop "${unit##*/}"; done
 # If this fails, everything is still there to try again.
 "$binary" down "$@" || { echo "isopod-uninstall: the service is stopped, but still installed" >&2; exit 1; }
+export ISOPOD_CLUSTERS_DIR=/var/lib/isopod-clusters
+if [ -d $ISOPOD_CLUSTERS_DIR ] && [ $# = 0 ]; then
+    "$binary" cluster stop --all
+elif [ -d $ISOPOD_CLUSTERS_DIR ]; then
+    "$binary" cluster delete --all
+    rm -rf $ISOPOD_CLUSTERS_DIR
+fi
+for unit in $(written /etc/systemd/user/isopod-clusters.service); do rm "$unit"; done
 for unit in $units; do
     systemctl disable --quiet "${unit##*/}"
     systemctl reset-failed "${unit##*/}" 2> /dev/null || true

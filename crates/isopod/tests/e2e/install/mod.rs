@@ -53,6 +53,10 @@ fn a_server_from_its_installation_to_its_removal() -> Result<()> {
     machine.run(&format!("cmp /usr/local/bin/isopod /proc/{}/exe", pid.trim()))?;
     is_undisturbed()?;
 
+    machine.prints("systemctl is-enabled isopod-clusters && systemctl start isopod-clusters", "enabled\n")?;
+    machine.run("systemctl disable isopod-clusters && sh next/install.sh")?;
+    machine.run("! systemctl is-enabled isopod-clusters && isopod cluster create --no-context")?;
+
     machine
         .run("isopod-uninstall && test -d /var/lib/isopod/etcd && grep -x 'max-pods: 99' /etc/isopod.yaml")?;
     machine.run("! pgrep isopod && ! systemctl cat isopod && test ! -e /usr/local/bin/isopod")?;
