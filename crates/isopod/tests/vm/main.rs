@@ -14,6 +14,7 @@ mod arm64;
 mod container;
 mod firewall;
 mod install;
+mod local_clusters;
 mod lxc;
 mod nfs;
 mod package;
