@@ -15,6 +15,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_local_cluster::{ClusterDir, ClusterLock, ClusterSpec, Error, Name, StateDir, Tie};
 use std::path::PathBuf;
+use std::time::Instant;
 
 /// The cluster that a command is about if it names none.
 pub(super) const DEFAULT_NAME: &str = "default";
@@ -111,10 +112,13 @@ impl NewCluster {
             if let Some(port) = api_port {
                 ensure!(running.spec.api_port == api_port, "--api-port: port {port} is not available");
             }
+            let begin = Instant::now();
             let client = running.start(running.enabled_nodes(), self.wait, progress).await?;
             let client = client.context("the snapshot was saved with too many of its servers stopped")?;
             if let Some(restored) = restored.filter(|_| !self.wait.no_wait) {
-                restored.wait_for_pods(client, progress).await?;
+                restored
+                    .wait_for_pods(client, self.wait.timeout.saturating_sub(begin.elapsed()), progress)
+                    .await?;
             }
             running.spec.ports.iter().for_each(|port| progress.step(&format!("published {port}")));
             Ok(())

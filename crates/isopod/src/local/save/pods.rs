@@ -38,9 +38,11 @@ impl SavedPods {
     pub(in crate::local) async fn wait_for_pods(
         &self,
         client: kube::Client,
+        timeout: Duration,
         progress: &Progress,
     ) -> Result<()> {
         let (begin, mut report_at) = (Instant::now(), REPORT_INTERVAL);
+        let timeout = timeout.min(READY_TIMEOUT);
         loop {
             let awaited = list(&client).await.map(|pods| self.describe_awaited(&pods));
             let elapsed = begin.elapsed();
@@ -49,9 +51,9 @@ impl SavedPods {
                     progress.step("pods have restarted");
                     return Ok(());
                 }
-                awaited if elapsed >= READY_TIMEOUT => {
+                awaited if elapsed >= timeout => {
                     let pods = awaited.context("failed to list the pods")?.unwrap_or_default();
-                    eprintln!("warning: not ready after {}s: {pods}", READY_TIMEOUT.as_secs());
+                    eprintln!("warning: not ready after {}s: {pods}", elapsed.as_secs());
                     return Ok(());
                 }
                 Ok(Some(pods)) if elapsed >= report_at => {
