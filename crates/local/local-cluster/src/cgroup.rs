@@ -38,6 +38,18 @@ pub(crate) struct CgroupDir {
     is_v2: bool,
 }
 
+impl CgroupDir {
+    /// The controllers that nodes get from this cgroup v2, as written to enable them. In the hybrid layout nodes use
+    /// cgroup v1, so the unified hierarchy is left as it is, even if it has a controller such as `hugetlb`.
+    fn controllers_for_nodes(&self, directory: &Path) -> Result<Vec<String>> {
+        if self.is_v2 && self.mount_point == Path::new(CGROUP_MOUNT) {
+            controllers(directory)
+        } else {
+            Ok(Vec::new())
+        }
+    }
+}
+
 impl Cgroup {
     /// The parent of the clusters that this process starts.
     pub(crate) fn of_host() -> Result<Self> {
@@ -89,8 +101,7 @@ impl Cgroup {
         let mut home = self.clone();
         // The host's root lacks this file, and may have both processes and controllers.
         for dir in home.0.iter_mut().filter(|dir| dir.path.join("cgroup.type").exists()) {
-            // Beside cgroup v1, the unified hierarchy has no controllers to make way for.
-            if !controllers(&dir.path)?.is_empty() {
+            if !dir.controllers_for_nodes(&dir.path)?.is_empty() {
                 delegate_cgroup(&dir.path)?;
                 dir.path.push(LEAF);
             }
@@ -108,13 +119,11 @@ impl Cgroup {
     /// Creates the cgroup with all controllers that its parent has. One that was left behind is removed first.
     pub(crate) fn create(&self) -> Result<()> {
         self.remove()?;
-        for CgroupDir { path, is_v2, .. } in &self.0 {
+        for dir @ CgroupDir { path, is_v2, .. } in &self.0 {
             let parent = path.parent().unwrap_or(path);
-            if *is_v2 {
-                // One may be refused, as `cpu` is while there are real-time processes. A limit that needs it says so.
-                for controller in controllers(parent)? {
-                    let _ = fs::write(parent.join("cgroup.subtree_control"), controller);
-                }
+            // One may be refused, as `cpu` is while there are real-time processes. A limit that needs it says so.
+            for controller in dir.controllers_for_nodes(parent)? {
+                let _ = fs::write(parent.join("cgroup.subtree_control"), controller);
             }
             fs::create_dir(path).failed_on("create the cgroup", path)?;
             // A new cpuset of cgroup v1 is empty.
@@ -252,6 +261,18 @@ fn remove_tree(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_unified_hierarchy_of_a_hybrid_layout_is_left_as_it_is() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("cgroup.controllers"), "hugetlb\n").unwrap();
+        let at = |point: &str| {
+            let dir = CgroupDir { mount_point: point.into(), path: point.into(), is_v2: true };
+            dir.controllers_for_nodes(directory.path()).unwrap()
+        };
+        assert_eq!(at("/sys/fs/cgroup"), ["+hugetlb"]);
+        assert!(at("/sys/fs/cgroup/unified").is_empty());
+    }
 
     #[test]
     fn each_visible_hierarchy_is_found_once() {
