@@ -7,7 +7,7 @@ use crate::output::format_error;
 use crate::rootless::enter_for_local_clusters;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use isopod_local_cluster::{ClusterDir, ClusterSpec, Error, Name, StateDir, StopMode};
+use isopod_local_cluster::{Client, ClusterDir, ClusterSpec, Error, Name, StateDir, StopMode};
 
 /// The clusters that a command is about.
 #[derive(Args, Debug)]
@@ -96,11 +96,14 @@ fn start_cluster(
     wait: WaitFlags,
     progress: &Progress,
 ) -> Result<()> {
-    let mut running = if cluster.is_running() {
-        Running::connect(cluster)?
-    } else {
-        resources::require_memory(spec.nodes.iter().filter(|node| !node.is_stopped).count())?;
-        Running::launch(cluster, spec)?
+    let mut running = match Client::connect(cluster) {
+        Err(Error::NotRunning(_)) => {
+            // After a supervisor has died, its processes and cgroups take a moment to go.
+            cluster.stop(StopMode::Kill)?;
+            resources::require_memory(spec.nodes.iter().filter(|node| !node.is_stopped).count())?;
+            Running::launch(cluster, spec)?
+        }
+        connected => Running { cluster, spec, supervisor: connected? },
     };
     super::block_on(running.start(running.enabled_nodes(), wait, progress))?;
     // The port or the certificates may be new.
