@@ -4,10 +4,12 @@
 //! cannot restart a service whose cgroup has controllers enabled for running pods. All processes are in the leaf `init`,
 //! since a cgroup with processes cannot enable controllers.
 
-use super::{defaults, helper};
+use super::helper;
 use crate::process::{Process, pause};
 use anyhow::{Context, Result, ensure};
+use nix::unistd::geteuid;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -58,10 +60,16 @@ impl Scope {
     }
 }
 
+/// `XDG_RUNTIME_DIR`, unless it is another user's, as after `su`.
+pub(super) fn runtime_dir() -> Option<PathBuf> {
+    let directory = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
+    (directory.is_absolute() && directory.metadata().ok()?.uid() == geteuid().as_raw()).then_some(directory)
+}
+
 /// Moves this process into a new scope, if the host has cgroup v2 and the user a systemd session. Without a scope the
 /// node warns that limits are not enforced.
 pub(super) fn create_scope() -> Option<Scope> {
-    let has_session = defaults::runtime_dir().is_some_and(|directory| directory.join("systemd").is_dir());
+    let has_session = runtime_dir().is_some_and(|directory| directory.join("systemd").is_dir());
     if !has_session || !Path::new(ROOT).join("cgroup.controllers").exists() {
         return None;
     }

@@ -2,6 +2,7 @@
 //!
 //! They apply with `--rootless`, and to all of a user's commands once that user has a rootless cluster there.
 
+use super::cgroup::runtime_dir;
 use super::local_clusters::is_ordinary_user;
 use super::state::StateDir;
 use crate::cli::Command;
@@ -10,7 +11,7 @@ use crate::lifecycle::UpArgs;
 use anyhow::{Context, Result, bail};
 use nix::unistd::geteuid;
 use std::ffi::OsString;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 
 const FLAG: &str = "rootless";
@@ -36,12 +37,6 @@ fn data_dir() -> Option<PathBuf> {
 /// A file in the configuration directory, if it exists.
 fn config(name: &str) -> Option<PathBuf> {
     Some(base("XDG_CONFIG_HOME", ".config")?.join(name)).filter(|file| file.exists())
-}
-
-/// `XDG_RUNTIME_DIR`, unless it is another user's, as after `su`.
-pub(super) fn runtime_dir() -> Option<PathBuf> {
-    let directory = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
-    (directory.is_absolute() && directory.metadata().ok()?.uid() == geteuid().as_raw()).then_some(directory)
 }
 
 /// Adds the configuration file and the directories to the flags of a rootless server.
