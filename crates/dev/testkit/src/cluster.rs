@@ -144,6 +144,12 @@ impl Cluster {
         bail!("not ready within {READY_TIME_MAX:?}:\n{}", self.log_tail())
     }
 
+    /// Runs the server and its clients in another network namespace from now on. Returns the previous one.
+    pub fn exchange_namespace(&mut self, name: &str) -> String {
+        name.clone_into(&mut self.kubectl.host.namespace);
+        std::mem::replace(&mut self.host.namespace, name.to_owned())
+    }
+
     /// Kills the server abruptly; its containers keep running.
     pub fn kill(&mut self) -> Result<()> {
         let mut server = self.server.take().context("the server does not run")?;

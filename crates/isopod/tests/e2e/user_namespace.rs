@@ -89,8 +89,7 @@ impl Nested {
             fs::write(format!("/proc/{pid}/{file}"), format!("0 {ROOT} 65536"))?;
         }
         // The namespace takes over the host's link.
-        let (old, address) =
-            (std::mem::replace(&mut cluster.host.namespace, "node".to_owned()), cluster.host.address);
+        let (old, address) = (cluster.exchange_namespace("node"), cluster.host.address);
         shell(&format!(
             "ip netns attach node {pid}; ip -n {old} link set eth0 netns node
              ip -n node link set lo up; ip -n node link set eth0 up

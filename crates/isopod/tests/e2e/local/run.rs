@@ -54,7 +54,8 @@ fn the_cluster_is_deleted_after_a_signal() -> Result<()> {
     ensure!(rest == "ok" && child.wait()?.code() == Some(3), "{rest}");
     machine.check_clean()?;
 
-    let (mut child, pid, _) = start(&machine, "echo; exec sleep 600")?;
+    // A test that a shell starts in the background inherits an ignored SIGINT.
+    let (mut child, pid, _) = start(&machine, "exec env --default-signal=INT sh -c 'echo; exec sleep 60'")?;
     killpg(pid, Signal::SIGINT)?;
     ensure!(child.wait()?.code() == Some(130));
     machine.check_clean()?;
