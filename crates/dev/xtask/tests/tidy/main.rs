@@ -101,6 +101,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-backoff"
         | "isopod-go-regex"
         | "isopod-jwt"
+        | "isopod-metrics"
         | "isopod-cron"
         | "isopod-csi-translation"
         | "isopod-precompiled-serde"

@@ -1,0 +1,75 @@
+//! The standard `process_*` metrics, read from /proc. Components that share a process report the same values.
+
+use nix::sys::resource::{Resource, getrlimit};
+use nix::unistd::{SysconfVar, sysconf};
+
+use crate::{Exposition, Type};
+
+/// Writes those that can be read.
+pub(crate) fn write(out: &mut Exposition) {
+    let setting = |name| sysconf(name).ok().flatten().map(|value| value as f64);
+    let stat = std::fs::read_to_string("/proc/self/stat").ok().and_then(|stat| ProcStat::parse(&stat));
+    let mut gauge = |name, help, value: Option<f64>| {
+        value.into_iter().for_each(|value| out.family(name, Type::Gauge, help).sample(&[], value));
+    };
+    let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
+    gauge("process_open_fds", "Open file descriptors.", files);
+    let limit = |resource| getrlimit(resource).ok().map(|(soft, _)| soft as f64);
+    gauge("process_max_fds", "Limit on open file descriptors.", limit(Resource::RLIMIT_NOFILE));
+    gauge("process_virtual_memory_max_bytes", "Limit on virtual memory.", limit(Resource::RLIMIT_AS));
+    let (Some(stat), Some(ticks), Some(page)) =
+        (stat, setting(SysconfVar::CLK_TCK), setting(SysconfVar::PAGE_SIZE))
+    else {
+        return;
+    };
+    gauge("process_virtual_memory_bytes", "Virtual memory.", Some(stat.virtual_bytes));
+    gauge("process_resident_memory_bytes", "Resident memory.", Some(stat.resident_pages * page));
+    let started = boot_time().map(|boot| boot + stat.start_ticks / ticks);
+    gauge("process_start_time_seconds", "Start time of the process, in Unix seconds.", started);
+    out.family("process_cpu_seconds_total", Type::Counter, "User and system CPU time.");
+    out.sample(&[], stat.cpu_ticks / ticks);
+}
+
+fn boot_time() -> Option<f64> {
+    let stat = std::fs::read_to_string("/proc/stat").ok()?;
+    stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
+}
+
+/// Fields of `/proc/PID/stat`.
+#[derive(Debug, PartialEq)]
+struct ProcStat {
+    cpu_ticks: f64,
+    start_ticks: f64,
+    virtual_bytes: f64,
+    resident_pages: f64,
+}
+
+impl ProcStat {
+    fn parse(stat: &str) -> Option<ProcStat> {
+        // The second field, the program's name, may contain anything.
+        let (_, rest) = stat.rsplit_once(')')?;
+        let fields: Vec<f64> = rest.split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect();
+        // Fields are counted from 1, and the first here is the third.
+        let field = |number: usize| fields.get(number - 3).copied();
+        Some(ProcStat {
+            cpu_ticks: field(14)? + field(15)?,
+            start_ticks: field(22)?,
+            virtual_bytes: field(23)?,
+            resident_pages: field(24)?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_may_contain_anything() {
+        let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 1 0 0 0 30 12 0 0 20 0 9 0 5000 1000000 250 1844";
+        let figures =
+            ProcStat { cpu_ticks: 42.0, start_ticks: 5000.0, virtual_bytes: 1e6, resident_pages: 250.0 };
+        assert_eq!(ProcStat::parse(stat), Some(figures));
+        assert_eq!(ProcStat::parse("7 (a) S 1"), None);
+    }
+}
