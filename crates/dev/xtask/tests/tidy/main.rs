@@ -130,7 +130,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-userns"
         | "isopod-dir-tree" => 2,
         // For shells too, and stands on clients and certificates.
-        "isopod-component-server" => 3,
+        "isopod-component-server" | "isopod-traces" => 3,
         // They stand on shells: the store, and a kubelet's certificates.
         "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 5,
         "isopod" => 6,

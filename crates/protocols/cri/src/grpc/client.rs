@@ -7,12 +7,23 @@ use futures::StreamExt;
 use hyper_util::rt::TokioIo;
 use isopod_plugin_api::Bytes;
 use prost::Message;
+use tonic::codegen::http::HeaderMap;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::{IMAGE_SERVICE, MESSAGE_BYTES_MAX, RUNTIME_SERVICE, decode};
 use crate::v1::*;
 use crate::{Error, EventStream, ImageService, RuntimeService};
+
+tokio::task_local! {
+    static METADATA: HeaderMap;
+}
+
+/// Runs `calls`, and sends `metadata`, such as a trace context, with each unary gRPC call that it makes.
+pub fn with_metadata<F: Future>(metadata: HeaderMap, calls: F) -> impl Future<Output = F::Output> {
+    METADATA.scope(metadata, calls)
+}
 
 /// A runtime reached by gRPC.
 #[derive(Debug, Clone)]
@@ -41,7 +52,11 @@ pub fn connect(endpoint: &str) -> Result<Client, Error> {
 impl Client {
     async fn unary(&self, service: &str, call: &str, request: Vec<u8>) -> Result<Vec<u8>, Error> {
         let mut grpc = self.grpc().await?;
-        Ok(grpc.unary(tonic::Request::new(request), path(service, call), Bytes).await?.into_inner())
+        let mut request = tonic::Request::new(request);
+        if let Ok(metadata) = METADATA.try_with(HeaderMap::clone) {
+            *request.metadata_mut() = MetadataMap::from_headers(metadata);
+        }
+        Ok(grpc.unary(request, path(service, call), Bytes).await?.into_inner())
     }
 
     async fn grpc(&self) -> Result<tonic::client::Grpc<Channel>, Error> {

@@ -56,7 +56,7 @@ macro_rules! image_calls {
 mod client;
 mod server;
 
-pub use client::{Client, connect};
+pub use client::{Client, connect, with_metadata};
 pub use server::{serve, serve_listener};
 
 /// Largest message either side accepts, as upstream's kubelet sets it.
