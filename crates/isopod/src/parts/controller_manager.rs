@@ -270,8 +270,16 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let path = flags.kubeconfig.clone();
     let serving_flags = flags.serving.clone();
     crate::shutdown::until_signal(async |shutdown| {
-        serving::start(&serving_flags, "kube-controller-manager", PORT, client.clone(), shutdown.clone())
-            .await?;
+        serving::start(
+            &serving_flags,
+            "kube-controller-manager",
+            isopod_metrics::Target::ControllerManager,
+            None,
+            PORT,
+            client.clone(),
+            shutdown.clone(),
+        )
+        .await?;
         let clients: isopod_controller_manager::Clients = if own {
             let bare = without_credentials(&path).await.context("--kubeconfig")?;
             let accounts = Accounts::new(client.clone(), bare, Arc::new(SystemClock), shutdown.clone());

@@ -48,7 +48,16 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     config.leader_elect = flags.election.config(config.election.clone(), leader_election)?;
     let client = super::client(&flags.kubeconfig, isopod_client::Component::Scheduler).await?;
     crate::shutdown::until_signal(async |shutdown| {
-        serving::start(&flags.serving, "kube-scheduler", PORT, client.clone(), shutdown.clone()).await?;
+        serving::start(
+            &flags.serving,
+            "kube-scheduler",
+            isopod_metrics::Target::Scheduler,
+            None,
+            PORT,
+            client.clone(),
+            shutdown.clone(),
+        )
+        .await?;
         let informers = Informers::new(client.clone(), shutdown.clone());
         Ok(isopod_scheduler::run(config, client, informers, shutdown).await?)
     })

@@ -4,7 +4,8 @@ use super::serving_certificate::CertificateSource;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::SystemClock;
-use isopod_component_server::{Delegated, Memory};
+use isopod_component_server::{Delegated, Endpoint, ExtraMetrics, Memory};
+use isopod_metrics::Target;
 use isopod_pki::tls::{ClientTrust, Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -44,6 +45,8 @@ pub(crate) struct ServingFlags {
 pub(crate) async fn start(
     flags: &ServingFlags,
     component: &str,
+    target: Target,
+    resources: Option<ExtraMetrics>,
     default_port: u16,
     client: kube::Client,
     shutdown: CancellationToken,
@@ -66,6 +69,7 @@ pub(crate) async fn start(
         .await
         .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))?;
     info!(%address, "serving health and metrics");
-    tokio::spawn(isopod_component_server::serve(listener, tls, delegated, Arc::new(SystemClock), shutdown));
+    let endpoint = Endpoint { target, tls: Some(tls), delegated, clock: Arc::new(SystemClock), resources };
+    tokio::spawn(isopod_component_server::serve(listener, Arc::new(endpoint), shutdown));
     Ok(())
 }

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kube::client::ClientBuilder;
 use kube::config::{AuthInfo, KubeConfigOptions};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::kubeconfig::read_kubeconfig;
-use crate::user_agent::Component;
+use crate::request_metrics::{Measured, host};
+use crate::user_agent::{self, Component};
 
 /// An error creating a client.
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +88,21 @@ pub fn from_kubeconfig_as(
         // Connect to the API server directly, ignoring proxy environment variables.
         config.proxy_url = None;
         component.identify(&mut config);
-        let url = config.cluster_url.to_string();
-        kube::Client::try_from(config)
-            .map_err(|source| ConnectError::Client { url, source: Box::new(source) })
+        from_config(config)
     })
+}
+
+/// A client whose requests count in the metrics of the component that `config` [identifies](Component::identify).
+///
+/// # Errors
+/// When the credentials or CA certificates are invalid.
+pub fn from_config(config: kube::Config) -> Result<kube::Client, ConnectError> {
+    let (url, target) = (config.cluster_url.clone(), user_agent::target(&config));
+    let builder = ClientBuilder::try_from(config)
+        .map_err(|source| ConnectError::Client { url: url.to_string(), source: Box::new(source) })?;
+    let Some(target) = target else { return Ok(builder.build()) };
+    let measure = tower::layer::layer_fn(|service| Measured { service, target, host: host(&url).into() });
+    Ok(builder.with_layer(&measure).build())
 }
 
 /// A client that trusts `ca_pem` and presents the given certificate. Must be called within a tokio runtime.

@@ -5,20 +5,19 @@
 //! describe takes priority.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use isopod_backoff::Backoff;
+use isopod_metrics::Target;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::Resource;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::core::Request;
-use prometheus::{IntCounter, register_int_counter};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::debug;
@@ -41,10 +40,10 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The API server's limit on the message of an event with an `eventTime`; other events have none.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-static DROPPED: LazyLock<IntCounter> = LazyLock::new(|| {
-    register_int_counter!("isopod_events_dropped_total", "Events dropped since the recorder's queue was full")
-        .expect("registered once, by this static")
-});
+isopod_metrics::metrics! {
+    shared;
+    DROPPED: IntCounter = Unrated("isopod_events_dropped_total", "Events dropped because the queue was full.");
+}
 
 /// The two types of event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +83,7 @@ pub struct EventRecorder {
     component: String,
     host: String,
     queue: mpsc::Sender<Event>,
+    target: Target,
 }
 
 impl EventRecorder {
@@ -92,7 +92,18 @@ impl EventRecorder {
     pub fn new(client: kube::Client, component: &str, host: &str) -> Self {
         let (queue, events) = mpsc::channel(QUEUE_MAX);
         tokio::spawn(write_events(client, events));
-        Self { component: component.to_owned(), host: host.to_owned(), queue }
+        Self {
+            component: component.to_owned(),
+            host: host.to_owned(),
+            queue,
+            target: Target::ControllerManager,
+        }
+    }
+
+    /// Counts dropped events in the metrics of `target` instead of the controller manager's.
+    #[must_use]
+    pub fn of(self, target: Target) -> Self {
+        Self { target, ..self }
     }
 
     /// Records that something happened to `object`.
@@ -124,7 +135,7 @@ impl EventRecorder {
         let event =
             self.make(object, None, EventType::Normal, reason, message, Some(action), SystemClock.now());
         if self.queue.try_send(Event { related: Some(related), ..event }).is_err() {
-            DROPPED.inc();
+            DROPPED.of(self.target).inc();
         }
     }
 
@@ -140,7 +151,7 @@ impl EventRecorder {
     ) {
         let event = self.make(object, annotations, type_, reason, message.into(), action, SystemClock.now());
         if self.queue.try_send(event).is_err() {
-            DROPPED.inc();
+            DROPPED.of(self.target).inc();
         }
     }
 

@@ -9,8 +9,11 @@ use std::task::{Context, Poll};
 
 use http::{Request, Response};
 use isopod_api::identity::UserInfo;
+use isopod_metrics::Target;
 use kube::client::Body;
 use tower::{BoxError, Service};
+
+use crate::request_metrics::Measured;
 
 /// The identity of an in-process request.
 #[derive(Debug, Clone)]
@@ -32,7 +35,23 @@ where
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    kube::Client::new(IdentityService { service, identity: InProcessIdentity(Arc::new(user)) }, "default")
+    let target = target(&user.name);
+    let service = IdentityService { service, identity: InProcessIdentity(Arc::new(user)) };
+    kube::Client::new(Measured { service, target, host: "in-process".into() }, "default")
+}
+
+/// The component whose metrics count the requests of a user. The server's own tasks count for the API server, as
+/// upstream's loopback client does.
+fn target(user: &str) -> Target {
+    match user {
+        "system:kube-scheduler" => Target::Scheduler,
+        "system:kube-controller-manager" => Target::ControllerManager,
+        "system:kube-proxy" => Target::Proxy,
+        "system:kube-dns" => Target::Dns,
+        _ if user.starts_with("system:serviceaccount:kube-system:") => Target::ControllerManager,
+        _ if user.starts_with("system:node:") => Target::Kubelet,
+        _ => Target::ApiServer,
+    }
 }
 
 /// Attaches the identity to each request.

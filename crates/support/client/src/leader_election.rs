@@ -5,15 +5,14 @@
 //! Candidates time the lease from when they observed it change, never from its timestamps, so clock skew is harmless.
 
 use std::future::Future;
-use std::sync::LazyLock;
 use std::time::Duration;
 
+use isopod_metrics::Target;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
-use prometheus::{IntGaugeVec, register_int_gauge_vec};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -26,14 +25,10 @@ use crate::list_watch::jittered;
 /// The least time that an attempt gets, however short the configured timings are.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-static STATUS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    register_int_gauge_vec!(
-        "leader_election_master_status",
-        "Whether this process leads (1) or not (0)",
-        &["name"]
-    )
-    .expect("registered once, by this static")
-});
+isopod_metrics::metrics! {
+    shared;
+    STATUS: IntGaugeVec = Alpha("leader_election_master_status", "1 while this process holds the lease.", ["name"]);
+}
 
 /// The Lease, identity and timings of a leader election.
 #[derive(Debug, Clone)]
@@ -153,13 +148,27 @@ pub struct LeaderElector {
     observed: Option<(Lease, Instant)>,
     failures: FailureLog,
     recorder: Option<EventRecorder>,
+    target: Target,
 }
 
 impl LeaderElector {
     /// A candidate that uses `client`.
     pub fn new(client: kube::Client, config: LeaderElectionConfig) -> Self {
         let api = Api::namespaced(client, &config.namespace);
-        Self { api, config, observed: None, failures: FailureLog::default(), recorder: None }
+        Self {
+            api,
+            config,
+            observed: None,
+            failures: FailureLog::default(),
+            recorder: None,
+            target: Target::ControllerManager,
+        }
+    }
+
+    /// Reports in the metrics of `target` instead of the controller manager's.
+    #[must_use]
+    pub fn of(self, target: Target) -> Self {
+        Self { target, ..self }
     }
 
     /// Records `LeaderElection` events on the Lease as `component`. Must be called within a tokio runtime.
@@ -176,7 +185,7 @@ impl LeaderElector {
         shutdown: CancellationToken,
         work: impl FnOnce(CancellationToken) -> F,
     ) -> ElectionOutcome<T> {
-        let status = STATUS.with_label_values(&[&self.config.name]);
+        let status = STATUS.of(self.target).with_label_values(&[&self.config.name]);
         status.set(0);
         tokio::select! {
             () = shutdown.cancelled() => return ElectionOutcome::NeverLed,

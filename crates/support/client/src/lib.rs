@@ -20,6 +20,7 @@ pub mod kinds;
 mod kubeconfig;
 pub mod leader_election;
 pub mod list_watch;
+mod request_metrics;
 pub mod servers;
 pub mod store;
 mod user_agent;
@@ -27,7 +28,7 @@ pub mod workqueue;
 mod workqueue_metrics;
 
 pub use clock::{Clock, ManualClock, SystemClock};
-pub use connect::{from_kubeconfig, from_kubeconfig_as, from_tls};
+pub use connect::{from_config, from_kubeconfig, from_kubeconfig_as, from_tls};
 pub use event_recorder::{EventRecorder, EventType, object_reference};
 pub use expectations::Expectations;
 pub use in_process::{InProcessIdentity, in_process};

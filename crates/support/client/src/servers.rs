@@ -16,6 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, Response, Uri};
 use http_body::Frame;
+use isopod_metrics::Target;
 use kube::client::Body;
 use parking_lot::RwLock;
 use rand::seq::SliceRandom;
@@ -25,6 +26,8 @@ use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::connect::ConnectError;
+use crate::request_metrics::{Measurement, host};
+use crate::user_agent;
 
 /// The interval between health checks of the current server.
 const ASK: Duration = Duration::from_secs(5);
@@ -83,18 +86,36 @@ impl Servers {
 
     /// A client that sends each request to the server in use at that time.
     pub fn client(&self) -> kube::Client {
+        let target = user_agent::target(&self.0.state.read().config);
+        self.measured_client(target)
+    }
+
+    /// As [`Self::client`], for another component that shares the credentials and has metrics of its own.
+    pub fn client_of(&self, target: Target) -> kube::Client {
+        self.measured_client(Some(target))
+    }
+
+    fn measured_client(&self, target: Option<Target>) -> kube::Client {
         let servers = self.clone();
         let namespace = self.0.state.read().config.default_namespace.clone();
-        let service = tower::service_fn(move |request| servers.clone().send(request));
+        let service = tower::service_fn(move |request| servers.clone().send(request, target));
         kube::Client::new(service, namespace)
     }
 
-    async fn send(self, request: Request<Body>) -> Result<Response<AbortableBody>, tower::BoxError> {
+    async fn send(
+        self,
+        request: Request<Body>,
+        target: Option<Target>,
+    ) -> Result<Response<AbortableBody>, tower::BoxError> {
         let server = self.0.state.read().current.clone();
+        let measurement = Measurement::start(&request);
         let answer = tokio::select! {
             answer = server.client.send(request) => answer.map_err(tower::BoxError::from),
             () = server.lost.cancelled() => Err(ServerLost.into()),
         };
+        if let Some(target) = target {
+            measurement.finish(target, host(&server.url), answer.as_ref().ok().map(Response::status));
+        }
         match answer {
             Ok(response) => {
                 let lost = Box::pin(server.lost.clone().cancelled_owned());

@@ -2,6 +2,7 @@
 
 use http::HeaderValue;
 use http::header::USER_AGENT;
+use isopod_metrics::Target;
 
 /// The component that a client acts for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +36,18 @@ impl Component {
         };
         config.headers.retain(|(name, _)| name != USER_AGENT);
         config.headers.push((USER_AGENT, HeaderValue::from_static(agent)));
+    }
+}
+
+/// The component whose metrics count the requests of a client that was [identified](Component::identify).
+pub(crate) fn target(config: &kube::Config) -> Option<Target> {
+    let (_, agent) = config.headers.iter().find(|(name, _)| name == USER_AGENT)?;
+    match agent.to_str().ok()?.split('/').next()? {
+        "kube-controller-manager" => Some(Target::ControllerManager),
+        "kubelet" => Some(Target::Kubelet),
+        "kube-proxy" => Some(Target::Proxy),
+        "kube-scheduler" => Some(Target::Scheduler),
+        _ => None,
     }
 }
 

@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use isopod_backoff::Exponential;
+use isopod_metrics::{Sampler, Target};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -41,6 +42,7 @@ struct Inner<K> {
     state: Mutex<State<K>>,
     wake: Notify,
     metrics: Metrics,
+    _sampler: Sampler,
 }
 
 /// The queue; clones share it.
@@ -53,8 +55,13 @@ impl<K> Clone for WorkQueue<K> {
 }
 
 impl<K: Key> WorkQueue<K> {
-    /// An empty queue; `name` labels its metrics (`workqueue_*`).
+    /// An empty queue of the controller manager; `name` labels its metrics (`workqueue_*`).
     pub fn new(name: &str) -> Self {
+        Self::of(Target::ControllerManager, name)
+    }
+
+    /// An empty queue of any component.
+    pub fn of(target: Target, name: &str) -> Self {
         let state = State {
             ready: VecDeque::new(),
             dirty: HashMap::new(),
@@ -64,7 +71,15 @@ impl<K: Key> WorkQueue<K> {
             failures: HashMap::new(),
             shut_down: false,
         };
-        Self(Arc::new(Inner { state: Mutex::new(state), wake: Notify::new(), metrics: Metrics::new(name) }))
+        Self(Arc::new_cyclic(|inner: &Weak<Inner<K>>| {
+            let inner = inner.clone();
+            Inner {
+                state: Mutex::new(state),
+                wake: Notify::new(),
+                metrics: Metrics::new(target, name),
+                _sampler: target.on_scrape(move || inner.upgrade().iter().for_each(|inner| inner.sample())),
+            }
+        }))
     }
 
     /// Queues `key` immediately.
@@ -213,14 +228,25 @@ impl<K: Key> WorkQueue<K> {
         drop(state);
         self.0.wake.notify_one();
     }
+}
 
-    /// Updates the two gauges of work in progress; called when metrics are scraped.
-    pub fn update_metrics(&self) {
-        let state = self.0.state.lock();
+impl<K> Inner<K> {
+    /// Updates the two gauges of work in progress.
+    fn sample(&self) {
+        let state = self.state.lock();
         let running: Vec<f64> =
             state.processing.values().map(|since| since.elapsed().as_secs_f64()).collect();
-        self.0.metrics.unfinished.set(running.iter().sum());
-        self.0.metrics.longest.set(running.iter().copied().fold(0.0, f64::max));
+        self.metrics.unfinished.set(running.iter().sum());
+        self.metrics.longest.set(running.iter().copied().fold(0.0, f64::max));
+    }
+}
+
+impl<K> Drop for Inner<K> {
+    /// A component that loses its lease has no work left.
+    fn drop(&mut self) {
+        self.metrics.depth.set(0);
+        self.metrics.unfinished.set(0.0);
+        self.metrics.longest.set(0.0);
     }
 }
 

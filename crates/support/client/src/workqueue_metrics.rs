@@ -1,48 +1,19 @@
 //! The `workqueue_*` metrics, named and bucketed as upstream's.
 
-use std::sync::LazyLock;
+use isopod_metrics::{Gauge, Histogram, IntCounter, IntGauge, Target, exponential};
 
-use prometheus::{
-    Gauge, GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    exponential_buckets, histogram_opts, register_gauge_vec, register_histogram_vec,
-    register_int_counter_vec, register_int_gauge_vec,
-};
-
-const LABELS: &[&str] = &["name"];
-const REGISTERED_ONCE: &str = "registered once, by this static";
-
-static DEPTH: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    register_int_gauge_vec!("workqueue_depth", "Current depth of workqueue", LABELS).expect(REGISTERED_ONCE)
-});
-static ADDS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!("workqueue_adds_total", "Adds handled by workqueue", LABELS)
-        .expect(REGISTERED_ONCE)
-});
-static RETRIES: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!("workqueue_retries_total", "Retries handled by workqueue", LABELS)
-        .expect(REGISTERED_ONCE)
-});
-static UNFINISHED: LazyLock<GaugeVec> = LazyLock::new(|| {
-    register_gauge_vec!("workqueue_unfinished_work_seconds", "Seconds of work in progress, summed", LABELS)
-        .expect(REGISTERED_ONCE)
-});
-static LONGEST: LazyLock<GaugeVec> = LazyLock::new(|| {
-    register_gauge_vec!(
-        "workqueue_longest_running_processor_seconds",
-        "Seconds the longest work in progress has run",
-        LABELS
-    )
-    .expect(REGISTERED_ONCE)
-});
-static QUEUE_DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
-    seconds("workqueue_queue_duration_seconds", "Seconds an item waits before it is worked on")
-});
-static WORK_DURATION: LazyLock<HistogramVec> =
-    LazyLock::new(|| seconds("workqueue_work_duration_seconds", "Seconds the work on an item takes"));
-
-fn seconds(name: &str, help: &str) -> HistogramVec {
-    let buckets = exponential_buckets(10e-9, 10.0, 10).expect("start and factor are in range");
-    register_histogram_vec!(histogram_opts!(name, help, buckets), LABELS).expect(REGISTERED_ONCE)
+isopod_metrics::metrics! {
+    shared;
+    DEPTH: IntGaugeVec = Beta("workqueue_depth", "Keys that are ready.", ["name"]);
+    ADDS: IntCounterVec = Beta("workqueue_adds_total", "Keys added.", ["name"]);
+    RETRIES: IntCounterVec = Beta("workqueue_retries_total", "Keys added with a delay.", ["name"]);
+    UNFINISHED: GaugeVec = Beta("workqueue_unfinished_work_seconds", "Age of all work in progress, summed.", ["name"]);
+    LONGEST: GaugeVec =
+        Beta("workqueue_longest_running_processor_seconds", "Age of the oldest work in progress.", ["name"]);
+    QUEUE_DURATION: HistogramVec =
+        Beta("workqueue_queue_duration_seconds", "Time that a key waits.", ["name"], exponential(10e-9, 10.0, 10));
+    WORK_DURATION: HistogramVec =
+        Beta("workqueue_work_duration_seconds", "Time to process a key.", ["name"], exponential(10e-9, 10.0, 10));
 }
 
 /// The metrics of one queue.
@@ -57,16 +28,16 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new(name: &str) -> Self {
+    pub(crate) fn new(target: Target, name: &str) -> Self {
         let name = &[name];
         Self {
-            depth: DEPTH.with_label_values(name),
-            adds: ADDS.with_label_values(name),
-            retries: RETRIES.with_label_values(name),
-            unfinished: UNFINISHED.with_label_values(name),
-            longest: LONGEST.with_label_values(name),
-            queue_duration: QUEUE_DURATION.with_label_values(name),
-            work_duration: WORK_DURATION.with_label_values(name),
+            depth: DEPTH.of(target).with_label_values(name),
+            adds: ADDS.of(target).with_label_values(name),
+            retries: RETRIES.of(target).with_label_values(name),
+            unfinished: UNFINISHED.of(target).with_label_values(name),
+            longest: LONGEST.of(target).with_label_values(name),
+            queue_duration: QUEUE_DURATION.of(target).with_label_values(name),
+            work_duration: WORK_DURATION.of(target).with_label_values(name),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Health and metrics endpoints of a standalone component, over TLS.
+//! Health and metrics endpoints of a component.
 //!
 //! Health endpoints are unauthenticated, as upstream. All others require a client certificate or token that the API
 //! server authenticates and authorizes.
@@ -15,8 +15,10 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_client::Clock;
+use isopod_metrics::Target;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
@@ -24,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::delegated::{Action, Delegated};
+use crate::introspection::introspect;
 
 /// Paths that need no credentials, including their subpaths.
 const OPEN: [&str; 3] = ["/healthz", "/livez", "/readyz"];
@@ -32,26 +35,33 @@ const CONNECTIONS_MAX: usize = 64;
 /// A client must finish its handshake, and its headers, within this time.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Server {
-    acceptor: TlsAcceptor,
-    delegated: Delegated,
-    clock: Arc<dyn Clock>,
+/// Renders metrics that have a path of their own.
+pub type ExtraMetrics = Arc<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
+
+/// What a component serves, and to whom.
+pub struct Endpoint {
+    /// The component.
+    pub target: Target,
+    /// For HTTP/1.1; it may request client certificates without verifying them. `None` serves plain HTTP.
+    pub tls: Option<Arc<ServerConfig>>,
+    /// Authenticates and authorizes requests.
+    pub delegated: Delegated,
+    /// Expires cached decisions.
+    pub clock: Arc<dyn Clock>,
+    /// `/metrics/resources`, which is unavailable while this gives `None`.
+    pub resources: Option<ExtraMetrics>,
 }
 
-/// Serves the process's health and metrics until `shutdown`. `tls` is for HTTP/1.1, and requests client certificates
-/// without verifying them.
+/// Serves the component's health and metrics until `shutdown`.
 pub fn serve(
     listener: TcpListener,
-    tls: Arc<ServerConfig>,
-    delegated: Delegated,
-    clock: Arc<dyn Clock>,
+    endpoint: Arc<Endpoint>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let server = Arc::new(Server { acceptor: TlsAcceptor::from(tls), delegated, clock });
-    Box::pin(accept(listener, server, shutdown))
+    Box::pin(accept(listener, endpoint, shutdown))
 }
 
-async fn accept(listener: TcpListener, server: Arc<Server>, shutdown: CancellationToken) {
+async fn accept(listener: TcpListener, server: Arc<Endpoint>, shutdown: CancellationToken) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let accepted = tokio::select! {
@@ -84,12 +94,22 @@ fn text(code: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
     response
 }
 
-impl Server {
+/// A connection with or without TLS.
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
+impl Endpoint {
     async fn connection(self: Arc<Self>, stream: TcpStream) {
-        let handshake = tokio::time::timeout(CLIENT_TIMEOUT, self.acceptor.accept(stream));
-        let Ok(Ok(stream)) = handshake.await else { return };
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let chain: Arc<[_]> = chain.iter().map(|c| c.clone().into_owned()).collect();
+        let (stream, chain): (Box<dyn Transport>, Arc<[CertificateDer<'static>]>) = match &self.tls {
+            Some(tls) => {
+                let handshake = TlsAcceptor::from(tls.clone()).accept(stream);
+                let Ok(Ok(stream)) = tokio::time::timeout(CLIENT_TIMEOUT, handshake).await else { return };
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                let chain = chain.iter().map(|c| c.clone().into_owned()).collect();
+                (Box::new(stream), chain)
+            }
+            None => (Box::new(stream), Arc::default()),
+        };
         let service = service_fn(move |request: Request<Incoming>| {
             let (server, chain) = (Arc::clone(&self), Arc::clone(&chain));
             async move { Ok::<_, Infallible>(server.answer(&request, &chain).await) }
@@ -120,15 +140,26 @@ impl Server {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n");
         }
+        let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
         match path {
             "/healthz" | "/livez" | "/readyz" | "/healthz/ping" | "/livez/ping" | "/readyz/ping" => {
+                self.target.observe_check("ping", path.split('/').nth(1).unwrap_or_default(), true);
                 text(StatusCode::OK, "ok")
             }
-            "/metrics" => {
-                let encoded = prometheus::TextEncoder::new().encode_to_string(&prometheus::gather());
-                text(StatusCode::OK, encoded.unwrap_or_default())
+            "/metrics" => text(StatusCode::OK, self.target.render()),
+            "/metrics/resources" => match &self.resources {
+                Some(render) => match render().await {
+                    Some(metrics) => text(StatusCode::OK, metrics),
+                    None => text(StatusCode::SERVICE_UNAVAILABLE, "pods are not synced yet\n"),
+                },
+                None => not_found(),
+            },
+            _ => {
+                let accept =
+                    request.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
+                introspect(self.target, path, accept.unwrap_or_default(), self.clock.now())
+                    .unwrap_or_else(not_found)
             }
-            _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
         }
     }
 
@@ -166,8 +197,6 @@ mod tests {
     use http_body_util::BodyExt;
     use isopod_api::{Value, json};
     use isopod_client::ManualClock;
-    use isopod_pki::tls::{Clients, ServingCertificate, server_config};
-    use isopod_pki::{Identity, Leaf};
     use jiff::Timestamp;
     use kube::client::Body;
 
@@ -201,13 +230,11 @@ mod tests {
     #[tokio::test]
     async fn health_is_open_and_the_rest_is_for_whom_the_api_server_lets() {
         let now = Timestamp::UNIX_EPOCH;
-        let leaf =
-            Leaf::self_signed(&Identity::client("x", None), Duration::from_secs(3600), now).expect("a leaf");
-        let certificate = ServingCertificate::new(&leaf).expect("a certificate");
-        let tls = server_config(certificate, &Clients::Anonymous, &[]).expect("a configuration");
         let (asked, clock) = (Arc::new(AtomicUsize::new(0)), Arc::new(ManualClock::new(now)));
-        let server = Server {
-            acceptor: TlsAcceptor::from(tls),
+        let server = Endpoint {
+            target: Target::Scheduler,
+            tls: None,
+            resources: None,
             delegated: Delegated::new(api_server(asked.clone()), None, Memory::default()),
             clock: clock.clone(),
         };
@@ -226,6 +253,8 @@ mod tests {
             (Method::POST, "/healthz", "", 405, "method not allowed\n"),
             (Method::GET, "/healthz/none", "", 404, "404 page not found\n"),
             (Method::GET, "/metrics", "", 401, "Unauthorized\n"),
+            (Method::GET, "/metrics/slis", "", 401, "Unauthorized\n"),
+            (Method::GET, "/flagz", "reader", 403, "Forbidden: User \"reader\" cannot get path \"/flagz\"\n"),
             (Method::GET, "/healthzz", "", 401, "Unauthorized\n"),
             (Method::GET, "/metrics", "bad", 401, "Unauthorized\n"),
             (Method::GET, "/metrics", "jane", 403, "Forbidden: User \"jane\" cannot get path \"/metrics\"\n"),

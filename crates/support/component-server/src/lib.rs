@@ -6,8 +6,11 @@
 
 mod delegated;
 mod health;
+mod introspection;
 pub mod plain;
 mod recent;
+pub mod zpages;
 
 pub use delegated::{Action, AuthenticationError, Delegated, Memory};
-pub use health::serve;
+pub use health::{Endpoint, ExtraMetrics, serve};
+pub use introspection::introspect;

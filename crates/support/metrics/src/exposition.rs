@@ -19,6 +19,19 @@ pub enum Type {
     Gauge,
 }
 
+/// Labels that many samples share, escaped once.
+#[derive(Debug, Clone, Default)]
+pub struct Labels(String);
+
+impl Labels {
+    /// From names and values.
+    pub fn new(labels: &[(&str, &str)]) -> Self {
+        let mut text = String::new();
+        write_labels(&mut text, labels);
+        Self(text)
+    }
+}
+
 /// The response to a scrape.
 #[derive(Debug, Default)]
 pub struct Exposition {
@@ -27,6 +40,8 @@ pub struct Exposition {
     name: String,
     /// Its `HELP` and `TYPE` lines, until its first sample is written.
     header: String,
+    /// Its `le` labels, if it is a family of histograms.
+    bounds: Vec<String>,
 }
 
 impl Exposition {
@@ -38,12 +53,32 @@ impl Exposition {
 
     /// Adds a sample to the current family.
     pub fn sample(&mut self, labels: &[(&str, &str)], value: f64) {
-        self.line("", labels, value, None);
+        self.line("", "", labels, value, None);
     }
 
     /// Adds a sample that was taken at a time, in Unix milliseconds.
     pub fn sample_at(&mut self, labels: &[(&str, &str)], value: f64, millis: i64) {
-        self.line("", labels, value, Some(millis));
+        self.line("", "", labels, value, Some(millis));
+    }
+
+    /// As [`Self::sample_at`], with `shared` labels before its `own`.
+    pub fn sample_of(&mut self, shared: &Labels, own: &[(&str, &str)], value: f64, millis: i64) {
+        self.line("", &shared.0, own, value, Some(millis));
+    }
+
+    /// Starts a family of histograms whose buckets have these upper bounds.
+    pub fn histograms(&mut self, name: &str, help: &str, bounds: &[f64]) {
+        self.start(name, "histogram", help);
+        self.bounds = bounds.iter().copied().map(bound).chain(["+Inf".to_owned()]).collect();
+    }
+
+    /// Adds a histogram to the current family. `counts` is not cumulative, and ends with the bucket above all bounds.
+    pub fn histogram(&mut self, labels: &[(&str, &str)], counts: &[u64], sum: f64) {
+        let totals = counts.iter().scan(0, |total, count| {
+            *total += count;
+            Some(*total)
+        });
+        self.buckets(labels, totals, sum);
     }
 
     /// The text.
@@ -52,37 +87,43 @@ impl Exposition {
     }
 
     pub(crate) fn gathered(&mut self, family: &MetricFamily) {
-        let kind = match family.get_field_type() {
-            MetricType::COUNTER => "counter",
-            MetricType::HISTOGRAM => "histogram",
-            _ => "gauge",
-        };
-        self.start(family.name(), kind, family.help());
-        let mut bounds: Vec<String> = Vec::new();
+        let kind = family.get_field_type();
+        match (kind, family.get_metric().first()) {
+            (MetricType::HISTOGRAM, Some(first)) => {
+                let bounds: Vec<_> =
+                    first.get_histogram().get_bucket().iter().map(|b| b.upper_bound()).collect();
+                self.histograms(family.name(), family.help(), &bounds);
+            }
+            (MetricType::COUNTER, _) => self.start(family.name(), "counter", family.help()),
+            _ => self.start(family.name(), "gauge", family.help()),
+        }
         for metric in family.get_metric() {
             let labels: Vec<_> = metric.get_label().iter().map(|pair| (pair.name(), pair.value())).collect();
-            match family.get_field_type() {
+            match kind {
                 MetricType::COUNTER => self.sample(&labels, metric.get_counter().get_value()),
                 MetricType::HISTOGRAM => {
                     let histogram = metric.get_histogram();
-                    let (buckets, count) = (histogram.get_bucket(), histogram.get_sample_count());
-                    if bounds.is_empty() {
-                        bounds = buckets.iter().map(|bucket| bound(bucket.upper_bound())).collect();
-                        bounds.push("+Inf".to_owned());
-                    }
-                    let counts = buckets.iter().map(|bucket| bucket.cumulative_count()).chain([count]);
-                    let mut with_bound = labels.clone();
-                    for (bound, count) in bounds.iter().zip(counts) {
-                        with_bound.push(("le", bound));
-                        self.line("_bucket", &with_bound, count as f64, None);
-                        with_bound.pop();
-                    }
-                    self.line("_sum", &labels, histogram.get_sample_sum(), None);
-                    self.line("_count", &labels, count as f64, None);
+                    let totals = histogram.get_bucket().iter().map(|bucket| bucket.cumulative_count());
+                    self.buckets(
+                        &labels,
+                        totals.chain([histogram.get_sample_count()]),
+                        histogram.get_sample_sum(),
+                    );
                 }
                 _ => self.sample(&labels, metric.get_gauge().get_value()),
             }
         }
+    }
+
+    fn buckets(&mut self, labels: &[(&str, &str)], totals: impl Iterator<Item = u64>, sum: f64) {
+        let (Labels(labels), bounds, mut count) = (Labels::new(labels), std::mem::take(&mut self.bounds), 0);
+        for (bound, total) in bounds.iter().zip(totals) {
+            self.line("_bucket", &labels, &[("le", bound)], total as f64, None);
+            count = total;
+        }
+        self.line("_sum", &labels, &[], sum, None);
+        self.line("_count", &labels, &[], count as f64, None);
+        self.bounds = bounds;
     }
 
     fn start(&mut self, name: &str, kind: &str, help: &str) {
@@ -90,27 +131,34 @@ impl Exposition {
         self.header = format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
 
-    fn line(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64, millis: Option<i64>) {
+    fn line(&mut self, suffix: &str, shared: &str, own: &[(&str, &str)], value: f64, millis: Option<i64>) {
         let text = &mut self.text;
         text.extend([&self.header, &self.name, suffix]);
         self.header.clear();
-        for (index, (name, value)) in labels.iter().enumerate() {
-            text.extend([if index == 0 { "{" } else { "," }, name, "=\""]);
-            if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
-                text.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
-            } else {
-                text.push_str(value);
-            }
-            text.push('"');
+        if !shared.is_empty() || !own.is_empty() {
+            text.extend(["{", shared, if shared.is_empty() || own.is_empty() { "" } else { "," }]);
+            write_labels(text, own);
+            text.push('}');
         }
-        text.push_str(if labels.is_empty() { " " } else { "} " });
         // Most values are integers, which are much faster to format.
         let integer = value as i64;
-        let _ = if integer as f64 == value { write!(text, "{integer}") } else { write!(text, "{value}") };
+        let _ = if integer as f64 == value { write!(text, " {integer}") } else { write!(text, " {value}") };
         if let Some(millis) = millis {
             let _ = write!(text, " {millis}");
         }
         text.push('\n');
+    }
+}
+
+fn write_labels(text: &mut String, labels: &[(&str, &str)]) {
+    for (index, (name, value)) in labels.iter().enumerate() {
+        text.extend([if index == 0 { "" } else { "," }, name, "=\""]);
+        if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+            text.push_str(&value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
+        } else {
+            text.push_str(value);
+        }
+        text.push('"');
     }
 }
 
@@ -154,6 +202,9 @@ mod tests {
         let histogram = <HistogramVec as Kind>::create(description).expect("valid");
         histogram.with_label_values(&["GET"]).observe(2e6);
         out.gathered(&histogram.collect()[0]);
+        out.histograms("t", "T.", &[1.0]);
+        out.histogram(&[], &[2, 3], 9.0);
+        out.family("s", Type::Gauge, "S.").sample_of(&Labels::new(&[("a", "1")]), &[("b", "2")], 3.0, 4);
         let expected = r#"# HELP a_total A.
 # TYPE a_total counter
 a_total{path="\"\\\n",b=""} 1.5 7
@@ -163,6 +214,15 @@ h_bucket{verb="GET",le="1e+06"} 0
 h_bucket{verb="GET",le="+Inf"} 1
 h_sum{verb="GET"} 2000000
 h_count{verb="GET"} 1
+# HELP t T.
+# TYPE t histogram
+t_bucket{le="1"} 2
+t_bucket{le="+Inf"} 5
+t_sum 9
+t_count 5
+# HELP s S.
+# TYPE s gauge
+s{a="1",b="2"} 3 4
 "#;
         assert_eq!(out.finish(), expected);
     }

@@ -1,5 +1,7 @@
 //! The standard `process_*` metrics, read from /proc. Components that share a process report the same values.
 
+use std::sync::LazyLock;
+
 use nix::sys::resource::{Resource, getrlimit};
 use nix::unistd::{SysconfVar, sysconf};
 
@@ -7,13 +9,12 @@ use crate::{Exposition, Type};
 
 /// Writes those that can be read.
 pub(crate) fn write(out: &mut Exposition) {
-    let setting = |name| sysconf(name).ok().flatten().map(|value| value as f64);
-    let stat = std::fs::read_to_string("/proc/self/stat").ok().and_then(|stat| ProcStat::parse(&stat));
+    write_start_time(out);
+    let stat = ProcStat::read();
     let mut gauge = |name, help, value: Option<f64>| {
         value.into_iter().for_each(|value| out.family(name, Type::Gauge, help).sample(&[], value));
     };
-    let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
-    gauge("process_open_fds", "Open file descriptors.", files);
+    gauge("process_open_fds", "Open file descriptors.", open_files());
     let limit = |resource| getrlimit(resource).ok().map(|(soft, _)| soft as f64);
     gauge("process_max_fds", "Limit on open file descriptors.", limit(Resource::RLIMIT_NOFILE));
     gauge("process_virtual_memory_max_bytes", "Limit on virtual memory.", limit(Resource::RLIMIT_AS));
@@ -24,10 +25,34 @@ pub(crate) fn write(out: &mut Exposition) {
     };
     gauge("process_virtual_memory_bytes", "Virtual memory.", Some(stat.virtual_bytes));
     gauge("process_resident_memory_bytes", "Resident memory.", Some(stat.resident_pages * page));
-    let started = boot_time().map(|boot| boot + stat.start_ticks / ticks);
-    gauge("process_start_time_seconds", "Start time of the process, in Unix seconds.", started);
     out.family("process_cpu_seconds_total", Type::Counter, "User and system CPU time.");
     out.sample(&[], stat.cpu_ticks / ticks);
+}
+
+pub(crate) fn write_start_time(out: &mut Exposition) {
+    if let Some(started) = start_time() {
+        out.family("process_start_time_seconds", Type::Gauge, "Start time of the process, in Unix seconds.");
+        out.sample(&[], started);
+    }
+}
+
+/// When the process started, in Unix seconds.
+pub fn start_time() -> Option<f64> {
+    static STARTED: LazyLock<Option<f64>> =
+        LazyLock::new(|| Some(boot_time()? + ProcStat::read()?.start_ticks / setting(SysconfVar::CLK_TCK)?));
+    *STARTED
+}
+
+fn open_files() -> Option<f64> {
+    // Since Linux 6.2, the directory's size is the number of its entries.
+    match std::fs::metadata("/proc/self/fd").ok()?.len() {
+        0 => Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as f64),
+        files => Some(files as f64),
+    }
+}
+
+fn setting(name: SysconfVar) -> Option<f64> {
+    sysconf(name).ok().flatten().map(|value| value as f64)
 }
 
 fn boot_time() -> Option<f64> {
@@ -45,6 +70,10 @@ struct ProcStat {
 }
 
 impl ProcStat {
+    fn read() -> Option<ProcStat> {
+        Self::parse(&std::fs::read_to_string("/proc/self/stat").ok()?)
+    }
+
     fn parse(stat: &str) -> Option<ProcStat> {
         // The second field, the program's name, may contain anything.
         let (_, rest) = stat.rsplit_once(')')?;
