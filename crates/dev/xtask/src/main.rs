@@ -1,14 +1,18 @@
 //! Developer tasks: `cargo xtask <task>`.
 
 mod import_api;
+mod import_metrics;
 mod import_proto;
 
 fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     match args.next().as_deref() {
         Some("import-api") => import_api::run(args),
+        Some("import-metrics") => import_metrics::run(args),
         Some("import-proto") => import_proto::run(args),
-        Some(other) => anyhow::bail!("unknown task {other:?}; tasks: import-api, import-proto"),
-        None => anyhow::bail!("usage: cargo xtask import-api|import-proto …"),
+        Some(other) => {
+            anyhow::bail!("unknown task {other:?}; tasks: import-api, import-metrics, import-proto")
+        }
+        None => anyhow::bail!("usage: cargo xtask import-api|import-metrics|import-proto …"),
     }
 }
