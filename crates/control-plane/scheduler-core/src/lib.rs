@@ -9,6 +9,7 @@
 use isopod_precompiled_serde as _;
 
 pub mod affinity;
+pub mod arrivals;
 pub mod cache;
 pub mod claim;
 pub mod csi;

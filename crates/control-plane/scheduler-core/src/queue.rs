@@ -5,6 +5,7 @@
 //! taken early, except after an error or a preemption. Time is passed in as a value.
 
 use crate::PodInfo;
+use crate::arrivals::{Arrivals, Destination, Trigger};
 use crate::framework::{ClusterEvent, Profile};
 use isopod_backoff::Exponential;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -31,6 +32,17 @@ enum SubQueue {
     Waiting(Instant),
     Gated,
     InFlight,
+}
+
+impl SubQueue {
+    fn destination(&self) -> Option<Destination> {
+        match self {
+            Self::Active => Some(Destination::Active),
+            Self::Backoff(_) => Some(Destination::Backoff),
+            Self::Waiting(_) | Self::Gated => Some(Destination::Unschedulable),
+            Self::InFlight => None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -101,6 +113,7 @@ pub struct Queue {
     gated: usize,
     /// Unschedulable pods by plugin and `schedulerName`. Entries remain when they reach zero.
     refusers: BTreeMap<(&'static str, String), usize>,
+    arrivals: Arrivals,
 }
 
 impl Queue {
@@ -128,7 +141,7 @@ impl Queue {
     pub fn backing_off_len(&self) -> usize {
         self.timers.len() - self.waiting.len()
     }
-    /// A pod's number of attempts, and when it entered the queue.
+    /// A pod's number of attempts, and when it entered the queue or lost its last scheduling gate.
     pub fn history(&self, uid: &str) -> Option<(u32, Instant)> {
         self.entries.get(uid).map(|entry| (entry.attempts, entry.since))
     }
@@ -139,6 +152,15 @@ impl Queue {
     /// The number of pending pods that each plugin rejected, by `schedulerName`.
     pub fn refusers(&self) -> impl Iterator<Item = (&(&'static str, String), &usize)> {
         self.refusers.iter()
+    }
+    /// The pods that entered each sub-queue since the last call.
+    pub fn take_arrivals(&mut self) -> Arrivals {
+        std::mem::take(&mut self.arrivals)
+    }
+    fn count_arrival(&mut self, place: &SubQueue, trigger: Trigger) {
+        if let Some(destination) = place.destination() {
+            *self.arrivals.entry((destination, trigger)).or_default() += 1;
+        }
     }
     /// Adds a pod to the unschedulable counts, or removes it.
     fn count_refused(&mut self, entry: &Entry, waits: bool) {
@@ -195,6 +217,7 @@ impl Queue {
             None => {
                 self.counter += 1;
                 let place = if gated { SubQueue::Gated } else { SubQueue::Active };
+                self.count_arrival(&place, Trigger::POD_ADD);
                 Entry {
                     info,
                     place,
@@ -209,6 +232,10 @@ impl Queue {
                 }
             }
             Some(mut entry) => {
+                let was = entry.place.destination();
+                if entry.attempts == 0 && !entry.info.gates.is_empty() {
+                    entry.since = now;
+                }
                 entry.info = info;
                 match entry.place {
                     SubQueue::InFlight => entry.events = entry.events.filter(|_| !meaningful),
@@ -217,6 +244,9 @@ impl Queue {
                     SubQueue::Waiting(_) if meaningful => entry.place = SubQueue::Active,
                     _ => {}
                 }
+                if entry.place.destination() != was {
+                    self.count_arrival(&entry.place, Trigger::POD_UPDATE);
+                }
                 entry
             }
         };
@@ -224,19 +254,21 @@ impl Queue {
     }
     /// Holds a pod back, as a scheduling gate would, until it is [released](Queue::release) or changes.
     pub fn hold(&mut self, uid: &str) {
-        self.turn(uid, |place| !matches!(place, SubQueue::InFlight | SubQueue::Gated), SubQueue::Gated);
+        let is_queued = |place: &SubQueue| !matches!(place, SubQueue::InFlight | SubQueue::Gated);
+        self.turn(uid, is_queued, SubQueue::Gated, Trigger::POD_ADD);
     }
     /// Releases a held pod, unless it has scheduling gates of its own.
     pub fn release(&mut self, uid: &str) {
         if self.entries.get(uid).is_some_and(|entry| entry.info.gates.is_empty()) {
-            self.turn(uid, |place| *place == SubQueue::Gated, SubQueue::Active);
+            self.turn(uid, |place| *place == SubQueue::Gated, SubQueue::Active, Trigger::FORCE_ACTIVATE);
         }
     }
     /// Moves a pod to another sub-queue if its current one matches `from`.
-    fn turn(&mut self, uid: &str, from: impl Fn(&SubQueue) -> bool, to: SubQueue) {
+    fn turn(&mut self, uid: &str, from: impl Fn(&SubQueue) -> bool, to: SubQueue, trigger: Trigger) {
         if self.entries.get(uid).is_some_and(|entry| from(&entry.place))
             && let Some(mut entry) = self.take_out(uid)
         {
+            self.count_arrival(&to, trigger);
             entry.place = to;
             self.put(entry);
         }
@@ -265,6 +297,9 @@ impl Queue {
     pub fn pop(&mut self) -> Option<Arc<PodInfo>> {
         let active = self.active.first().map(|(_, _, uid)| uid);
         let uid = active.or_else(|| self.early.first().map(|(_, _, _, uid)| uid))?.clone();
+        if self.active.is_empty() {
+            self.count_arrival(&SubQueue::Active, Trigger::POP_FROM_BACKOFF);
+        }
         self.fly(&uid)
     }
     fn fly(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
@@ -297,6 +332,7 @@ impl Queue {
         } else {
             SubQueue::Waiting(now + UNSCHEDULABLE_MAX)
         };
+        self.count_arrival(&entry.place, Trigger::ATTEMPT_FAILURE);
         self.put(entry);
     }
     /// Like [`Queue::refused`], for a pod whose victims have just been deleted.
@@ -315,14 +351,19 @@ impl Queue {
             }
             let uid = uid.clone();
             if let Some(mut entry) = self.take_out(&uid) {
+                let trigger = match entry.place {
+                    SubQueue::Backoff(_) => Trigger::BACKOFF_COMPLETE,
+                    _ => Trigger::UNSCHEDULABLE_TIMEOUT,
+                };
                 entry.place = SubQueue::Active;
+                self.count_arrival(&entry.place, trigger);
                 self.put(entry);
             }
         }
         None
     }
     /// Wakes the waiting pods for which a rejecting plugin's queueing hint matches the event.
-    pub fn event(&mut self, event: &ClusterEvent<'_>, profiles: &[Profile], now: Instant) {
+    pub fn event(&mut self, event: &ClusterEvent<'_>, trigger: Trigger, profiles: &[Profile], now: Instant) {
         self.events += 1;
         let hopeful = |entry: &Entry| {
             entry.refused_by.is_empty()
@@ -341,6 +382,7 @@ impl Queue {
             let refused_at = until.saturating_sub(UNSCHEDULABLE_MAX);
             let ready = refused_at + self.backoff.after(entry.rejections);
             entry.place = if ready <= now { SubQueue::Active } else { SubQueue::Backoff(ready) };
+            self.count_arrival(&entry.place, trigger);
             self.put(entry);
         }
     }
@@ -384,12 +426,12 @@ mod tests {
         queue.set(pod("a", 0, &[]), true, at(0));
         queue.pop();
         queue.refused("a", vec!["NodeResourcesFit"], at(10));
-        queue.event(&ClusterEvent::PodAssigned(&other), &profiles, at(20));
+        queue.event(&ClusterEvent::PodAssigned(&other), Trigger::ASSIGNED_POD_ADD, &profiles, at(20));
         assert_eq!(popped(&mut queue), None, "an assigned pod frees nothing");
-        queue.event(&ClusterEvent::PodRemoved(&other), &profiles, at(20));
+        queue.event(&ClusterEvent::PodRemoved(&other), Trigger::ASSIGNED_POD_DELETE, &profiles, at(20));
         assert_eq!(popped(&mut queue).as_deref(), Some("a"));
         queue.preempted("a", vec!["NodeResourcesFit"], at(20));
-        queue.event(&ClusterEvent::PodRemoved(&other), &profiles, at(21));
+        queue.event(&ClusterEvent::PodRemoved(&other), Trigger::ASSIGNED_POD_DELETE, &profiles, at(21));
         assert_eq!(popped(&mut queue), None, "the second back-off is two seconds");
         assert_eq!(queue.tick(at(21)), Some(at(22)));
         assert_eq!(queue.tick(at(22)), None);
@@ -422,6 +464,41 @@ mod tests {
         queue.refused("a", Vec::new(), at(0));
         queue.tick(at(1));
         assert_eq!(popped(&mut queue).as_deref(), Some("b"));
+    }
+
+    #[test]
+    fn arrivals_are_counted_by_trigger_and_gated_time_is_not_latency() {
+        let profiles = [profile(&ProfileOptions::default()).expect("a profile")];
+        let mut queue = Queue::new(Backoff::default());
+        queue.set(pod("a", 0, &["x"]), true, at(0));
+        queue.set(pod("a", 0, &[]), true, at(5));
+        queue.set(pod("a", 0, &[]), false, at(6));
+        assert_eq!(queue.history("a"), Some((0, at(5))));
+        let running = queue.pop().expect("active");
+        queue.refused("a", vec!["NodeResourcesFit"], at(10));
+        queue.event(&ClusterEvent::PodRemoved(&running), Trigger::ASSIGNED_POD_DELETE, &profiles, at(10));
+        queue.pop().expect("taken early");
+        queue.refused("a", Vec::new(), at(10));
+        queue.tick(at(11));
+        queue.pop().expect("its backoff has ended");
+        queue.refused("a", vec!["NodeName"], at(11));
+        queue.tick(at(311));
+        let line =
+            |((to, trigger), pods): ((Destination, Trigger), u64)| format!("{} {trigger} {pods}", to.name());
+        assert_eq!(
+            queue.take_arrivals().into_iter().map(line).collect::<Vec<_>>(),
+            [
+                "active BackoffComplete 1",
+                "active PopFromBackoffQ 1",
+                "active UnschedulableTimeout 1",
+                "active UnschedulablePodUpdate 1",
+                "backoff ScheduleAttemptFailure 1",
+                "backoff AssignedPodDelete 1",
+                "unschedulable ScheduleAttemptFailure 2",
+                "unschedulable UnschedulablePodAdd 1",
+            ]
+        );
+        assert!(queue.take_arrivals().is_empty());
     }
 
     #[test]

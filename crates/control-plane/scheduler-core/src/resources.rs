@@ -81,6 +81,18 @@ impl Resources {
             *entry = (*entry).max(*amount);
         }
     }
+    /// Takes the other's amount of each pod-level resource in the list.
+    fn replace(&mut self, list: &List, other: &Resources) {
+        for name in list.keys() {
+            match name.as_str() {
+                "cpu" => self.milli_cpu = other.milli_cpu,
+                "memory" => self.memory = other.memory,
+                _ => {
+                    self.scalar.insert(name.clone(), other.get(name));
+                }
+            }
+        }
+    }
     /// The amount of a resource by name, zero when absent.
     pub fn get(&self, name: &str) -> i64 {
         match name {
@@ -143,46 +155,60 @@ fn container_request(container: &Container, status: Option<&PodStatus>, assume_d
     out
 }
 
-/// A pod's requests: the larger of its running containers' sum (sidecars included) and of any init container together
-/// with the sidecars started before it, plus overhead (KEP-753). Pod-level requests, if set, replace the sum
-/// (KEP-2837).
-pub fn pod_requests(spec: &PodSpec, status: Option<&PodStatus>, assume_defaults: bool) -> Resources {
+/// The larger of the running containers' sum (sidecars included) and of any init container together with the sidecars
+/// started before it (KEP-753). `of` is also told whether the container keeps running.
+fn peak(spec: &PodSpec, of: impl Fn(&Container, bool) -> Resources) -> Resources {
     let mut running = Resources::default();
     for container in &spec.containers {
-        running.add(&container_request(container, status, assume_defaults));
+        running.add(&of(container, true));
     }
     let mut sidecars = Resources::default();
     let mut init_peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
         let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-        let request = container_request(container, status.filter(|_| is_sidecar), assume_defaults);
+        let amount = of(container, is_sidecar);
         if is_sidecar {
-            running.add(&request);
-            sidecars.add(&request);
+            running.add(&amount);
+            sidecars.add(&amount);
             init_peak.max(&sidecars);
         } else {
             let mut now = sidecars.clone();
-            now.add(&request);
+            now.add(&amount);
             init_peak.max(&now);
         }
     }
     running.max(&init_peak);
+    running
+}
+
+/// A pod's requests: the peak of its containers', plus overhead. Pod-level requests, if set, replace that peak
+/// (KEP-2837).
+pub fn pod_requests(spec: &PodSpec, status: Option<&PodStatus>, assume_defaults: bool) -> Resources {
+    let mut running = peak(spec, |container, keeps_running| {
+        container_request(container, status.filter(|_| keeps_running), assume_defaults)
+    });
     if let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
         let actuated = status.and_then(|status| status.resources.as_ref());
         let allocated = status.and_then(|status| status.allocated_resources.as_ref());
         let pod_level = Resources::from_list(effective(Some(list), actuated, allocated, status).as_deref());
-        for name in list.keys() {
-            match name.as_str() {
-                "cpu" => running.milli_cpu = pod_level.milli_cpu,
-                "memory" => running.memory = pod_level.memory,
-                other => {
-                    running.scalar.insert(other.to_owned(), pod_level.get(other));
-                }
-            }
-        }
+        running.replace(list, &pod_level);
     }
     running.add(&Resources::from_list(spec.overhead.as_ref()));
     running
+}
+
+/// A pod's limits, combined like [its requests](pod_requests). Overhead is added only to resources that have a limit.
+pub fn pod_limits(spec: &PodSpec) -> Resources {
+    let mut limits = peak(spec, |container, _| {
+        Resources::from_list(container.resources.as_ref().and_then(|r| r.limits.as_ref()))
+    });
+    if let Some(list) = spec.resources.as_ref().and_then(|r| r.limits.as_ref()) {
+        limits.replace(list, &Resources::from_list(Some(list)));
+    }
+    let mut overhead = spec.overhead.clone().unwrap_or_default();
+    overhead.retain(|name, _| limits.get(name) != 0);
+    limits.add(&Resources::from_list(Some(&overhead)));
+    limits
 }
 
 #[cfg(test)]

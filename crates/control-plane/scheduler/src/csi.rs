@@ -1,6 +1,6 @@
 //! Feeds CSI driver, node and storage capacity objects into the scheduler cache.
 
-use crate::state::State;
+use crate::state::{State, trigger};
 use isopod_client::Change;
 use isopod_scheduler_core::framework::ClusterEvent;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, VolumeAttachment};
@@ -18,7 +18,7 @@ impl State {
             }
             _ => self.cache.storage.csi.set_driver(change.object()),
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("storage.k8s.io/CSIDriver", change), now);
     }
 
     pub(crate) fn node_drivers_changed(&mut self, change: &Change<CSINode>, now: Duration) {
@@ -28,7 +28,7 @@ impl State {
             }
             _ => self.cache.storage.csi.set_node(change.object()),
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("storage.k8s.io/CSINode", change), now);
     }
 
     pub(crate) fn capacity_changed(&mut self, change: &Change<CSIStorageCapacity>, now: Duration) {
@@ -36,7 +36,7 @@ impl State {
             Change::Deleted(capacity) => self.cache.storage.csi.remove_capacity(capacity),
             _ => self.cache.storage.csi.set_capacity(change.object()),
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("storage.k8s.io/CSIStorageCapacity", change), now);
     }
 
     /// Only a deleted attachment can make a pending pod schedulable.
@@ -44,7 +44,11 @@ impl State {
         match change {
             Change::Deleted(attachment) => {
                 self.cache.storage.csi.remove_attachment(attachment);
-                self.wake(&ClusterEvent::StorageChanged, now);
+                self.wake(
+                    &ClusterEvent::StorageChanged,
+                    trigger("storage.k8s.io/VolumeAttachment", change),
+                    now,
+                );
             }
             _ => self.cache.storage.csi.set_attachment(change.object()),
         }

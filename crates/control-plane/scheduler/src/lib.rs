@@ -16,17 +16,20 @@ mod pre_bind;
 mod preemption;
 mod report;
 mod report_order;
+mod resource_metrics;
 mod state;
 mod volumes;
 mod workloads;
 
 pub use config::{Config, ConfigError, Error, leader_election};
 pub use extenders::ExtenderConfig;
+pub use resource_metrics::resource_metrics;
 
 use extenders::Extender;
 use futures::future::BoxFuture;
 use gangs::Decisions;
 use isopod_client::{Change, EventRecorder, Informer, Informers, LeaderElector, Store};
+use isopod_metrics::Target;
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -46,9 +49,6 @@ use tokio_util::sync::CancellationToken;
 /// Maximum concurrent bindings; each is one small request. With fewer than there are clients creating pods, pods pile
 /// up; many more would overflow the API server's flow control queues for the scheduler.
 const BINDINGS_MAX: usize = 256;
-
-/// The number of consecutive decisions after which the queue size metrics are updated.
-const SIZES_EVERY: usize = 64;
 
 struct Scheduler {
     client: kube::Client,
@@ -84,10 +84,13 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         config.validate()?;
+        metrics::register();
+        plugin_metrics::register();
         let Some(election) = config.leader_elect.clone() else {
             return lead(config, client, informers, shutdown).await;
         };
-        let elector = LeaderElector::new(client.clone(), election).recording("default-scheduler");
+        let elector =
+            LeaderElector::new(client.clone(), election).of(Target::Scheduler).recording("default-scheduler");
         match elector.run(shutdown, |stop| lead(config, client, informers, stop)).await {
             isopod_client::leader_election::ElectionOutcome::Finished(result) => result,
             isopod_client::leader_election::ElectionOutcome::NeverLed => Ok(()),
@@ -112,7 +115,8 @@ async fn lead(
     let extenders = config.extenders.into_iter().map(Extender::new).collect::<Result<_, _>>();
     let (nodes, pods) = (informers.get::<Node>(), informers.get::<Pod>());
     let pod_groups = config.gang_scheduling.then(|| informers.get::<PodGroup>());
-    let recorder = |name: &String| (name.clone(), EventRecorder::new(client.clone(), name, ""));
+    let recorder =
+        |name: &String| (name.clone(), EventRecorder::new(client.clone(), name, "").of(Target::Scheduler));
     let scheduler = Arc::new(Scheduler {
         recorders: profiles.iter().map(|profile| recorder(&profile.scheduler_name)).collect(),
         client,
@@ -126,6 +130,7 @@ async fn lead(
         pod_groups: pod_groups.as_ref().map(Informer::store),
         start: Instant::now(),
     });
+    let _gauges = metrics::StateGauges::new(&scheduler);
     let workloads = workloads::WorkloadInformers::new(&informers);
     let claims = informers.get::<PersistentVolumeClaim>();
     let (volumes, classes) = (informers.get::<PersistentVolume>(), informers.get::<StorageClass>());
@@ -263,7 +268,6 @@ impl Scheduler {
     }
 
     async fn decide(self: Arc<Self>) {
-        let mut decided = 0usize;
         loop {
             let mut permit = Some(self.permit().await);
             let began = Instant::now();
@@ -279,16 +283,11 @@ impl Scheduler {
                         let turn = self.reports.next(&pod.uid);
                         tokio::spawn(self.clone().carry_out(pod, decision, began, permit, turn));
                     }
-                    decided += 1;
-                    if decided.is_multiple_of(SIZES_EVERY) {
-                        metrics::sizes(&self.state.lock());
-                    }
                     continue;
                 }
                 Err(next) => next,
             };
             drop(permit);
-            metrics::sizes(&self.state.lock());
             let timer = async {
                 match next {
                     Some(at) => tokio::time::sleep_until(self.start + at).await,
@@ -311,6 +310,7 @@ impl Scheduler {
         permit: OwnedSemaphorePermit,
         turn: Turn,
     ) {
+        let _binding = matches!(decision, Decision::Bind { .. }).then(metrics::Binding::start);
         match decision {
             Decision::Bind { node, volumes } if volumes.is_empty() && !self.has_claims(&pod) => {
                 turn.pass().await;

@@ -1,93 +1,110 @@
 //! Scheduler metrics, with upstream's names, labels and buckets.
 
+use crate::Scheduler;
 use crate::state::{Decision, State};
-use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, exponential_buckets, register_histogram,
-    register_histogram_vec, register_int_counter, register_int_counter_vec, register_int_gauge_vec,
-};
-use std::sync::LazyLock;
+use isopod_metrics::{IntGauge, Sampler, Target, exponential};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-pub(crate) const ONCE: &str = "registered once, by this static";
-
-pub(crate) fn buckets(first: f64, factor: f64, count: usize) -> Vec<f64> {
-    exponential_buckets(first, factor, count).expect("positive")
+isopod_metrics::metrics! {
+    target = Scheduler;
+    ATTEMPTS: IntCounterVec = Stable(
+        "scheduler_schedule_attempts_total",
+        "Attempts to schedule pods, by result.",
+        ["result", "profile"],
+    );
+    ATTEMPT: HistogramVec = Stable(
+        "scheduler_scheduling_attempt_duration_seconds",
+        "Time to select a node and bind the pod.",
+        ["result", "profile"],
+        exponential(0.001, 2.0, 15),
+    );
+    ALGORITHM: Histogram = Alpha(
+        "scheduler_scheduling_algorithm_duration_seconds",
+        "Time to select a node.",
+        [],
+        exponential(0.001, 2.0, 15),
+    );
+    SLI: HistogramVec = Beta(
+        "scheduler_pod_scheduling_sli_duration_seconds",
+        "Time from when a pod is queued without scheduling gates to its binding, over all attempts.",
+        ["attempts"],
+        exponential(0.01, 2.0, 20),
+    );
+    POD_ATTEMPTS: Histogram = Stable(
+        "scheduler_pod_scheduling_attempts",
+        "Attempts that a bound pod needed.",
+        [],
+        exponential(1.0, 2.0, 5),
+    );
+    PENDING: IntGaugeVec = Stable("scheduler_pending_pods", "Pods that wait for a node, by queue.", ["queue"]);
+    INCOMING: IntCounterVec = Stable(
+        "scheduler_queue_incoming_pods_total",
+        "Pods that entered a queue, by the event that moved them.",
+        ["queue", "event"],
+    );
+    UNSCHEDULABLE: IntGaugeVec = Beta(
+        "scheduler_unschedulable_pods",
+        "Unschedulable pods, counted for each plugin that rejected them.",
+        ["plugin", "profile"],
+    );
+    CACHE: IntGaugeVec = Alpha("scheduler_cache_size", "Cached nodes, pods and assumed pods.", ["type"]);
+    TASKS: IntGaugeVec = Beta("scheduler_goroutines", "Concurrent tasks, by operation.", ["operation"]);
+    PREEMPTIONS: IntCounter = Stable(
+        "scheduler_preemption_attempts_total",
+        "Searches for preemption victims, whether or not they found any.",
+    );
+    VICTIMS: Histogram = Stable(
+        "scheduler_preemption_victims",
+        "Pods that one preemption evicts.",
+        [],
+        exponential(1.0, 2.0, 7),
+    );
 }
 
-static ATTEMPTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!(
-        "scheduler_schedule_attempts_total",
-        "Attempts to schedule pods, by result",
-        &["result", "profile"]
-    )
-    .expect(ONCE)
-});
-static ATTEMPT: LazyLock<HistogramVec> = LazyLock::new(|| {
-    register_histogram_vec!(
-        "scheduler_scheduling_attempt_duration_seconds",
-        "Time of the decision and of the binding",
-        &["result", "profile"],
-        buckets(0.001, 2.0, 15)
-    )
-    .expect(ONCE)
-});
-static ALGORITHM: LazyLock<Histogram> = LazyLock::new(|| {
-    register_histogram!(
-        "scheduler_scheduling_algorithm_duration_seconds",
-        "Time of the decision",
-        buckets(0.001, 2.0, 15)
-    )
-    .expect(ONCE)
-});
-static SLI: LazyLock<HistogramVec> = LazyLock::new(|| {
-    register_histogram_vec!(
-        "scheduler_pod_scheduling_sli_duration_seconds",
-        "Time from a pod's first appearance to its binding, over all attempts",
-        &["attempts"],
-        buckets(0.01, 2.0, 20)
-    )
-    .expect(ONCE)
-});
-static POD_ATTEMPTS: LazyLock<Histogram> = LazyLock::new(|| {
-    register_histogram!(
-        "scheduler_pod_scheduling_attempts",
-        "Attempts until a pod had its node",
-        buckets(1.0, 2.0, 5)
-    )
-    .expect(ONCE)
-});
-static PENDING: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    register_int_gauge_vec!("scheduler_pending_pods", "Pods that await a node, by queue", &["queue"])
-        .expect(ONCE)
-});
-static UNSCHEDULABLE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    register_int_gauge_vec!(
-        "scheduler_unschedulable_pods",
-        "Pods that found no node, by each plugin that refused them one",
-        &["plugin", "profile"]
-    )
-    .expect(ONCE)
-});
-static CACHE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    register_int_gauge_vec!(
-        "scheduler_cache_size",
-        "Nodes, pods, and pods whose binding was not seen yet",
-        &["type"]
-    )
-    .expect(ONCE)
-});
-static PREEMPTIONS: LazyLock<IntCounter> = LazyLock::new(|| {
-    register_int_counter!("scheduler_preemption_attempts_total", "Times that others had to leave for a pod")
-        .expect(ONCE)
-});
-static VICTIMS: LazyLock<Histogram> = LazyLock::new(|| {
-    register_histogram!(
-        "scheduler_preemption_victims",
-        "Pods that had to leave a node for another",
-        buckets(1.0, 2.0, 7)
-    )
-    .expect(ONCE)
-});
+static BINDINGS: LazyLock<IntGauge> = LazyLock::new(|| TASKS.with_label_values(&["binding"]));
+
+/// The values of the label `attempts`, from one attempt on.
+const ATTEMPT_LABELS: [&str; 15] =
+    ["1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15+"];
+
+/// Counts as a running binding until it is dropped.
+pub(crate) struct Binding(());
+
+impl Binding {
+    pub(crate) fn start() -> Self {
+        BINDINGS.inc();
+        Self(())
+    }
+}
+
+impl Drop for Binding {
+    fn drop(&mut self) {
+        BINDINGS.dec();
+    }
+}
+
+/// Samples a scheduler's queue and cache at each scrape. Dropping it removes their gauges, so that a former leader
+/// does not report pods that are no longer its own.
+pub(crate) struct StateGauges {
+    _sampler: Sampler,
+}
+
+impl StateGauges {
+    pub(crate) fn new(scheduler: &Arc<Scheduler>) -> Self {
+        LazyLock::force(&BINDINGS);
+        let scheduler = scheduler.clone();
+        Self { _sampler: Target::Scheduler.on_scrape(move || sample(&mut scheduler.state.lock())) }
+    }
+}
+
+impl Drop for StateGauges {
+    fn drop(&mut self) {
+        PENDING.reset();
+        UNSCHEDULABLE.reset();
+        CACHE.reset();
+    }
+}
 
 fn attempted(result: &str, profile: &str, took: Duration) {
     ATTEMPTS.with_label_values(&[result, profile]).inc();
@@ -101,7 +118,6 @@ pub(crate) fn decided(decision: &Decision, profile: &str, took: Duration) {
         Decision::Bind { .. } => {}
         Decision::Wait { victims, .. } => {
             if !victims.is_empty() {
-                PREEMPTIONS.inc();
                 VICTIMS.observe(victims.len() as f64);
             }
             attempted("unschedulable", profile, took);
@@ -110,12 +126,14 @@ pub(crate) fn decided(decision: &Decision, profile: &str, took: Duration) {
     }
 }
 
-/// Records a bound pod, with its number of attempts and its latency.
-pub(crate) fn bound(profile: &str, took: Duration, attempts: u32, waited: Duration) {
+/// Records a bound pod. `history` has its number of attempts and its latency, unless it was deleted meanwhile.
+pub(crate) fn bound(profile: &str, took: Duration, history: Option<(u32, Duration)>) {
     attempted("scheduled", profile, took);
-    POD_ATTEMPTS.observe(f64::from(attempts));
-    let label = if attempts >= 15 { "15+".to_owned() } else { attempts.to_string() };
-    SLI.with_label_values(&[&label]).observe(waited.as_secs_f64());
+    if let Some((attempts, waited)) = history {
+        POD_ATTEMPTS.observe(f64::from(attempts));
+        let label = ATTEMPT_LABELS[(attempts as usize).clamp(1, ATTEMPT_LABELS.len()) - 1];
+        SLI.with_label_values(&[label]).observe(waited.as_secs_f64());
+    }
 }
 
 /// A binding failed.
@@ -123,8 +141,10 @@ pub(crate) fn failed(profile: &str, took: Duration) {
     attempted("error", profile, took);
 }
 
-/// Updates the gauges of queue and cache sizes.
-pub(crate) fn sizes(state: &State) {
+fn sample(state: &mut State) {
+    for ((queue, trigger), pods) in state.queue.take_arrivals() {
+        INCOMING.with_label_values(&[queue.name(), trigger.to_string().as_str()]).inc_by(pods);
+    }
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     let queue = &state.queue;
     let (active, backoff, gated) = (queue.active_len(), queue.backing_off_len(), queue.gated_len());

@@ -1,44 +1,35 @@
 //! Plugin and extension point metrics, with upstream's names, labels and buckets.
 
-use crate::metrics::{ONCE, buckets};
+use isopod_metrics::{Histogram, IntCounter, exponential};
 use isopod_scheduler_core::Profile;
 use isopod_scheduler_core::measure::{Meter, Point};
-use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, register_histogram_vec, register_int_counter_vec,
-};
-use std::sync::{LazyLock, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The percentage of scheduling cycles in which individual plugins are timed (upstream's `pluginMetricsSamplePercent`).
 const SAMPLED_PERCENT: usize = 10;
 
-static POINTS: LazyLock<HistogramVec> = LazyLock::new(|| {
-    register_histogram_vec!(
+isopod_metrics::metrics! {
+    target = Scheduler;
+    POINTS: HistogramVec = Stable(
         "scheduler_framework_extension_point_duration_seconds",
-        "Time of all plugins of an extension point",
-        &["extension_point", "status", "profile"],
-        buckets(0.0001, 2.0, 12)
-    )
-    .expect(ONCE)
-});
-static PLUGINS: LazyLock<HistogramVec> = LazyLock::new(|| {
-    register_histogram_vec!(
+        "Time that all plugins of an extension point take.",
+        ["extension_point", "status", "profile"],
+        exponential(0.0001, 2.0, 12),
+    );
+    PLUGINS: HistogramVec = Alpha(
         "scheduler_plugin_execution_duration_seconds",
-        "Time of a plugin at an extension point, in some of the decisions",
-        &["plugin", "extension_point", "status"],
-        buckets(0.00001, 1.5, 20)
-    )
-    .expect(ONCE)
-});
-static EVALUATED: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!(
+        "Time that a plugin takes at an extension point, in a sample of scheduling cycles.",
+        ["plugin", "extension_point", "status"],
+        exponential(0.00001, 1.5, 20),
+    );
+    EVALUATED: IntCounterVec = Beta(
         "scheduler_plugin_evaluation_total",
-        "Attempts to schedule pods in which a plugin had a say, by extension point",
-        &["plugin", "extension_point", "profile"]
-    )
-    .expect(ONCE)
-});
+        "Scheduling attempts in which a plugin ran, by extension point.",
+        ["plugin", "extension_point", "profile"],
+    );
+}
 
 fn status(refused: bool) -> &'static str {
     if refused { "Unschedulable" } else { "Success" }

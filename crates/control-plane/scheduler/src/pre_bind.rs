@@ -4,7 +4,7 @@
 //! released.
 
 use crate::state::{Cancelled, State};
-use crate::{Scheduler, plugin_metrics};
+use crate::{Scheduler, metrics, plugin_metrics};
 use isopod_api::json;
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::storage::VolumeAssignment;
@@ -33,6 +33,9 @@ impl Scheduler {
         let plugin = if volumes.is_empty() { "DynamicResources" } else { "VolumeBinding" };
         plugin_metrics::ran(plugin, "PreBind", pod.scheduler_name(), obtained.is_err(), asked.elapsed());
         let cancelled = self.state.lock().pre_binding.remove(&pod.uid).flatten();
+        if obtained.is_err() || cancelled.is_some() {
+            metrics::failed(pod.scheduler_name(), began.elapsed());
+        }
         match (obtained, cancelled) {
             (Ok(()), None) => self.bind(pod, node, began).await,
             (Err(message), _) => self.give_up(&pod, &message).await,

@@ -33,9 +33,8 @@ impl Scheduler {
         match bound {
             Ok(()) => {
                 let history = self.state.lock().bound(&pod.uid);
-                let (attempts, since) = history.unwrap_or((1, self.now()));
-                let waited = self.now().saturating_sub(since);
-                metrics::bound(pod.scheduler_name(), began.elapsed(), attempts, waited);
+                let history = history.map(|(attempts, since)| (attempts, self.now().saturating_sub(since)));
+                metrics::bound(pod.scheduler_name(), began.elapsed(), history);
                 let message = format!("Successfully assigned {namespace}/{name} to {node}");
                 let object = object_reference(pod.pod.as_ref());
                 self.recorder(&pod).action(object, EventType::Normal, "Scheduled", "Binding", message);

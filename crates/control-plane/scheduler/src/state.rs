@@ -1,6 +1,7 @@
 //! The scheduler's state, updated from watch events.
 
 use isopod_client::Change;
+use isopod_scheduler_core::arrivals::Trigger;
 use isopod_scheduler_core::framework::{ClusterEvent, Profile};
 use isopod_scheduler_core::gangs::Gangs;
 use isopod_scheduler_core::queue::Backoff;
@@ -62,6 +63,8 @@ pub(crate) struct State {
     pub(crate) next_start: usize,
     /// Assumed pods: scheduled to a node, but their binding has not been observed yet.
     pub(crate) assumed: HashSet<String>,
+    /// The attempts and enqueue times of pods whose binding was observed before its request returned.
+    pub(crate) confirmed: HashMap<String, (u32, Duration)>,
     /// The pods that wait for volumes or devices, each with the reason to stop waiting once there is one.
     pub(crate) pre_binding: HashMap<String, Option<Cancelled>>,
     /// Whether one of them was cancelled and has not been woken yet.
@@ -72,7 +75,7 @@ pub(crate) struct State {
     pub(crate) gangs: Option<Gangs>,
 }
 
-fn finished(pod: &Pod) -> bool {
+pub(crate) fn finished(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
@@ -87,19 +90,45 @@ fn spec_changed(old: &Pod, new: &Pod) -> bool {
     old.spec != new.spec || old.metadata.labels != new.metadata.labels || claims(old) != claims(new)
 }
 
-/// Whether a scheduled pod's labels or requests changed, which may affect pending pods.
-fn differs(old: &PodInfo, new: &PodInfo) -> bool {
-    old.labels() != new.labels() || old.requests != new.requests
+/// The event of a change, for metrics. `resource` is upstream's name.
+pub(crate) fn trigger<K>(resource: &'static str, change: &Change<K>) -> Trigger {
+    let action = match change {
+        Change::Added(_) => "Add",
+        Change::Updated { .. } => "Update",
+        Change::Deleted(_) => "Delete",
+    };
+    Trigger::new(resource, action)
 }
 
-fn node_facts_changed(old: &Node, new: &Node) -> bool {
+/// How a scheduled pod changed, if that may affect pending pods.
+fn pod_update(old: &PodInfo, new: &PodInfo) -> Option<Trigger> {
+    let action = if old.labels() != new.labels() {
+        "UpdatePodLabel"
+    } else if old.requests != new.requests {
+        "UpdatePodScaleDown"
+    } else {
+        return None;
+    };
+    Some(Trigger::new("AssignedPod", action))
+}
+
+/// How a node changed, if that may affect pending pods.
+fn node_update(old: &Node, new: &Node) -> Option<Trigger> {
     let allocatable = |n: &Node| n.status.as_ref().and_then(|s| s.allocatable.clone());
     let features = |n: &Node| n.status.as_ref().and_then(|s| s.declared_features.clone());
     let spec = |n: &Node| n.spec.as_ref().map(|s| (s.taints.clone(), s.unschedulable));
-    spec(old) != spec(new)
-        || old.metadata.labels != new.metadata.labels
-        || allocatable(old) != allocatable(new)
-        || features(old) != features(new)
+    let action = if spec(old) != spec(new) {
+        "UpdateNodeTaint"
+    } else if allocatable(old) != allocatable(new) {
+        "UpdateNodeAllocatable"
+    } else if old.metadata.labels != new.metadata.labels {
+        "UpdateNodeLabel"
+    } else if features(old) != features(new) {
+        "UpdateNodeDeclaredFeature"
+    } else {
+        return None;
+    };
+    Some(Trigger::new("Node", action))
 }
 
 impl State {
@@ -110,6 +139,7 @@ impl State {
             profiles,
             next_start: 0,
             assumed: HashSet::new(),
+            confirmed: HashMap::new(),
             pre_binding: HashMap::new(),
             has_cancelled: false,
             preempting: HashMap::new(),
@@ -125,13 +155,19 @@ impl State {
         true
     }
 
-    pub(crate) fn wake(&mut self, event: &ClusterEvent<'_>, now: Duration) {
-        self.queue.event(event, &self.profiles, now);
+    pub(crate) fn wake(&mut self, event: &ClusterEvent<'_>, trigger: Trigger, now: Duration) {
+        self.queue.event(event, trigger, &self.profiles, now);
     }
 
-    fn wake_by_node(&mut self, name: &str, event: fn(&NodeInfo) -> ClusterEvent<'_>, now: Duration) {
+    fn wake_by_node(
+        &mut self,
+        name: &str,
+        event: fn(&NodeInfo) -> ClusterEvent<'_>,
+        trigger: Trigger,
+        now: Duration,
+    ) {
         if let Some(node) = self.cache.node(name) {
-            self.queue.event(&event(node), &self.profiles, now);
+            self.queue.event(&event(node), trigger, &self.profiles, now);
         }
     }
 
@@ -140,12 +176,12 @@ impl State {
         match change {
             Change::Added(node) => {
                 self.cache.set_node(node);
-                self.wake_by_node(&name, |node| ClusterEvent::NodeAdded(node), now);
+                self.wake_by_node(&name, |node| ClusterEvent::NodeAdded(node), trigger("Node", change), now);
             }
             Change::Updated { old, new } => {
                 self.cache.set_node(new);
-                if node_facts_changed(old, new) {
-                    self.wake_by_node(&name, |node| ClusterEvent::NodeChanged(node), now);
+                if let Some(update) = node_update(old, new) {
+                    self.wake_by_node(&name, |node| ClusterEvent::NodeChanged(node), update, now);
                 }
             }
             Change::Deleted(_) => {
@@ -154,7 +190,7 @@ impl State {
                     self.cancel(&pod.uid, Cancelled::NodeGone);
                 }
                 self.cache.remove_node(&name);
-                self.wake(&ClusterEvent::NodeRemoved, now);
+                self.wake(&ClusterEvent::NodeRemoved, trigger("Node", change), now);
             }
         }
     }
@@ -166,7 +202,7 @@ impl State {
             }
             Change::Deleted(claim) => self.cache.storage.remove_claim(claim),
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("PersistentVolumeClaim", change), now);
     }
 
     pub(crate) fn volume_changed(&mut self, change: &Change<PersistentVolume>, now: Duration) {
@@ -178,7 +214,7 @@ impl State {
                 self.cache.storage.remove_volume(volume.metadata.name.as_deref().unwrap_or_default());
             }
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("PersistentVolume", change), now);
     }
 
     pub(crate) fn class_changed(&mut self, change: &Change<StorageClass>, now: Duration) {
@@ -190,7 +226,7 @@ impl State {
                 self.cache.storage.remove_class(class.metadata.name.as_deref().unwrap_or_default());
             }
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("storage.k8s.io/StorageClass", change), now);
     }
 
     pub(crate) fn device_claim_changed(&mut self, change: &Change<ResourceClaim>, now: Duration) {
@@ -201,7 +237,7 @@ impl State {
             Change::Deleted(claim) => self.cache.devices.remove_claim(claim),
         }
         if !matches!(change, Change::Updated { old, new } if old.status == new.status) {
-            self.wake(&ClusterEvent::StorageChanged, now);
+            self.wake(&ClusterEvent::StorageChanged, trigger("resource.k8s.io/ResourceClaim", change), now);
         }
     }
 
@@ -214,7 +250,7 @@ impl State {
                 self.cache.remove_device_class(class.metadata.name.as_deref().unwrap_or_default());
             }
         }
-        self.wake(&ClusterEvent::ClassChanged, now);
+        self.wake(&ClusterEvent::ClassChanged, trigger("resource.k8s.io/DeviceClass", change), now);
     }
 
     pub(crate) fn slice_changed(&mut self, change: &Change<ResourceSlice>, now: Duration) {
@@ -226,7 +262,7 @@ impl State {
                 self.cache.devices.remove_slice(slice.metadata.name.as_deref().unwrap_or_default());
             }
         }
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, trigger("resource.k8s.io/ResourceSlice", change), now);
     }
 
     pub(crate) fn namespace_changed(&mut self, change: &Change<Namespace>) {
@@ -268,22 +304,25 @@ impl State {
             self.left(pod);
             let nominee = || was_nominated.then(|| Arc::new(PodInfo::new(pod.clone())));
             if let Some(was) = self.cache.remove_pod(&uid).or_else(nominee) {
-                self.wake(&ClusterEvent::PodRemoved(&was), now);
+                self.wake(&ClusterEvent::PodRemoved(&was), Trigger::ASSIGNED_POD_DELETE, now);
             }
         } else if !node.is_empty() {
+            let was_assumed = self.assumed.remove(&uid);
+            if was_assumed && let Some(history) = self.queue.history(&uid) {
+                self.confirmed.insert(uid.clone(), history);
+            }
             self.queue.remove(&uid);
             self.cache.nominations.remove(&uid);
-            let was_assumed = self.assumed.remove(&uid);
             let info = Arc::new(PodInfo::new(pod.clone()));
             let was = self.cache.set_pod(&node, info.clone()).filter(|_| !was_assumed);
             self.joined(&info);
-            match was {
-                Some(was) if differs(&was, &info) => {
-                    self.wake(&ClusterEvent::PodRemoved(&was), now);
-                    self.wake(&ClusterEvent::PodAssigned(&info), now);
+            match was.map(|was| (pod_update(&was, &info), was)) {
+                Some((Some(update), was)) => {
+                    self.wake(&ClusterEvent::PodRemoved(&was), update, now);
+                    self.wake(&ClusterEvent::PodAssigned(&info), update, now);
                 }
-                None => self.wake(&ClusterEvent::PodAssigned(&info), now),
-                Some(_) => {}
+                None => self.wake(&ClusterEvent::PodAssigned(&info), Trigger::ASSIGNED_POD_ADD, now),
+                Some((None, _)) => {}
             }
         } else if !self.assumed.contains(&uid) {
             self.waiting(change, &uid, now);
@@ -313,7 +352,7 @@ impl State {
             if self.cache.nominated_node(uid) == Some(left) {
                 self.cache.nominations.remove(uid);
             }
-            self.wake(&ClusterEvent::PodRemoved(&info), now);
+            self.wake(&ClusterEvent::PodRemoved(&info), Trigger::ASSIGNED_POD_DELETE, now);
         }
         self.queue.set(info.clone(), meaningful, now);
         self.joined(&info);

@@ -1,8 +1,9 @@
 //! The scheduling cycle: takes the next pod, decides, and keeps track of it until the decision has been carried out.
 
 use crate::binding_conditions::has_failed;
-use crate::plugin_metrics;
 use crate::state::{Cancelled, Decision, State};
+use crate::{metrics, plugin_metrics};
+use isopod_scheduler_core::arrivals::Trigger;
 use isopod_scheduler_core::framework::{ClusterEvent, Profile, Rejection};
 use isopod_scheduler_core::preemption::{Preemption, PreemptionFailure, preempt, preemptions};
 use isopod_scheduler_core::schedule::{FitError, offers_preferring, unfit_with};
@@ -119,6 +120,9 @@ impl State {
         found: Result<Preemption, PreemptionFailure>,
         now: Duration,
     ) -> Decision {
+        if self.profile_of(pod).preemption.is_some() {
+            metrics::PREEMPTIONS.inc();
+        }
         let is_held = found.is_ok();
         if is_held {
             // Another attempt before the evictions are done could choose a second set of victims.
@@ -203,10 +207,9 @@ impl State {
         self.cache.set_pod(node, pod);
     }
 
-    /// Records a successful binding. Returns the pod's attempts and enqueue time, unless the informer already reported
-    /// it as bound.
+    /// Records a successful binding. Returns the pod's attempts and enqueue time, unless it was deleted.
     pub(crate) fn bound(&mut self, uid: &str) -> Option<(u32, Duration)> {
-        let history = self.queue.history(uid);
+        let history = self.confirmed.remove(uid).or_else(|| self.queue.history(uid));
         self.queue.remove(uid);
         history
     }
@@ -220,10 +223,10 @@ impl State {
     pub(crate) fn unassume(&mut self, uid: &str, now: Duration) {
         if let Some(pod) = self.take_back(uid) {
             self.queue.refused(uid, Vec::new(), now);
-            self.wake(&ClusterEvent::PodRemoved(&pod), now);
+            self.wake(&ClusterEvent::PodRemoved(&pod), Trigger::ASSIGNED_POD_DELETE, now);
         }
         // The volumes and devices that were reserved for it are free, although no object has changed.
-        self.wake(&ClusterEvent::StorageChanged, now);
+        self.wake(&ClusterEvent::StorageChanged, Trigger::ASSIGNED_POD_DELETE, now);
     }
 
     /// Removes an assumed pod from its node, and releases its volumes and devices.
@@ -231,6 +234,7 @@ impl State {
         // Also for a pod that was deleted meanwhile, which is no longer assumed.
         self.cache.storage.break_promises(uid);
         self.cache.devices.break_promises(uid);
+        self.confirmed.remove(uid);
         if !self.assumed.remove(uid) {
             return None;
         }

@@ -191,3 +191,14 @@ fn a_pod_that_changed_while_it_was_assumed_is_retried_as_it_is_now() {
     state.unassume("p", NOW);
     assert_eq!(state.next(Duration::from_secs(1)).expect("retried").labels().len(), 1);
 }
+
+#[test]
+fn a_pods_latency_is_known_if_its_binding_is_observed_before_the_response() {
+    let (mut state, queued) = (state(), Duration::from_secs(3));
+    state.pod_changed(&Change::Added(pod("", "Pending")), queued);
+    let info = state.queue.pop().expect("waiting");
+    state.assume("n", info);
+    state.pod_changed(&Change::Updated { old: pod("", ""), new: pod("n", "") }, queued * 2);
+    assert_eq!(state.bound("u"), Some((1, queued)));
+    assert!(state.confirmed.is_empty());
+}

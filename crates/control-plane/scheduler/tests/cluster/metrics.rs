@@ -6,7 +6,7 @@ use serde_json::json;
 use std::time::Duration;
 
 fn told() -> String {
-    prometheus::TextEncoder::new().encode_to_string(&prometheus::gather()).unwrap()
+    isopod_metrics::Target::Scheduler.render()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -29,6 +29,10 @@ async fn attempts_extension_points_and_plugins_are_counted() {
         r#"scheduler_framework_extension_point_duration_seconds_count{extension_point="Bind",profile="measured",status="Success"}"#,
         r#"scheduler_plugin_evaluation_total{extension_point="Filter",plugin="NodeResourcesFit",profile="measured"}"#,
         r#"scheduler_unschedulable_pods{plugin="NodeResourcesFit",profile="measured"} 1"#,
+        r#"scheduler_queue_incoming_pods_total{event="UnschedulablePodAdd",queue="active"}"#,
+        r#"scheduler_pending_pods{queue="unschedulable"}"#,
+        r#"scheduler_goroutines{operation="binding"}"#,
+        r#"scheduler_pod_scheduling_sli_duration_seconds_bucket{attempts="1",le="5242.88"}"#,
     ] {
         let there = async {
             while !told().lines().any(|known| known.starts_with(line)) {
@@ -38,6 +42,11 @@ async fn attempts_extension_points_and_plugins_are_counted() {
         let found = tokio::time::timeout(Duration::from_secs(20), there).await;
         assert!(found.is_ok(), "{line} is not in\n{}", told());
     }
+    assert!(!told().contains("\nscheduler_preemption_attempts_total 0\n"), "a search without victims counts");
+    let informers = isopod_client::Informers::new(cluster.client.clone(), stop.clone());
+    let resources = isopod_scheduler::resource_metrics(&informers).await;
+    let waits = r#"node="",pod="waits",priority="0",resource="cpu",scheduler="measured",unit="cores"} 9"#;
+    assert!(resources.contains(waits), "{resources}");
     stop.cancel();
     cluster.server.stop();
 }

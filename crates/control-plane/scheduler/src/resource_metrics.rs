@@ -1,0 +1,99 @@
+//! The scheduler's `/metrics/resources`: the requests and limits of every pod that has not finished.
+//!
+//! The series are computed from the pod cache during a scrape. As upstream, they follow the spec, also during a resize,
+//! and leave out amounts of zero.
+
+use futures::future::BoxFuture;
+use isopod_client::Informers;
+use isopod_metrics::{Exposition, Type};
+use isopod_scheduler_core::resources::{Resources, pod_limits, pod_requests};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use std::sync::Arc;
+
+/// The body of `/metrics/resources`, once the pod cache has synced.
+pub fn resource_metrics(informers: &Informers) -> BoxFuture<'static, String> {
+    let pods = informers.get::<Pod>();
+    Box::pin(async move {
+        pods.wait_synced().await;
+        render(pods.store().list())
+    })
+}
+
+fn render(mut pods: Vec<Arc<Pod>>) -> String {
+    pods.retain(|pod| !crate::state::finished(pod));
+    let mut out = Exposition::default();
+    let help = "[STABLE] A pod's limit of a resource, including init containers and overhead.";
+    write(out.family("kube_pod_resource_limit", Type::Gauge, help), &pods, pod_limits);
+    let help = "[STABLE] A pod's request of a resource, including init containers and overhead.";
+    let requests = |spec: &PodSpec| pod_requests(spec, None, false);
+    write(out.family("kube_pod_resource_request", Type::Gauge, help), &pods, requests);
+    out.finish()
+}
+
+fn write(out: &mut Exposition, pods: &[Arc<Pod>], amounts_of: fn(&PodSpec) -> Resources) {
+    for pod in pods {
+        let Some(spec) = &pod.spec else { continue };
+        let amounts = amounts_of(spec);
+        let priority = spec.priority.map(|priority| priority.to_string()).unwrap_or_default();
+        let common = [
+            ("cpu", amounts.milli_cpu as f64 / 1000.0),
+            ("memory", amounts.memory as f64),
+            ("ephemeral-storage", amounts.ephemeral_storage as f64),
+        ];
+        let others = amounts.scalar.iter().map(|(name, amount)| (name.as_str(), *amount as f64));
+        for (resource, amount) in common.into_iter().chain(others).filter(|(_, amount)| *amount > 0.0) {
+            let labels = [
+                ("namespace", pod.metadata.namespace.as_deref().unwrap_or_default()),
+                ("node", spec.node_name.as_deref().unwrap_or_default()),
+                ("pod", pod.metadata.name.as_deref().unwrap_or_default()),
+                ("priority", priority.as_str()),
+                ("resource", resource),
+                ("scheduler", spec.scheduler_name.as_deref().unwrap_or_default()),
+                ("unit", unit(resource)),
+            ];
+            out.sample(&labels, amount);
+        }
+    }
+}
+
+fn unit(resource: &str) -> &'static str {
+    match resource {
+        "cpu" => "cores",
+        "memory" | "storage" | "ephemeral-storage" => "bytes",
+        _ if resource.starts_with("hugepages-") => "bytes",
+        _ if resource.starts_with("attachable-volumes-") => "integer",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::json;
+
+    #[test]
+    fn amounts_include_init_containers_pod_level_limits_and_overhead() {
+        let pod = |name: &str, phase: &str| {
+            let spec = json!({"nodeName": "n", "priority": 7, "schedulerName": "s",
+                "overhead": {"cpu": "10m", "memory": "1Ki"},
+                "resources": {"limits": {"hugepages-2Mi": "2Mi"}},
+                "initContainers": [{"name": "i", "resources": {"limits": {"cpu": "2"}}}],
+                "containers": [{"name": "c",
+                    "resources": {"requests": {"cpu": "250m", "a.io/b": "3"}, "limits": {"cpu": "1"}}}]});
+            let pod = json!({"metadata": {"name": name, "namespace": "d"}, "spec": spec, "status": {"phase": phase}});
+            Arc::new(isopod_api::object::typed::<Pod>(&pod).expect("a pod"))
+        };
+        let text = render(vec![pod("p", "Running"), pod("done", "Succeeded")]);
+        let text = text.replace(r#"namespace="d",node="n",pod="p",priority="7","#, "");
+        assert_eq!(
+            text.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>(),
+            [
+                r#"kube_pod_resource_limit{resource="cpu",scheduler="s",unit="cores"} 2.01"#,
+                r#"kube_pod_resource_limit{resource="hugepages-2Mi",scheduler="s",unit="bytes"} 2097152"#,
+                r#"kube_pod_resource_request{resource="cpu",scheduler="s",unit="cores"} 0.26"#,
+                r#"kube_pod_resource_request{resource="memory",scheduler="s",unit="bytes"} 1024"#,
+                r#"kube_pod_resource_request{resource="a.io/b",scheduler="s",unit=""} 3"#,
+            ]
+        );
+    }
+}
