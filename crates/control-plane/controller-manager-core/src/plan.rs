@@ -5,6 +5,7 @@
 //! status update.
 
 mod action;
+mod observation;
 mod write;
 
 use std::time::Duration;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use isopod_api::Value;
 
 pub use action::{Action, ApiError, Event, Guard, Tail, Tolerate};
+pub use observation::{JobAction, Observation};
 pub use write::{Body, Object, PatchKind, Propagation, Resource, Target, Write};
 
 /// One step of a plan.
@@ -57,6 +59,8 @@ pub struct Plan {
     pub retry: bool,
     /// A continuation to run after the steps.
     pub then: Option<Continuation>,
+    /// Facts for metrics, which are counted whatever becomes of the steps.
+    pub observations: Vec<Observation>,
 }
 
 impl std::fmt::Debug for Plan {
@@ -66,6 +70,7 @@ impl std::fmt::Debug for Plan {
             .field("requeue_after", &self.requeue_after)
             .field("retry", &self.retry)
             .field("then", &self.then.is_some())
+            .field("observations", &self.observations)
             .finish()
     }
 }
@@ -74,6 +79,14 @@ impl Plan {
     /// Nothing to do.
     pub fn nothing() -> Self {
         Self::default()
+    }
+    /// One action, with observations that count only if it succeeds.
+    pub(crate) fn observing(action: Action, observations: Vec<Observation>) -> Self {
+        let then = move |outcome: &Outcome| match outcome.results.first() {
+            Some(Ok(_)) => Self { observations, ..Self::nothing() },
+            _ => Self::nothing(),
+        };
+        Self { steps: vec![Step::One(action)], then: Some(Box::new(then)), ..Self::nothing() }
     }
     /// Appends an action.
     pub fn push(&mut self, action: Action) {

@@ -58,8 +58,7 @@ pub async fn without_credentials(kubeconfig: &Path) -> Result<kube::Client, Conn
     // Connect to the API server directly, ignoring proxy environment variables.
     config.proxy_url = None;
     isopod_client::Component::ControllerManager.identify(&mut config);
-    let url = config.cluster_url.to_string();
-    kube::Client::try_from(config).map_err(|source| ConnectError::Client { url, source: Box::new(source) })
+    isopod_client::from_config(config)
 }
 
 impl Accounts {

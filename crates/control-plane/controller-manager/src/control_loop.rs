@@ -315,9 +315,9 @@ impl Worker {
     async fn run(self: Arc<Self>) {
         while let Some(key) = self.queue.get().await {
             let started = Instant::now();
-            let failure = self.process(&key).await;
-            metrics::observe(self.name, started.elapsed(), failure.is_some());
-            match failure {
+            let finished = self.process(&key).await;
+            metrics::observe(self.name, started.elapsed(), &finished);
+            match finished.failure {
                 Some(failure) => {
                     debug!(controller = self.name, %key, failure, "failed to reconcile, retrying");
                     self.retry(&key);
@@ -349,16 +349,16 @@ impl Worker {
         self.own_writes.seen(key) && self.expectations.satisfied(key)
     }
 
-    async fn process(&self, key: &ObjectKey) -> Option<String> {
+    async fn process(&self, key: &ObjectKey) -> SyncResult {
         // A panic in one object's pass must not stop the loop for all others.
         let Ok(finished) = AssertUnwindSafe(self.finish(key)).catch_unwind().await else {
             error!(controller = self.name, %key, "reconcile panicked");
-            return Some("panic".to_owned());
+            return SyncResult::failed("panic");
         };
         if let Some(after) = finished.requeue_after {
             self.queue.add_after(key.clone(), after);
         }
-        finished.failure
+        finished
     }
 
     async fn finish(&self, key: &ObjectKey) -> SyncResult {

@@ -7,7 +7,7 @@ use futures::{FutureExt, StreamExt};
 use isopod_api::Value;
 use isopod_client::{EventRecorder, EventType};
 use isopod_controller_manager_core::plan::{
-    Action, ApiError, Event, Guard, Outcome, Plan, Step, Tail, Write,
+    Action, ApiError, Event, Guard, Observation, Outcome, Plan, Step, Tail, Write,
 };
 use tracing::debug;
 
@@ -41,12 +41,14 @@ pub(crate) struct SyncResult {
     pub(crate) requeue_after: Option<Duration>,
     /// The first failure that was not tolerated, or that the plan asked to be treated as one.
     pub(crate) failure: Option<String>,
+    /// What the plan and its continuations reported for metrics.
+    pub(crate) observations: Vec<Observation>,
 }
 
 impl SyncResult {
     /// The result of a failure outside a plan.
     pub(crate) fn failed(error: impl std::fmt::Display) -> Self {
-        Self { requeue_after: None, failure: Some(error.to_string()) }
+        Self { failure: Some(error.to_string()), ..Self::default() }
     }
 }
 
@@ -71,6 +73,7 @@ impl Executor {
         let mut finished = SyncResult::default();
         loop {
             observer.starting(&plan);
+            finished.observations.append(&mut plan.observations);
             let mut outcome = Outcome::default();
             let steps = std::mem::take(&mut plan.steps);
             let mut failed = false;

@@ -49,6 +49,7 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         config.validate()?;
+        metrics::register_all();
         let election = config.leader_elect.clone();
         let work = |stop: CancellationToken| {
             let context = Context {
@@ -84,7 +85,10 @@ async fn run_loops(context: Context) {
             && let Some(running) = register(&context)
         {
             info!(controller = name, "starting controller");
-            tasks.spawn(running);
+            tasks.spawn(async move {
+                let _running = metrics::RunningController::start(names::short(name));
+                running.await;
+            });
         }
     }
     while tasks.join_next().await.is_some() {}

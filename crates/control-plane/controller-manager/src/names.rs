@@ -75,6 +75,11 @@ pub(crate) fn canonical(name: &str) -> Option<&'static str> {
     NAMES.iter().find(|names| names.contains(&name)).map(|names| names[0])
 }
 
+/// The alias of a controller if it has one, as upstream's metrics name it.
+pub(crate) fn short(name: &'static str) -> &'static str {
+    NAMES.iter().find(|names| names[0] == name).and_then(|names| names.get(1).copied()).unwrap_or(name)
+}
+
 /// Checks that every entry of `--controllers` is `*`, a known name, or a known name after `-`.
 pub fn check_controllers(entries: &[String]) -> Result<(), UnknownController> {
     let named = entries.iter().filter(|entry| !entry.is_empty() && *entry != "*");

@@ -14,6 +14,7 @@ mod query;
 mod replicas;
 mod requests;
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,6 +93,9 @@ pub struct Decision {
     before: HorizontalPodAutoscalerStatus,
     /// The change to make, if any.
     pub rescale: Option<Rescale>,
+    /// For each entry of `spec.metrics`, how its replica count compares with the one in the previous status; `None`
+    /// if the metric failed. Empty if no metric was evaluated.
+    pub proposals: Vec<Option<Ordering>>,
     events: Vec<Event>,
     now: Timestamp,
 }
@@ -125,7 +129,7 @@ impl Decision {
         let before = autoscaler.status.clone().unwrap_or_default();
         let mut autoscaler = autoscaler.clone();
         autoscaler.status = Some(before.clone());
-        Self { autoscaler, before, rescale: None, events: Vec::new(), now }
+        Self { autoscaler, before, rescale: None, proposals: Vec::new(), events: Vec::new(), now }
     }
 
     fn status(&mut self) -> &mut HorizontalPodAutoscalerStatus {
@@ -200,9 +204,9 @@ impl Decision {
             match decision.measure(spec, scale, seen, settings, &mut metrics) {
                 Ok((wanted, metric)) => {
                     let reason = match wanted.cmp(&from) {
-                        std::cmp::Ordering::Greater => format!("{metric} above target"),
-                        std::cmp::Ordering::Less => "All metrics below target".to_owned(),
-                        std::cmp::Ordering::Equal => String::new(),
+                        Ordering::Greater => format!("{metric} above target"),
+                        Ordering::Less => "All metrics below target".to_owned(),
+                        Ordering::Equal => String::new(),
                     };
                     (decision.hold_back(spec, from, wanted, memory, settings), reason, metrics)
                 }
@@ -246,6 +250,8 @@ impl Decision {
             let missing = Err(MetricsError::NotQueried);
             match metric::judge(metric, seen.answers.get(index).unwrap_or(&missing), of, running) {
                 Ok(judged) => {
+                    self.proposals
+                        .push(Some(judged.replicas.cmp(&self.before.current_replicas.unwrap_or(0))));
                     if most == 0 || judged.replicas > most {
                         (most, name) = (judged.replicas, judged.name);
                     }
@@ -253,6 +259,7 @@ impl Decision {
                 }
                 Err(fault) => {
                     self.warn(fault.reason, fault.message.clone());
+                    self.proposals.push(None);
                     failed += 1;
                     first.get_or_insert(fault);
                     // Keep an empty status, so that the indexes match `spec.metrics`.
@@ -324,6 +331,11 @@ impl Decision {
         };
         self.condition("ScalingLimited", replicas != settled.replicas, reason, message);
         replicas
+    }
+
+    /// Whether the scale, its selector or a metric was unavailable or invalid.
+    pub fn has_failed(&self) -> bool {
+        self.events.iter().any(|event| event.warning)
     }
 
     /// Updates the status and records events. `failure` is the error message if the scale update failed.

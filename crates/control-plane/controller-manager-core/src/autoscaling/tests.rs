@@ -174,6 +174,8 @@ fn what_cannot_be_measured_does_not_shrink() {
     let mut memory = Memory::default();
     let seen = failing(900);
     let decision = Decision::new(&two, &scale(4, "app=web"), &seen, &mut memory, &Settings::default(), now());
+    assert_eq!(decision.proposals, [Some(Ordering::Greater), None]);
+    assert!(decision.has_failed());
     assert_eq!(decision.rescale.map(|change| change.to), Some(8));
 }
 

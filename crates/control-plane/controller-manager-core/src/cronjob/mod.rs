@@ -19,7 +19,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::job::{condition, finished};
 use crate::meta::{Meta, controller_ref, plus_seconds, reference, set_annotation, time, until};
-use crate::plan::{Action, Event, Plan, Propagation, Step, Tail, Tolerate, Write};
+use crate::plan::{Action, Event, Observation, Plan, Propagation, Step, Tail, Tolerate, Write};
 
 /// Annotation of a Job with the time it was scheduled for.
 pub const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -306,6 +306,8 @@ fn start(
                 field_path: None,
             });
             status.last_schedule_time = Some(time(at));
+            let created = text("/metadata/creationTimestamp").and_then(|text| text.parse().ok());
+            next.observations.extend(created.map(|created| Observation::CronJobStarted(until(created, at))));
         }
         if status != cron.status.clone().unwrap_or_default() {
             next.push(with_status(&cron, status));

@@ -62,6 +62,21 @@ impl DesiredEndpoints {
     }
 }
 
+/// The endpoints and slices of one address type, for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Endpoints that the writes add.
+    pub added: usize,
+    /// Endpoints that the writes remove.
+    pub removed: usize,
+    /// Endpoints after the writes.
+    pub endpoints: usize,
+    /// Slices after the writes.
+    pub slices: usize,
+    /// The fewest slices that could hold those endpoints.
+    pub ideal_slices: usize,
+}
+
 /// Slices to write.
 #[derive(Debug, Default)]
 pub struct Writes {
@@ -76,10 +91,12 @@ pub struct Writes {
     pub foreign: Vec<Arc<EndpointSlice>>,
     /// The owner is being deleted, so no slice is created: it would race with the garbage collector.
     pub is_owner_deleted: bool,
+    /// What [`slices`] counted.
+    pub counts: Counts,
 }
 
 impl Writes {
-    /// Appends other writes.
+    /// Appends other writes, without their counts.
     pub fn extend(&mut self, other: Self) {
         self.creates.extend(other.creates);
         self.updates.extend(other.updates);
@@ -137,6 +154,7 @@ pub fn slices(template: &Template, desired: DesiredEndpoints, existing: &[Arc<En
         if desired.0.contains_key(&ports) {
             by_ports.entry(ports).or_default().push(slice.clone());
         } else {
+            writes.counts.removed += count(slice);
             writes.deletes.push(slice.clone());
         }
     }
@@ -147,6 +165,9 @@ pub fn slices(template: &Template, desired: DesiredEndpoints, existing: &[Arc<En
     if kept == 0 && writes.creates.is_empty() && writes.updates.is_empty() {
         keep_placeholder(template, &mut writes);
     }
+    let live = existing.iter().filter(|slice| !slice.deleting()).count();
+    writes.counts.slices = live + writes.creates.len() - writes.deletes.len();
+    writes.counts.ideal_slices = writes.counts.ideal_slices.max(1);
     writes
 }
 
@@ -181,6 +202,8 @@ fn one_port_set(
 ) -> usize {
     let mut wanted: BTreeMap<String, Endpoint> =
         endpoints.into_iter().map(|endpoint| (endpoint_key(&endpoint), endpoint)).collect();
+    writes.counts.endpoints += wanted.len();
+    writes.counts.ideal_slices += wanted.len().div_ceil(template.capacity);
     let mut changed: Vec<EndpointSlice> = Vec::new();
     let mut unchanged: Vec<Arc<EndpointSlice>> = Vec::new();
     for slice in old {
@@ -192,7 +215,10 @@ fn one_port_set(
                     differs |= !semantically_equal(&new, endpoint);
                     stay.push(new);
                 }
-                None => differs = true,
+                None => {
+                    differs = true;
+                    writes.counts.removed += 1;
+                }
             }
         }
         if !differs {
@@ -203,6 +229,7 @@ fn one_port_set(
             changed.push(EndpointSlice { endpoints: Some(stay), ..slice.as_ref().clone() });
         }
     }
+    writes.counts.added += wanted.len();
     let mut rest = wanted.into_values().collect::<Vec<_>>();
     for slice in &mut changed {
         let room = template.capacity.saturating_sub(count(slice)).min(rest.len());

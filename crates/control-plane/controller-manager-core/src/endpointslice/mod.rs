@@ -20,7 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::meta::{Meta, controller_ref, reference};
-use crate::plan::{Event, Plan};
+use crate::plan::{Event, Observation, Plan};
 use crate::pods;
 use diff::{DesiredEndpoints, Template};
 
@@ -107,7 +107,9 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
             plan.note(Event::warning(reference(service), "TopologyAwareHintsDisabled", text));
         }
         let template = template(service, family, trigger);
-        writes.extend(diff::slices(&template, desired, &existing));
+        let changes = diff::slices(&template, desired, &existing);
+        plan.observations.push(Observation::EndpointSlicesSynced(changes.counts));
+        writes.extend(changes);
     }
     let failed = Event::warning(
         reference(service),

@@ -197,3 +197,19 @@ fn an_additional_owner_of_a_slice_stays() {
     assert!(run(&service, vec![pod(1, true, false)], slices.clone()).is_empty());
     assert_eq!(run(&service, vec![pod(1, false, false)], slices)[0].1.owners().len(), 2);
 }
+
+#[test]
+fn endpoints_and_slices_are_counted() {
+    let service = service(json!({}));
+    let pods =
+        |numbers: std::ops::Range<usize>| numbers.map(|number| pod(number, true, false)).collect::<Vec<_>>();
+    let slices = stored(run(&service, pods(0..150), vec![]));
+    let check = |pods, want| {
+        let zones = BTreeMap::from([("n".to_owned(), None)]);
+        let plan = reconcile(&service, &View { pods, zones, slices: slices.clone(), ..View::default() });
+        assert_eq!(plan.observations, [Observation::EndpointSlicesSynced(want)]);
+    };
+    check(pods(0..160), diff::Counts { added: 10, removed: 0, endpoints: 160, slices: 2, ideal_slices: 2 });
+    check(pods(60..151), diff::Counts { added: 1, removed: 60, endpoints: 91, slices: 2, ideal_slices: 1 });
+    check(pods(0..0), diff::Counts { added: 0, removed: 150, endpoints: 0, slices: 1, ideal_slices: 1 });
+}

@@ -11,7 +11,7 @@ use super::policy::{self, Verdict};
 use super::track::remove_finalizer;
 use super::{COMPLETION_INDEX, FAILURE_COUNT, IGNORED_COUNT, Pass, TRACKING, is_tracked};
 use crate::meta::{Meta, set_annotation, set_label};
-use crate::plan::{Outcome, Plan, Step};
+use crate::plan::{JobAction, Outcome, Plan, Step};
 use crate::pods;
 
 /// The most pods created or deleted in one pass.
@@ -101,24 +101,29 @@ fn succeeded(outcome: &Outcome) -> i32 {
 
 impl Pass {
     /// The pods to create or delete to reach the desired number of active pods.
-    pub(super) fn manage(&mut self, backoff: &Backoff) -> PodChange {
+    pub(super) fn manage(&mut self, backoff: &Backoff) -> (JobAction, PodChange) {
         let active = self.active.len();
         if self.is_suspended() {
-            return PodChange::Remove(self.to_remove(active));
+            return (JobAction::PodsDeleted, PodChange::Remove(self.to_remove(active)));
         }
         let wanted = self.wanted_active();
         let mut surplus = self.to_remove(active.saturating_sub(wanted));
         surplus.truncate(BURST);
         if !surplus.is_empty() {
             // A pass either deletes or creates: duplicate indexes are removed before new pods are created.
-            return PodChange::Remove(surplus);
+            return (JobAction::PodsDeleted, PodChange::Remove(surplus));
         }
         let terminating =
             if self.replaces_failed_only() { usize::try_from(self.terminating).unwrap_or(0) } else { 0 };
         let missing = wanted.saturating_sub(terminating).saturating_sub(active).min(BURST);
         if missing == 0 {
-            return PodChange::wait();
+            return (JobAction::Tracking, PodChange::wait());
         }
+        (JobAction::PodsCreated, self.add(missing, backoff))
+    }
+
+    /// Those of the missing pods whose backoff has ended.
+    fn add(&mut self, missing: usize, backoff: &Backoff) -> PodChange {
         if self.limit_per_index().is_none() {
             let pause = backoff.remaining(self.now);
             if !pause.is_zero() {

@@ -24,7 +24,7 @@ pub use indexes::Indexes;
 use crate::claim::claim;
 use crate::labels;
 use crate::meta::{Meta, plus_seconds, reference, time, until};
-use crate::plan::{Event, Guard, Plan, Resource, Target};
+use crate::plan::{Event, Guard, JobAction, Observation, Plan, Resource, Target};
 use crate::pods;
 use policy::Verdict;
 
@@ -171,16 +171,17 @@ pub fn reconcile(job: &Arc<Job>, view: View, backoff: &mut Backoff, now: Timesta
     let mut pass = Pass::new(job, claimed.owned, view.released, view.settled, now);
     pass.judge();
     pass.observe(backoff);
-    let act = if pass.is_failing() {
-        manage::PodChange::Fail(pass.active.clone())
+    let (action, change) = if pass.is_failing() {
+        (JobAction::Reconciling, manage::PodChange::Fail(pass.active.clone()))
     } else if pass.verdict.is_some() {
-        manage::PodChange::Remove(pass.active.clone())
+        (JobAction::Reconciling, manage::PodChange::Remove(pass.active.clone()))
     } else if view.settled && !job.deleting() {
         pass.manage(backoff)
     } else {
-        manage::PodChange::wait()
+        (JobAction::Reconciling, manage::PodChange::wait())
     };
-    act.plan(pass)
+    let sync = Observation::JobSync { indexed: pass.is_indexed(), action };
+    Plan { observations: vec![sync], ..change.plan(pass) }
 }
 
 impl Pass {

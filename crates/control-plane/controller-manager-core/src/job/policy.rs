@@ -22,21 +22,30 @@ pub(super) enum Verdict {
 
 /// Applies the pod failure policy to a failed pod.
 pub(super) fn failure(job: &Job, pod: &Pod) -> Verdict {
-    let policy = job.spec.as_ref().and_then(|spec| spec.pod_failure_policy.as_ref());
-    let Some(policy) = policy else { return Verdict::Count };
-    if pods::phase(pod) != "Failed" {
-        return Verdict::Count;
-    }
-    for (number, rule) in policy.rules.iter().enumerate() {
-        let Some(why) = matched(rule, pod) else { continue };
-        return match rule.action.as_str() {
+    matching(job, pod).unwrap_or(Verdict::Count)
+}
+
+/// The action of the rule that a pod matches, if any.
+pub(super) fn action(job: &Job, pod: &Pod) -> Option<&'static str> {
+    Some(match matching(job, pod)? {
+        Verdict::Count => "Count",
+        Verdict::Ignore => "Ignore",
+        Verdict::FailIndex => "FailIndex",
+        Verdict::FailJob(_) => "FailJob",
+    })
+}
+
+fn matching(job: &Job, pod: &Pod) -> Option<Verdict> {
+    let policy = job.spec.as_ref()?.pod_failure_policy.as_ref().filter(|_| pods::phase(pod) == "Failed")?;
+    policy.rules.iter().enumerate().find_map(|(number, rule)| {
+        let why = matched(rule, pod)?;
+        Some(match rule.action.as_str() {
             "Ignore" => Verdict::Ignore,
             "FailIndex" => Verdict::FailIndex,
             "FailJob" => Verdict::FailJob(format!("{why} matching FailJob rule at index {number}")),
             _ => Verdict::Count,
-        };
-    }
-    Verdict::Count
+        })
+    })
 }
 
 fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {

@@ -17,6 +17,7 @@ struct World {
     made: usize,
     backoff: Backoff,
     log: String,
+    observations: Vec<Observation>,
 }
 
 fn world(spec: Value) -> World {
@@ -37,11 +38,13 @@ fn world(spec: Value) -> World {
         made: 0,
         backoff: Backoff::default(),
         log: String::new(),
+        observations: Vec::new(),
     }
 }
 
 impl World {
     fn apply(&mut self, plan: Plan) {
+        self.observations.extend(plan.observations.iter().cloned());
         let mut outcome = Outcome::default();
         let actions: Vec<_> = plan.actions().cloned().collect();
         for step in &plan.steps {
@@ -359,4 +362,36 @@ fn a_pod_that_somebody_else_deletes_fails_and_delays_the_job() {
     w.pass(10);
     w.settle();
     assert_eq!(w.pods.len(), 1);
+}
+
+#[test]
+fn each_pod_and_the_end_of_the_job_are_observed_once() {
+    let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
+    let policy = json!({"rules": [rule("Ignore", 2), rule("FailJob", 3)]});
+    let mut w =
+        world(json!({"completions": 2, "podFailurePolicy": policy, "podReplacementPolicy": "Failed"}));
+    w.settle();
+    for (pod, phase, exit) in
+        [("j-0", "Failed", 1), ("j-1", "Failed", 2), ("j-2", "Succeeded", 0), ("j-3", "Failed", 3)]
+    {
+        w.end(pod, phase, exit);
+        w.settle();
+        w.pass(600);
+        w.settle();
+    }
+    let sync = |action| Observation::JobSync { indexed: false, action };
+    assert_eq!(w.observations[..2], [sync(JobAction::PodsCreated), sync(JobAction::Tracking)]);
+    w.observations.retain(|observation| !matches!(observation, Observation::JobSync { .. }));
+    let pods = |succeeded, failed| Observation::JobPodsFinished { indexed: false, succeeded, failed };
+    assert_eq!(
+        w.observations,
+        [
+            pods(0, 1),
+            Observation::PodFailureHandled("Ignore"),
+            pods(1, 0),
+            Observation::PodFailureHandled("FailJob"),
+            Observation::JobFinished { indexed: false, succeeded: false, reason: "PodFailurePolicy" },
+            pods(0, 1),
+        ]
+    );
 }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::policy::{self, Verdict};
 use super::{Pass, TRACKING, is_tracked, new_condition};
 use crate::meta::{Meta, reference};
-use crate::plan::{Action, Event, Outcome, PatchKind, Plan, Step, Target, Tolerate};
+use crate::plan::{Action, Event, Observation, Outcome, PatchKind, Plan, Step, Target, Tolerate};
 use crate::pods;
 
 /// The most finished pods added to the status in one pass, so that it stays small.
@@ -54,6 +54,17 @@ fn settle(status: &mut JobStatus, remembered: &BTreeSet<String>) {
     }
 }
 
+/// How the counters increased from one status to the next, if they did.
+fn pods_finished(indexed: bool, before: &Job, after: &Job) -> Option<Observation> {
+    let increase = |counter: fn(&JobStatus) -> Option<i32>| {
+        let count = |job: &Job| job.status.as_ref().and_then(counter).unwrap_or(0);
+        // Scaling an Indexed Job down can lower its counter.
+        u32::try_from(count(after).saturating_sub(count(before))).unwrap_or(0)
+    };
+    let (succeeded, failed) = (increase(|status| status.succeeded), increase(|status| status.failed));
+    (succeeded > 0 || failed > 0).then_some(Observation::JobPodsFinished { indexed, succeeded, failed })
+}
+
 impl Pass {
     /// Records finished pods in the status, and then removes their finalizers.
     pub(super) fn track(mut self, active: i32, removed: i32) -> Plan {
@@ -90,6 +101,9 @@ impl Pass {
         if !release.is_empty() {
             plan.steps.push(Step::All(release.iter().map(|pod| remove_finalizer(pod)).collect()));
         }
+        let indexed = self.is_indexed();
+        let mut observations = self.handled_failures(&release);
+        observations.extend(pods_finished(indexed, &self.original, &self.job));
         let (job, now) = (self.job, self.now);
         plan.then = Some(Box::new(move |outcome: &Outcome| {
             let mut results = outcome.results.iter();
@@ -112,9 +126,18 @@ impl Pass {
                 .map(|(uid, _)| uid)
                 .collect();
             let left = with_finalizer.iter().filter(|uid| !gone.contains(uid)).cloned().collect();
-            last_write(latest, &left, finish.filter(|_| complete), active, now)
+            Plan {
+                observations,
+                ..last_write(latest, indexed, &left, finish.filter(|_| complete), active, now)
+            }
         }));
         plan
+    }
+
+    /// The pod failure policy's actions for the pods that are released, unless an earlier pass recorded them.
+    fn handled_failures(&self, release: &[Arc<Pod>]) -> Vec<Observation> {
+        let new = release.iter().filter(|pod| self.is_new_end(pod, &self.uncounted_failed));
+        new.filter_map(|pod| policy::action(&self.job, pod)).map(Observation::PodFailureHandled).collect()
     }
 
     /// Adds finished pods to the status. Returns the pods to release, and whether all were added.
@@ -211,12 +234,12 @@ impl<T> OkOrGone for Result<&T, &crate::plan::ApiError> {
 /// count or wait for.
 fn last_write(
     mut job: Job,
+    indexed: bool,
     left: &BTreeSet<String>,
     finish: Option<JobCondition>,
     active: i32,
     now: jiff::Timestamp,
 ) -> Plan {
-    let mut plan = Plan::nothing();
     let before = job.clone();
     let about = reference(&job);
     let has_work = job.spec.as_ref().is_some_and(|spec| spec.completions != Some(0));
@@ -226,7 +249,7 @@ fn last_write(
     let lists = uncounted(status);
     let counted = lists.succeeded.is_none() && lists.failed.is_none();
     let quiet = status.terminating.unwrap_or(0) == 0 && active == 0;
-    let mut events = Vec::new();
+    let (mut events, mut observations) = (Vec::new(), Vec::new());
     if let Some(finish) = finish.filter(|_| counted && quiet) {
         if has_work {
             // Suspension clears the start time, and a finished Job without one is invalid.
@@ -239,19 +262,24 @@ fn last_write(
                 events.push(Event::warning(about.clone(), "TooManySucceededPods", text));
             }
             events.push(Event::normal(about, "Completed", "Job completed"));
+            let by_policy = finish.reason.as_deref() == Some("SuccessPolicy");
+            let reason = if by_policy { "SuccessPolicy" } else { "CompletionsReached" };
+            observations.push(Observation::JobFinished { indexed, succeeded: true, reason });
         } else {
             let message = finish.message.clone().unwrap_or_default();
             let reason = fixed_reason(finish.reason.as_deref().unwrap_or_default());
             events.push(Event::warning(about, reason, message));
+            observations.push(Observation::JobFinished { indexed, succeeded: false, reason });
         }
         status.conditions.get_or_insert_default().push(finish);
     }
-    if job != before {
-        let mut action = Action::update_status(&job);
-        action.on_ok = events;
-        plan.push(action);
+    if job == before {
+        return Plan::nothing();
     }
-    plan
+    let mut action = Action::update_status(&job);
+    action.on_ok = events;
+    observations.extend(pods_finished(indexed, &before, &job));
+    Plan::observing(action, observations)
 }
 
 /// Maps a failure reason to one of the few known constants.

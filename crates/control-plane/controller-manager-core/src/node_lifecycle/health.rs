@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition};
 use super::taints::{self, NOT_READY, UNREACHABLE, condition_status};
 use super::zones::{Limiter, ZoneState, state};
 use crate::meta::{Meta, reference, time};
-use crate::plan::{Action, Event, Outcome, PatchKind, Plan, Step, Target, Tolerate};
+use crate::plan::{Action, Event, Observation, Outcome, PatchKind, Plan, Step, Target, Tolerate};
 use crate::pods;
 
 const WATCHED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
@@ -68,12 +68,16 @@ pub struct Sources<'a> {
     pub pods: &'a dyn Fn(&str) -> Vec<Arc<Pod>>,
 }
 
+/// The numbers of ready and of unready nodes, by zone.
+pub type ZoneCounts = BTreeMap<String, (usize, usize)>;
+
 /// Watches all nodes over time.
 #[derive(Debug)]
 pub struct Monitor {
     settings: Settings,
     nodes: BTreeMap<String, Health>,
     zones: BTreeMap<String, Limiter>,
+    counts: ZoneCounts,
     all_down: bool,
 }
 
@@ -87,16 +91,26 @@ fn renewed(lease: &Lease) -> Option<Timestamp> {
     lease.spec.as_ref()?.renew_time.as_ref().map(|time| time.0)
 }
 
+/// The zone as upstream's metrics label it.
 fn zone(node: &Node) -> String {
     let label =
         |keys: [&str; 2]| keys.iter().find_map(|key| node.labels().get(*key)).map_or("", String::as_str);
-    format!("{}:\0:{}", label(REGION), label(ZONE))
+    match (label(REGION), label(ZONE)) {
+        ("", "") => String::new(),
+        (region, zone) => format!("{region}:\0:{zone}"),
+    }
 }
 
 impl Monitor {
     /// Creates a monitor with no nodes.
     pub fn new(settings: Settings) -> Self {
-        Self { settings, nodes: BTreeMap::new(), zones: BTreeMap::new(), all_down: false }
+        Self {
+            settings,
+            nodes: BTreeMap::new(),
+            zones: BTreeMap::new(),
+            counts: ZoneCounts::new(),
+            all_down: false,
+        }
     }
 
     /// Checks all nodes once, and returns the plans with their node names.
@@ -107,7 +121,7 @@ impl Monitor {
         now: Timestamp,
     ) -> Vec<(String, Plan)> {
         let mut plans = self.arrivals_and_departures(nodes, now);
-        let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
+        let mut counts = ZoneCounts::new();
         for node in nodes {
             let (plan, ready) = self.look(node, sources, now);
             let count = counts.entry(zone(node)).or_default();
@@ -122,7 +136,13 @@ impl Monitor {
         if !self.all_down {
             self.taint(nodes, &mut plans, now);
         }
+        self.counts = counts;
         plans
+    }
+
+    /// The zones as of the last pass.
+    pub fn zones(&self) -> &ZoneCounts {
+        &self.counts
     }
 
     /// Records that a plan for this node failed, so that the next pass marks its pods again.
@@ -245,7 +265,7 @@ impl Monitor {
     /// partitioned, and nothing is evicted.
     fn set_rates(
         &mut self,
-        counts: &BTreeMap<String, (usize, usize)>,
+        counts: &ZoneCounts,
         nodes: &[Arc<Node>],
         plans: &mut Vec<(String, Plan)>,
         now: Timestamp,
@@ -300,6 +320,7 @@ impl Monitor {
             }
             health.pending = None;
             health.granted = true;
+            let evicted = Vec::from_iter((!swap).then(|| Observation::NodeEvicted(zone(node))));
             let writes_node = |(name, plan): &&mut (String, Plan)| {
                 name == node.name() && plan.actions().any(|a| a.write.target().resource.plural == "nodes")
             };
@@ -307,26 +328,23 @@ impl Monitor {
                 // The taint patch is based on the node that the status update returns.
                 let first = plan.then.take();
                 plan.then = Some(Box::new(move |outcome| {
-                    let taint = then_taint(outcome, key, now);
+                    let taint = then_taint(outcome, key, evicted, now);
                     let mut next = first.map_or_else(Plan::nothing, |first| first(outcome));
                     next.then = Some(Box::new(move |_| taint));
                     next
                 }));
             } else if let Some(action) = taints::set_no_execute(node, key, now) {
-                let mut plan = Plan::nothing();
-                plan.push(action);
-                plans.push((node.name().to_owned(), plan));
+                plans.push((node.name().to_owned(), Plan::observing(action, evicted)));
             }
         }
     }
 }
 
-fn then_taint(outcome: &Outcome, key: &'static str, now: Timestamp) -> Plan {
-    let mut plan = Plan::nothing();
+fn then_taint(outcome: &Outcome, key: &'static str, evicted: Vec<Observation>, now: Timestamp) -> Plan {
     let node = outcome.results.first().and_then(|result| result.as_ref().ok());
     let node = node.and_then(|value| typed::<Node>(value).ok());
-    plan.steps.extend(node.and_then(|node| taints::set_no_execute(&node, key, now)).map(Step::One));
-    plan
+    let taint = node.and_then(|node| taints::set_no_execute(&node, key, now));
+    taint.map_or_else(Plan::nothing, |action| Plan::observing(action, evicted))
 }
 
 /// Marks the conditions of an unresponsive node as Unknown.

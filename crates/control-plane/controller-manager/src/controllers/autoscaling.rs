@@ -2,8 +2,10 @@
 //!
 //! Each HPA is reconciled periodically, and immediately when its spec changes. Without HPAs, no metrics are queried.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use isopod_api::Value;
@@ -24,7 +26,7 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::discovery::Mapper;
 use crate::executor::{Executor, SyncResult, Unobserved};
-use crate::request;
+use crate::{metrics, request};
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let autoscalers = context.informers.get::<HorizontalPodAutoscaler>();
@@ -90,12 +92,17 @@ impl HpaController {
             self.past.lock().remove(key);
             return SyncResult::default();
         };
+        let started = Instant::now();
         let mut memory = std::mem::take(&mut self.past.lock().entry(key.clone()).or_default().memory);
         let (decision, target) = match self.scale(&autoscaler, executor).await {
             Ok((target, scale)) => {
-                let seen = self.look(key, &autoscaler, &scale, executor).await;
+                let (seen, query_times) = self.look(key, &autoscaler, &scale, executor).await;
                 let now = self.context.now();
                 let decision = Decision::new(&autoscaler, &scale, &seen, &mut memory, &self.settings, now);
+                let specs = autoscaler.spec.metrics.iter().flatten();
+                for ((spec, proposal), took) in specs.zip(&decision.proposals).zip(query_times) {
+                    metrics::autoscaling::computed(&spec.type_, *proposal, took);
+                }
                 (decision, Some((target, scale)))
             }
             Err(error) => {
@@ -110,13 +117,17 @@ impl HpaController {
             }
             _ => None,
         };
+        let rescaled = decision.rescale.as_ref().filter(|_| failure.is_none());
+        let direction = rescaled.map_or(Ordering::Equal, |change| change.to.cmp(&change.from));
+        let failed = decision.has_failed() || failure.is_some();
         let plan = decision.conclude(failure.as_deref(), &mut memory);
         if let Some(past) = self.past.lock().get_mut(key) {
             past.memory = memory;
         }
-        executor.run(plan, &Unobserved).await;
+        let status = executor.run(plan, &Unobserved).await;
+        metrics::autoscaling::reconciled(direction, failed || status.failure.is_some(), started.elapsed());
         // Failures are reported as events; the next pass retries.
-        SyncResult { requeue_after: Some(self.settings.sync_period), failure: None }
+        SyncResult { requeue_after: Some(self.settings.sync_period), ..SyncResult::default() }
     }
 
     /// Reads the scale of the HPA's target, and returns it with the target.
@@ -148,30 +159,32 @@ impl HpaController {
         }
     }
 
-    /// Gathers the pods, conflicting HPAs and metrics, if the pass needs them.
+    /// Gathers the pods, conflicting HPAs and metrics, if the pass needs them. Also returns how long each query took.
     async fn look(
         &self,
         key: &ObjectKey,
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
         executor: &Executor,
-    ) -> ObservedMetrics {
-        let Ok(selector) = selection(scale) else { return ObservedMetrics::default() };
+    ) -> (ObservedMetrics, Vec<Duration>) {
+        let Ok(selector) = selection(scale) else { return Default::default() };
         if !wants_metrics(autoscaler, scale) {
-            return ObservedMetrics::default();
+            return Default::default();
         }
         let namespace = autoscaler.namespace();
         let mut pods = self.pods.store().list_namespace(namespace);
         pods.retain(|pod| selector.matches(pod.labels()));
         let rivals = self.rivals(key, &selector, &pods);
-        let mut answers = Vec::new();
+        let (mut answers, mut query_times) = (Vec::new(), Vec::new());
         for metric in autoscaler.spec.metrics.iter().flatten() {
+            let started = Instant::now();
             answers.push(match MetricsQuery::of(metric) {
                 Some(question) => self.ask(question, namespace, &selector, executor).await,
                 None => Err(MetricsError::UnknownSource),
             });
+            query_times.push(started.elapsed());
         }
-        ObservedMetrics { pods, rivals, answers }
+        (ObservedMetrics { pods, rivals, answers }, query_times)
     }
 
     /// Other HPAs that select any of the same pods.

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
+use crate::metrics::endpoint_slices::ServiceGauges;
 
 /// Index of pods by `namespace/label=value`.
 const BY_LABEL: &str = "label";
@@ -184,9 +185,11 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
     let (slices, nodes) = (slices.store(), nodes.store());
     // The Services that had Topology Aware Routing at their last pass.
     let topology_aware: Mutex<HashSet<ObjectKey>> = Mutex::default();
+    let gauges = Mutex::new(ServiceGauges::default());
     Some(control.run(move |key, settled| {
         let Some(service) = services.get(key) else {
             topology_aware.lock().remove(key);
+            gauges.lock().remove(key);
             return Plan::nothing();
         };
         if !settled {
@@ -209,7 +212,10 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
         } else {
             (zones::Shares::new(), topology_aware.lock().remove(key))
         };
-        endpointslice::reconcile(&service, &View { pods, zones, slices, shares, was_topology_aware })
+        let plan =
+            endpointslice::reconcile(&service, &View { pods, zones, slices, shares, was_topology_aware });
+        gauges.lock().set(key, &service, &plan);
+        plan
     }))
 }
 

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::replicaset::{candidates, index_owners};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running, owner_key};
+use crate::metrics;
 
 /// Upstream's back-off after a failed request, so that a Job resumes soon after a quota or a webhook lets it.
 const API_BACKOFF: Exponential = Exponential::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -57,6 +58,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let released: Arc<Mutex<HashSet<String>>> = Arc::default();
     let seen = released.clone();
     control.on(&pods, move |_, change| {
+        metrics::jobs::pod_changed(change);
         let pod = change.object();
         if matches!(change, Change::Deleted(_)) || !is_tracked(pod) {
             seen.lock().remove(pod.uid());

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use isopod_client::{Change, ObjectKey};
@@ -23,6 +23,7 @@ use crate::Config;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, Unobserved};
+use crate::metrics::{self, nodes::ZoneGauges};
 
 /// Service account of all node controllers.
 const ACCOUNT: &str = "node-controller";
@@ -143,6 +144,7 @@ async fn monitor(context: Context) {
         large_zone: config.large_cluster_size_threshold,
         unhealthy_threshold: config.unhealthy_zone_threshold,
     });
+    let mut gauges = ZoneGauges::default();
     let mut ticks = tokio::time::interval(config.node_monitor_period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -155,12 +157,19 @@ async fn monitor(context: Context) {
             let on_node = |name: &str| pods.by_index(BY_NODE, name);
             state.pass(&nodes.list(), &Sources { lease: &lease, pods: &on_node }, context.now())
         };
+        gauges.set(state.zones());
         for batch in chunks(plans, NODES_IN_FLIGHT) {
             let runs: Vec<_> = batch
                 .into_iter()
                 .map(|(name, plan)| {
                     let executor = &executor;
-                    async move { executor.run(plan, &Unobserved).await.failure.map(|_| name) }.boxed()
+                    async move {
+                        let started = Instant::now();
+                        let finished = executor.run(plan, &Unobserved).await;
+                        metrics::observe("node_health", started.elapsed(), &finished);
+                        finished.failure.map(|_| name)
+                    }
+                    .boxed()
                 })
                 .collect();
             futures::future::join_all(runs).await.iter().flatten().for_each(|name| state.failed(name));

@@ -1,7 +1,5 @@
 //! Runs the SELinux warning controller, and keeps its metric. Keys are pods.
 
-use std::sync::LazyLock;
-
 use isopod_client::{ObjectKey, WorkQueue};
 use isopod_controller_manager_core::attach_detach::Volume as CsiVolume;
 use isopod_controller_manager_core::meta::Meta;
@@ -9,30 +7,11 @@ use isopod_controller_manager_core::selinux_warning::VolumeUsers;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use parking_lot::Mutex;
-use prometheus::{IntGaugeVec, Opts};
 
 use super::storage_protection::{BY_CLAIM, index_pods_by_claim};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-
-static CONFLICTS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let options = Opts::new(
-        "selinux_warning_controller_selinux_volume_conflict",
-        "1 for each pair of pods that use a volume with different SELinux labels or change policies.",
-    );
-    let labels = [
-        "property",
-        "pod1_namespace",
-        "pod1_name",
-        "pod1_value",
-        "pod2_namespace",
-        "pod2_name",
-        "pod2_value",
-    ];
-    let metric = IntGaugeVec::new(options, &labels).expect("constants are valid");
-    let _ = prometheus::register(Box::new(metric.clone()));
-    metric
-});
+use crate::metrics::SELINUX_CONFLICTS;
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let informers = &context.informers;
@@ -75,17 +54,17 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         (driver.spec.se_linux_mount == Some(true)).then(|| found.in_status())
     };
     // An earlier term as leader may have left conflicts that have ended since.
-    CONFLICTS.reset();
+    SELINUX_CONFLICTS.reset();
     let users = Mutex::new(VolumeUsers::default());
     Some(control.run(move |key, _| {
         // Held until the metric is updated, because both pods of a conflict may change at once.
         let mut users = users.lock();
         let changes = users.reconcile(key.as_str(), pods.get(key).as_deref(), &labelled);
         for labels in &changes.resolved {
-            let _ = CONFLICTS.remove_label_values(&labels.each_ref().map(String::as_str));
+            let _ = SELINUX_CONFLICTS.remove_label_values(&labels.each_ref().map(String::as_str));
         }
         for labels in &changes.found {
-            CONFLICTS.with_label_values(&labels.each_ref().map(String::as_str)).set(1);
+            SELINUX_CONFLICTS.with_label_values(&labels.each_ref().map(String::as_str)).set(1);
         }
         changes.plan
     }))
