@@ -5,6 +5,9 @@ import { credentials } from './session.js';
 /** The API server, also when a proxy serves it under another path. */
 const ROOT = new URL('../../', import.meta.url);
 
+/** The media type of a list with metadata only. */
+export const METADATA = 'application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json';
+
 /** An answer that says no, in the server's own words. */
 export class Failure extends Error {
   constructor(status, code = status.code) {

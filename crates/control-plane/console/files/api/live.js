@@ -17,7 +17,7 @@ const RETRY_MAX = 30_000;
  * Whether many requests share a connection. Of others a browser opens six at most, and watches would use them up: then the
  * list is asked for again and again.
  */
-const isMultiplexed = () =>
+export const isMultiplexed = () =>
   /^h[23]/.test(performance.getEntriesByType('navigation')[0]?.nextHopProtocol ?? '');
 
 /** The lines of a body as they come, each a JSON document. */
@@ -155,7 +155,8 @@ export class Live extends EventTarget {
 const shared = new Map();
 
 /** The live list of a resource, shared by all who look at the same, until the last of their signals. */
-export function live(resource, options, signal) {
+export function live(resource, { namespace = '', labels = '', fields = '', whole = false }, signal) {
+  const options = { namespace, labels, fields, whole };
   const key = JSON.stringify([resource.id, resource.version, options]);
   const entry = shared.get(key) ?? { list: new Live(resource, options), users: 0 };
   shared.set(key, entry);
@@ -173,4 +174,27 @@ export function live(resource, options, signal) {
     else entry.timer = setTimeout(end, LINGER);
   }, { once: true });
   return entry.list;
+}
+
+/**
+ * Reads a few objects of a list that has only their metadata. The returned function takes metadata and gives the objects as far
+ * as they are known; it reads those that are new or have changed, and calls `arrived` after each.
+ */
+export function wholeObjects(resource, arrived, signal) {
+  let known = new Map();
+  const read = async (entry, { namespace, name, resourceVersion }) => {
+    Object.assign(entry, { resourceVersion, busy: true });
+    // An object that cannot be read is tried again when it changes.
+    entry.object = await json(pathOf(resource, namespace, name), { signal }).catch(() => entry.object);
+    entry.busy = false;
+    arrived();
+  };
+  return (wanted) => {
+    known = new Map(wanted.map(({ uid }) => [uid, known.get(uid) ?? {}]));
+    return wanted.map((metadata) => {
+      const entry = known.get(metadata.uid);
+      if (!entry.busy && entry.resourceVersion !== metadata.resourceVersion) read(entry, metadata);
+      return entry.object;
+    });
+  };
 }

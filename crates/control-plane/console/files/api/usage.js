@@ -1,4 +1,7 @@
-// What nodes and pods use, sampled while somebody looks. The API tells of now alone, so the past is kept here.
+// CPU and memory usage of nodes and pods. The API has only current values, so the history is kept here.
+//
+// Nothing is sampled unless a page shows it in a visible tab. A list's samples also go into the history of each of its
+// items, so a pod that was opened from the list has a chart already.
 
 import { quantity } from '../ui/format.js';
 import { json, pause } from './http.js';
@@ -6,49 +9,97 @@ import { json, pause } from './http.js';
 const GROUP = '/apis/metrics.k8s.io/v1beta1';
 /** Milliseconds between samples; the server refreshes them at most every ten seconds. */
 const EVERY = 10_000;
-/** Samples kept of each: half an hour. */
-const KEPT = 180;
+/** Milliseconds that samples are kept. */
+const KEPT = 30 * 60_000;
+/** The longest list whose items get histories, and that is sampled at the full rate. */
+const ITEMS_MAX = 1000;
+/** The cluster's history survives a reload. It has no names, so other pages of this origin learn none. */
+const CLUSTER = { id: 'nodes', storage: 'isopod.usage' };
 
-const histories = new Map();
+const histories = new Map([[CLUSTER.id, JSON.parse(sessionStorage.getItem(CLUSTER.storage) ?? '[]')]]);
 
-const sum = (parts) => parts.reduce(
-  (all, { usage }) => ({ cpu: all.cpu + quantity(usage.cpu), memory: all.memory + quantity(usage.memory) }),
-  { cpu: 0, memory: 0 },
-);
+const sum = (parts) => parts.reduce((all, { cpu, memory }) => ({ cpu: all.cpu + cpu, memory: all.memory + memory }), { cpu: 0, memory: 0 });
 
-/** One item of the API: `{ key, cpu, memory }`. */
+/** The path of a node's or pod's usage, which is also its key in `items`. */
+export const usagePath = ({ namespace, name }) => (namespace ? `namespaces/${namespace}/pods/${name}` : `nodes/${name}`);
+
 function read(item) {
-  const { namespace, name } = item.metadata;
-  return { key: namespace ? `${namespace}/${name}` : name, ...sum(item.containers ?? [item]) };
+  const parts = (item.containers ?? [item]).map(({ usage }) => ({ cpu: quantity(usage.cpu), memory: quantity(usage.memory) }));
+  return [usagePath(item.metadata), { time: Date.parse(item.timestamp), ...sum(parts) }];
 }
 
-function remember(path, sample) {
-  const history = histories.get(path) ?? [];
-  if (history.at(-1)?.stamp !== sample.stamp) history.push(sample);
-  histories.set(path, history.slice(-KEPT));
+function remember(id, sample) {
+  const earlier = (histories.get(id) ?? []).filter(({ time }) => time < sample.time && time > sample.time - KEPT);
+  histories.set(id, [...earlier, sample]);
+  if (id === CLUSTER.id) sessionStorage.setItem(CLUSTER.storage, JSON.stringify(histories.get(id)));
 }
 
-/**
- * Calls back with `{ items, history, failure }` now and at every new sample, until `signal`. `items` is a map of what each
- * node or pod uses, `history` their sums over time.
- */
-export async function follow(path, callback, signal) {
-  while (!signal.aborted) {
-    try {
-      const answer = await json(`${GROUP}/${path}`, { signal });
-      const items = new Map((answer.items ?? [answer]).map(read).map((item) => [item.key, item]));
-      const total = { time: Date.now(), stamp: answer.items?.[0]?.timestamp ?? answer.timestamp, cpu: 0, memory: 0 };
-      for (const { cpu, memory } of items.values()) {
-        total.cpu += cpu;
-        total.memory += memory;
+function record(id, items) {
+  if (items.size === 0) return;
+  const samples = [...items.values()];
+  const time = samples.reduce((latest, sample) => Math.max(latest, sample.time), 0);
+  for (const [key, history] of histories) if (!(history.at(-1)?.time > time - KEPT)) histories.delete(key);
+  remember(id, { time, ...sum(samples) });
+  if (items.size <= ITEMS_MAX) items.forEach((sample, key) => remember(key, sample));
+}
+
+const visible = (signal) => new Promise((done) => {
+  if (document.hidden) document.addEventListener('visibilitychange', done, { once: true, signal });
+  else done();
+});
+
+/** One request at a time for all who follow the same. */
+class Sampler extends EventTarget {
+  users = 0;
+  stop = new AbortController();
+
+  constructor(id, path, query) {
+    super();
+    this.state = { items: new Map(), history: histories.get(id) ?? [], pending: true };
+    this.#run(id, path, query, this.stop.signal);
+  }
+
+  async #run(id, path, query, signal) {
+    while (!signal.aborted) {
+      let items = new Map();
+      let failure;
+      try {
+        const answer = await json(`${GROUP}/${path}`, { query, signal });
+        items = new Map((answer.items ?? [answer]).map(read));
+        record(id, items);
+      } catch (error) {
+        failure = error;
       }
-      remember(path, total);
-      callback({ items, history: histories.get(path) });
-    } catch (failure) {
-      if (signal.aborted) return;
-      callback({ items: new Map(), history: histories.get(path) ?? [], failure });
-      if (failure.code === 403) return;
+      this.state = { items, history: histories.get(id) ?? [], failure };
+      this.dispatchEvent(new Event('change'));
+      if (failure?.code === 403) return;
+      await pause(EVERY * Math.max(1, Math.sqrt(items.size / ITEMS_MAX)), signal);
+      await visible(signal);
     }
-    await pause(EVERY, signal);
   }
 }
+
+const samplers = new Map();
+
+/**
+ * Calls back with `{ items, history, pending, failure }` at once and at every new sample, until `signal`. `items` maps
+ * `usagePath` to `{ time, cpu, memory }`, and `history` has their sums over time. It is `pending` until the first response.
+ */
+export function follow({ path, labels = '', fields = '' }, callback, signal) {
+  if (signal.aborted) return;
+  const id = labels || fields ? `${path}?${labels}&${fields}` : path;
+  const sampler = samplers.get(id) ?? new Sampler(id, path, { labelSelector: labels, fieldSelector: fields });
+  samplers.set(id, sampler);
+  sampler.users += 1;
+  signal.addEventListener('abort', () => {
+    sampler.users -= 1;
+    if (sampler.users) return;
+    sampler.stop.abort();
+    samplers.delete(id);
+  }, { once: true });
+  sampler.addEventListener('change', () => callback(sampler.state), { signal });
+  callback(sampler.state);
+}
+
+/** What to follow for the pods of a namespace, or of all. */
+export const ofPods = ({ namespace, labels, fields }) => ({ path: namespace ? `namespaces/${namespace}/pods` : 'pods', labels, fields });

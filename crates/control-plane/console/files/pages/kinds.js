@@ -4,14 +4,17 @@
 
 import { resource } from '../api/discovery.js';
 import { live } from '../api/live.js';
-import { follow } from '../api/usage.js';
+import { selector } from '../api/selectors.js';
+import { ofPods, usagePath } from '../api/usage.js';
 import { rollout } from '../api/workloads.js';
-import { chart } from '../ui/chart.js';
+import { topology } from '../topology/view.js';
+import { usageCharts } from '../ui/chart.js';
 import { h, put } from '../ui/dom.js';
-import { bytes, cores, quantity } from '../ui/format.js';
+import { age, quantity } from '../ui/format.js';
 import { badge, failure, later, meter, section, table } from '../ui/parts.js';
 import { resourceTable } from '../ui/resource-table.js';
 import { toObject } from '../ui/router.js';
+import { data } from './data.js';
 import { containerCard, containersOf } from './pod.js';
 
 /** A pod can run and yet do nothing for anybody. */
@@ -20,42 +23,35 @@ function phase({ phase: word = 'Pending', conditions = [] }) {
   return word === 'Running' && !isReady ? badge('Running, not ready', 'wait') : badge(word);
 }
 
-const toNode = (name) => name && h('a', { href: toObject('nodes', '', name) }, name);
+const link = (id, namespace, name) => name && h('a', { href: toObject(id, namespace, name) }, name);
+const toNode = (name) => link('nodes', '', name);
 
-/** A selector of the API as one of a query. */
-function selector({ matchLabels = {}, matchExpressions = [] } = {}) {
-  const words = { In: 'in', NotIn: 'notin' };
-  return [
-    ...Object.entries(matchLabels).map((pair) => pair.join('=')),
-    ...matchExpressions.map(({ key, operator, values }) =>
-      (operator in words ? `${key} ${words[operator]} (${values.join(',')})` : `${operator === 'Exists' ? '' : '!'}${key}`)),
-  ].join(',');
+/** The charts of a source, with meters against `bound(object, 'cpu' | 'memory')`. */
+function charts(source, bound, { current, onChange }, signal) {
+  const { element, draw } = usageCharts(source, (name) => bound(current(), name), signal);
+  onChange(draw);
+  return element;
 }
 
-/** What is used over time; `limits` gives the most there can be, by the object as it is. */
-function plots(path, limits, { current }, signal) {
-  const place = h('div.charts');
-  follow(path, ({ history, failure: error }) => {
-    if (error && history.length === 0) {
-      // A pod that does not run uses nothing.
-      put(place, error.code === 404 ? undefined : h('p.quiet', error.message));
-      return;
-    }
-    const most = limits(current());
-    const series = (name) => history.map((sample) => ({ time: sample.time, value: sample[name] }));
-    put(place, chart({ title: 'CPU', points: series('cpu'), format: cores, limit: quantity(most.cpu) }),
-      chart({ title: 'Memory', points: series('memory'), format: bytes, limit: quantity(most.memory) }));
-  }, signal);
-  return place;
+/** The limit of some pods with this spec, or their request if a container has no limit. */
+function podBound(spec, name, pods = 1) {
+  const running = [...spec.containers, ...(spec.initContainers ?? []).filter(({ restartPolicy }) => restartPolicy === 'Always')];
+  const amounts = (field) => (spec.resources?.[field]?.[name] ? [spec] : running).map(({ resources }) => quantity(resources?.[field]?.[name]));
+  const field = amounts('limits').every(Boolean) ? 'limits' : 'requests';
+  return { value: pods * amounts(field).reduce((total, part) => total + part, 0), name: field === 'limits' ? 'limit' : 'requested' };
 }
 
-/** What all containers together may use; nothing if one of them has no limit. */
-function podLimits({ spec }) {
-  const sum = (name) => {
-    const all = spec.containers.map(({ resources }) => resources?.limits?.[name]);
-    return all.every(Boolean) ? all.reduce((total, part) => total + quantity(part), 0) : 0;
-  };
-  return { cpu: sum('cpu'), memory: sum('memory') };
+/** The top of a page: what is wrong, what is used, and how it all connects. */
+function glance(context, signal, usage) {
+  const { findings, picture } = topology(context, signal);
+  return [findings, usage, picture];
+}
+
+function workloadGlance(context, signal) {
+  const source = ofPods({ namespace: context.namespace, labels: selector(context.current().spec.selector) });
+  const bound = ({ spec, status = {} }, name) =>
+    spec.template && podBound(spec.template.spec, name, status.replicas ?? status.currentNumberScheduled ?? status.active ?? 0);
+  return glance(context, signal, charts(source, bound, context, signal));
 }
 
 const podsOf = (options) => section('Pods', later(async () => {
@@ -74,6 +70,7 @@ const workload = {
       ['Selector', selector(spec.selector)], ['Strategy', strategy?.type],
     ];
   },
+  above: workloadGlance,
   below: ({ current, namespace }, signal) => podsOf({ namespace, labels: selector(current().spec.selector), signal }),
 };
 
@@ -91,10 +88,18 @@ function endpoints({ namespace, name }, signal) {
         const state = conditions.terminating ? 'Terminating' : conditions.ready === false ? 'Not ready' : 'Ready';
         return [endpoint.addresses.join(', '), ports, badge(state, state === 'Ready' ? 'good' : 'wait'), pod, toNode(endpoint.nodeName) ?? ''];
       }));
-      return put(place, rows.length ? table(['Address', 'Ports', 'State', 'Pod', 'Node'], rows) : h('p.quiet', 'It leads nowhere: no pod has the labels that it selects.'));
+      return put(place, rows.length ? table(['Address', 'Ports', 'State', 'Pod', 'Node'], rows) : h('p.quiet', 'None.'));
     }, signal);
   }, (error) => put(place, failure(error)));
   return section('Endpoints', place);
+}
+
+function ingressRules({ metadata, spec }) {
+  const row = (host, path, { service, resource: other }) =>
+    [host, path, link('services', metadata.namespace, service?.name) ?? `${other.kind} ${other.name}`, String(service?.port?.name ?? service?.port?.number ?? '')];
+  const rows = (spec.rules ?? []).flatMap(({ host = '*', http }) => (http?.paths ?? []).map(({ path = '/', backend }) => row(host, path, backend)));
+  if (spec.defaultBackend) rows.push(row('*', 'default', spec.defaultBackend));
+  return section('Rules', table(['Host', 'Path', 'Service', 'Port'], rows));
 }
 
 export const KINDS = {
@@ -105,15 +110,39 @@ export const KINDS = {
       ['Service account', spec.serviceAccountName], ['Quality of service', status.qosClass],
     ],
     parts: (pod) => section('Containers', h('div.containers', containersOf(pod).map((container) => containerCard(pod, container)))),
-    below: (context, signal) => section('Use', plots(`namespaces/${context.namespace}/pods/${context.name}`, podLimits, context, signal)),
+    above: (context, signal) =>
+      glance(context, signal, charts({ path: usagePath(context) }, ({ spec }, name) => podBound(spec, name), context, signal)),
   },
   'deployments.apps': workload,
   'statefulsets.apps': workload,
   'daemonsets.apps': workload,
-  'replicasets.apps': { below: workload.below },
+  'replicasets.apps': { above: workloadGlance, below: workload.below },
   'jobs.batch': {
     facts: ({ spec, status = {} }) => [['Succeeded', `${status.succeeded ?? 0} of ${spec.completions ?? 1}`], ['Failed', status.failed], ['Active', status.active]],
+    above: workloadGlance,
     below: workload.below,
+  },
+  'cronjobs.batch': {
+    facts: ({ spec, status = {} }) => [
+      ['Schedule', [spec.schedule, spec.timeZone, spec.suspend && 'suspended'].filter(Boolean).join(', ')],
+      ['Last run', status.lastScheduleTime && `${age(status.lastScheduleTime)} ago`], ['Last success', status.lastSuccessfulTime && `${age(status.lastSuccessfulTime)} ago`],
+    ],
+    above: glance,
+  },
+  configmaps: { parts: data },
+  secrets: { facts: ({ type }) => [['Type', type]], parts: data },
+  persistentvolumeclaims: {
+    facts: ({ spec, status = {} }) => [
+      ['Phase', badge(status.phase ?? 'Pending')], ['Size', status.capacity?.storage ?? spec.resources?.requests?.storage], ['Access modes', spec.accessModes?.join(', ')],
+      ['StorageClass', link('storageclasses.storage.k8s.io', '', spec.storageClassName)], ['Volume', link('persistentvolumes', '', spec.volumeName)],
+    ],
+  },
+  'ingresses.networking.k8s.io': {
+    facts: ({ spec, status }) => [
+      ['Class', spec.ingressClassName], ['Addresses', (status?.loadBalancer?.ingress ?? []).map(({ ip, hostname }) => ip ?? hostname).join(', ')],
+      ['TLS', (spec.tls ?? []).flatMap(({ hosts }) => hosts ?? []).join(', ')],
+    ],
+    parts: ingressRules,
   },
   services: {
     facts: ({ spec, status }) => [
@@ -121,6 +150,7 @@ export const KINDS = {
       ['Leads to', spec.externalName], ['Selector', selector({ matchLabels: spec.selector })],
       ['Ports', (spec.ports ?? []).map(({ name, port, protocol, targetPort, nodePort }) => `${name ? `${name} ` : ''}${port}/${protocol} → ${targetPort}${nodePort ? `, on nodes ${nodePort}` : ''}`).join('; ')],
     ],
+    above: glance,
     below: endpoints,
   },
   nodes: {
@@ -131,7 +161,8 @@ export const KINDS = {
       ['Kubelet', status.nodeInfo?.kubeletVersion], ['Runtime', status.nodeInfo?.containerRuntimeVersion],
       ['Taints', (spec.taints ?? []).map(({ key, value, effect }) => `${key}${value ? `=${value}` : ''}:${effect}`).join(', ')],
     ],
-    above: (context, signal) => plots(`nodes/${context.name}`, ({ status }) => status?.allocatable ?? {}, context, signal),
+    above: (context, signal) =>
+      charts({ path: usagePath(context) }, ({ status }, name) => ({ value: quantity(status?.allocatable?.[name]), name: 'allocatable' }), context, signal),
     below: ({ name }, signal) => podsOf({ fields: `spec.nodeName=${name}`, signal }),
   },
 };

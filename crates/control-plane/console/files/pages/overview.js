@@ -1,12 +1,13 @@
 // The cluster at a glance: what is there, what it uses, what needs somebody.
 
 import { resource } from '../api/discovery.js';
-import { live } from '../api/live.js';
+import { live, wholeObjects } from '../api/live.js';
 import { namespace } from '../api/session.js';
-import { follow } from '../api/usage.js';
-import { chart } from '../ui/chart.js';
+import { explainPod } from '../topology/explain.js';
+import { calmly } from '../ui/calm.js';
+import { usageCharts } from '../ui/chart.js';
 import { h, put } from '../ui/dom.js';
-import { age, bytes, cores, count, quantity, tone } from '../ui/format.js';
+import { age, count, quantity, tone } from '../ui/format.js';
 import { badge, empty, failure, section } from '../ui/parts.js';
 import { to, toObject } from '../ui/router.js';
 import { latest } from './events.js';
@@ -53,16 +54,18 @@ function nodeCard(nodes) {
     all.length > 0 && h(`span.${as}`, ready === all.length ? 'all ready' : `${all.length - ready} not ready`));
 }
 
-/** Pods that do not do what they should, the worst first. */
-function trouble(pods) {
+/** Pods that do not do what they should, the worst first, each with its cause. */
+function trouble(pods, whole) {
   if (pods.failure && pods.rows.size === 0) return failure(pods.failure, pods.failure.code === 403 && h('p.quiet', 'Choose a namespace above in which you have rights.'));
   const bad = [...pods.rows.values()].filter((row) => tone(statusOf(pods, row)) === 'bad');
   if (bad.length === 0) return pods.complete ? empty('Nothing fails') : h('p.quiet', 'Loading …');
   const restarts = pods.columns.findIndex(({ name }) => name === 'Restarts');
   bad.sort((a, b) => parseInt(b.cells[restarts], 10) - parseInt(a.cells[restarts], 10));
-  const items = bad.slice(0, NAMED).map((row) => {
+  const objects = whole(bad.slice(0, NAMED).map(({ object }) => object.metadata));
+  const items = bad.slice(0, NAMED).map((row, at) => {
+    const cause = objects[at] && explainPod(objects[at])?.cause.replace(/ \(\d+ restarts?\)/, '');
     const { namespace: space, name, creationTimestamp } = row.object.metadata;
-    return h('li', h('a', { href: toObject('pods', space, name) }, name), h('span.quiet', space), badge(statusOf(pods, row)),
+    return h('li', h('a', { href: toObject('pods', space, name) }, name), h('span.quiet', space), badge(statusOf(pods, row)), cause && h('span.message', cause),
       h('span.quiet', `${count(parseInt(row.cells[restarts], 10) || 0, 'restart')}, ${age(creationTimestamp)} old`));
   });
   return h('ul.rows', items, bad.length > NAMED && h('li', h('a', { href: to('list', 'pods') }, `and ${count(bad.length - NAMED, 'more', 'more')}`)));
@@ -73,33 +76,18 @@ export async function overview(_, signal) {
   const [podKind, nodeKind] = await Promise.all([resource('pods'), resource('nodes')]);
   const pods = live(podKind, { namespace: where }, signal);
   const nodes = live(nodeKind, { whole: true }, signal);
-  const [cards, charts, failing] = [h('div.cards'), h('div.charts'), h('div')];
-  let use;
-
-  const drawUse = () => {
-    if (!use) return;
-    if (use.failure && !use.history.length) {
-      put(charts, h('div.card', h('span.quiet', 'CPU and memory'), use.failure.message));
-      return;
-    }
-    const all = [...nodes.rows.values()].map(({ object }) => object.status?.allocatable ?? {});
-    const sum = (name) => all.reduce((total, part) => total + quantity(part[name]), 0);
-    const series = (name) => use.history.map((sample) => ({ time: sample.time, value: sample[name] }));
-    put(charts, chart({ title: 'CPU', points: series('cpu'), format: cores, limit: sum('cpu') }),
-      chart({ title: 'Memory', points: series('memory'), format: bytes, limit: sum('memory') }));
-  };
-  const draw = () => {
+  const [cards, failing] = [h('div.cards'), h('div')];
+  const allocatable = (name) => [...nodes.rows.values()].reduce((total, { object }) => total + quantity(object.status?.allocatable?.[name]), 0);
+  const charts = usageCharts({ path: 'nodes' }, (name) => ({ value: allocatable(name), name: 'allocatable' }), signal);
+  const draw = calmly(() => {
     put(cards, nodeCard(nodes), podCard(pods));
-    put(failing, trouble(pods));
-    drawUse();
-  };
+    put(failing, trouble(pods, whole));
+    charts.draw();
+  }, signal);
+  const whole = wholeObjects(podKind, draw, signal);
   pods.listen(draw, signal);
   nodes.listen(draw, signal);
-  follow('nodes', (found) => {
-    use = found;
-    drawUse();
-  }, signal);
   return h('div.page', h('header.title', h('h1', where ? `Namespace ${where}` : 'Cluster')),
-    h('div.glance', cards, charts), section('Failing pods', failing),
+    h('div.glance', cards, charts.element), section('Failing pods', failing),
     section('Latest warnings', latest({ namespace: where, fields: 'type=Warning', most: NAMED, named: true }, signal)));
 }

@@ -1,8 +1,10 @@
 // Columns of a resource: the server's own, with what only a browser can add, such as ages that go on.
 
+import { usagePath } from '../api/usage.js';
 import { rollout } from '../api/workloads.js';
+import { pressure } from './chart.js';
 import { h } from './dom.js';
-import { age } from './format.js';
+import { age, bytes, cores, percent, quantity } from './format.js';
 import { badge, meter } from './parts.js';
 
 /** Columns that hold a word about how an object is. */
@@ -24,7 +26,19 @@ const progress = {
 const ROLLS = new Set(['deployments.apps', 'statefulsets.apps', 'daemonsets.apps']);
 
 /** Whether rows need the whole object, and not its metadata alone. */
-export const needsObject = ({ id }) => ROLLS.has(id) || id === 'events';
+export const needsObject = ({ id }) => ROLLS.has(id) || id === 'events' || id === 'nodes';
+
+/** The column of `cpu` or `memory`, by the `items` of a usage sample. Nodes get a meter of what is allocatable. */
+function usageColumn(title, name, format, items) {
+  const used = ({ object }) => items.get(usagePath(object.metadata))?.[name];
+  const text = (row) => (used(row) === undefined ? '' : format(used(row)));
+  const cell = (row) => {
+    const most = quantity(row.object.status?.allocatable?.[name]);
+    if (!most || !text(row)) return text(row);
+    return h('span.progress', meter(used(row), most, `${percent(used(row), most)}%`, pressure(used(row), most)), h('span', text(row)));
+  };
+  return { title, text, cell, rank: (row) => used(row) ?? -1, descends: true };
+}
 
 function column(definition, at, isEvent) {
   const { name: title, description: help, type } = definition;
@@ -33,6 +47,8 @@ function column(definition, at, isEvent) {
     return { title, help, text: (row) => age(seen(row)), rank: (row) => -Date.parse(seen(row)), leads: true };
   }
   if (title === 'Age') return { title, help, text: ({ object }) => age(object.metadata.creationTimestamp), rank: created };
+  // The server's “(5s ago)” would stand still on a live page.
+  if (title === 'Restarts') return { title, help, text: (row) => text(row).split(' ')[0] };
   if (STATES.has(title) && type === 'string') return { title, help, text, cell: (row) => text(row) && badge(text(row)) };
   const isNumber = type === 'integer' || type === 'number';
   return { title, help, text, rank: isNumber ? ({ cells }) => Number(cells[at] ?? 0) : undefined };
@@ -47,13 +63,19 @@ function eventColumns(columns) {
   return EVENTS.map((title) => columns.find((column) => column.title === title)).filter(Boolean);
 }
 
-/** The columns to show. `everywhere` adds the namespace, `wide` what the server thinks less of. */
-export function columnsOf({ id }, definitions, { everywhere, wide }) {
+/** The columns to show. `everywhere` adds the namespace, `wide` what the server thinks less of, `usage` CPU and memory. */
+export function columnsOf({ id }, definitions, { everywhere, wide, usage }) {
   const isEvent = id === 'events';
   const all = definitions.map((definition, at) => ({ ...column(definition, at, isEvent), priority: definition.priority }));
   const columns = isEvent && !wide ? eventColumns(all) : all.filter(({ priority }) => wide || !priority);
   if (columns.length === 0) return columns;
   if (ROLLS.has(id)) columns.splice(1, 0, progress);
+  if (usage) {
+    const measured = [usageColumn('CPU', 'cpu', cores, usage), usageColumn('Memory', 'memory', bytes, usage)];
+    // A meter needs more room than its text.
+    if (id === 'nodes') measured.forEach((one) => { one.least = 20; });
+    columns.splice(columns.findIndex(({ title }) => title === 'Status') + 1, 0, ...measured);
+  }
   const namespace = { title: 'Namespace', text: ({ object }) => object.metadata.namespace ?? '' };
   if (everywhere) columns.splice(isEvent ? columns.length : 1, 0, namespace);
   return columns;

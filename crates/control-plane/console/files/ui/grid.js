@@ -12,14 +12,15 @@ function lengths(columns, rows) {
   const step = Math.max(1, Math.floor(rows.length / SAMPLE));
   const some = rows.filter((_, at) => at % step === 0);
   // What is more than text has edges of its own.
-  return columns.map(({ title, text, cell }) => some.reduce((most, row) => Math.max(most, text(row).length + (cell ? 4 : 0)), title.length));
+  return columns.map(({ title, text, cell, least = 0 }) =>
+    some.reduce((most, row) => Math.max(most, text(row).length + (cell ? 4 : 0)), Math.max(title.length, least)));
 }
 
 /** Widths in shares. */
 const widths = (longest) => longest.map((length) => `minmax(${Math.min(length, 9)}ch, ${Math.min(Math.max(length, 6), 70)}fr)`).join(' ');
 
 /**
- * Columns are `{ title, text(row), cell?(row), help? }`. `href(row)` is where a row leads, `sort(column)` is called when a
+ * Columns are `{ title, text(row), cell?(row), help?, least? }`. `href(row)` is where a row leads, `sort(column)` is called when a
  * title is chosen. The first column says what a row is.
  */
 export class Grid {

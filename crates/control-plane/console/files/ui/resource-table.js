@@ -2,6 +2,8 @@
 
 import { known } from '../api/discovery.js';
 import { live } from '../api/live.js';
+import { follow, ofPods } from '../api/usage.js';
+import { calmly } from './calm.js';
 import { columnsOf, needsObject } from './columns.js';
 import { h, put } from './dom.js';
 import { count } from './format.js';
@@ -9,8 +11,7 @@ import { Grid } from './grid.js';
 import { empty, failure } from './parts.js';
 import { toObject } from './router.js';
 
-/** Milliseconds between renders of a constantly changing list, and between refreshes of ages. */
-const CALM = 200;
+/** Milliseconds between refreshes of ages. */
 const AGES = 10_000;
 
 const byText = new Intl.Collator(undefined, { numeric: true }).compare;
@@ -42,21 +43,26 @@ export function resourceTable(resource, { namespace = '', labels = '', fields = 
   /** The order that somebody has chosen, and the one that is seen. */
   let sorted;
   let shown = {};
+  let columns = [];
+  /** What the pods or nodes use, unless the user may not know. */
+  let usage;
   const sort = (column) => {
-    sorted = { column, down: shown.column === column && !shown.down };
+    const { title, descends = false } = columns[column];
+    sorted = { title, down: shown.column === column ? !shown.down : descends };
     draw();
   };
   const grid = new Grid({ label: resource.title, href: (row) => destination(resource, row), sort }, signal);
 
   function draw() {
-    const columns = columnsOf(resource, list.columns, { everywhere: resource.namespaced && !namespace, wide: wide.checked });
+    columns = columnsOf(resource, list.columns, { everywhere: resource.namespaced && !namespace, wide: wide.checked, usage });
     const words = find.value.toLowerCase().split(/\s+/).filter(Boolean);
     const rows = [];
     for (const [key, row] of list.rows) {
       row.key = key;
       if (words.every((word) => haystack(row).includes(word))) rows.push(row);
     }
-    const order = sorted ?? { column: Math.max(0, columns.findIndex(({ leads }) => leads)), down: false };
+    const column = columns.findIndex(({ title, leads }) => (sorted ? title === sorted.title : leads));
+    const order = { column: Math.max(0, column), down: sorted?.down ?? false };
     shown = order;
     const by = columns[order.column];
     if (by) {
@@ -83,16 +89,14 @@ export function resourceTable(resource, { namespace = '', labels = '', fields = 
     return empty(`No ${resource.title}${namespace ? ` in ${namespace}` : ''}`);
   }
 
-  let drawn = 0;
-  let timer = 0;
-  list.listen(() => {
-    clearTimeout(timer);
-    const wait = list.complete ? Math.max(0, drawn + CALM - performance.now()) : 0;
-    timer = setTimeout(() => {
-      drawn = performance.now();
-      if (!signal.aborted) draw();
-    }, wait);
-  }, signal);
+  const redraw = calmly(draw, signal);
+  list.listen(redraw, signal);
+  if (resource.id === 'pods' || resource.id === 'nodes') {
+    follow(resource.id === 'pods' ? ofPods({ namespace, labels, fields }) : { path: 'nodes', labels, fields }, ({ items, failure: error }) => {
+      usage = error ? undefined : items;
+      redraw();
+    }, signal);
+  }
   const ages = setInterval(draw, AGES);
   signal.addEventListener('abort', () => clearInterval(ages));
   find.addEventListener('input', draw);

@@ -8,18 +8,8 @@ import { h, put } from './dom.js';
 import { icon } from './icons.js';
 import { failure } from './parts.js';
 import { here, to } from './router.js';
-
-/** Title, sign, address, and the addresses that belong to it too. */
-const PAGES = [
-  ['Overview', 'overview', to(), /^$/],
-  ['Workloads', 'workloads', to('list', 'deployments.apps'), /^\w+ (deployments|statefulsets|daemonsets|replicasets|jobs|cronjobs)\./],
-  ['Pods', 'pods', to('list', 'pods'), /^\w+ pods$/],
-  ['Services', 'services', to('list', 'services'), /^\w+ (services$|ingresses\.)/],
-  ['Nodes', 'nodes', to('list', 'nodes'), /^\w+ nodes$/],
-  ['Events', 'events', to('list', 'events'), /^\w+ events$/],
-  ['All resources', 'resources', to('resources'), /^resources/],
-  ['Access', 'access', to('access'), /^access/],
-];
+import { search } from './search.js';
+import { MENU, entryAt } from './sections.js';
 
 const OTHER = '\0';
 
@@ -65,9 +55,9 @@ export function shell(user, leave) {
     const { signal } = shown;
     const parts = here();
     document.body.classList.remove('navigating');
-    const at = parts.slice(0, 2).join(' ');
-    put(navigation, PAGES.map(([title, sign, href, own]) =>
-      h('a', { href, 'aria-current': own.test(at) ? 'page' : undefined }, icon(sign), h('span', title))));
+    const current = entryAt(parts);
+    put(navigation, MENU.map((group) => h('div', group.map((entry) =>
+      h('a', { href: entry.href, 'aria-current': entry === current ? 'page' : undefined }, icon(entry.icon), h('span', entry.title))))));
     main.setAttribute('aria-busy', 'true');
     let content;
     try {
@@ -86,20 +76,24 @@ export function shell(user, leave) {
     type: 'button', 'aria-label': 'Pages', 'aria-controls': 'pages', onclick: () => document.body.classList.toggle('navigating'),
   }, icon('menu'));
   const out = h('button.plain', { type: 'button', title: 'Log out', 'aria-label': 'Log out', onclick: leave }, icon('leave'));
+  const finder = h('button.finder', { type: 'button', 'aria-label': 'Search', 'aria-keyshortcuts': 'Control+K Meta+K', onclick: () => search(shown.signal) },
+    icon('search'), h('span', 'Search'), h('kbd', /Mac|iP/.test(navigator.platform) ? '⌘K' : 'Ctrl K'));
   put(document.body,
     h('header.top', toggle, h('a.brand', { href: to() }, h('img', { src: 'icon.svg', alt: '', width: 24, height: 24 }), h('span', 'isopod')),
-      namespaces(show), h('span.user', { title: (user.groups ?? []).join(', ') }, user.username), out),
+      namespaces(show), finder, h('span.user', { title: (user.groups ?? []).join(', ') }, user.username), out),
     navigation, main);
   addEventListener('hashchange', show, { signal: end.signal });
-  // A key to find things, unless somebody is writing.
   addEventListener('keydown', (event) => {
     if (event.key === 'Escape') document.body.classList.remove('navigating');
-    if (event.key !== '/' || event.target.closest('input, textarea, select, dialog')) return;
-    const find = main.querySelector('input[type=search]');
-    if (find) {
-      event.preventDefault();
-      find.focus();
-    }
+    // The terminal and the editor keep the keys that they have handled.
+    if (event.defaultPrevented) return;
+    const isWriting = event.target.isContentEditable || event.target.closest('input, textarea, select, dialog');
+    const isSlash = event.key === '/' && !isWriting;
+    if (!isSlash && !(event.key === 'k' && (event.ctrlKey || event.metaKey))) return;
+    event.preventDefault();
+    const find = isSlash && main.querySelector('.page > .tools input[type=search], .page.full input[type=search]');
+    if (find) find.focus();
+    else search(shown.signal);
   }, { signal: end.signal });
   show();
   return () => {
