@@ -2,6 +2,10 @@
 //!
 //! The files are static and reveal nothing about the cluster, so they bypass the request layers. The console fetches
 //! all data as an ordinary client, with the user's own credentials.
+//!
+//! Pods serve pages on the same origin, below `…/proxy/`. The console keeps its token where only its own window can read
+//! it (`api/session.js`), and no such page may get a reference to that window: the console's `Cross-Origin-Opener-Policy`
+//! cuts it, as long as the page cannot have the same policy, by a header or from a service worker.
 
 use std::io::Read as _;
 
@@ -36,8 +40,13 @@ const HEADERS: [(HeaderName, HeaderValue); 7] = [
     (header::VARY, HeaderValue::from_static("Accept-Encoding")),
 ];
 
-/// Serves a file of the console; `None` for any other path.
+/// Serves a file of the console and refuses service workers; `None` for any other request.
 pub(crate) fn file(parts: &http::request::Parts) -> Option<Response<Body>> {
+    // A service worker chooses the headers of its pages, and sees the URLs of all windows of the origin, such as a login
+    // URL. Browsers send this header when they fetch its script.
+    if parts.headers.contains_key("service-worker") {
+        return Some(respond::text(403, "service workers are not allowed on the origin of the console\n"));
+    }
     let path = parts.uri.path().strip_prefix("/console")?;
     if !matches!(parts.method, Method::GET | Method::HEAD) {
         return None;
@@ -130,6 +139,13 @@ mod tests {
             request = request.header(*name, *value);
         }
         file(&request.body(()).expect("a request").into_parts().0)
+    }
+
+    #[test]
+    fn a_proxied_script_cannot_become_a_service_worker() {
+        let script = "/api/v1/namespaces/a/pods/b/proxy/worker.js";
+        assert_eq!(ask("GET", script, &[("service-worker", "script")]).expect("refused").status(), 403);
+        assert!(ask("GET", script, &[]).is_none());
     }
 
     #[test]

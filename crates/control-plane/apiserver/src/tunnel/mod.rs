@@ -205,12 +205,15 @@ pub(crate) fn relay(answer: Response<Incoming>) -> Response<Body> {
     response
 }
 
-/// Copies response headers for the client, without hop-by-hop headers. `Service-Worker-Allowed` is dropped too, so that
-/// a backend's script cannot intercept other pages on the API server's origin.
+/// Headers by which a backend's page could reach the console, which has the same origin: the first lets its script
+/// intercept other pages, and the second lets it keep a reference to the console's window.
+const ORIGIN_WIDE: [&str; 2] = ["service-worker-allowed", "cross-origin-opener-policy"];
+
+/// Copies response headers for the client, without hop-by-hop headers and [`ORIGIN_WIDE`].
 fn returned_headers(headers: &HeaderMap) -> HeaderMap {
     let mut out = HeaderMap::with_capacity(headers.len());
     for (name, value) in headers {
-        if !HOP_BY_HOP.contains(&name.as_str()) && name != "service-worker-allowed" {
+        if !HOP_BY_HOP.contains(&name.as_str()) && !ORIGIN_WIDE.contains(&name.as_str()) {
             out.append(name.clone(), value.clone());
         }
     }

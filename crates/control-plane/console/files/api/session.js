@@ -1,15 +1,29 @@
-// Who is logged in. A token lives in the session of this page alone: neither in a cookie nor beyond the tab.
+// Who is logged in.
+//
+// Pods serve pages on this origin, and those can read its cookies and storage. So the token is kept only in memory and,
+// to survive a reload, in the state of the console's history entries, which no other document can read.
 
-const TOKEN = 'isopod.token';
+const LOGIN = 'isopod.login';
 const NAMESPACE = 'isopod.namespace';
 
-let token = sessionStorage.getItem(TOKEN) ?? '';
+// Earlier history entries cannot be erased at logout. Their token counts only while the tab has the same login ID.
+let login = sessionStorage.getItem(LOGIN);
+let token = login && history.state?.login === login ? history.state.token : '';
+
+const remember = () => history.replaceState(token ? { login, token } : null, '');
+
+// Each link adds a history entry without a state.
+addEventListener('hashchange', remember);
+
+// A page that the browser has kept in its back/forward cache may have missed a logout.
+addEventListener('pageshow', ({ persisted }) => persisted && sessionStorage.getItem(LOGIN) !== login && location.reload());
 
 /** Takes a token, or forgets the one there is. */
 export function keep(given) {
   token = given;
-  if (token) sessionStorage.setItem(TOKEN, token);
-  else sessionStorage.removeItem(TOKEN);
+  login = crypto.getRandomValues(new Uint32Array(4)).join('-');
+  sessionStorage.setItem(LOGIN, login);
+  remember();
 }
 
 /** Takes the token out of an address that `isopod console` has made, so that it stands there no longer. */
@@ -17,7 +31,7 @@ export function takeFromAddress() {
   const found = /^#token=([\w.~+/=-]+)$/.exec(location.hash);
   if (!found) return;
   keep(found[1]);
-  history.replaceState(null, '', location.pathname);
+  history.replaceState(history.state, '', location.pathname);
 }
 
 /**

@@ -2,6 +2,9 @@
 
 import { h, put } from './dom.js';
 
+// A dialog is about the page that opened it, and must not stay over another one.
+addEventListener('hashchange', () => document.querySelectorAll('dialog[open]').forEach((dialog) => dialog.close()));
+
 /**
  * Asks, and calls `act` with the form when the answer is yes. What `act` throws is shown, and the question stays open.
  * Comes back with what `act` gave, or with nothing when the answer was no.

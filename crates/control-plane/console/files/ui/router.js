@@ -20,6 +20,6 @@ export function here() {
 
 /** Goes to an address without a way back to this one. */
 export function replace(address) {
-  history.replaceState(null, '', address);
+  history.replaceState(history.state, '', address);
   dispatchEvent(new HashChangeEvent('hashchange'));
 }

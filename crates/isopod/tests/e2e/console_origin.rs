@@ -1,0 +1,97 @@
+//! The console beside the pages that pods serve on its origin, and what it keeps and closes on navigation.
+
+use crate::{BUSYBOX, cluster, sandbox};
+use anyhow::{Result, ensure};
+use isopod_testkit::{Browser, run_ok, until};
+use serde_json::json;
+use std::time::Duration;
+
+const PROXY: &str = "http://127.0.0.1:8001";
+const APP: &str = "/api/v1/namespaces/default/pods/app:8080/proxy";
+
+/// A web app that needs its script and its storage, and asks for the console's opener policy.
+const SERVE: &str = r#"
+mkdir -p /tmp/cgi-bin; cd /tmp
+echo 'localStorage.word = "works"; document.body.append(localStorage.word)' > app.js
+echo '// A service worker.' > worker.js
+cat > cgi-bin/page <<'END'
+#!/bin/sh
+printf 'Content-Type: text/html\r\nCross-Origin-Opener-Policy: same-origin\r\n\r\n'
+echo '<!doctype html><body><script src="../app.js"></script></body>'
+END
+chmod +x cgi-bin/page; exec httpd -f -p 8080 -h /tmp"#;
+
+/// Everything that a page can read of its origin and of its tab's history.
+const READABLE: &str = "return JSON.stringify([{...sessionStorage}, {...localStorage}, document.cookie, window.name, \
+    document.referrer, history.state, navigation.entries().map((entry) => [entry.url, entry.getState()])])";
+
+/// Opens the console in a window, and says whether the page can still reach that window when it has loaded.
+const OPENS_CONSOLE: &str = "const other = open('/console/'); return new Promise((done) => setInterval(() => { \
+    if (other.closed) done('cut off'); else if (other.document.title) done('reachable'); }, 20))";
+
+const REGISTERS: &str = "return navigator.serviceWorker.register('../worker.js').then(() => 'registered', (error) => error.message)";
+
+const HAS_TOKEN: &str = "return import('./api/session.js').then((session) => session.protocols().length > 0)";
+const USER: &str = "//span[@class='user']";
+
+#[test]
+fn a_page_of_a_pod_works_and_cannot_read_the_token() -> Result<()> {
+    sandbox!();
+    let cluster = cluster()?;
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "app"}, "spec": {
+        "containers": [{"name": "c", "image": BUSYBOX, "command": ["sh", "-c", SERVE]}]}});
+    until("the pod is created", Duration::from_secs(60), || cluster.apply(&pod.to_string()))?;
+    let url = cluster.isopod(&["console"], &[])?;
+    let (direct, token) = url.trim().split_once("#token=").unwrap_or_default();
+    // It ends with the sandbox if the test fails.
+    let mut proxy = cluster.kubectl_command(&["proxy"]).spawn()?;
+    let page = format!("{PROXY}{APP}/cgi-bin/page");
+    until("the pod serves", Duration::from_secs(60), || {
+        run_ok(cluster.host.command("curl").args(["-sf", "--noproxy", "*", &page]))
+    })?;
+    let browser = Browser::start(&cluster.host)?;
+
+    browser.open(&format!("{PROXY}/console/#token={token}"))?;
+    browser.see(USER)?;
+    browser.script("location.hash = '#/list/pods'", &[])?;
+    browser.see("//main//a[.='app']")?;
+    browser.script("location.href = arguments[0]", &[json!(page)])?;
+    browser.see("//body[contains(., 'works')]")?;
+    let readable = browser.script(READABLE, &[])?.to_string();
+    ensure!(readable.contains("#/list/pods") && !readable.contains(token), "{readable}");
+    let registered = browser.script(REGISTERS, &[])?.to_string();
+    ensure!(registered.contains("403"), "{registered}");
+    browser.script("history.back()", &[])?;
+    browser.see(USER)?;
+    ensure!(browser.script(HAS_TOKEN, &[])? == true, "the way back has lost the login");
+
+    login_survives_a_reload_and_not_a_logout(&browser, direct, token)?;
+
+    browser.open(&page)?;
+    let window = browser.script(OPENS_CONSOLE, &[])?;
+    ensure!(window == "cut off", "{window}");
+    proxy.kill()?;
+    proxy.wait()?;
+    Ok(())
+}
+
+fn login_survives_a_reload_and_not_a_logout(browser: &Browser, console: &str, token: &str) -> Result<()> {
+    // Leaves the page, so that what is seen next belongs to a new document.
+    let reload = || browser.script("document.body.replaceChildren(); location.reload()", &[]);
+    browser.open(&format!("{console}#token={token}"))?;
+    browser.see(USER)?;
+    browser.open(&format!("{console}#/show/pods/default/app"))?;
+    browser.click("//main//button[normalize-space()='Delete']")?;
+    browser.see("//dialog[@open]")?;
+    browser.open(&format!("{console}#/list/pods"))?;
+    browser.see("//body[not(.//dialog[@open])]//main//a[.='app']")?;
+    reload()?;
+    browser.click("//button[@title='Log out']")?;
+    browser.see("//main[@class='login']")?;
+    // The entry before the reload still has the token.
+    browser.open(&format!("{PROXY}/version"))?;
+    browser.script("history.go(-2)", &[])?;
+    browser.see("//main[@class='login']")?;
+    ensure!(browser.script(HAS_TOKEN, &[])? == false, "the history has undone the logout");
+    Ok(())
+}
