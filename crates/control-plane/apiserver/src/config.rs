@@ -45,6 +45,8 @@ pub struct Config {
     pub encryption: Option<Arc<crate::registry::encryption::Encryption>>,
     /// Audit logging; `None` disables it.
     pub audit: Option<crate::audit::Config>,
+    /// The export of OpenTelemetry traces; `None` disables it.
+    pub tracing: Option<isopod_traces::Config>,
     /// The maximum number of concurrent requests: the seats that the priority levels share.
     pub seats: u32,
     /// How long Events are retained, in seconds; zero retains them forever.
@@ -129,6 +131,7 @@ impl Config {
             storage_json: false,
             encryption: None,
             audit: None,
+            tracing: None,
             seats: crate::limits::INFLIGHT_READ_MAX + crate::limits::INFLIGHT_WRITE_MAX,
             event_ttl_seconds: 3600,
             runtime_config: RuntimeConfig::default(),

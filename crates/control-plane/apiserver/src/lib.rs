@@ -48,6 +48,7 @@ mod signing_requests;
 mod store_space;
 mod subresources;
 mod table;
+mod traces;
 pub mod trust;
 mod tunnel;
 mod upgrade_files;

@@ -90,6 +90,10 @@ pub(crate) struct ApiFlags {
     /// Added to --max-requests-inflight to give the total concurrency limit; a sum of 0 means no limit
     #[arg(long, default_value_t = limits::INFLIGHT_WRITE_MAX, value_name = "N", help_heading = "API server")]
     pub(crate) max_mutating_requests_inflight: u32,
+    /// TracingConfiguration file (apiserver.config.k8s.io/v1), to export OpenTelemetry traces of requests [default: no
+    /// tracing]
+    #[arg(long, value_name = "FILE", help_heading = "API server")]
+    pub(crate) tracing_config_file: Option<PathBuf>,
     /// Serve the web console at /console/
     #[arg(long, switch = true, help_heading = "API server")]
     pub(crate) console: bool,
@@ -127,6 +131,11 @@ impl ApiFlags {
             sum => sum.min(SEATS_UNLIMITED),
         };
         config.console = self.console;
+        if let Some(path) = &self.tracing_config_file {
+            let parsed = isopod_traces::Config::parse(&flag_file::bytes("tracing-config-file", path)?);
+            config.tracing =
+                Some(parsed.with_context(|| format!("--tracing-config-file: {}", path.display()))?);
+        }
         self.apply_admission(&mut config.admission)?;
         config.authentication.strict_token_expiration = !self.service_account_extend_token_expiration;
         config.gates = feature_gates::parse(&self.feature_gates)?;

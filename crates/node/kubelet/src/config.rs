@@ -98,6 +98,8 @@ pub struct Config {
     pub pod_log_dir: PathBuf,
     /// Where other software expects the kubelet's files; `None` keeps them in the data directory alone.
     pub host_paths: Option<HostPaths>,
+    /// The export of OpenTelemetry traces; `None` disables it.
+    pub tracing: Option<isopod_traces::Config>,
     /// Address that the HTTPS server listens on.
     pub bind_address: IpAddr,
     /// Port of the HTTPS server; zero picks a free one.
@@ -231,6 +233,7 @@ impl Config {
             pod_log_dir: data_dir.join("log/pods"),
             data_dir: data_dir.join("kubelet"),
             host_paths: None,
+            tracing: None,
             upstream_root_dirs: Vec::new(),
             run_dir: PathBuf::from("/run/isopod"),
             bind_address: IpAddr::from([0, 0, 0, 0]),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_cri::v1;
+use isopod_traces::{Kind, Tracer};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::images::Context;
@@ -37,12 +38,14 @@ struct ImageUsageRecord {
 }
 
 /// Collects unused images until shutdown.
-pub(crate) async fn run(cx: Arc<Context>) {
+pub(crate) async fn run(cx: Arc<Context>, tracer: Tracer) {
     let mut seen: HashMap<String, ImageUsageRecord> = HashMap::new();
     let mut timer = tokio::time::interval(INTERVAL);
     loop {
         timer.tick().await;
-        if let Err(error) = collect(&cx, &mut seen, None).await {
+        let span = tracer.root(Kind::Internal, "Images/GarbageCollect");
+        let collected = span.scope(collect(&cx, &mut seen, None)).await;
+        if let Err(error) = span.end(collected) {
             tracing::warn!(%error, "image garbage collection failed");
             cx.events.node(true, "ImageGCFailed", error.to_string());
         }

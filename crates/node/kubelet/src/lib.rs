@@ -47,6 +47,7 @@ mod server;
 mod shutdown;
 mod start;
 mod tokens;
+mod traces;
 pub mod tunnel;
 mod userns;
 mod volumes;

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use http::{Request, header};
+use http::{HeaderValue, Request, header};
 use hyper::upgrade::OnUpgrade;
 use isopod_api::status::Status;
 use isopod_apiserver_core::apiservices::is_available;
+use isopod_traces::Span;
 use rand::seq::IndexedRandom as _;
 
 use super::error::RemoteError;
@@ -90,6 +91,8 @@ pub(crate) async fn serve(
         return tunnel::upgrade(&backend, request, client, server.shutdown().clone(), ctx.audit.clone())
             .await;
     }
+    let mut span = Span::request(&ctx.parts.method, address, ctx.parts.uri.path());
+    span.inject(request.headers_mut());
     let sent = remote.send(address, request);
     let answer = if ctx.info.is_resource {
         sent.await
@@ -97,14 +100,21 @@ pub(crate) async fn serve(
         let late = |_| Err(RemoteError::ProxyTimeout);
         tokio::time::timeout(DISCOVERY_TIMEOUT, sent).await.unwrap_or_else(late)
     };
-    let answer = match answer {
+    let answer = match answer.inspect_err(|error| span.fail(error)) {
         Ok(answer) => answer,
         Err(error) => return failed(503, error),
     };
+    span.received(answer.status());
     if answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION) {
         return failed(502, "the backend attempted to redirect this request, which is not permitted");
     }
-    let response = tunnel::relay(answer);
+    let mut response = tunnel::relay(answer);
+    // Only a `proxy` subresource serves web apps. Any other page gets an origin of its own, and runs no script.
+    if ctx.info.subresource != "proxy" {
+        response
+            .headers_mut()
+            .append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox allow-downloads"));
+    }
     if ctx.watch.is_none() {
         return Ok(response);
     }

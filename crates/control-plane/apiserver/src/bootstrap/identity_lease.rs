@@ -94,7 +94,7 @@ fn is_expired_identity(lease: &Value, now: Timestamp) -> bool {
 }
 
 /// Upstream's name: the first 128 bits of a digest over the host and component names, in lower-case base32.
-fn lease_name(hostname: &str) -> String {
+pub(crate) fn lease_name(hostname: &str) -> String {
     const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let mut digest = Sha256::new();
     for part in [hostname, COMPONENT] {

@@ -5,7 +5,7 @@
 
 mod authentication_config;
 mod compact;
-mod identity_lease;
+pub(crate) mod identity_lease;
 mod kubernetes_service;
 mod priority_classes;
 mod rbac;

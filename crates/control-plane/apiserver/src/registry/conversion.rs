@@ -4,6 +4,7 @@
 //! webhook is called only when an object is read from or written to the store, so each revision is converted once
 //! however many clients read it. Matches upstream's `pkg/apiserver/conversion`.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use isopod_api::status::Status;
 use isopod_apiextensions::Version;
 use isopod_apiextensions::conversion::{MetaRule, Review, ReviewVersion};
 use isopod_apiserver_core::kinds::meta;
+use isopod_traces::{Kind, Span};
 
 use crate::objects::Objects;
 use crate::webhook::{ClientConfigError, Endpoint, Failure};
@@ -95,7 +97,12 @@ impl Conversion {
     async fn review(&self, desired: &str, objects: &[Value]) -> Result<Vec<Value>, Status> {
         let uid = uuid::Uuid::new_v4().to_string();
         let review = Review { version: self.version, uid: &uid, desired, objects };
-        let answer = self.ask(&review.request()).await;
+        let mut span = Span::nested(Kind::Internal, "Call conversion webhook");
+        span.text("custom-resource-definition", &self.name)
+            .text("desired-api-version", desired)
+            .text("UID", &uid);
+        span.integer("object-count", objects.len().try_into().unwrap_or(i64::MAX));
+        let answer = span.scope(pin!(self.ask(&review.request()))).await;
         let failed = |why: &dyn std::fmt::Display| Status::failure(500, Reason::Unknown, why.to_string());
         let answer = answer.map_err(|why| failed(&review.failed(&why.to_string())))?;
         review.converted(answer, META_RULES).map_err(|why| failed(&why))

@@ -10,6 +10,7 @@ use isopod_kv::{
     Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
     TxnResponse, response_op,
 };
+use isopod_traces::Span;
 
 use super::Stored;
 use crate::cache::entry::Template;
@@ -105,9 +106,13 @@ pub fn set_revision(object: &mut Value, revision: i64) {
     isopod_api::object::child_mut(object, "metadata").insert("resourceVersion", revision.to_string().into());
 }
 
+/// The store's gRPC service, which names the spans of calls to it.
+const KV: &str = "etcdserverpb.KV";
+
 /// One object's key-value as the store has it now.
 pub async fn get_kv(store: &dyn Store, key: String) -> Result<Option<KeyValue>, Status> {
-    let response = store.range(RangeRequest::key(key)).await.map_err(|e| store_error(&e))?;
+    let span = Span::call(KV, "Range");
+    let response = span.end(store.range(RangeRequest::key(key)).await).map_err(|e| store_error(&e))?;
     Ok(response.kvs.into_iter().next())
 }
 
@@ -229,7 +234,8 @@ impl Stored {
         let compare = Compare::mod_revision_is(key.clone(), expected);
         let otherwise = RangeRequest::key(key);
         let request = TxnRequest::new(vec![compare], vec![operation], vec![otherwise.into()]);
-        let response = store.txn(request).await.map_err(|e| store_error(&e))?;
+        let span = Span::call(KV, "Txn");
+        let response = span.end(store.txn(request).await).map_err(|e| store_error(&e))?;
         if response.succeeded {
             let revision = response.header.map_or(0, |h| h.revision);
             self.written.fetch_max(revision, Ordering::AcqRel);

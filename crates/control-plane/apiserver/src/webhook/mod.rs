@@ -27,10 +27,11 @@ use std::time::Instant;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use isopod_api::Value;
+use isopod_traces::Span;
 use rustls::pki_types::ServerName;
 
 use crate::egress::Egress;
@@ -133,8 +134,9 @@ impl Endpoint {
         let uri = format!("{}?timeout={seconds}s", self.path);
         let post_failed =
             |why: &str| Failure::new(format!("Post \"https://{}{uri}\": {why}", self.authority));
+        let mut span = Span::request(&Method::POST, &self.authority, &self.path);
         let answer = async {
-            let sent = self.send(objects, &uri, &body).await;
+            let sent = self.send(objects, &uri, &body, &span).await;
             let (connection, answer) =
                 sent.map_err(|why| Failure { passes: why.is_reset(), ..post_failed(&why.to_string()) })?;
             let status = answer.status();
@@ -152,9 +154,11 @@ impl Endpoint {
         let Ok(answer) = tokio::time::timeout(left, answer).await else {
             // The idle connections may lead to the same unresponsive server.
             self.connections.clear();
+            span.fail("context deadline exceeded");
             return Err(Failure { late: true, ..post_failed("context deadline exceeded") });
         };
-        let (status, says_when, body) = answer?;
+        let (status, says_when, body) = answer.inspect_err(|why| span.fail(why.for_logs()))?;
+        span.received(status);
         if !(200..=206).contains(&status.as_u16()) {
             let passes = says_when || matches!(status.as_u16(), 429 | 500..=502 | 504..);
             return Err(Failure { passes, ..refusal(status, &body) });
@@ -167,6 +171,7 @@ impl Endpoint {
         objects: &dyn Objects,
         uri: &str,
         body: &Bytes,
+        span: &Span,
     ) -> Result<(Connection, http::Response<Incoming>), SendError> {
         let authorization = self.credentials.authorization()?;
         let request = || {
@@ -181,6 +186,7 @@ impl Endpoint {
             if let Some(authorization) = &authorization {
                 request = request.header(header::AUTHORIZATION, authorization);
             }
+            request.headers_mut().into_iter().for_each(|headers| span.inject(headers));
             let body = Full::new(body.clone()).map_err(|never| match never {}).boxed_unsync();
             request.body(body)
         };

@@ -112,9 +112,9 @@ mod tests {
 
     #[test]
     fn a_field_within_another_one_shares_its_fate() {
-        let table = Table::of("kubelet");
-        let flag = table.field("tracing.endpoint").expect("a field");
-        assert_eq!((flag.name, flag.handling), (".tracing", Handling::Ignored));
-        assert!(table.field("nope.endpoint").is_none() && table.flag(".tracing").is_none());
+        let table = Table::of("kube-proxy");
+        let flag = table.field("winkernel.enableDSR").expect("a field");
+        assert_eq!((flag.name, flag.handling), (".winkernel", Handling::Same));
+        assert!(table.field("nope.endpoint").is_none() && table.flag(".winkernel").is_none());
     }
 }

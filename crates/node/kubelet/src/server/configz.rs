@@ -45,6 +45,10 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
     for (name, part) in eviction(c).into_iter().chain(reserved(c)).chain(limits(c)) {
         value[name] = part;
     }
+    if let Some(tracing) = &c.tracing {
+        value["tracing"] =
+            json!({"endpoint": tracing.endpoint(), "samplingRatePerMillion": tracing.rate_per_million()});
+    }
     answer(&json!({"kubeletconfig": value}))
 }
 

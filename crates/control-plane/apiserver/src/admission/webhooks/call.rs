@@ -1,5 +1,6 @@
 //! Calls one admission webhook and applies the result to the request.
 
+use std::pin::pin;
 use std::time::Instant;
 
 use base64::Engine as _;
@@ -10,6 +11,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::admission::webhook::{annotation, answer, denial};
 use isopod_apiserver_core::admission::{AdmissionPhase, Target, review};
+use isopod_traces::{Kind, Span};
 
 use super::hook::Hook;
 use super::metrics::{self, CallOutcome};
@@ -109,12 +111,39 @@ impl Hook {
         let body = sent.to_json();
         *object = sent["request"]["object"].take();
         let deadline = request.deadline.min(Instant::now() + self.timeout);
-        let answered = endpoint.post(objects, body.into(), deadline, ANSWER_BYTES_MAX).await;
+        let span = self.span(request, target, phase, &uid);
+        let answered =
+            span.scope(pin!(endpoint.post(objects, body.into(), deadline, ANSWER_BYTES_MAX))).await;
         let answered = answered.map_err(|why| {
             let failed = |why: &str| format!("failed to call webhook: {why}");
             Refusal::Failed(failed(&why.to_string()), failed(why.for_logs()))
         })?;
         self.read(&answered, version, &uid, phase)
+    }
+
+    /// Starts the span of a call, with upstream's name and attributes.
+    fn span(
+        &self,
+        request: &AdmissionRequest<'_>,
+        target: &Target<'_>,
+        phase: AdmissionPhase,
+        uid: &str,
+    ) -> Span {
+        let name = match phase {
+            AdmissionPhase::Mutating => "Call mutating webhook",
+            AdmissionPhase::Validating => "Call validating webhook",
+        };
+        let mut span = Span::nested(Kind::Internal, name);
+        span.text("configuration", &self.configuration)
+            .text("webhook", &self.name)
+            .text(
+                "resource",
+                format_args!("{}/{}, Resource={}", target.group, target.version, target.resource),
+            )
+            .text("subresource", request.subresource)
+            .text("operation", request.operation.name())
+            .text("UID", uid);
+        span
     }
 
     fn read(
