@@ -18,7 +18,7 @@ use crate::export;
 use crate::otlp::{self, KeyValue, Kind, bounded};
 
 tokio::task_local! {
-    static CURRENT: Parent;
+    static CURRENT: Option<Parent>;
 }
 
 /// Starts the traces of one component. The default one is off.
@@ -134,7 +134,8 @@ impl Span {
 
     /// Starts a child of the current span. It is off if there is none.
     pub fn nested(kind: Kind, name: impl Display) -> Span {
-        CURRENT.try_with(|parent| parent.child(kind, &name)).unwrap_or_default()
+        let child = CURRENT.try_with(|current| current.as_ref().map(|parent| parent.child(kind, &name)));
+        child.ok().flatten().unwrap_or_default()
     }
 
     /// Starts a child within the component.
@@ -143,10 +144,13 @@ impl Span {
     }
 
     /// Makes this the current span while `work` runs. Tasks that `work` spawns do not inherit it.
+    ///
+    /// A span that is off hides the current one, so a component that is called in-process adds nothing to its caller's
+    /// traces.
     pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         match &self.0 {
-            None => Either::Left(work),
-            Some(active) => Either::Right(CURRENT.scope(active.own.clone(), work)),
+            None if CURRENT.try_with(|_| ()).is_err() => Either::Left(work),
+            active => Either::Right(CURRENT.scope(active.as_ref().map(|active| active.own.clone()), work)),
         }
     }
 
@@ -237,6 +241,8 @@ mod tests {
         let root = tracer.root(Kind::Internal, "root");
         root.scope(async { Span::nested(Kind::Client, "call").fail("é".repeat(1000)) }).await;
         assert!(!Span::nested(Kind::Client, "outside").is_on());
+        let callee = async { Span::default().scope(async { Span::nested(Kind::Client, "hidden") }).await };
+        assert!(!root.scope(callee).await.is_on());
         drop(root);
         drop(tracer.root(Kind::Internal, "dropped"));
         let (call, root) = (finished.try_recv().unwrap(), finished.try_recv().unwrap());
