@@ -3,4 +3,5 @@
 mod gateway_api;
 mod helm;
 mod manifests;
+mod prometheus;
 mod sbom;
