@@ -49,8 +49,8 @@ fn resolve(host: &Host, server: &str, transport: &str) -> Result<()> {
 /// How many queries the DNS server on `host` has received.
 fn queries(host: &Host) -> Result<u64> {
     let metrics = run_ok(host.command("curl").args(["-sf", "http://127.0.0.1:9153/metrics"]))?;
-    let count = metrics.lines().find_map(|line| line.strip_prefix("coredns_dns_requests_total "));
-    Ok(count.unwrap_or("0").parse()?)
+    let series = metrics.lines().filter(|line| line.starts_with("coredns_dns_requests_total{"));
+    series.filter_map(|line| line.rsplit(' ').next()).map(|count| Ok(count.parse::<u64>()?)).sum()
 }
 
 fn answers_itself(host: &Host) -> Result<()> {

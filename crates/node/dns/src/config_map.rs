@@ -44,7 +44,9 @@ impl RuleWatch {
     ) -> Self {
         let own = at.iter().copied().chain(config.service_ip.map(|ip| SocketAddr::new(ip, 53))).collect();
         Self {
-            recorder: config.publish.then(|| EventRecorder::new(client.clone(), NAME, &config.node_name)),
+            recorder: config.publish.then(|| {
+                EventRecorder::new(client.clone(), NAME, &config.node_name).of(isopod_metrics::Target::Dns)
+            }),
             watch: Watch::object(client, Some(NAMESPACE), NAME),
             settings: RuleSettings { domain, own, ttl: config.ttl_seconds },
             resolver,

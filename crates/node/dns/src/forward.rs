@@ -6,7 +6,7 @@
 use crate::cache::{Cache, CacheKey, cap_ttls};
 use crate::config::Config;
 use crate::health::Health;
-use crate::metrics::METRICS;
+use crate::metrics;
 use crate::resolv_conf::ResolvConf;
 use crate::resolved;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
@@ -91,9 +91,7 @@ impl Forwarder {
             self.reset();
         }
         let found = self.cache.get(&question(name, wanted, dnssec));
-        if found.is_some() {
-            METRICS.cache_hits.inc();
-        }
+        metrics::cache_lookup(found.as_ref());
         found
     }
 
@@ -182,7 +180,7 @@ impl Forwarder {
 
 /// Sends one query over UDP, and records whether the server responded.
 async fn attempt(health: &Mutex<Health>, server: SocketAddr, query: &Message) -> Option<Message> {
-    METRICS.forwarded.inc();
+    metrics::FORWARDED.inc();
     let answer = timeout(TRY_TIMEOUT, over_udp(server, query)).await.ok().and_then(Result::ok);
     if answer.is_none() {
         if health.lock().missed(server, Instant::now()) {

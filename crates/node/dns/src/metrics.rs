@@ -1,69 +1,163 @@
-//! Metrics with CoreDNS's names in the process's default registry, and the HTTP endpoint that serves them.
+//! Metrics with the names, labels and buckets of CoreDNS, and the HTTP endpoint that serves them.
+//!
+//! `server` and `zone` have the values of kubeadm's Corefile. The labels `view` and `plugin` have no meaning here.
 
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::RecordType;
 use isopod_component_server::plain::{self, PlainResponse, answer};
-use prometheus::{IntCounter, register_int_counter};
+use isopod_metrics::{CONTENT_TYPE, Histogram, Target, exponential};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The prefix of all metric names.
-const PREFIX: &str = "coredns_";
+const SERVER: &str = "dns://:53";
+const ZONE: &str = ".";
+const SIZES: [f64; 14] =
+    [0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3];
 
-/// All metrics of the server.
-pub(crate) struct Metrics {
-    pub(crate) requests: IntCounter,
-    pub(crate) forwarded: IntCounter,
-    pub(crate) forward_failures: IntCounter,
-    pub(crate) cache_hits: IntCounter,
+isopod_metrics::metrics! {
+    target = Dns;
+    REQUESTS: IntCounterVec =
+        Unrated("coredns_dns_requests_total", "Queries.", ["family", "proto", "server", "type", "zone"]);
+    RESPONSES: IntCounterVec = Unrated("coredns_dns_responses_total", "Responses.", ["rcode", "server", "zone"]);
+    DURATION: HistogramVec = Unrated(
+        "coredns_dns_request_duration_seconds", "Time to answer a query.", ["server", "zone"],
+        exponential(0.00025, 2.0, 16),
+    );
+    REQUEST_SIZE: HistogramVec =
+        Unrated("coredns_dns_request_size_bytes", "Size of queries.", ["proto", "server", "zone"], SIZES);
+    RESPONSE_SIZE: HistogramVec =
+        Unrated("coredns_dns_response_size_bytes", "Size of responses.", ["proto", "server", "zone"], SIZES);
+    CACHE_REQUESTS: IntCounterVec =
+        Unrated("coredns_cache_requests_total", "Lookups in the cache of forwarded queries.", ["server", "zones"]);
+    CACHE_HITS: IntCounterVec =
+        Unrated("coredns_cache_hits_total", "Queries answered from the cache.", ["server", "type", "zones"]);
+    CACHE_MISSES: IntCounterVec =
+        Unrated("coredns_cache_misses_total", "Queries that the cache could not answer.", ["server", "zones"]);
+    FORWARDED: IntCounter = Unrated("coredns_forward_requests_total", "Queries sent to upstream servers.");
+    FORWARD_FAILURES: IntCounter =
+        Unrated("coredns_forward_failures_total", "Queries that no upstream server answered.");
 }
 
-/// The process's metrics of the DNS server.
-pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
-    let counter =
-        |name: &str, help: &str| register_int_counter!(name, help).expect("a metric registered once");
-    Metrics {
-        requests: counter("coredns_dns_requests_total", "Requests"),
-        forwarded: counter("coredns_forward_requests_total", "Queries sent to upstream servers"),
-        forward_failures: counter(
-            "coredns_forward_failures_total",
-            "Queries that no upstream server answered",
-        ),
-        cache_hits: counter("coredns_cache_hits_total", "Queries answered from the cache"),
+/// The histograms of one transport protocol.
+pub(crate) struct Transport {
+    name: &'static str,
+    duration: Histogram,
+    request_size: Histogram,
+    response_size: Histogram,
+}
+
+pub(crate) static UDP: LazyLock<Transport> = LazyLock::new(|| Transport::new("udp"));
+pub(crate) static TCP: LazyLock<Transport> = LazyLock::new(|| Transport::new("tcp"));
+
+impl Transport {
+    fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            duration: DURATION.with_label_values(&[SERVER, ZONE]),
+            request_size: REQUEST_SIZE.with_label_values(&[name, SERVER, ZONE]),
+            response_size: RESPONSE_SIZE.with_label_values(&[name, SERVER, ZONE]),
+        }
     }
-});
+
+    /// Starts to measure a query.
+    pub(crate) fn received(&'static self, client: SocketAddr, bytes: usize) -> Exchange {
+        // IANA's address family numbers.
+        let family = if client.ip().to_canonical().is_ipv4() { "1" } else { "2" };
+        Exchange { transport: self, family, bytes, started: Instant::now() }
+    }
+}
+
+/// A query that is being answered.
+pub(crate) struct Exchange {
+    transport: &'static Transport,
+    family: &'static str,
+    bytes: usize,
+    started: Instant,
+}
+
+impl Exchange {
+    /// Encodes the response, and records it with its query.
+    pub(crate) fn finish(
+        self,
+        response: Message,
+        encode: impl FnOnce(Message) -> Option<Vec<u8>>,
+    ) -> Option<Vec<u8>> {
+        let Self { transport, family, bytes, started } = self;
+        let kind = response.queries.first().map_or("other", |query| type_label(query.query_type));
+        REQUESTS.with_label_values(&[family, transport.name, SERVER, kind, ZONE]).inc();
+        RESPONSES.with_label_values(&[code_label(response.metadata.response_code), SERVER, ZONE]).inc();
+        let encoded = encode(response)?;
+        transport.request_size.observe(bytes as f64);
+        transport.response_size.observe(encoded.len() as f64);
+        transport.duration.observe(started.elapsed().as_secs_f64());
+        Some(encoded)
+    }
+}
+
+/// Records a lookup in the cache.
+pub(crate) fn cache_lookup(found: Option<&Message>) {
+    CACHE_REQUESTS.with_label_values(&[SERVER, ZONE]).inc();
+    let Some(response) = found else { return CACHE_MISSES.with_label_values(&[SERVER, ZONE]).inc() };
+    let kind = if response.answers.is_empty() { "denial" } else { "success" };
+    CACHE_HITS.with_label_values(&[SERVER, kind, ZONE]).inc();
+}
+
+/// Only common types have series of their own, since the client chooses the type.
+fn type_label(kind: RecordType) -> &'static str {
+    use RecordType::{A, AAAA, ANY, AXFR, CNAME, DNSKEY, DS, HTTPS, IXFR, MX, NS, PTR, RRSIG, SOA, SRV, TXT};
+    match kind {
+        A | AAAA | ANY | AXFR | CNAME | DNSKEY | DS | HTTPS | IXFR | MX | NS | PTR | RRSIG | SOA | SRV
+        | TXT => kind.into(),
+        _ => "other",
+    }
+}
+
+fn code_label(code: ResponseCode) -> &'static str {
+    match code {
+        ResponseCode::NoError => "NOERROR",
+        ResponseCode::FormErr => "FORMERR",
+        ResponseCode::ServFail => "SERVFAIL",
+        ResponseCode::NXDomain => "NXDOMAIN",
+        ResponseCode::NotImp => "NOTIMP",
+        ResponseCode::Refused => "REFUSED",
+        _ => "other",
+    }
+}
 
 /// Serves `/metrics` until `shutdown`.
 pub(crate) async fn serve(at: Option<SocketAddr>, shutdown: &CancellationToken) {
+    register();
     let Some(at) = at else { return };
     plain::serve(at, Arc::new(respond), Box::new(drop), shutdown.clone()).await;
 }
 
-/// Only the DNS metrics. In `isopod server` the registry has those of the whole process, which must not be exposed
-/// without authentication.
-fn own() -> Result<String, prometheus::Error> {
-    let mut families = prometheus::gather();
-    families.retain(|family| family.name().starts_with(PREFIX));
-    prometheus::TextEncoder::new().encode_to_string(&families)
-}
-
 fn respond(path: &str) -> PlainResponse {
-    match (path, own()) {
-        ("/metrics", Ok(text)) => answer(200, prometheus::TEXT_FORMAT, text),
-        ("/metrics", Err(_)) => answer(500, "text/plain; charset=utf-8", "failed to encode metrics"),
+    match path {
+        "/metrics" => answer(200, CONTENT_TYPE, Target::Dns.render()),
         _ => answer(404, "text/plain; charset=utf-8", "404 page not found"),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use hickory_proto::op::{OpCode, Query};
+    use hickory_proto::rr::Name;
+
     use super::*;
 
     #[test]
-    fn of_the_whole_process_only_its_own() {
-        METRICS.requests.inc();
-        let other = register_int_counter!("apiserver_something_total", "Another part's").expect("registered");
-        other.inc();
-        let text = own().expect("metrics");
-        assert!(text.contains("coredns_dns_requests_total") && !text.contains("apiserver"), "{text}");
+    fn clients_cannot_create_series() {
+        let client = "[2001:db8::1]:1".parse().expect("an address");
+        for kind in [RecordType::SRV, RecordType::Unknown(1000), RecordType::Unknown(1001)] {
+            let mut response = Message::error_msg(1, OpCode::Query, ResponseCode::NXDomain);
+            response.add_query(Query::query(Name::root(), kind));
+            TCP.received(client, 17).finish(response, |_| Some(Vec::new()));
+        }
+        let text = Target::Dns.render();
+        let series = r#"coredns_dns_requests_total{family="2",proto="tcp",server="dns://:53",type="#;
+        let found: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(series)).collect();
+        assert_eq!(found, [r#""SRV",zone="."} 1"#, r#""other",zone="."} 2"#]);
     }
 }

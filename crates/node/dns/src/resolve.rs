@@ -1,7 +1,7 @@
 //! Resolves a DNS query message into a response.
 
 use crate::forward::{Forwarder, UDP_PAYLOAD_BYTES};
-use crate::metrics::METRICS;
+use crate::metrics::FORWARD_FAILURES;
 use crate::rules::Rules;
 use crate::zone::{Lookup, Zone};
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
@@ -97,7 +97,6 @@ impl Resolver {
         let [query] = &request.queries[..] else {
             return refuse(answer, ResponseCode::FormErr);
         };
-        METRICS.requests.inc();
         if query.query_class != DNSClass::IN || is_transfer(query) {
             return refuse(answer, ResponseCode::Refused);
         }
@@ -184,7 +183,7 @@ impl Resolver {
             Ok(upstream) => merge(pending.answer, upstream),
             Err(error) => {
                 tracing::debug!(name = %pending.next, error = %error, "failed to forward DNS query");
-                METRICS.forward_failures.inc();
+                FORWARD_FAILURES.inc();
                 let mut answer = pending.answer;
                 answer.metadata.response_code = ResponseCode::ServFail;
                 answer

@@ -1,6 +1,7 @@
 //! The UDP and TCP listeners.
 
 use crate::config::Config;
+use crate::metrics::{TCP, UDP};
 use crate::resolve::{Resolver, Step, encode};
 use crate::{Clients, Error};
 use std::net::{IpAddr, SocketAddr};
@@ -115,11 +116,12 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
         if !hears(clients.as_deref(), client) {
             continue;
         }
+        let exchange = UDP.received(client, length);
         let (step, limit) = resolver.begin(&buffer[..length]);
         match step {
             Step::Ignore => {}
             Step::Done(answer) => {
-                if let Some(bytes) = encode(answer, limit) {
+                if let Some(bytes) = exchange.finish(answer, |answer| encode(answer, limit)) {
                     // A full send buffer loses the answer, and the client asks again.
                     let _ = socket.try_send_to(&bytes, client);
                 }
@@ -129,7 +131,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
                 let (socket, resolver) = (socket.clone(), resolver.clone());
                 tokio::spawn(async move {
                     let answer = resolver.finish(pending, false).await;
-                    if let Some(bytes) = encode(answer, limit) {
+                    if let Some(bytes) = exchange.finish(answer, |answer| encode(answer, limit)) {
                         let _ = socket.send_to(&bytes, client).await;
                     }
                 });
@@ -144,11 +146,11 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Opti
         let Ok(slot) = slots.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((_, client)) if !hears(clients.as_deref(), client) => {}
-            Ok((stream, _)) => {
+            Ok((stream, client)) => {
                 let resolver = resolver.clone();
                 tokio::spawn(async move {
                     // On any error, the connection is simply closed.
-                    let _ = converse(stream, &resolver).await;
+                    let _ = converse(stream, client, &resolver).await;
                     drop(slot);
                 });
             }
@@ -160,17 +162,20 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Opti
     }
 }
 
-async fn converse(mut stream: TcpStream, resolver: &Resolver) -> std::io::Result<()> {
+async fn converse(mut stream: TcpStream, client: SocketAddr, resolver: &Resolver) -> std::io::Result<()> {
     loop {
         let length = timeout(IDLE_TIMEOUT, stream.read_u16()).await??;
         let mut request = vec![0; usize::from(length)];
         timeout(IDLE_TIMEOUT, stream.read_exact(&mut request)).await??;
+        let exchange = TCP.received(client, request.len());
         let answer = match resolver.begin(&request).0 {
             Step::Ignore => return Ok(()),
             Step::Done(answer) => answer,
             Step::Forward(pending) => resolver.finish(pending, true).await,
         };
-        let Some(bytes) = encode(answer, STREAM_BYTES_MAX) else { return Ok(()) };
+        let Some(bytes) = exchange.finish(answer, |answer| encode(answer, STREAM_BYTES_MAX)) else {
+            return Ok(());
+        };
         let length = u16::try_from(bytes.len()).map_err(std::io::Error::other)?;
         let framed = [&length.to_be_bytes()[..], &bytes].concat();
         timeout(IDLE_TIMEOUT, stream.write_all(&framed)).await??;

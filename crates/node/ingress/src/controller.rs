@@ -58,7 +58,8 @@ pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> B
             open: BTreeMap::new(),
             has_class: false,
             has_gateway_class: false,
-            events: EventRecorder::new(client.clone(), "isopod-ingress", &config.node_name),
+            events: EventRecorder::new(client.clone(), "isopod-ingress", &config.node_name)
+                .of(isopod_metrics::Target::Ingress),
             told: HashMap::new(),
             is_clean: false,
             served: None,

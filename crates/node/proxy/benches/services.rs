@@ -43,12 +43,14 @@ fn put_endpoints(api: &FakeApi, n: u16, count: u8) {
 
 /// The number of syncs so far, and their total seconds.
 fn rounds() -> (u64, f64) {
-    let families = prometheus::gather();
-    let family = families.iter().find(|family| family.name() == ROUND);
-    family.map_or((0, 0.0), |family| {
-        let histogram = family.get_metric()[0].get_histogram();
-        (histogram.get_sample_count(), histogram.get_sample_sum())
-    })
+    let mut out = isopod_metrics::Exposition::default();
+    isopod_metrics::Target::Proxy.write_own(&mut out);
+    let text = out.finish();
+    let value = |suffix| {
+        text.lines().find_map(|line| line.strip_prefix(ROUND)?.strip_prefix(suffix)?.rsplit(' ').next())
+    };
+    let count = value("_count").and_then(|count| count.parse().ok());
+    count.zip(value("_sum").and_then(|sum| sum.parse().ok())).unwrap_or_default()
 }
 
 /// Waits for the next sync and returns its duration.

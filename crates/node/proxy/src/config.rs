@@ -72,6 +72,8 @@ pub struct Config {
     pub healthz_bind_address: Option<SocketAddr>,
     /// Where `/metrics` is served; `None`: nowhere.
     pub metrics_bind_address: Option<SocketAddr>,
+    /// Whether `/flagz` is served there too. It needs no credentials, so only a process of its own should.
+    pub serve_flags: bool,
     /// The cluster DNS server in this process, which then answers this node's queries.
     pub local_dns: Option<LocalDns>,
 }
@@ -94,6 +96,7 @@ impl Config {
             check_period: Duration::from_secs(60),
             healthz_bind_address: Some(([0, 0, 0, 0], 10256).into()),
             metrics_bind_address: Some(([127, 0, 0, 1], 10249).into()),
+            serve_flags: false,
             local_dns: None,
         }
     }

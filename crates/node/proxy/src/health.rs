@@ -5,12 +5,14 @@
 
 use crate::backend::Mode;
 use crate::config::Config;
+use crate::metrics::{self, HEALTHZ, LAST_QUEUED, LAST_SYNC, LIVEZ};
 use isopod_client::{Clock, EventRecorder, EventType, SystemClock};
+use isopod_component_server::introspect;
 use isopod_component_server::plain::{self, Handler, PlainResponse, answer};
+use isopod_metrics::{CONTENT_TYPE, GaugeVec, Target};
 use isopod_proxy_core::input::{Family, NodePortAddresses, NodeView};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
-use prometheus::Encoder;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -63,13 +65,22 @@ impl Health {
     pub(crate) fn queued(&self) {
         let now = SystemClock.now();
         self.state.lock().waiting_since.get_or_insert(now);
+        self.set_time(&LAST_QUEUED, now);
     }
 
     /// Records that all changes have been applied.
     pub(crate) fn synced(&self) {
         let mut state = self.state.lock();
         state.waiting_since = None;
-        state.last_updated = Some(SystemClock.now());
+        let now = SystemClock.now();
+        state.last_updated = Some(now);
+        self.set_time(&LAST_SYNC, now);
+    }
+
+    fn set_time(&self, gauge: &GaugeVec, time: jiff::Timestamp) {
+        for family in metrics::families(&self.families) {
+            gauge.with_label_values(&[family]).set(metrics::unix_seconds(time));
+        }
     }
 
     /// Whether load balancers may send traffic to the node.
@@ -143,15 +154,15 @@ impl Health {
             "currentTime": now.to_string(),
             "healthy": alive,
         });
-        let families: &[Family] = if self.families.is_empty() { &[Family::V4] } else { &self.families };
-        for family in families {
-            let name = if *family == Family::V4 { "IPv4" } else { "IPv6" };
+        for name in metrics::families(&self.families) {
             body["status"][name] = serde_json::json!({"lastUpdated": updated, "healthy": alive});
         }
         if !live_only {
             body["nodeEligible"] = state.node_eligible.into();
         }
-        answer(if healthy { 200 } else { 503 }, JSON, body.to_string())
+        let response = answer(if healthy { 200 } else { 503 }, JSON, body.to_string());
+        (if live_only { &LIVEZ } else { &HEALTHZ }).with_label_values(&[response.status().as_str()]).inc();
+        response
     }
 
     fn service_answer(&self, port: u16) -> PlainResponse {
@@ -207,28 +218,21 @@ pub(crate) fn serve(
         servers.spawn(plain::serve(config.listen(at), handler, Box::new(drop), shutdown.clone()));
     }
     if let Some(at) = config.metrics_bind_address {
+        let serve_flags = config.serve_flags;
         let handler: Handler = Arc::new(move |path| match path {
-            "/metrics" => metrics(),
-            "/healthz" => answer(200, "text/plain", "ok"),
+            "/metrics" => answer(200, CONTENT_TYPE, Target::Proxy.render()),
+            "/healthz" => {
+                Target::Proxy.observe_check("ping", "healthz", true);
+                answer(200, "text/plain", "ok")
+            }
             "/proxyMode" => answer(200, "text/plain", mode.to_string()),
-            _ => answer(404, "text/plain", "404 page not found\n"),
+            _ => introspect(Target::Proxy, path, "", SystemClock.now())
+                .filter(|_| serve_flags || path != "/flagz")
+                .unwrap_or_else(|| answer(404, "text/plain", "404 page not found\n")),
         });
         servers.spawn(plain::serve(at, handler, Box::new(drop), shutdown));
     }
     async move { while servers.join_next().await.is_some() {} }
-}
-
-/// Only kube-proxy's metrics. In `isopod server` the registry has those of the whole process, which must not be exposed
-/// without authentication.
-fn metrics() -> PlainResponse {
-    let mut text = Vec::new();
-    let encoder = prometheus::TextEncoder::new();
-    let mut families = prometheus::gather();
-    families.retain(|family| family.name().starts_with(crate::metrics::PREFIX));
-    match encoder.encode(&families, &mut text) {
-        Ok(()) => answer(200, encoder.format_type(), text),
-        Err(error) => answer(500, "text/plain", error.to_string()),
-    }
 }
 
 #[cfg(test)]

@@ -77,7 +77,9 @@ pub fn run_shared(
         if mode == Mode::Userspace && config.detect_local.interface().is_some() {
             return Err(Error::Config("detectLocalMode: userspace mode cannot match interfaces".into()));
         }
-        let recorder = EventRecorder::new(client, "kube-proxy", &config.node_name);
+        let recorder =
+            EventRecorder::new(client, "kube-proxy", &config.node_name).of(isopod_metrics::Target::Proxy);
+        metrics::start(&config.families());
         let health = Arc::new(health::Health::new(&config, recorder.clone()));
         let servers = health::serve(&config, mode, health.clone(), shutdown.clone());
         watch::run(&config, mode, informers, &recorder, health, &shutdown).await?;

@@ -1,53 +1,128 @@
-//! Metrics, under upstream's names, in the process's default registry.
+//! Metrics, with upstream's names, labels and buckets.
+//!
+//! One transaction programs both IP families, so it is recorded for each family of the cluster.
 
-use prometheus::{
-    Gauge, Histogram, IntCounter, exponential_buckets, register_gauge, register_histogram,
-    register_int_counter,
-};
-use std::sync::LazyLock;
+use isopod_client::{Change, Clock, SystemClock};
+use isopod_metrics::{exponential, linear};
+use isopod_proxy_core::input::Family;
+use jiff::Timestamp;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-/// The prefix of all metric names.
-pub(crate) const PREFIX: &str = "kubeproxy_";
+/// When the pod or Service changed that made the EndpointSlice controller write a slice.
+const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// All metrics of the proxy.
-pub(crate) struct Metrics {
-    pub(crate) sync_seconds: Histogram,
-    pub(crate) last_sync: Gauge,
-    pub(crate) sync_failures: IntCounter,
-    pub(crate) service_changes: IntCounter,
-    pub(crate) endpoint_changes: IntCounter,
-    pub(crate) conntrack_deleted: IntCounter,
+/// Triggers that may wait for a sync. Further ones are not measured, as happens only while syncs fail.
+pub(crate) const TRIGGERS_MAX: usize = 10_000;
+
+isopod_metrics::metrics! {
+    target = Proxy;
+    SYNC_DURATION: HistogramVec = Alpha(
+        "kubeproxy_sync_proxy_rules_duration_seconds", "Time to apply one transaction of rules.", ["ip_family"],
+        exponential(0.001, 2.0, 15),
+    );
+    LAST_SYNC: GaugeVec = Alpha(
+        "kubeproxy_sync_proxy_rules_last_timestamp_seconds", "When the rules last matched the API.", ["ip_family"],
+    );
+    LAST_QUEUED: GaugeVec = Alpha(
+        "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds", "When a change last asked for a sync.",
+        ["ip_family"],
+    );
+    SYNC_FAILURES: IntCounterVec = Alpha(
+        "kubeproxy_sync_proxy_rules_nftables_sync_failures_total", "Transactions that the kernel refused.",
+        ["ip_family"],
+    );
+    PROGRAMMING_DURATION: HistogramVec = Alpha(
+        "kubeproxy_network_programming_duration_seconds",
+        "Time from a change of a pod or Service until this node's rules reflect it.",
+        ["ip_family"],
+        [vec![0.25, 0.5], linear(1.0, 1.0, 59), linear(60.0, 5.0, 12), linear(120.0, 30.0, 7)].concat(),
+    );
+    SERVICE_CHANGES: IntCounter = Alpha("kubeproxy_sync_proxy_rules_service_changes_total", "Changes of Services.");
+    ENDPOINT_CHANGES: IntCounter =
+        Alpha("kubeproxy_sync_proxy_rules_endpoint_changes_total", "Changes of EndpointSlices.");
+    CONNTRACK_DELETED: IntCounter = Alpha(
+        "kubeproxy_conntrack_reconciler_deleted_entries_total",
+        "Tracked connections deleted because their endpoint is gone.",
+    );
+    HEALTHZ: IntCounterVec = Alpha("kubeproxy_proxy_healthz_total", "Responses of /healthz.", ["code"]);
+    LIVEZ: IntCounterVec = Alpha("kubeproxy_proxy_livez_total", "Responses of /livez.", ["code"]);
 }
 
-/// The process's metrics of the proxy.
-pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
-    let counter =
-        |name: &str, help: &str| register_int_counter!(name, help).expect("a metric registered once");
-    let buckets = exponential_buckets(0.001, 2.0, 15).expect("valid buckets");
-    Metrics {
-        sync_seconds: register_histogram!(
-            "kubeproxy_sync_proxy_rules_duration_seconds",
-            "Time to apply one transaction of rules",
-            buckets
-        )
-        .expect("a metric registered once"),
-        last_sync: register_gauge!(
-            "kubeproxy_sync_proxy_rules_last_timestamp_seconds",
-            "When rules were last applied with success"
-        )
-        .expect("a metric registered once"),
-        sync_failures: counter(
-            "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
-            "Transactions that the kernel refused",
-        ),
-        service_changes: counter("kubeproxy_sync_proxy_rules_service_changes_total", "Changes of Services"),
-        endpoint_changes: counter(
-            "kubeproxy_sync_proxy_rules_endpoint_changes_total",
-            "Changes of EndpointSlices",
-        ),
-        conntrack_deleted: counter(
-            "kubeproxy_conntrack_reconciler_deleted_entries_total",
-            "Tracked connections deleted because their endpoint is gone",
-        ),
+/// The `ip_family` labels of a cluster, which is taken for IPv4 if its families are unknown.
+pub(crate) fn families(families: &[Family]) -> impl Iterator<Item = &'static str> {
+    let families = if families.is_empty() { &[Family::V4] } else { families };
+    families.iter().map(|family| if *family == Family::V4 { "IPv4" } else { "IPv6" })
+}
+
+/// Makes the series appear, so that their first increase is seen.
+pub(crate) fn start(cluster: &[Family]) {
+    register();
+    for family in families(cluster) {
+        SYNC_DURATION.with_label_values(&[family]);
+        SYNC_FAILURES.with_label_values(&[family]);
+        PROGRAMMING_DURATION.with_label_values(&[family]);
     }
-});
+}
+
+/// A time as a gauge's value.
+pub(crate) fn unix_seconds(time: Timestamp) -> f64 {
+    time.as_millisecond() as f64 / 1000.0
+}
+
+/// The cause of a change to an EndpointSlice.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Trigger {
+    family: &'static str,
+    time: Timestamp,
+}
+
+impl Trigger {
+    /// The new trigger that a change carries. One from before `started` says nothing about this process.
+    pub(crate) fn of(change: &Change<EndpointSlice>, started: Timestamp) -> Option<Self> {
+        let time = |slice: &EndpointSlice| {
+            slice.metadata.annotations.as_ref()?.get(TRIGGER_TIME)?.parse::<Timestamp>().ok()
+        };
+        let before = match change {
+            Change::Added(_) => None,
+            Change::Updated { old, .. } => time(old),
+            Change::Deleted(_) => return None,
+        };
+        let family = ["IPv4", "IPv6"].into_iter().find(|family| *family == change.object().address_type)?;
+        let time = time(change.object()).filter(|time| *time >= started && Some(*time) != before)?;
+        Some(Self { family, time })
+    }
+
+    /// Records that the rules now reflect it.
+    pub(crate) fn programmed(self) {
+        // The time is from another machine's clock.
+        let seconds = SystemClock.now().duration_since(self.time).as_secs_f64().max(0.0);
+        PROGRAMMING_DURATION.with_label_values(&[self.family]).observe(seconds);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_trigger_counts_once_and_only_since_the_start() {
+        let at = |second| Timestamp::from_second(second).expect("a time");
+        let slice = |second| {
+            let mut slice = EndpointSlice { address_type: "IPv6".into(), ..EndpointSlice::default() };
+            slice.metadata.annotations = Some([(TRIGGER_TIME.to_owned(), at(second).to_string())].into());
+            Arc::new(slice)
+        };
+        for (change, expected) in [
+            (Change::Added(slice(9)), None),
+            (Change::Added(slice(11)), Some(11)),
+            (Change::Updated { old: slice(11), new: slice(11) }, None),
+            (Change::Updated { old: slice(11), new: slice(12) }, Some(12)),
+            (Change::Deleted(slice(12)), None),
+        ] {
+            let expected = expected.map(|second| Trigger { family: "IPv6", time: at(second) });
+            assert_eq!(Trigger::of(&change, at(10)), expected);
+        }
+    }
+}

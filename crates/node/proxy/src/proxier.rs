@@ -5,8 +5,8 @@ use crate::config::Config;
 use crate::convert::{self, NodeInfo};
 use crate::health::{Check, Health};
 use crate::local_dns;
-use crate::metrics::METRICS;
-use isopod_client::{Clock, SystemClock, object_reference};
+use crate::metrics::{self, SYNC_DURATION, SYNC_FAILURES};
+use isopod_client::object_reference;
 use isopod_proxy_core::endpoints;
 use isopod_proxy_core::input::Endpoint;
 use k8s_openapi::api::core::v1::Service;
@@ -14,6 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The node's state and the backend that serves its Services.
@@ -88,12 +89,12 @@ impl<'a> Proxier<'a> {
     /// Applies pending changes and returns the ports that cannot be served. After an error, the next call does a full
     /// resync.
     pub(crate) async fn sync(&mut self) -> Result<Vec<PortProblem>, Failure> {
-        let timer = METRICS.sync_seconds.start_timer();
+        let (started, families) = (Instant::now(), self.config.families());
         let synced = match self.backend.sync().await {
             Ok(synced) => synced,
             Err(error) => {
-                timer.stop_and_discard();
-                METRICS.sync_failures.inc();
+                metrics::families(&families)
+                    .for_each(|family| SYNC_FAILURES.with_label_values(&[family]).inc());
                 return Err(error);
             }
         };
@@ -101,11 +102,11 @@ impl<'a> Proxier<'a> {
             self.health.set_service(name, check);
         }
         self.health.listen(&self.node.view(self.config), &self.shutdown);
-        if synced.changes == 0 {
-            timer.stop_and_discard();
-        } else {
-            let seconds = timer.stop_and_record();
-            METRICS.last_sync.set(SystemClock.now().as_millisecond() as f64 / 1000.0);
+        if synced.changes > 0 {
+            let seconds = started.elapsed().as_secs_f64();
+            for family in metrics::families(&families) {
+                SYNC_DURATION.with_label_values(&[family]).observe(seconds);
+            }
             tracing::debug!(changes = synced.changes, seconds, "synced Service rules");
         }
         Ok(synced.obstacles)

@@ -1,6 +1,6 @@
 //! Deletes stale UDP conntrack entries, as identified by [`Flows`].
 
-use crate::metrics::METRICS;
+use crate::metrics::CONNTRACK_DELETED;
 use isopod_netfilter::conntrack;
 use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
 use isopod_proxy_core::Flows;
@@ -13,6 +13,6 @@ pub(crate) async fn end_astray(netlink: &mut Netlink, flows: Flows, ipv6: bool) 
     let end = move |channel: &mut Channel| {
         conntrack::delete_udp(channel, ipv6, |flow| flows.is_astray(flow.to, flow.answered_by))
     };
-    METRICS.conntrack_deleted.inc_by(netlink.with(end).await?);
+    CONNTRACK_DELETED.inc_by(netlink.with(end).await?);
     Ok(())
 }

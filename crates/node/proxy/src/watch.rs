@@ -6,11 +6,12 @@ use crate::config::Config;
 use crate::convert::{self, NodeInfo};
 use crate::health::Health;
 use crate::local_dns;
-use crate::metrics::METRICS;
+use crate::metrics::{ENDPOINT_CHANGES, SERVICE_CHANGES, TRIGGERS_MAX, Trigger};
 use crate::proxier::Proxier;
 use isopod_backoff::Backoff;
 use isopod_client::{
-    Change, EventRecorder, EventType, Informer, Informers, ObjectKey, Scope, object_reference,
+    Change, Clock, EventRecorder, EventType, Informer, Informers, ObjectKey, Scope, SystemClock,
+    object_reference,
 };
 use isopod_netfilter::monitor::{self, Monitor};
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -51,6 +52,8 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 struct DirtyKeys {
     services: Mutex<BTreeSet<String>>,
     node: Mutex<bool>,
+    /// Causes of the EndpointSlice changes that are not programmed yet, oldest first.
+    triggers: Mutex<Vec<Trigger>>,
     wake: Notify,
 }
 
@@ -82,7 +85,7 @@ impl Sources {
         services.on_change({
             let mark = mark.clone();
             move |change| {
-                METRICS.service_changes.inc();
+                SERVICE_CHANGES.inc();
                 mark(&mut std::iter::once(change.key().to_string()));
             }
         });
@@ -98,6 +101,7 @@ impl Sources {
                 }
             });
         }
+        let (pending, started) = (dirty.clone(), SystemClock.now());
         slices.on_change(move |change| {
             let old = match change {
                 Change::Updated { old, .. } => Some(old),
@@ -107,7 +111,13 @@ impl Sources {
             let mut ours =
                 old.into_iter().chain([change.object()]).filter(|slice| convert::is_ours(slice)).peekable();
             if ours.peek().is_some() {
-                METRICS.endpoint_changes.inc();
+                ENDPOINT_CHANGES.inc();
+                if let Some(trigger) = Trigger::of(change, started) {
+                    let mut triggers = pending.triggers.lock();
+                    if triggers.len() < TRIGGERS_MAX {
+                        triggers.push(trigger);
+                    }
+                }
                 mark(&mut ours.filter_map(|slice| convert::service_of(slice)));
             }
         });
@@ -217,6 +227,7 @@ pub(crate) async fn run(
     }
     loop {
         let started = Instant::now();
+        let triggers = sources.dirty.triggers.lock().len();
         sources.drain(config, &mut proxier);
         let mut next_try = None;
         match proxier.sync().await {
@@ -225,6 +236,7 @@ pub(crate) async fn run(
                     started_serving(config, mode, recorder);
                 }
                 sources.report(obstacles, recorder);
+                sources.dirty.triggers.lock().drain(..triggers).for_each(Trigger::programmed);
                 health.synced();
                 backoff.reset();
             }

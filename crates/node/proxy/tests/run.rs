@@ -8,11 +8,9 @@ use isopod_testkit::netns::{Netns, ProbeResult, ask_tcp, ask_udp, isolated, run}
 use isopod_testkit::without_netfilter;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::ListParams;
-use prometheus::{IntCounter, register_int_counter};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -22,8 +20,10 @@ const SLICES: &str = "apis/discovery.k8s.io/v1/endpointslices";
 
 /// A metric of another part of the process.
 const OTHER: &str = "apiserver_something_total";
-static OTHER_PART: LazyLock<IntCounter> =
-    LazyLock::new(|| register_int_counter!(OTHER, "Another part's").expect("a metric registered once"));
+isopod_metrics::metrics! {
+    target = ApiServer;
+    OTHER_PART: IntCounter = Alpha(OTHER, "Another part's.");
+}
 
 fn put_service(api: &FakeApi, policy: &str) {
     api.put(
