@@ -78,6 +78,23 @@ pub struct Container {
     pub stop_signal: Option<String>,
     /// Absolute paths in the container of its recursive read-only mounts.
     pub recursive_read_only: Vec<String>,
+    /// Its cgroup settings, if the runtime reports them.
+    pub limits: Option<Limits>,
+}
+
+/// The cgroup settings of a container. Zero means not set.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// The CPU quota period, in microseconds.
+    pub cpu_period_us: u64,
+    /// The CPU time per period, in microseconds.
+    pub cpu_quota_us: u64,
+    /// The relative CPU weight, as on cgroup v1.
+    pub cpu_shares: u64,
+    /// The memory limit.
+    pub memory_bytes: u64,
+    /// How much swap it may use, which may be none; `None` if that is not limited.
+    pub swap_bytes: Option<u64>,
 }
 
 impl Container {

@@ -21,6 +21,8 @@ pub struct StorageUsage {
     pub written: BTreeMap<String, i64>,
     /// The number of inodes in the writable layers.
     pub files_written: i64,
+    /// The number of inodes in the logs of each container, by name.
+    pub log_files: BTreeMap<String, i64>,
 }
 
 /// The layout of the node's nodefs and imagefs.
@@ -152,6 +154,7 @@ mod tests {
             written: [("a".to_owned(), 5)].into(),
             files: 4,
             files_written: 1,
+            ..StorageUsage::default()
         };
         for (disks, node, images) in [
             (Disks::Shared, (17, 4), (17, 4)),

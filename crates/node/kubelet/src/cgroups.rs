@@ -9,6 +9,7 @@ mod pressure;
 mod slices;
 mod systemd;
 mod units;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -23,10 +24,12 @@ use isopod_kubelet_core::{huge_pages, reserve};
 use isopod_userns::Delegation;
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::metrics::cgroup_operation;
 use crate::node::outer_cgroup::OuterCgroup;
-pub(crate) use gauges::{CgroupUsage, Gauges};
+pub(crate) use gauges::Gauges;
 use systemd::{Systemd, UnitChange};
 pub(crate) use units::stop_slices;
+pub(crate) use usage::{BlockIo, Detail, Stat, Usage};
 
 const ROOT: &str = "/sys/fs/cgroup";
 const SWAP: &str = "memory.swap.max";
@@ -94,6 +97,15 @@ impl Cgroups {
         matches!(self.layout, Layout::V2(_))
     }
 
+    /// The cgroup version; `None` if the node has no cgroups.
+    pub(crate) fn version(&self) -> Option<u8> {
+        match self.layout {
+            Layout::V1(_) => Some(1),
+            Layout::V2(_) => Some(2),
+            Layout::Unavailable => None,
+        }
+    }
+
     /// Extra cgroup v2 settings of a container: its swap limit, and `memory.oom.group` unless `singleProcessOOMKill` is
     /// set, because a partly killed container is not restarted.
     pub(crate) fn unified(
@@ -125,6 +137,7 @@ impl Cgroups {
     /// The cgroup that a runtime of this name gives to a container, by convention.
     pub(crate) fn of_container(&self, pod_path: &str, runtime: &str, id: &str) -> String {
         let prefix = match runtime {
+            "cri-o" if self.systemd.is_none() => return format!("{pod_path}/crio-{id}"),
             _ if self.systemd.is_none() => return format!("{pod_path}/{id}"),
             "containerd" => "cri-containerd",
             "cri-o" => "crio",
@@ -253,6 +266,7 @@ impl Cgroups {
 
     /// Changes the limits of an existing cgroup.
     fn update(&self, name: &str, limits: &Limits) -> io::Result<()> {
+        let _timer = cgroup_operation("update");
         self.write(name, limits)?;
         self.queue(
             &self.path(name),
@@ -294,6 +308,7 @@ impl Cgroups {
 
     /// Creates a pod's cgroup with its limits. A pod `with_own_cpus` (exclusive CPUs) gets no CFS quota.
     pub(crate) async fn create(&self, pod: &Pod, with_own_cpus: bool) -> io::Result<()> {
+        let _timer = cgroup_operation("create");
         let name = cgroup::of_pod(pod);
         let mut limits = cgroup::pod_limits(pod);
         limits.quota_us = if with_own_cpus { -1 } else { limits.quota_us };
@@ -358,6 +373,7 @@ impl Cgroups {
     }
 
     fn remove_named(&self, name: &str) -> io::Result<()> {
+        let _timer = cgroup_operation("destroy");
         self.all_dirs(name).iter().try_for_each(|dir| remove(dir))?;
         // Only now that it is known to be empty: stopping a slice kills its processes.
         self.queue(&self.path(name), UnitChange::Stop);

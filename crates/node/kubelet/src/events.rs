@@ -20,7 +20,7 @@ pub(crate) struct Events {
 impl Events {
     pub(crate) fn new(client: kube::Client, node_name: &str, pods: Arc<Pods>) -> Self {
         Self {
-            recorder: EventRecorder::new(client, "kubelet", node_name),
+            recorder: EventRecorder::new(client, "kubelet", node_name).of(isopod_metrics::Target::Kubelet),
             node_name: node_name.to_owned(),
             pods,
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{Read, Seek, SeekFrom};
 
 use isopod_cri::{Error, v1};
-use isopod_kubelet_core::observed::{Container, ContainerState, Observed, Sandbox};
+use isopod_kubelet_core::observed::{Container, ContainerState, Limits, Observed, Sandbox};
 use jiff::Timestamp;
 
 use crate::kubelet::Kubelet;
@@ -130,6 +130,22 @@ fn convert(s: &v1::ContainerStatus, sandbox_id: &str) -> Container {
             .filter(|m| m.recursive_read_only)
             .map(|m| m.container_path.clone())
             .collect(),
+        limits: s.resources.as_ref().and_then(|resources| resources.linux.as_ref()).map(limits),
+    }
+}
+
+fn limits(resources: &v1::LinuxContainerResources) -> Limits {
+    let set = |value: i64| u64::try_from(value).unwrap_or(0);
+    let memory_bytes = set(resources.memory_limit_in_bytes);
+    // On cgroup v1 the limit is that of memory and swap together.
+    let together = Some(set(resources.memory_swap_limit_in_bytes)).filter(|bytes| *bytes > 0);
+    let swap = resources.unified.get("memory.swap.max").and_then(|bytes| bytes.parse().ok());
+    Limits {
+        cpu_period_us: set(resources.cpu_period),
+        cpu_quota_us: set(resources.cpu_quota),
+        cpu_shares: set(resources.cpu_shares),
+        memory_bytes,
+        swap_bytes: swap.or(together.map(|bytes| bytes.saturating_sub(memory_bytes))),
     }
 }
 

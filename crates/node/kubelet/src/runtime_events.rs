@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use isopod_backoff::Backoff;
@@ -17,6 +17,23 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// The relist interval, as in upstream's PLEG.
 const RELIST: Duration = Duration::from_secs(1);
 
+// Not registered in advance: a kubelet has either those of the event stream or those of relisting.
+isopod_metrics::metrics! {
+    target = Kubelet;
+    CONNECTIONS: IntCounter =
+        Alpha("kubelet_evented_pleg_connection_success_count", "Event streams that the runtime opened.");
+    CONNECTION_ERRORS: IntCounter =
+        Alpha("kubelet_evented_pleg_connection_error_count", "Failed attempts to open an event stream.");
+    EVENT_LATENCY: Histogram = Alpha(
+        "kubelet_evented_pleg_connection_latency_seconds",
+        "Time from a container event until the kubelet receives it.",
+    );
+    RELIST_DURATION: Histogram =
+        Alpha("kubelet_pleg_relist_duration_seconds", "Time to list the runtime's sandboxes and containers.");
+    RELIST_INTERVAL: Histogram =
+        Alpha("kubelet_pleg_relist_interval_seconds", "Time between the starts of two such lists.");
+}
+
 /// Watches the runtime's container events until shutdown.
 pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
@@ -24,6 +41,7 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
         match kubelet.runtime.get_container_events(v1::GetEventsRequest {}).await {
             Ok(mut events) => {
                 backoff.reset();
+                CONNECTIONS.inc();
                 // Events between two streams are lost, so resync all pods.
                 for p in kubelet.pods.list() {
                     p.change(|d| d.stale = true);
@@ -33,13 +51,20 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
                 }
             }
             Err(error) if error.code == Code::Unimplemented => return relist(&kubelet).await,
-            Err(error) => tracing::warn!(%error, "failed to watch container runtime events"),
+            Err(error) => {
+                CONNECTION_ERRORS.inc();
+                tracing::warn!(%error, "failed to watch container runtime events");
+            }
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
 fn dispatch(kubelet: &Arc<Kubelet>, event: &v1::ContainerEventResponse) {
+    if event.created_at > 0 {
+        let nanos = kubelet.now().as_nanosecond() - i128::from(event.created_at);
+        EVENT_LATENCY.observe(nanos.max(0) as f64 / 1e9);
+    }
     let status = event.pod_sandbox_status.as_ref();
     let Some(uid) = status.and_then(|s| s.metadata.as_ref()).map(|m| m.uid.as_str()) else {
         // The event does not identify the pod, so resync all pods.
@@ -64,9 +89,16 @@ type States = HashMap<String, (i32, String)>;
 async fn relist(kubelet: &Arc<Kubelet>) {
     let mut old = States::new();
     let mut timer = tokio::time::interval(RELIST);
+    let mut last = None;
     loop {
         timer.tick().await;
-        let new = match states(kubelet).await {
+        let began = Instant::now();
+        if let Some(last) = last.replace(began) {
+            RELIST_INTERVAL.observe((began - last).as_secs_f64());
+        }
+        let listed = states(kubelet).await;
+        RELIST_DURATION.observe(began.elapsed().as_secs_f64());
+        let new = match listed {
             Ok(new) => new,
             Err(error) => {
                 tracing::warn!(%error, "failed to list containers");

@@ -1,16 +1,18 @@
 //! Gives CRI calls a timeout (`runtimeRequestTimeout`), so that a runtime that hangs makes the node `NotReady` instead
-//! of blocking the kubelet.
+//! of blocking the kubelet. The calls are counted here too.
 //!
 //! As upstream, pulls, the event stream and commands without a timeout of their own may take any time.
 //!
 //! Unlike upstream, so may the creation of a container: it relabels volumes and copies those of the image.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use isopod_cri::{Error, EventStream, ImageService, RuntimeService, v1};
+
+use crate::metrics::RuntimeOperation;
 
 /// A CRI service whose calls time out.
 pub(crate) struct WithTimeout<S: ?Sized> {
@@ -57,8 +59,13 @@ macro_rules! forward {
         #[async_trait]
         impl $service for WithTimeout<dyn $service> {
             $(async fn $method(&self, request: v1::$request) -> Result<v1::$response, Error> {
-                let limit = $limit(self.timeout, &request);
-                within(limit, self.service.$method(request)).await
+                static OPERATION: RuntimeOperation = RuntimeOperation::new(stringify!($method));
+                let (began, limit) = (Instant::now(), $limit(self.timeout, &request));
+                let service = concat!("runtime.v1.", stringify!($service));
+                let call = crate::traces::runtime_call(service, stringify!($request), self.service.$method(request));
+                let result = within(limit, call).await;
+                OPERATION.observe(began, result.is_ok());
+                result
             })*
 
             $($other)*

@@ -60,8 +60,8 @@ pub struct Dependencies {
 
 /// The retry delay while waiting for the runtime at startup.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
-/// How often running pods are counted and idle cgroup stat files are closed.
-const COUNT: Duration = Duration::from_secs(30);
+/// How often the files of cgroups that are no longer scraped are closed.
+const CLOSE_IDLE: Duration = Duration::from_secs(30);
 
 /// Runs the kubelet until `shutdown`. Containers keep running afterwards.
 ///
@@ -76,6 +76,7 @@ pub fn run(
         let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr, validate_pod } =
             dependencies;
         config.validate()?;
+        metrics::register();
         crate::host::avoid_other_kubelet(&mut config)?;
         let timeout = config.runtime_request_timeout;
         let runtime: Arc<dyn RuntimeService> = Arc::new(WithTimeout { service: runtime, timeout });
@@ -172,6 +173,7 @@ pub fn run(
                 shutdown: stop.clone(),
             });
             Kubelet {
+                tracer: crate::traces::tracer(&config, &clock),
                 config,
                 client,
                 runtime,
@@ -231,7 +233,8 @@ pub fn run(
 
 /// Serves the unauthenticated health endpoints for tools on the node.
 fn health(path: &str) -> plain::PlainResponse {
-    let known = ["/healthz", "/healthz/ping", "/healthz/syncloop"].contains(&path);
+    let check = path.strip_prefix("/healthz/");
+    let known = (path == "/healthz" || check.is_some()) && metrics::health_check(check);
     let (status, text) = if known { (200, "ok") } else { (404, "404 page not found\n") };
     plain::answer(status, "text/plain; charset=utf-8", text)
 }
@@ -359,15 +362,13 @@ fn background(
     tasks.spawn(node::allocatable::hold_pods(kubelet.clone()));
     let k = kubelet.clone();
     tasks.spawn(async move { k.placement.reconcile(&k.pods, &*k.runtime, k.config.placing.reconcile).await });
-    tasks.spawn(image_gc::run(kubelet.images.clone()));
+    tasks.spawn(image_gc::run(kubelet.images.clone(), kubelet.tracer.clone()));
     tasks.spawn(logs::rotate::run(kubelet.clone()));
     let k = kubelet.clone();
     tasks.spawn(async move {
         loop {
-            let running = k.pods.list().iter().filter(|p| crate::pods::runs(p)).count();
-            metrics::RUNNING_PODS.set(i64::try_from(running).unwrap_or(i64::MAX));
             k.gauges.rest();
-            tokio::time::sleep(COUNT).await;
+            tokio::time::sleep(CLOSE_IDLE).await;
         }
     });
 }

@@ -4,6 +4,7 @@
 
 mod client;
 mod error;
+mod metrics;
 mod request;
 mod serving;
 
@@ -16,6 +17,7 @@ use error::unusable;
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::{Identity, Leaf};
 use jiff::{SignedDuration, Timestamp};
+use metrics::RotationMetrics;
 use rand::Rng;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -153,6 +155,7 @@ impl CertificateRotator {
         take: impl Fn(&Leaf) -> Result<(), Error>,
         shutdown: CancellationToken,
     ) {
+        let metrics = RotationMetrics::new(self.purpose, current.as_ref().map(|current| current.not_after));
         let good = |keeper: &CertificateRotator, current: &Certificate| !keeper.is_outdated(current);
         let mut due =
             current.as_ref().filter(|c| good(&self, c)).map_or(Timestamp::UNIX_EPOCH, Certificate::due);
@@ -179,9 +182,11 @@ impl CertificateRotator {
                     info!(purpose = ?self.purpose, until = %new.not_after, "rotated kubelet certificate");
                     // In an HA cluster, one server may still sign with the old CA.
                     due = if good(&self, &new) { new.due() } else { SystemClock.now() + RETRY };
+                    metrics.renewed(new.not_after);
                     current = Some(new);
                 }
                 Err(error) => {
+                    metrics.failed();
                     let until = current.as_ref().map(|c| c.not_after.to_string());
                     warn!(
                         purpose = ?self.purpose,

@@ -1,144 +1,158 @@
-//! Reads the CPU and memory usage of cgroups for frequent scrapes.
+//! Reads the usage of cgroups for scrapes.
 //!
-//! Opening a cgroup file costs several times as much as reading it, so the files of one scrape stay open for the next,
-//! as long as scrapes continue.
+//! Opening a cgroup file costs several times as much as reading it, so the files stay open as long as scrapes continue.
 
 use std::collections::HashMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::PathBuf;
 
+use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{Cgroups, Layout, field};
+use super::usage::{Detail, Files, Usage};
+use super::{Cgroups, Layout};
 
-/// The most cgroups whose three files stay open: well below the default `RLIMIT_NOFILE` of 1,024.
-const OPEN_MAX: usize = 150;
-/// Read size limit. `memory.stat` has about 2 kB.
-const FILE_BYTES_MAX: usize = 8 << 10;
+/// The most files that stay open. Each holds a page of kernel memory, and this many cover 250 pods.
+const OPEN_MAX: usize = 4096;
+/// The part of `RLIMIT_NOFILE` that they may take.
+const LIMIT_DIVISOR: usize = 4;
+/// Calls of [`Gauges::rest`] that an unread cgroup's files outlast, so that they survive the usual scrape intervals.
+const RESTS_MAX: u8 = 3;
+/// Read size limit. `memory.stat` has about 2 kB, and the block I/O files have 100 bytes for each device.
+const FILE_BYTES_MAX: usize = 32 << 10;
 
-/// CPU time in nanoseconds, and working set memory in bytes.
-pub(crate) type CgroupUsage = (u64, u64);
-
-/// The open stat files of one cgroup.
+/// The open files of one cgroup.
+#[derive(Default)]
 struct Gauge {
-    is_v2: bool,
-    processors: File,
-    memory: File,
-    details: File,
+    files: Vec<(&'static str, File)>,
+    /// Calls of [`Gauges::rest`] since it was read.
+    rests: u8,
 }
 
-/// Reads the current value from an open file.
-fn read(file: &File, find: impl Fn(&str) -> Option<u64>) -> Option<u64> {
-    let mut buffer = [0; FILE_BYTES_MAX];
-    let length = file.read_at(&mut buffer, 0).ok()?;
-    find(std::str::from_utf8(&buffer[..length]).ok()?)
-}
-
-fn number(text: &str) -> Option<u64> {
-    text.trim().parse().ok()
-}
-
-impl Gauge {
-    fn open(groups: &Cgroups, path: &str) -> Option<Gauge> {
-        let memory = groups.memory(path)?;
-        let is_v2 = groups.is_v2();
-        let (processors, name) = match &groups.layout {
-            Layout::V1(roots) => {
-                let accounts = roots.get("memory")?.with_file_name("cpuacct");
-                (accounts.join(path.trim_start_matches('/')).join("cpuacct.usage"), "memory.usage_in_bytes")
-            }
-            Layout::V2(_) => (memory.join("cpu.stat"), "memory.current"),
-            Layout::Unavailable => return None,
-        };
-        Some(Gauge {
-            is_v2,
-            processors: File::open(processors).ok()?,
-            memory: File::open(memory.join(name)).ok()?,
-            details: File::open(memory.join("memory.stat")).ok()?,
-        })
-    }
-
-    /// `None` if the cgroup was removed.
-    fn read(&self) -> Option<CgroupUsage> {
-        let (nanos, inactive) = match self.is_v2 {
-            true => (read(&self.processors, |text| field(text, "usage_usec"))? * 1000, "inactive_file"),
-            false => (read(&self.processors, number)?, "total_inactive_file"),
-        };
-        let usage = read(&self.memory, number)?;
-        let inactive = read(&self.details, |text| Some(field(text, inactive).unwrap_or(0)))?;
-        Some((nanos, usage.saturating_sub(inactive)))
-    }
-}
-
-impl Cgroups {
-    /// Reads the usage of a cgroup once.
-    pub(crate) fn usage(&self, path: &str) -> Option<CgroupUsage> {
-        Gauge::open(self, path)?.read()
-    }
-}
-
-/// Stat files that stay open between scrapes.
+/// Cgroup files that stay open between scrapes.
 #[derive(Default)]
 pub(crate) struct Gauges {
     open: Mutex<HashMap<String, Gauge>>,
-    /// Whether there was a scrape since [`Gauges::rest`].
-    asked: AtomicBool,
 }
 
-/// One scrape. When it ends, the files of the cgroups that it did not read are closed.
+/// One scrape.
 pub(crate) struct Round<'a> {
     groups: &'a Cgroups,
-    before: MutexGuard<'a, HashMap<String, Gauge>>,
-    now: HashMap<String, Gauge>,
+    open: MutexGuard<'a, HashMap<String, Gauge>>,
+    /// How many more files may stay open.
+    room: usize,
+    buffer: Vec<u8>,
 }
 
 impl Gauges {
     /// Begins a scrape. Scrapes are serialized.
     pub(crate) fn round<'a>(&'a self, groups: &'a Cgroups) -> Round<'a> {
-        self.asked.store(true, Ordering::Relaxed);
-        Round { groups, before: self.open.lock(), now: HashMap::new() }
+        let open = self.open.lock();
+        let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+        let allowed = OPEN_MAX.min(usize::try_from(limit).unwrap_or(usize::MAX) / LIMIT_DIVISOR);
+        let room = allowed.saturating_sub(open.values().map(|gauge| gauge.files.len()).sum());
+        Round { groups, open, room, buffer: vec![0; FILE_BYTES_MAX] }
     }
 
-    /// Closes the files if there was no scrape since the last call.
+    /// Closes the files of the cgroups that are no longer scraped.
     pub(crate) fn rest(&self) {
-        if !self.asked.swap(false, Ordering::Relaxed) {
-            *self.open.lock() = HashMap::new();
-        }
+        let mut open = self.open.lock();
+        open.retain(|_, gauge| {
+            gauge.rests += 1;
+            gauge.rests <= RESTS_MAX
+        });
+        open.shrink_to_fit();
     }
 }
 
 impl Round<'_> {
     /// The usage of a cgroup; `None` if it does not exist.
-    pub(crate) fn used(&mut self, path: &str) -> Option<CgroupUsage> {
-        let known =
-            self.before.remove_entry(path).and_then(|(path, gauge)| Some((gauge.read()?, path, gauge)));
-        let (used, path, gauge) = match known {
-            Some(known) => known,
-            // The cgroup may have been recreated under the same name.
-            None => {
-                let gauge = Gauge::open(self.groups, path)?;
-                (gauge.read()?, path.to_owned(), gauge)
-            }
+    pub(crate) fn used(&mut self, path: &str, detail: Detail) -> Option<Usage> {
+        let (path, mut gauge) =
+            self.open.remove_entry(path).unwrap_or_else(|| (path.to_owned(), Gauge::default()));
+        let mut reader = Reader {
+            groups: self.groups,
+            path: &path,
+            files: &mut gauge.files,
+            room: &mut self.room,
+            buffer: &mut self.buffer,
         };
-        if self.now.len() < OPEN_MAX {
-            self.now.insert(path, gauge);
-        }
-        Some(used)
+        let usage = Usage::read(&mut reader, self.groups.is_v2(), detail)?;
+        self.open.insert(path, Gauge { rests: 0, ..gauge });
+        Some(usage)
     }
 }
 
-impl Drop for Round<'_> {
-    fn drop(&mut self) {
-        *self.before = std::mem::take(&mut self.now);
+/// Reads the files of one cgroup, and opens them if necessary.
+struct Reader<'a> {
+    groups: &'a Cgroups,
+    path: &'a str,
+    files: &'a mut Vec<(&'static str, File)>,
+    room: &'a mut usize,
+    buffer: &'a mut [u8],
+}
+
+impl Reader<'_> {
+    /// Reads a file into the buffer, and returns its length.
+    fn read(&mut self, name: &'static str) -> Option<usize> {
+        if let Some(index) = self.files.iter().position(|(open, _)| *open == name) {
+            if let Ok(length) = self.files[index].1.read_at(self.buffer, 0) {
+                return Some(length);
+            }
+            // The cgroup was removed, and may have been recreated under the same name.
+            self.files.swap_remove(index);
+            *self.room += 1;
+        }
+        let (controller, _) = name.split_once('.')?;
+        let file = File::open(self.groups.dir(controller, self.path)?.join(name)).ok()?;
+        let length = file.read_at(self.buffer, 0).ok()?;
+        if *self.room > 0 {
+            *self.room -= 1;
+            self.files.push((name, file));
+        }
+        Some(length)
+    }
+}
+
+impl Files for Reader<'_> {
+    fn text(&mut self, name: &'static str) -> Option<&str> {
+        let length = self.read(name)?;
+        std::str::from_utf8(&self.buffer[..length]).ok()
+    }
+}
+
+impl Cgroups {
+    /// A process in a cgroup.
+    pub(crate) fn first_process(&self, path: &str) -> Option<u32> {
+        let listed = fs::read_to_string(self.dir("memory", path)?.join("cgroup.procs")).ok()?;
+        // Processes of other PID namespaces are listed as 0.
+        listed.lines().filter_map(|pid| pid.parse().ok()).find(|pid| *pid > 0)
+    }
+
+    /// The directory with a cgroup's files of any controller, also one in which the kubelet creates nothing.
+    fn dir(&self, controller: &str, path: &str) -> Option<PathBuf> {
+        let path = path.trim_start_matches('/');
+        match &self.layout {
+            Layout::V1(roots) => Some(roots.get("memory")?.with_file_name(controller).join(path)),
+            Layout::V2(root) => Some(root.join(path)),
+            Layout::Unavailable => None,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use std::fs;
     use std::path::Path;
+
+    use super::super::usage::Stat;
+    use super::*;
+
+    /// CPU time and working set.
+    fn used(round: &mut Round<'_>, path: &str) -> Option<(u64, u64)> {
+        let usage = round.used(path, Detail::Basic)?;
+        usage.get(Stat::Cpu).zip(usage.get(Stat::WorkingSet))
+    }
 
     fn write(root: &Path, group: &str, seconds: u64, memory: u64) {
         let dir = root.join(group);
@@ -158,7 +172,7 @@ mod tests {
         let gauges = Gauges::default();
         let round = |paths: &[&str]| {
             let mut round = gauges.round(&groups);
-            let used: Vec<Option<CgroupUsage>> = paths.iter().map(|path| round.used(path)).collect();
+            let used: Vec<_> = paths.iter().map(|path| used(&mut round, path)).collect();
             drop(round);
             (used, gauges.open.lock().len())
         };
@@ -167,12 +181,23 @@ mod tests {
         let (a, b) = (Some((1_000_000_000, 4000)), Some((2_000_000_000, 0)));
         assert_eq!(round(&["/a", "/b", "/none"]), (vec![a, b, None], 2));
         write(root, "a", 3, 7000);
-        assert_eq!(round(&["/a"]), (vec![Some((3_000_000_000, 6000))], 1));
+        (0..RESTS_MAX).for_each(|_| gauges.rest());
+        assert_eq!(round(&["/a"]), (vec![Some((3_000_000_000, 6000))], 2));
 
         gauges.rest();
-        assert_eq!(gauges.open.lock().len(), 1, "somebody has asked since the last time");
-        gauges.rest();
+        assert_eq!(gauges.open.lock().len(), 1, "only one is still scraped");
+        (0..RESTS_MAX).for_each(|_| gauges.rest());
         assert_eq!(gauges.open.lock().len(), 0);
+    }
+
+    #[test]
+    fn beyond_the_limit_files_are_read_and_closed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (groups, gauges) = (Cgroups::new(Layout::V2(dir.path().to_owned()), ""), Gauges::default());
+        write(dir.path(), "a", 1, 5000);
+        let mut round = Round { room: 1, ..gauges.round(&groups) };
+        assert_eq!(used(&mut round, "/a"), Some((1_000_000_000, 4000)));
+        assert_eq!(round.open["/a"].files.len(), 1);
     }
 
     /// Needs root and cgroups, which every supported machine has.
@@ -188,10 +213,10 @@ mod tests {
         let gauges = Gauges::default();
         for _ in 0..2 {
             dirs.iter().for_each(|dir| fs::create_dir(dir).unwrap());
-            assert_eq!(gauges.round(&groups).used(&name), Some((0, 0)));
+            assert_eq!(used(&mut gauges.round(&groups), &name), Some((0, 0)));
             dirs.iter().for_each(|dir| fs::remove_dir(dir).unwrap());
         }
-        assert_eq!(gauges.round(&groups).used(&name), None);
+        assert_eq!(used(&mut gauges.round(&groups), &name), None);
         assert!(gauges.open.lock().is_empty());
     }
 }

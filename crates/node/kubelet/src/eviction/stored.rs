@@ -36,6 +36,7 @@ pub(crate) async fn of(kubelet: &Kubelet, p: &PodShared, stats: &[v1::ContainerS
         for (name, used) in &mut out.containers {
             let held = look(&logs.join(name));
             *used += held.bytes;
+            out.log_files.insert(name.clone(), held.files);
             out.files += held.files;
         }
         for (name, path) in volumes {

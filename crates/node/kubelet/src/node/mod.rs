@@ -4,7 +4,7 @@ pub(crate) mod allocatable;
 pub(crate) mod devices;
 pub(crate) mod facts;
 pub(crate) mod lease;
-mod machine;
+pub(crate) mod machine;
 pub(crate) mod outer_cgroup;
 pub(crate) mod placement;
 pub(crate) mod register;

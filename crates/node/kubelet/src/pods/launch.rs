@@ -21,6 +21,8 @@ use crate::{hooks, metrics, sandbox_config, security, userns};
 const HOOK_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How long to wait for the Services whose variables a container gets.
 const SERVICES_WAIT: Duration = Duration::from_secs(30);
+/// How a runtime marks its failure to mount an image volume.
+const IMAGE_VOLUME_FAILED: &str = "ImageVolumeMountFailed";
 
 /// Why a container did not start.
 #[derive(Debug, thiserror::Error)]
@@ -78,20 +80,33 @@ pub(crate) struct Launch {
 
 /// Starts the container.
 pub(crate) async fn launch(kubelet: Arc<Kubelet>, pod: Arc<Pod>, l: Launch) -> Result<(), LaunchFailure> {
-    let result = start(&kubelet, &pod, &l).await;
+    let result = start_with_hook(&kubelet, &pod, &l).await;
+    if let Some((role, c)) = spec::find(&pod, &l.container) {
+        let failure = result.as_ref().err();
+        metrics::started_container(role, failure.map(LaunchFailure::fault));
+        let mounts = c.volume_mounts.iter().flatten().filter(|m| l.image.volumes.contains_key(&m.name));
+        let failed =
+            matches!(failure, Some(LaunchFailure::Create(e)) if e.message.contains(IMAGE_VOLUME_FAILED));
+        metrics::image_volumes(l.image.volumes.len(), mounts.count(), failed);
+    }
+    result
+}
+
+async fn start_with_hook(kubelet: &Arc<Kubelet>, pod: &Arc<Pod>, l: &Launch) -> Result<(), LaunchFailure> {
+    let result = start(kubelet, pod, l).await;
     let id = match result {
         Ok(id) => id,
         Err(f) => {
             // Most problems of a user namespace show only when a container is created.
             let shared = kubelet.pods.get(pod.metadata.uid.as_deref().unwrap_or_default());
-            if l.attempt == 0 && userns::asked_for(&pod) && shared.is_some_and(|p| p.note_failed_start()) {
+            if l.attempt == 0 && userns::asked_for(pod) && shared.is_some_and(|p| p.note_failed_start()) {
                 metrics::user_namespaced_pod_failed();
             }
-            kubelet.event(&pod, Some(&l.container), true, "Failed", format!("Error: {f}"));
+            kubelet.event(pod, Some(&l.container), true, "Failed", format!("Error: {f}"));
             return Err(f);
         }
     };
-    post_start(&kubelet, &pod, &l, &id).await
+    post_start(kubelet, pod, l, &id).await
 }
 
 async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, LaunchFailure> {

@@ -9,6 +9,7 @@ pub(crate) mod manifest;
 pub(crate) mod mirror;
 pub(crate) mod orphans;
 pub(crate) mod publish;
+pub(crate) mod scraped;
 pub(crate) mod source;
 pub(crate) mod static_pods;
 pub(crate) mod steps;
@@ -29,6 +30,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use crate::volumes::MountedVolumes;
+use crate::volumes::operations::VolumeStates;
+use scraped::Scraped;
 
 /// Where a pod came from: `file` or `api`.
 pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
@@ -98,6 +101,10 @@ pub(crate) struct PodShared {
     start_failed: AtomicBool,
     /// When its local storage was last measured for the summary API, and the result.
     pub(crate) storage: Mutex<(Option<Timestamp>, Option<StorageUsage>)>,
+    /// What scrapes have learnt from the runtime.
+    pub(crate) scraped: Mutex<Scraped>,
+    /// Its volumes, for metrics.
+    pub(crate) volume_states: VolumeStates,
 }
 
 impl PodShared {
@@ -120,6 +127,8 @@ impl PodShared {
             probe_counts: Mutex::default(),
             start_failed: false.into(),
             storage: Mutex::default(),
+            scraped: Mutex::default(),
+            volume_states: VolumeStates::default(),
         }
     }
 
@@ -139,6 +148,16 @@ impl PodShared {
 
     pub(crate) fn view(&self) -> View {
         self.view.read().clone()
+    }
+
+    /// Reads the view without copying it. The worker waits meanwhile.
+    pub(crate) fn with_view<T>(&self, read: impl FnOnce(&View) -> T) -> T {
+        read(&self.view.read())
+    }
+
+    /// Whether the pod is admitted and has not stopped for good.
+    pub(crate) fn holds_resources(&self) -> bool {
+        self.with_view(|view| view.admitted && !(view.over && view.stopped))
     }
 
     /// Records that a container has failed to start. Returns true the first time.
@@ -361,10 +380,7 @@ impl Pods {
     /// The pods that hold node resources, except `but`.
     fn holders(&self, but: &str) -> Vec<Arc<PodShared>> {
         let mut list = self.list();
-        list.retain(|p| {
-            let view = p.view.read();
-            p.uid != but && view.admitted && !(view.over && view.stopped)
-        });
+        list.retain(|p| p.uid != but && p.holds_resources());
         list
     }
 

@@ -171,10 +171,9 @@ pub(crate) async fn create_sandbox(
     attempt: u32,
     ending: CancellationToken,
 ) -> Result<(), SandboxFailure> {
-    let own_users = userns::asked_for(&pod);
     let result = make_sandbox(&kubelet, &pod, attempt, ending).await;
-    if own_users {
-        metrics::user_namespaced_pod(result.is_ok());
+    if !matches!(result, Err(SandboxFailure::Ending)) {
+        metrics::started_pod(userns::asked_for(&pod), result.is_ok());
     }
     result
 }

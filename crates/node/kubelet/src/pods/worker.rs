@@ -7,13 +7,14 @@ mod resize;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
 use isopod_kubelet_core::{
     Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, conditions, plan, status,
 };
+use isopod_traces::Span;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::{mpsc, watch};
@@ -29,6 +30,7 @@ use crate::pods::publish::{self, Report};
 use crate::pods::steps::{self, StepResult};
 use crate::pods::{PodShared, mirror, name_of};
 use crate::probes::{self, Prober, Verdict};
+use crate::traces::{self, Stage};
 use crate::volumes::{self, MountedVolumes};
 use crate::{metrics, security};
 
@@ -70,6 +72,7 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         mirroring: false,
         seen: kubelet.now(),
         started: false,
+        sync: None,
         resources: resize::Resources::default(),
         kubelet: kubelet.clone(),
         shared: shared.clone(),
@@ -79,7 +82,9 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         () = kubelet.shutdown.cancelled() => false,
     };
     if gone {
-        worker.bury().await;
+        worker.sync = None;
+        let span = traces::sync(&kubelet.tracer, Stage::Terminated, &worker.pod);
+        span.scope(std::pin::pin!(worker.bury())).await;
         kubelet.pods.forget(&shared.uid);
         // Its manifest may have come back meanwhile.
         if shared.is_static && !shared.desired.lock().removed {
@@ -120,15 +125,22 @@ struct Worker {
     mirroring: bool,
     seen: Timestamp,
     started: bool,
+    /// The span of the steps that are running.
+    sync: Option<(Stage, Span)>,
     resources: resize::Resources,
 }
 
 impl Worker {
     /// The sync loop. Returns true when the pod is fully removed.
     async fn live(&mut self, mut verdicts: mpsc::Receiver<Verdict>) -> bool {
+        // When the current sync began, and its type in the metrics. It ends when no step is left.
+        let mut sync = Some((Instant::now(), "create"));
         self.begin().await;
         loop {
+            let before = Arc::as_ptr(&self.pod).addr();
             let stale = self.take_desired();
+            let is_update = before != Arc::as_ptr(&self.pod).addr();
+            sync.get_or_insert_with(|| (Instant::now(), if is_update { "update" } else { "sync" }));
             self.settle_resources();
             if stale && !self.observe().await {
                 // Set the flag again, so that the next iteration queries the runtime.
@@ -137,8 +149,15 @@ impl Worker {
                 continue;
             }
             let plan = self.plan();
+            if let Some((began, kind)) = sync.take_if(|_| self.ops.is_empty()) {
+                let kind = if plan.over { "kill" } else { kind };
+                metrics::POD_WORKER.with_label_values(&[kind]).observe(began.elapsed().as_secs_f64());
+            }
             if plan.purged {
                 return true;
+            }
+            if self.ops.is_empty() {
+                self.sync = None;
             }
             let wake = self.wake(&plan);
             tokio::select! {
@@ -287,7 +306,9 @@ impl Worker {
         let is_news = first || status != self.status || finished != was_finished || is_rewritten;
         if !self.started && status.phase.as_deref() == Some("Running") {
             self.started = true;
-            if let Ok(took) = Duration::try_from(now.duration_since(self.seen)) {
+            // A pod that ran before the kubelet started was counted then.
+            let is_new = self.status.phase.as_deref() != Some("Running");
+            if is_new && let Ok(took) = Duration::try_from(now.duration_since(self.seen)) {
                 metrics::POD_START.observe(took.as_secs_f64());
             }
         }
@@ -326,8 +347,12 @@ impl Worker {
 
     fn spawn(&mut self, op: Op, work: impl Future<Output = StepResult> + Send + 'static) {
         tracing::debug!(pod = name_of(&self.pod), ?op, ms = self.age(), "step started");
+        let stage = if self.ending.is_cancelled() { Stage::Terminating } else { Stage::Running };
+        self.sync.take_if(|(of, _)| *of != stage);
+        let (_, span) =
+            self.sync.get_or_insert_with(|| (stage, traces::sync(&self.kubelet.tracer, stage, &self.pod)));
         // Boxed, so that all steps are tasks of one type.
-        let task = self.ops.spawn(futures::FutureExt::boxed(work));
+        let task = self.ops.spawn(span.scope(futures::FutureExt::boxed(work)));
         self.names.insert(task.id(), op.clone());
         if let Some(old) = self.aborts.insert(op, task) {
             old.abort();

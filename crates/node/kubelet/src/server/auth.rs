@@ -102,7 +102,8 @@ fn subresources(path: &str) -> Vec<&'static str> {
         "logs" => vec!["log"],
         "checkpoint" => vec!["checkpoint"],
         "healthz" => vec!["healthz", "proxy"],
-        "configz" => vec!["configz", "proxy"],
+        "configz" | "flagz" => vec!["configz", "proxy"],
+        "statusz" => vec!["statusz", "proxy"],
         "pods" | "runningpods" => vec!["pods", "proxy"],
         _ => vec!["proxy"],
     }
@@ -121,6 +122,7 @@ mod tests {
             (Method::POST, "/stats/summary", ("create", vec!["stats"])),
             (Method::POST, "/checkpoint/ns/p/c", ("create", vec!["checkpoint"])),
             (Method::GET, "/pods", ("get", vec!["pods", "proxy"])),
+            (Method::GET, "/flagz", ("get", vec!["configz", "proxy"])),
             (Method::GET, "//exec/x", ("create", vec!["proxy"])),
         ] {
             assert_eq!((verb(&method, path), subresources(path)), want, "{path}");

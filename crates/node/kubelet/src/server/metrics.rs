@@ -1,179 +1,117 @@
-//! `/metrics` and its three sub-paths, in the Prometheus text format.
+//! `/metrics` and `/metrics/probes`. The state of pods and volumes is sampled here, so no series outlives its object.
 
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{Response, StatusCode};
-use isopod_cri::v1;
-use prometheus::{Encoder, TextEncoder};
+use isopod_kubelet_core::ContainerState;
+use isopod_metrics::{CONTENT_TYPE, Exposition, Target, Type};
 
-use super::{Body, answer, stats};
+use super::{Body, answer};
 use crate::kubelet::Kubelet;
-use crate::pods::runs;
+use crate::pods::{PodShared, runs};
 use crate::volumes;
 
-const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-pub(super) fn text(body: String) -> Response<Body> {
-    answer(StatusCode::OK, KIND, body.into())
+pub(super) fn response(out: Exposition) -> Response<Body> {
+    answer(StatusCode::OK, CONTENT_TYPE, out.finish().into())
 }
 
-/// The process's own metrics, and those of volumes.
+/// `/metrics`.
 pub(super) async fn own(kubelet: &Arc<Kubelet>) -> Response<Body> {
-    let mut out = Vec::new();
-    let used = volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await;
-    let mut families: Vec<Family> =
-        volumes::stats::METRICS.iter().map(|(n, h)| Family::new(n, "gauge", h)).collect();
-    for (labels, values) in volumes::stats::metrics(&used) {
-        for ((family, (name, _)), value) in families.iter_mut().zip(volumes::stats::METRICS).zip(values) {
-            let Some(value) = value else { continue };
-            #[allow(clippy::cast_precision_loss, reason = "metrics are floats by definition")]
-            family.sample(name, &labels, value as f64, None);
+    let claims = volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await;
+    let mut out = Target::Kubelet.scrape();
+    out.family("kubelet_node_name", Type::Gauge, "[ALPHA] Always 1; the label is the node's name.");
+    out.sample(&[("node", &kubelet.config.node_name)], 1.0);
+    out.family("kubelet_cgroup_version", Type::Gauge, "[ALPHA] The node's cgroup version.");
+    if let Some(version) = kubelet.cgroups.version() {
+        out.sample(&[], f64::from(version));
+    }
+    let pods = kubelet.pods.list();
+    write_pods(&mut out, &pods);
+    write_volume_counts(&mut out, &pods);
+    let claims = volumes::stats::metrics(&claims);
+    for (index, (name, help)) in volumes::stats::METRICS.iter().enumerate() {
+        out.family(name, Type::Gauge, &format!("[ALPHA] {help}"));
+        for (labels, value) in claims.iter().filter_map(|(labels, values)| Some((labels, values[index]?))) {
+            out.sample(labels, value as f64);
         }
     }
-    if !used.is_empty() {
-        families.iter().for_each(|family| out.extend_from_slice(family.0.as_bytes()));
+    response(out)
+}
+
+fn write_pods(out: &mut Exposition, pods: &[Arc<PodShared>]) {
+    let count = |counts: &dyn Fn(&PodShared) -> bool| pods.iter().filter(|pod| counts(pod)).count() as f64;
+    out.family("kubelet_running_pods", Type::Gauge, "[ALPHA] Pods with a ready sandbox.");
+    out.sample(&[], count(&runs));
+    out.family("kubelet_mirror_pods", Type::Gauge, "[ALPHA] Mirror pods of static pods.");
+    out.sample(&[], count(&|pod| pod.mirror().is_some()));
+    let kinds = [("", false), ("true", true)];
+    out.family("kubelet_desired_pods", Type::Gauge, "[ALPHA] Pods that are assigned to the node.");
+    for (label, is_static) in kinds {
+        out.sample(&[("static", label)], count(&|pod| pod.is_static == is_static));
     }
-    match TextEncoder::new().encode(&prometheus::gather(), &mut out) {
-        Ok(()) => answer(StatusCode::OK, KIND, out.into()),
-        Err(e) => super::plain(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
+    out.family("kubelet_active_pods", Type::Gauge, "[ALPHA] Pods that are admitted and have not finished.");
+    for (label, is_static) in kinds {
+        out.sample(&[("static", label)], count(&|pod| pod.is_static == is_static && pod.holds_resources()));
     }
-}
-
-/// A family of samples under construction.
-pub(super) struct Family(pub(super) String);
-
-impl Family {
-    pub(super) fn new(name: &str, kind: &str, help: &str) -> Self {
-        Self(format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"))
-    }
-
-    pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: f64, millis: Option<i64>) {
-        self.0.push_str(name);
-        if !labels.is_empty() {
-            let list: Vec<String> = labels.iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).collect();
-            let _ = write!(self.0, "{{{}}}", list.join(","));
-        }
-        let _ = write!(self.0, " {value}");
-        if let Some(ms) = millis {
-            let _ = write!(self.0, " {ms}");
-        }
-        self.0.push('\n');
-    }
-}
-
-fn escape(v: &str) -> String {
-    v.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
-#[allow(clippy::cast_precision_loss, reason = "metrics are floats by definition")]
-fn float(v: Option<&v1::UInt64Value>) -> Option<f64> {
-    v.map(|v| v.value as f64)
-}
-
-fn seconds(v: Option<&v1::UInt64Value>) -> Option<f64> {
-    float(v).map(|v| v / 1e9)
-}
-
-/// `/metrics/cadvisor`: the container metrics that dashboards use most.
-pub(super) async fn cadvisor(kubelet: &Arc<Kubelet>) -> Response<Body> {
-    let stats = stats::by_pod(kubelet).await;
-    let ms = Some(kubelet.now().as_millisecond());
-    let names = [
-        ("container_cpu_usage_seconds_total", "counter", "Cumulative cpu time consumed in seconds."),
-        ("container_memory_working_set_bytes", "gauge", "Current working set in bytes."),
-        ("container_memory_usage_bytes", "gauge", "Current memory usage in bytes."),
-        ("container_memory_rss", "gauge", "Size of RSS in bytes."),
-        (
-            "container_fs_usage_bytes",
-            "gauge",
-            "Number of bytes that are consumed by the container on this filesystem.",
-        ),
-    ];
-    let mut f: Vec<Family> = names.iter().map(|(n, k, h)| Family::new(n, k, h)).collect();
-    let mut pressures = Vec::new();
-    for resource in ["cpu", "memory", "io"] {
-        let family = |kind: &str, who: &str| {
-            let name = format!("container_pressure_{resource}_{kind}_seconds_total");
-            (
-                Family::new(&name, "counter", &format!("Time in which {who} tasks waited for {resource}.")),
-                name,
-            )
+    out.family("kubelet_running_containers", Type::Gauge, "[ALPHA] Containers in the runtime, by state.");
+    for (label, state) in [
+        ("created", ContainerState::Created),
+        ("exited", ContainerState::Exited),
+        ("running", ContainerState::Running),
+        ("unknown", ContainerState::Unknown),
+    ] {
+        let of_pod = |pod: &Arc<PodShared>| {
+            pod.with_view(|view| view.observed.containers.iter().filter(|c| c.state == state).count())
         };
-        pressures.push((resource, [family("stalled", "all"), family("waiting", "some")]));
+        out.sample(&[("container_state", label)], pods.iter().map(of_pod).sum::<usize>() as f64);
     }
-    for p in kubelet.pods.list() {
-        let Some((_, containers)) = stats.get(&p.uid) else { continue };
-        let (pod, view) = (p.pod(), p.view());
-        let name = pod.metadata.name.as_deref().unwrap_or_default();
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        for c in containers {
-            let attributes = c.attributes.clone().unwrap_or_default();
-            let container = attributes.metadata.unwrap_or_default().name;
-            let labels = [
-                ("container", container.as_str()),
-                ("id", attributes.id.as_str()),
-                ("image", view.observed.by_id(&attributes.id).map_or("", |o| o.image.as_str())),
-                ("name", attributes.id.as_str()),
-                ("namespace", namespace),
-                ("pod", name),
-            ];
-            let runtime = &kubelet.runtime_version.0;
-            let group = kubelet.cgroups.of_container(&kubelet.cgroups.name(&pod), runtime, &attributes.id);
-            for (resource, families) in &mut pressures {
-                let psi = kubelet.cgroups.pressure(&group, resource).unwrap_or_default();
-                for ((family, name), data) in families.iter_mut().zip([psi.full, psi.some]) {
-                    if let Some(data) = data {
-                        family.sample(name, &labels, Duration::from_micros(data.total).as_secs_f64(), ms);
-                    }
-                }
-            }
-            let memory = c.memory.as_ref();
-            let values = [
-                c.cpu.as_ref().and_then(|c| seconds(c.usage_core_nano_seconds.as_ref())),
-                memory.and_then(|m| float(m.working_set_bytes.as_ref())),
-                memory.and_then(|m| float(m.usage_bytes.as_ref())),
-                memory.and_then(|m| float(m.rss_bytes.as_ref())),
-                c.writable_layer.as_ref().and_then(|w| float(w.used_bytes.as_ref())),
-            ];
-            for (i, v) in values.into_iter().enumerate() {
-                if let Some(v) = v {
-                    f[i].sample(names[i].0, &labels, v, ms);
-                }
-            }
+}
+
+fn write_volume_counts(out: &mut Exposition, pods: &[Arc<PodShared>]) {
+    let mut counts = BTreeMap::new();
+    pods.iter().for_each(|pod| pod.volume_states.count(&mut counts));
+    out.family("volume_manager_total_volumes", Type::Gauge, "[ALPHA] Volumes of pods, mounted and wanted.");
+    for (plugin, counts) in &counts {
+        for (state, count) in
+            [("actual_state_of_world", counts.actual), ("desired_state_of_world", counts.desired)]
+        {
+            out.sample(&[("plugin_name", plugin), ("state", state)], f64::from(count));
         }
     }
-    let pressures = pressures.into_iter().flat_map(|(_, families)| families).map(|(family, _)| family);
-    text(f.into_iter().chain(pressures).map(|f| f.0).collect())
 }
 
 /// `/metrics/probes`: the probe runs and the readiness of each container.
 pub(super) fn probes(kubelet: &Arc<Kubelet>) -> Response<Body> {
-    let name = "prober_container_ready";
-    let mut f =
-        Family::new(name, "gauge", "1 if the container's readiness probe (or the lack of one) says ready");
-    let total = "prober_probe_total";
-    let mut counts = Family::new(total, "counter", "Probe runs of a container by type and result");
-    for p in kubelet.pods.list().iter().filter(|p| runs(p)) {
-        let (pod, view) = (p.pod(), p.view());
-        let who = pod.metadata.name.as_deref().unwrap_or_default();
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        for ((container, kind, result), count) in p.probe_counts.lock().iter() {
+    let pods: Vec<_> = kubelet.pods.list().into_iter().filter(|p| runs(p)).map(|p| (p.pod(), p)).collect();
+    let named = || {
+        pods.iter().map(|(pod, shared)| {
+            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            (("namespace", namespace), ("pod", pod.metadata.name.as_deref().unwrap_or_default()), shared)
+        })
+    };
+    let mut out = Exposition::default();
+    out.family("prober_container_ready", Type::Gauge, "1 if the container is ready.");
+    for (namespace, pod, shared) in named() {
+        shared.with_view(|view| {
+            for status in view.status.container_statuses.iter().flatten() {
+                out.sample(&[("container", &status.name), namespace, pod], f64::from(status.ready));
+            }
+        });
+    }
+    out.family("prober_probe_total", Type::Counter, "[BETA] Probe runs of a container, by type and result.");
+    for (namespace, pod, shared) in named() {
+        for ((container, kind, result), count) in shared.probe_counts.lock().iter() {
             let labels = [
                 ("container", container.as_str()),
-                ("namespace", namespace),
-                ("pod", who),
-                ("pod_uid", p.uid.as_str()),
+                namespace,
+                pod,
+                ("pod_uid", &shared.uid),
                 ("probe_type", kind.name()),
                 ("result", *result),
             ];
-            counts.sample(total, &labels, f64::from(*count), None);
-        }
-        for s in view.status.container_statuses.iter().flatten() {
-            let labels = [("container", s.name.as_str()), ("namespace", namespace), ("pod", who)];
-            f.sample(name, &labels, f64::from(u8::from(s.ready)), None);
+            out.sample(&labels, f64::from(*count));
         }
     }
-    text(f.0 + &counts.0)
+    response(out)
 }

@@ -4,10 +4,12 @@
 //! access and no read-only port.
 
 mod auth;
+mod cadvisor;
 mod checkpoint;
 mod configz;
 mod container_logs;
 mod log_query;
+mod measure;
 mod metrics;
 mod pods;
 mod resource;
@@ -15,6 +17,7 @@ mod stats;
 mod streaming;
 mod system_containers;
 mod system_logs;
+mod traffic;
 
 use std::convert::Infallible;
 use std::io;
@@ -30,6 +33,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_metrics::Target;
 use isopod_pki::tls::{self, Clients};
 use rustls_pki_types::CertificateDer;
 use tokio::io::AsyncBufReadExt as _;
@@ -40,6 +44,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::Error;
 use crate::config::SystemLogs;
 use crate::kubelet::Kubelet;
+use crate::metrics::health_check;
 use crate::volumes::local;
 use auth::Authenticator;
 
@@ -167,14 +172,20 @@ async fn serve(
     if let Err(error) = auth.authorise(&user, node, request.method(), &path, kubelet.now()).await {
         return plain(StatusCode::FORBIDDEN, &error.to_string());
     }
-    route(kubelet, &path, request).await
+    let (mut span, request) = crate::traces::request(&kubelet.tracer, request, peer);
+    let response = span.scope(std::pin::pin!(route(kubelet, &path, request))).await;
+    span.responded(response.status());
+    response
 }
 
 async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -> Response<Body> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET || request.method() == Method::HEAD;
     match parts[..] {
-        ["healthz"] | ["healthz", "ping" | "syncloop"] if get => plain(StatusCode::OK, "ok"),
+        ["healthz"] | ["healthz", _] if get && health_check(parts.get(1).copied()) => {
+            plain(StatusCode::OK, "ok")
+        }
+        ["metrics", "slis"] | ["statusz" | "flagz"] if get => introspect(kubelet, path, &request),
         ["pods"] if get => pods::all(kubelet),
         ["runningpods"] if get => pods::running(kubelet),
         ["configz"] if get => configz::configz(kubelet),
@@ -183,7 +194,7 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
         }
         ["metrics"] if get => metrics::own(kubelet).await,
         ["metrics", "resource"] if get => resource::serve(kubelet, &Query::of(&request).all("name[]")).await,
-        ["metrics", "cadvisor"] if get => metrics::cadvisor(kubelet).await,
+        ["metrics", "cadvisor"] if get => cadvisor::serve(kubelet).await,
         ["metrics", "probes"] if get => metrics::probes(kubelet),
         ["containerLogs", namespace, pod, container] if get => {
             container_logs::serve(kubelet, namespace, pod, container, &Query::of(&request)).await
@@ -216,6 +227,20 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
         }
         ["localVolumes", name] if request.method() == Method::DELETE => remove_volume(kubelet, name).await,
         _ => plain(StatusCode::NOT_FOUND, "404 page not found"),
+    }
+}
+
+/// Serves the paths that all components have.
+fn introspect(kubelet: &Kubelet, path: &str, request: &Request<Incoming>) -> Response<Body> {
+    let accept = request.headers().get(http::header::ACCEPT).and_then(|value| value.to_str().ok());
+    match isopod_component_server::introspect(
+        Target::Kubelet,
+        path,
+        accept.unwrap_or_default(),
+        kubelet.now(),
+    ) {
+        Some(response) => response.map(|body| body.map_err(|never| match never {}).boxed()),
+        None => plain(StatusCode::NOT_FOUND, "404 page not found"),
     }
 }
 

@@ -9,14 +9,16 @@ use std::time::Duration;
 use http::Response;
 use isopod_api::{Map, Value, json};
 use isopod_cri::v1;
+use isopod_kubelet_core::spec;
 use isopod_kubelet_core::stored::StorageUsage;
 use jiff::{SignedDuration, Timestamp};
 
+use super::traffic::{self, Column, Interface};
 use super::{Body, system_containers};
 use crate::kubelet::Kubelet;
 use crate::node::facts;
 use crate::pods::PodShared;
-use crate::{eviction, image_gc, labels, volumes};
+use crate::{eviction, labels, volumes};
 
 /// How long a pod's measured local storage is reused, as upstream's `volumeStatsAggPeriod`.
 const STORAGE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
@@ -30,7 +32,7 @@ pub(super) struct NodeUse {
     pub(super) memory_usage: u64,
     pub(super) memory_available: u64,
     pub(super) working_set: u64,
-    rss: u64,
+    pub(super) rss: u64,
 }
 
 pub(super) fn node_use(now: Timestamp) -> NodeUse {
@@ -73,6 +75,7 @@ fn without_nulls(value: Value) -> Value {
                 map.into_iter().map(|(k, v)| (k, without_nulls(v))).filter(|(_, v)| !v.is_null()).collect();
             if kept.is_empty() { Value::Null } else { Value::Object(kept) }
         }
+        Value::Array(list) => json!(list.iter().cloned().map(without_nulls).collect::<Vec<_>>()),
         other => other,
     }
 }
@@ -202,19 +205,16 @@ async fn measure_storage(kubelet: &Arc<Kubelet>, stats: &BTreeMap<String, PodSta
     let _ = tokio::time::timeout(STORAGE_WAIT, task).await;
 }
 
-/// The traffic of the node's interfaces in `/proc/net/dev`, except loopback and those of pods. `eth0` is the default.
-fn node_network(table: &str, now: Timestamp) -> Value {
-    let interface = |line: &str| {
-        let (name, counters) = line.split_once(':')?;
-        let counters: Vec<u64> = counters.split_whitespace().filter_map(|n| n.parse().ok()).collect();
-        let counter = |index: usize| counters.get(index).map(|value| v1::UInt64Value { value: *value });
-        let name = name.trim().to_owned();
-        let (rx_bytes, rx_errors, tx_bytes, tx_errors) = (counter(0), counter(2), counter(8), counter(10));
-        let is_own = name != "lo" && !name.starts_with("veth");
-        is_own.then_some(v1::NetworkInterfaceUsage { name, rx_bytes, rx_errors, tx_bytes, tx_errors })
+/// The traffic of the node's interfaces. `eth0` is the default.
+fn node_network(interfaces: Vec<Interface>, now: Timestamp) -> Value {
+    let usage = |interface: Interface| {
+        let columns = [Column::ReceivedBytes, Column::ReceiveErrors, Column::SentBytes, Column::SendErrors];
+        let [rx_bytes, rx_errors, tx_bytes, tx_errors] =
+            columns.map(|column| Some(v1::UInt64Value { value: interface.get(column) }));
+        v1::NetworkInterfaceUsage { name: interface.name, rx_bytes, rx_errors, tx_bytes, tx_errors }
     };
     let (default, interfaces): (Vec<_>, Vec<_>) =
-        table.lines().filter_map(interface).partition(|i| i.name == "eth0");
+        interfaces.into_iter().map(usage).partition(|i| i.name == "eth0");
     let timestamp = i64::try_from(now.as_nanosecond()).unwrap_or_default();
     network(&v1::NetworkUsage { timestamp, default_interface: default.into_iter().next(), interfaces })
 }
@@ -224,7 +224,10 @@ fn system_containers(kubelet: &Kubelet, now: Timestamp) -> Vec<Value> {
         add_pressure(kubelet, &group, now, &mut stats);
         without_nulls(stats)
     };
-    system_containers::all(&kubelet.cgroups, &boot_time(now), now).into_iter().map(finish).collect()
+    system_containers::all(&kubelet.cgroups, &kubelet.gauges, &boot_time(now), now)
+        .into_iter()
+        .map(finish)
+        .collect()
 }
 
 /// Drops what `only_cpu_and_memory` leaves out.
@@ -279,7 +282,8 @@ pub(super) async fn by_pod(kubelet: &Kubelet) -> BTreeMap<String, PodStats> {
 pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Body> {
     let now = kubelet.now();
     let node_disk = facts::disk(&kubelet.config.data_dir);
-    let image_disk = image_gc::usage(&kubelet.images).await.unwrap_or_default();
+    let (image_fs, container_fs) = runtime_disks(kubelet).await;
+    let container_disk = container_fs.as_ref().map(|fs| fs.disk).unwrap_or_default();
     let mut stats = by_pod(kubelet).await;
     let mut claims = None;
     if !brief {
@@ -293,6 +297,7 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
         }
         without_nulls(stats)
     };
+    let host_network = node_network(traffic::of_node(), now);
     let mut pods = Vec::new();
     for p in kubelet.pods.list() {
         let Some((sandbox, containers)) = stats.remove(&p.uid) else { continue };
@@ -304,13 +309,19 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
             let attributes = c.attributes.clone().unwrap_or_default();
             let name = attributes.metadata.unwrap_or_default().name;
             let started = view.observed.latest(&name).and_then(|c| c.started_at).map(|t| t.to_string());
-            let mut out = container(c, started, now, &image_disk);
+            let mut out = container(c, started, now, &container_disk);
             let logs = stored.as_ref().and_then(|s| Some(s.containers.get(&name)? - s.written.get(&name)?));
-            out["logs"] = logs.map_or(Value::Null, |bytes| share(now, &node_disk, bytes, None));
-            finish(out, &format!("{group}/{}", attributes.id))
+            let files = stored.as_ref().and_then(|s| s.log_files.get(&name).copied());
+            out["logs"] = logs.map_or(Value::Null, |bytes| share(now, &node_disk, bytes, files));
+            let swap_limit = view.observed.by_id(&attributes.id).and_then(|c| c.limits?.swap_bytes);
+            if let Some((limit, used)) = swap_limit.zip(out["swap"]["swapUsageBytes"].as_u64()) {
+                out["swap"]["swapAvailableBytes"] = json!(limit.saturating_sub(used));
+            }
+            finish(out, &kubelet.cgroups.of_container(&group, &kubelet.runtime_version.0, &attributes.id))
         };
         let list: Vec<Value> = containers.iter().map(one).collect();
         let volumes = claims.iter().flat_map(|claims| claims.iter()).filter(|v| v.pod == p.uid);
+        let own_network = linux.network.as_ref().map(network);
         let out = json!({
             "podRef": {"name": pod.metadata.name, "namespace": pod.metadata.namespace, "uid": p.uid},
             "startTime": view.status.start_time.as_ref().map(|t| t.0.to_string()),
@@ -318,17 +329,50 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
             "cpu": cpu(linux.cpu.as_ref()),
             "memory": memory(linux.memory.as_ref()),
             "swap": swap(now, &containers),
-            "network": linux.network.as_ref().map(network),
+            "network": if spec::host_network(&pod) { host_network.clone() } else { json!(own_network) },
             "volume": volumes.map(|v| v.summary(now)).collect::<Vec<_>>(),
             "ephemeral-storage": stored.as_ref().map(|s| share(now, &node_disk, s.total(), Some(s.files))),
             "process_stats": {"process_count": linux.process.as_ref().map(|p| number(p.process_count.as_ref()))},
         });
         pods.push(finish(out, &group));
     }
-    super::json(&json!({"node": finish(node(kubelet, now, &node_disk, &image_disk), "/"), "pods": pods}))
+    let mut node = node(kubelet, now, &node_disk);
+    let [image_fs, container_fs] = [image_fs, container_fs].map(|fs| fs.map(|fs| fs.stats(now)));
+    node["runtime"] = json!({"imageFs": image_fs, "containerFs": container_fs});
+    node["network"] = host_network;
+    super::json(&json!({"node": finish(node, "/"), "pods": pods}))
 }
 
-fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: &facts::Disk) -> Value {
+/// A file system of the runtime, and how much of it the runtime uses.
+struct RuntimeDisk {
+    disk: facts::Disk,
+    usage: v1::FilesystemUsage,
+}
+
+impl RuntimeDisk {
+    fn of(usage: &v1::FilesystemUsage) -> Option<Self> {
+        Some(Self { disk: facts::disk(Path::new(&usage.fs_id.as_ref()?.mountpoint)), usage: usage.clone() })
+    }
+
+    fn stats(&self, now: Timestamp) -> Value {
+        let mut out = disk(now, &self.disk);
+        out["usedBytes"] = number(self.usage.used_bytes.as_ref());
+        out["inodesUsed"] = number(self.usage.inodes_used.as_ref());
+        out
+    }
+}
+
+/// The file systems of images and of writable layers. A runtime that reports no second one has both on the first.
+async fn runtime_disks(kubelet: &Kubelet) -> (Option<RuntimeDisk>, Option<RuntimeDisk>) {
+    let info = kubelet.images.service.image_fs_info(v1::ImageFsInfoRequest {}).await.unwrap_or_default();
+    let images = info.image_filesystems.first();
+    (
+        images.and_then(RuntimeDisk::of),
+        info.container_filesystems.first().or(images).and_then(RuntimeDisk::of),
+    )
+}
+
+fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk) -> Value {
     let usage = node_use(now);
     let [swap_total, swap_free] = facts::meminfos(["SwapTotal", "SwapFree"]).map(Option::unwrap_or_default);
     let vmstat = fs::read_to_string("/proc/vmstat").unwrap_or_default();
@@ -357,9 +401,7 @@ fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: 
             "swapUsageBytes": swap_total.saturating_sub(swap_free),
         },
         "systemContainers": system_containers(kubelet, now),
-        "network": node_network(&fs::read_to_string("/proc/net/dev").unwrap_or_default(), now),
         "fs": disk(now, node_disk),
-        "runtime": {"imageFs": disk(now, image_disk), "containerFs": disk(now, image_disk)},
         "rlimit": {"time": now.to_string(), "maxpid": facts::pids_max(), "curproc": processes()},
     })
 }
@@ -389,8 +431,8 @@ mod tests {
 
     #[test]
     fn the_nodes_interfaces() {
-        let table = "face |bytes\n lo: 9 0 0 0 0 0 0 0 9 0 0\n eth0: 1 0 2 0 0 0 0 0 3 0 4\nveth1: 9 0 0 0 0 0 0 0 9 0 0\n";
-        let found = node_network(table, Timestamp::UNIX_EPOCH);
+        let table = "face |bytes\n lo: 9 0 0 0 0 0 0 0 9 0 0 0\n eth0: 1 0 2 0 0 0 0 0 3 0 4 0\nveth1: 9 0 0 0 0 0 0 0 9 0 0 0\n";
+        let found = node_network(traffic::parse(table), Timestamp::UNIX_EPOCH);
         let eth0 = json!({"name": "eth0", "rxBytes": 1, "rxErrors": 2, "txBytes": 3, "txErrors": 4});
         assert_eq!((&found["name"], &found["interfaces"]), (&json!("eth0"), &json!([eth0])));
     }

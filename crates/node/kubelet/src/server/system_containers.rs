@@ -8,7 +8,7 @@ use isopod_api::{Value, json};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use crate::cgroups::Cgroups;
+use crate::cgroups::{Cgroups, Detail, Gauges, Stat};
 
 /// The last samples of CPU time in nanoseconds, each with its rate, by the name of the system container or `node`.
 static SAMPLES: Mutex<BTreeMap<&'static str, (Timestamp, u64, u64)>> = Mutex::new(BTreeMap::new());
@@ -37,19 +37,29 @@ fn memory_cgroup(table: &str, is_v2: bool) -> Option<&str> {
 }
 
 /// The cgroup and the stats of each system container.
-pub(super) fn all(cgroups: &Cgroups, started: &str, now: Timestamp) -> Vec<(String, Value)> {
+pub(super) fn all(cgroups: &Cgroups, gauges: &Gauges, started: &str, now: Timestamp) -> Vec<(String, Value)> {
     let table = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own = memory_cgroup(&table, cgroups.is_v2()).map(|path| ("kubelet", path.to_owned(), None));
     let available = cgroups.memory_of_pods().map(|(limit, used)| limit.saturating_sub(used));
     let mut out = Vec::new();
     for (name, group, available) in own.into_iter().chain([("pods", cgroups.of_pods(), available)]) {
-        let Some((nanos, working_set)) = cgroups.usage(&group) else { continue };
-        let (time, rate) = (now.to_string(), cpu_rate(name, now, nanos));
+        let Some(used) = gauges.round(cgroups).used(&group, Detail::Swap) else { continue };
+        let (time, nanos) = (now.to_string(), used.get(Stat::Cpu));
+        let rate = nanos.map(|nanos| cpu_rate(name, now, nanos));
         let stats = json!({
             "name": name,
             "startTime": started,
             "cpu": {"time": time.as_str(), "usageNanoCores": rate, "usageCoreNanoSeconds": nanos},
-            "memory": {"time": time.as_str(), "availableBytes": available, "workingSetBytes": working_set},
+            "memory": {
+                "time": time.as_str(),
+                "availableBytes": available,
+                "usageBytes": used.get(Stat::Memory),
+                "workingSetBytes": used.get(Stat::WorkingSet),
+                "rssBytes": used.get(Stat::Rss),
+                "pageFaults": used.get(Stat::PageFaults),
+                "majorPageFaults": used.get(Stat::MajorPageFaults),
+            },
+            "swap": used.get(Stat::Swap).map(|bytes| json!({"time": time.as_str(), "swapUsageBytes": bytes})),
         });
         out.push((group, stats));
     }

@@ -1,5 +1,7 @@
 //! Sets up PVC-backed volumes: resolves the claim to its PersistentVolume, and that to a path on the node.
 
+use std::borrow::Cow;
+
 use isopod_kubelet_core::{spec, volumes};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod};
 use kube::Api;
@@ -8,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::Context;
 use super::error::ClaimError;
 use super::local_mount::LocalMount;
+use super::operations::Plugin;
 use super::{Error, Location, SetupError, Volume, host, nfs};
 use crate::csi;
 
@@ -146,9 +149,13 @@ async fn find(
         found.map_err(|e| failed(ClaimError::GetVolume { name: volume.to_owned(), source: e.into() }))?;
     volumes::check_binding(&claim, &found).map_err(|e| failed(ClaimError::Binding(e)))?;
     let found = isopod_csi_translation::translated(&found)
-        .map_err(|source| Error::TranslateVolume { name: volume.to_owned(), source })?
-        .into_owned();
-    Ok((claim, found))
+        .map_err(|source| Error::TranslateVolume { name: volume.to_owned(), source })?;
+    let is_migrated = matches!(found, Cow::Owned(_));
+    let plugin = found.spec.as_ref().and_then(|spec| Plugin::of_persistent(spec, is_migrated));
+    if let Some((shared, plugin)) = cx.pods.get(pod.metadata.uid.as_deref().unwrap_or_default()).zip(plugin) {
+        shared.volume_states.want(r.volume, plugin);
+    }
+    Ok((claim, found.into_owned()))
 }
 
 /// Checks that the volume mode matches its use in `volumeMounts` or `volumeDevices`.

@@ -17,6 +17,7 @@ mod mounted;
 pub(crate) mod mounts;
 pub(crate) mod nested;
 mod nfs;
+pub(crate) mod operations;
 pub(crate) mod ownership;
 mod payload;
 pub(crate) mod recursive_read_only;
@@ -28,6 +29,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::join_all;
 use isopod_client::Clock;
@@ -47,6 +49,7 @@ pub(crate) use atomic::payload_path;
 pub(crate) use error::{Error, SetupError};
 pub(crate) use local_mount::LocalLocks;
 pub(crate) use mounted::{ClaimVolume, MountedVolumes};
+use operations::Plugin;
 
 /// The dependencies of volume setup and teardown.
 pub(crate) struct Context {
@@ -83,7 +86,7 @@ pub(crate) async fn set_up(
     let list = spec::of(pod).volumes.as_deref().unwrap_or_default();
     let is_wanted = |v: &&Source| v.image.is_none() && (!again || can_change(v)) && is_used(pod, &v.name);
     let used: Vec<&Source> = list.iter().filter(is_wanted).collect();
-    let results = join_all(used.iter().map(|v| one(cx, pod, &dir, v, ending, again))).await;
+    let results = join_all(used.iter().map(|v| counted(cx, pod, &dir, v, ending, again))).await;
     for error in results.iter().filter_map(|r| r.as_ref().err()).skip(1).filter(|_| !ending.is_cancelled()) {
         cx.csi.events.pod(pod, None, true, error.reason(), error.to_string());
     }
@@ -193,6 +196,27 @@ impl Volume {
     }
 }
 
+/// Sets up a volume, and records that in the metrics unless it is a refresh.
+async fn counted(
+    cx: &Context,
+    pod: &Pod,
+    dir: &Path,
+    v: &Source,
+    ending: &CancellationToken,
+    again: bool,
+) -> Result<Volume, SetupError> {
+    let shared = cx.pods.get(pod.metadata.uid.as_deref().unwrap_or_default()).filter(|_| !again);
+    if let Some((shared, plugin)) = shared.as_ref().zip(Plugin::of_inline(v)) {
+        shared.volume_states.want(&v.name, plugin);
+    }
+    let began = Instant::now();
+    let result = one(cx, pod, dir, v, ending, again).await;
+    if let Some(shared) = shared.filter(|_| result.is_ok() || !ending.is_cancelled()) {
+        shared.volume_states.mounted(&v.name, began.elapsed(), result.is_ok());
+    }
+    result
+}
+
 async fn one(
     cx: &Context,
     pod: &Pod,
@@ -265,6 +289,15 @@ async fn host(
 
 /// Unmounts and removes a pod's volumes, including CSI volumes. Call it until it succeeds.
 pub(crate) async fn release(cx: &Context, uid: &str) -> Result<(), Error> {
+    let began = Instant::now();
+    let result = unmount(cx, uid).await;
+    if let Some(shared) = cx.pods.get(uid) {
+        shared.volume_states.unmounted(began.elapsed(), result.is_ok());
+    }
+    result
+}
+
+async fn unmount(cx: &Context, uid: &str) -> Result<(), Error> {
     let dir = cx.config.pod_dir(uid);
     // `subPath` bind mounts would keep drivers from unmounting.
     let parts = dir.join("volume-subpaths");

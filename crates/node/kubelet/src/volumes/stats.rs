@@ -13,6 +13,7 @@ use isopod_kubelet_core::spec;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
+use super::mounted::MountedVolumes;
 use crate::csi::{self, Amounts, Usage};
 use crate::pods::PodShared;
 
@@ -133,16 +134,22 @@ async fn cached<F: Future<Output = Vec<VolumeUsage>>>(
     found
 }
 
+/// The volumes of a pod that is not terminating.
+fn mounted(pod: &PodShared) -> Option<Arc<MountedVolumes>> {
+    pod.with_view(|view| (!view.over).then(|| view.volumes.clone()))
+}
+
 async fn files_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage> {
-    let (view, object) = (pod.view(), pod.pod());
+    let Some(volumes) = mounted(&pod) else { return Vec::new() };
+    let object = pod.pod();
     let mut out = Vec::new();
-    for v in spec::of(&object).volumes.iter().flatten().filter(|_| !view.over) {
+    for v in spec::of(&object).volumes.iter().flatten() {
         let is_own = v.empty_dir.is_some()
             || v.config_map.is_some()
             || v.secret.is_some()
             || v.downward_api.is_some()
             || v.projected.is_some();
-        let Some(path) = view.volumes.paths.get(&v.name) else { continue };
+        let Some(path) = volumes.paths.get(&v.name) else { continue };
         let usage = match &v.csi {
             Some(inline) => {
                 let handle = isopod_csi_translation::inline_handle(&pod.uid, &v.name);
@@ -159,14 +166,14 @@ async fn files_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage
 }
 
 async fn claims_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage> {
-    let view = pod.view();
+    let Some(volumes) = mounted(&pod) else { return Vec::new() };
     let mut out = Vec::new();
-    for (volume, claimed) in view.volumes.claims.iter().filter(|_| !view.over) {
-        let path = view.volumes.paths.get(volume).or_else(|| view.volumes.devices.get(volume));
+    for (volume, claimed) in &volumes.claims {
+        let path = volumes.paths.get(volume).or_else(|| volumes.devices.get(volume));
         let usage = match (&claimed.driver, path) {
             (Some((driver, handle)), Some(path)) => csi::usage(cx, driver, handle, path).await,
             (None, Some(path)) => {
-                let is_raw = view.volumes.devices.contains_key(volume);
+                let is_raw = volumes.devices.contains_key(volume);
                 let read: fn(&Path) -> Usage = if is_raw { of_device } else { of_file_system };
                 measure(path.clone(), read, ANSWER).await
             }

@@ -13,7 +13,10 @@ pub async fn read(c: &Cluster, path: &str) -> String {
 pub async fn reports_usage_and_probes(c: &mut Cluster) {
     let mut container = sh("echo hello; sleep 1000");
     container["readinessProbe"] = json!({"exec": {"command": ["sh", "-c", ":"]}, "periodSeconds": 1});
-    c.pod("watched", json!({"containers": [container]})).await;
+    container["resources"] = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});
+    container["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
+    let volumes = json!([{"name": "scratch", "emptyDir": {}}]);
+    c.pod("watched", json!({"containers": [container], "volumes": volumes})).await;
     c.field("watched", "/status/containerStatuses/0/ready", json!(true)).await;
     let summary = async |path: &str| {
         let summary: Value = serde_json::from_str(&read(c, path).await).unwrap();
@@ -26,6 +29,17 @@ pub async fn reports_usage_and_probes(c: &mut Cluster) {
         if used.iter().all(|usage| usage["usedBytes"].is_u64()) { Ok(()) } else { Err(pod.to_string()) }
     })
     .await;
+    let (node, pod) = summary("stats/summary").await;
+    for (stats, pointer) in [
+        (&node, "/runtime/imageFs/inodesUsed"),
+        (&node, "/systemContainers/0/memory/rssBytes"),
+        (&pod, "/containers/0/logs/inodesUsed"),
+    ] {
+        assert!(stats.pointer(pointer).is_some_and(Value::is_u64), "{pointer}: {stats}");
+    }
+    let images = &node["runtime"]["imageFs"]["usedBytes"];
+    assert!(images.as_u64() < node["fs"]["usedBytes"].as_u64(), "images are a part of the disk: {node}");
+    assert!(!pod.to_string().contains(":null"), "{pod}");
     let (node, pod) = summary("stats/summary?only_cpu_and_memory=true").await;
     let pods = node["systemContainers"].as_array().unwrap().last().unwrap();
     assert!(
@@ -34,14 +48,70 @@ pub async fn reports_usage_and_probes(c: &mut Cluster) {
     );
     assert!(pod["ephemeral-storage"].is_null() && pod["containers"][0]["memory"].is_object(), "{pod}");
 
-    for (path, family, label) in [
-        ("metrics/probes", "prober_probe_total{", r#"result="successful""#),
-        ("metrics/cadvisor", "container_memory_working_set_bytes{", "image=\""),
-    ] {
-        let text = read(c, path).await;
-        let mut own =
-            text.lines().filter(|line| line.starts_with(family) && line.contains(r#"pod="watched""#));
-        assert!(own.any(|line| line.contains(label)), "{text}");
-    }
+    containers_are_measured(c).await;
+    operations_are_counted(c).await;
     c.delete("watched", 0).await;
+    c.eventually("the pod's series are gone", || async {
+        let text = read(c, "metrics/cadvisor").await + &read(c, "metrics/probes").await;
+        if text.contains("watched") { Err(text) } else { Ok(()) }
+    })
+    .await;
+}
+
+/// The value of the only series of a family that has these parts of labels, written without quotes.
+#[track_caller]
+pub fn value(text: &str, family: &str, labels: &[&str]) -> f64 {
+    let samples = text.lines().filter_map(|line| line.strip_prefix(family)).map(|line| line.replace('"', ""));
+    let own = |line: &String| line.starts_with(['{', ' ']) && labels.iter().all(|label| line.contains(label));
+    let found: Vec<String> = samples.filter(own).collect();
+    assert_eq!(found.len(), 1, "{family} {labels:?}: {text}");
+    found[0].split(' ').nth(1).unwrap().parse().unwrap()
+}
+
+async fn containers_are_measured(c: &Cluster) {
+    let text = read(c, "metrics/cadvisor").await;
+    let image = format!("image={},", crate::support::IMAGE);
+    let container = ["pod=watched", "container=c,", "/kubepods/pod", &image];
+    let of_container = |family| value(&text, family, &container);
+    for family in ["container_cpu_usage_seconds_total", "container_memory_rss", "container_threads"] {
+        assert!(of_container(family) > 0.0, "{family}: {text}");
+    }
+    assert!(
+        of_container("container_cpu_cfs_periods_total")
+            >= of_container("container_cpu_cfs_throttled_periods_total")
+    );
+    assert!(of_container("container_fs_usage_bytes") < of_container("container_fs_limit_bytes"));
+    assert_eq!(of_container("container_spec_cpu_quota"), 50_000.0);
+    assert_eq!(of_container("container_spec_memory_limit_bytes"), f64::from(64 << 20));
+    let of_pod =
+        value(&text, "container_memory_working_set_bytes", &["pod=watched", "container=,", "name=,"]);
+    assert!(of_pod > 0.0 && of_pod < value(&text, "machine_memory_bytes", &[]), "{text}");
+
+    let text = read(c, "metrics/resource").await;
+    assert!(value(&text, "pod_cpu_usage_seconds_total", &["pod=watched"]) > 0.0, "{text}");
+    assert_eq!(value(&text, "resource_scrape_error", &[]), 0.0);
+}
+
+async fn operations_are_counted(c: &Cluster) {
+    let probes = read(c, "metrics/probes").await;
+    assert!(value(&probes, "prober_probe_total", &["pod=watched", "result=successful"]) >= 1.0);
+    assert_eq!(read(c, "healthz").await, "ok");
+    assert_eq!(value(&read(c, "metrics/slis").await, "kubernetes_healthcheck", &["name=syncloop"]), 1.0);
+
+    let text = read(c, "metrics").await;
+    let empty_dir = "=kubernetes.io/empty-dir";
+    for (family, labels) in [
+        ("kubelet_node_name", &[NODE][..]),
+        ("kubelet_running_pods", &[]),
+        ("kubelet_running_containers", &["container_state=running"]),
+        ("kubelet_runtime_operations_total", &["operation_type=run_podsandbox"]),
+        ("kubelet_pod_worker_duration_seconds_count", &["operation_type=create"]),
+        ("kubelet_pod_start_duration_seconds_count", &[]),
+        ("kubelet_cgroup_manager_duration_seconds_count", &["operation_type=create"]),
+        ("storage_operation_duration_seconds_count", &[empty_dir, "=volume_mount", "=success"]),
+        ("volume_manager_total_volumes", &[empty_dir, "state=actual_state_of_world"]),
+    ] {
+        assert!(value(&text, family, labels) >= 1.0, "{family}: {text}");
+    }
+    assert!(!text.contains("\napiserver_"), "the API server runs in this process: {text}");
 }

@@ -79,10 +79,17 @@ pub async fn image_volumes(c: &mut Cluster) {
         |name: &str, image: &str| json!({"name": name, "image": {"reference": image, "pullPolicy": "Never"}});
     let spec = json!({"terminationGracePeriodSeconds": 1, "containers": [container("found"), container("missing")],
         "volumes": [volume("found", crate::support::IMAGE), volume("missing", "test.local/missing:1")]});
+    let counts = async |c: &Cluster| {
+        let text = crate::monitoring::read(c, "metrics").await;
+        ["requested", "mounted_succeed", "mounted_errors"]
+            .map(|name| crate::monitoring::value(&text, &format!("kubelet_image_volume_{name}_total"), &[]))
+    };
+    let [requested, mounted, failed] = counts(c).await;
     c.pod("images", spec).await;
     c.field("images", "/status/containerStatuses/1/state/waiting/reason", json!("ErrImageNeverPull")).await;
     let pod = c.field("images", "/status/containerStatuses/0/ready", json!(true)).await;
     prints(c, &pod, "ls -d /image/bin", "/image/bin\n").await;
+    assert_eq!(counts(c).await, [requested + 1.0, mounted + 1.0, failed]);
     c.delete("images", 1).await;
 }
 

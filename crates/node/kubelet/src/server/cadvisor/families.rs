@@ -1,0 +1,260 @@
+//! cAdvisor's metric families, and how each follows from what was measured of a cgroup.
+
+use std::collections::BTreeMap;
+
+use isopod_kubelet_core::observed::Limits;
+use isopod_metrics::{Exposition, Labels, Type};
+use jiff::Timestamp;
+
+use super::super::traffic::{Column, Interface};
+use crate::cgroups::{BlockIo, Stat, Usage};
+use crate::pods::scraped::WritableLayer;
+
+/// What one set of labels describes: the node, a pod, its network, or a container.
+#[derive(Default)]
+pub(super) struct Subject {
+    pub(super) labels: Labels,
+    pub(super) used: Usage,
+    pub(super) started_at: Option<Timestamp>,
+    pub(super) limits: Option<Limits>,
+    pub(super) layer: Option<WritableLayer>,
+    pub(super) interfaces: Vec<Interface>,
+}
+
+/// A family's name after `container_`, where its value comes from, and its help text.
+type Family<Source> = (&'static str, Source, &'static str);
+
+const OF_CGROUP: &[Family<Stat>] = &[
+    ("cpu_system_seconds_total", Stat::CpuSystem, "CPU time in the kernel."),
+    ("cpu_user_seconds_total", Stat::CpuUser, "CPU time in user mode."),
+    ("memory_cache", Stat::Cache, "Page cache, in bytes."),
+    ("memory_failcnt", Stat::LimitHits, "Times that memory usage reached the limit."),
+    ("memory_mapped_file", Stat::MappedFile, "Mapped files, in bytes."),
+    ("memory_max_usage_bytes", Stat::MemoryPeak, "Peak memory usage."),
+    ("memory_rss", Stat::Rss, "Anonymous memory, in bytes."),
+    ("memory_swap", Stat::Swap, "Swap usage, in bytes."),
+    ("memory_total_active_file_bytes", Stat::ActiveFile, "Page cache that was used recently."),
+    ("memory_total_inactive_file_bytes", Stat::InactiveFile, "Page cache that was not used recently."),
+    ("memory_usage_bytes", Stat::Memory, "Memory usage, including page cache."),
+    ("memory_working_set_bytes", Stat::WorkingSet, "Memory usage without inactive page cache."),
+    ("oom_events_total", Stat::OomKills, "Processes that were killed for lack of memory."),
+    ("pressure_cpu_stalled_seconds_total", Stat::CpuStalled, "Time in which all tasks waited for CPU."),
+    ("pressure_cpu_waiting_seconds_total", Stat::CpuWaiting, "Time in which a task waited for CPU."),
+    ("pressure_io_stalled_seconds_total", Stat::IoStalled, "Time in which all tasks waited for I/O."),
+    ("pressure_io_waiting_seconds_total", Stat::IoWaiting, "Time in which a task waited for I/O."),
+    (
+        "pressure_memory_stalled_seconds_total",
+        Stat::MemoryStalled,
+        "Time in which all tasks waited for memory.",
+    ),
+    ("pressure_memory_waiting_seconds_total", Stat::MemoryWaiting, "Time in which a task waited for memory."),
+    ("threads", Stat::Threads, "Threads."),
+];
+
+/// As in cAdvisor, only cgroups with a CPU quota have these.
+const OF_QUOTA: &[Family<Stat>] = &[
+    ("cpu_cfs_periods_total", Stat::Periods, "CPU quota periods in which the cgroup ran."),
+    ("cpu_cfs_throttled_periods_total", Stat::ThrottledPeriods, "CPU quota periods with throttling."),
+    ("cpu_cfs_throttled_seconds_total", Stat::Throttled, "Time for which the cgroup was throttled."),
+];
+
+/// Selects a value of a `T`.
+type Field<T> = fn(&T) -> u64;
+
+const OF_BLOCK_IO: &[Family<Field<BlockIo>>] = &[
+    ("fs_reads_bytes_total", |io| io.read_bytes, "Bytes read from a block device."),
+    ("fs_reads_total", |io| io.reads, "Reads from a block device."),
+    ("fs_writes_bytes_total", |io| io.written_bytes, "Bytes written to a block device."),
+    ("fs_writes_total", |io| io.writes, "Writes to a block device."),
+];
+
+const OF_LAYER: &[Family<Field<WritableLayer>>] = &[
+    ("fs_limit_bytes", |layer| layer.capacity_bytes, "Size of the file system of the writable layer."),
+    ("fs_usage_bytes", |layer| layer.used_bytes, "Size of the writable layer."),
+];
+
+const OF_INTERFACE: &[Family<Column>] = &[
+    ("network_receive_bytes_total", Column::ReceivedBytes, "Bytes received."),
+    ("network_receive_errors_total", Column::ReceiveErrors, "Receive errors."),
+    ("network_receive_packets_dropped_total", Column::ReceiveDrops, "Received packets that were dropped."),
+    ("network_receive_packets_total", Column::ReceivedPackets, "Packets received."),
+    ("network_transmit_bytes_total", Column::SentBytes, "Bytes sent."),
+    ("network_transmit_errors_total", Column::SendErrors, "Transmit errors."),
+    ("network_transmit_packets_dropped_total", Column::SendDrops, "Outgoing packets that were dropped."),
+    ("network_transmit_packets_total", Column::SentPackets, "Packets sent."),
+];
+
+const OF_LIMITS: &[Family<Field<Limits>>] = &[
+    ("spec_cpu_period", |limits| limits.cpu_period_us, "CPU quota period, in microseconds."),
+    ("spec_cpu_quota", |limits| limits.cpu_quota_us, "CPU time per period, in microseconds."),
+    ("spec_cpu_shares", |limits| limits.cpu_shares, "CPU shares."),
+];
+
+/// Writes samples that were all taken at one time.
+struct Writer<'a> {
+    out: &'a mut Exposition,
+    millis: i64,
+    /// What divides a value to give the unit of the current family.
+    divisor: f64,
+}
+
+impl Writer<'_> {
+    /// Starts a family, whose name gives its type and unit.
+    fn family(&mut self, name: &str, help: &str) {
+        let is_counter = name.ends_with("_total") || name == "memory_failcnt";
+        self.out.family(
+            &format!("container_{name}"),
+            if is_counter { Type::Counter } else { Type::Gauge },
+            help,
+        );
+        self.divisor = if name.ends_with("_seconds_total") { 1e9 } else { 1.0 };
+    }
+
+    fn sample(&mut self, subject: &Subject, own: &[(&str, &str)], value: Option<u64>) {
+        if let Some(value) = value {
+            self.out.sample_of(&subject.labels, own, value as f64 / self.divisor, self.millis);
+        }
+    }
+}
+
+/// Writes all `container_*` families. `device_name` turns `MAJOR:MINOR` into the `device` label.
+pub(super) fn write(
+    out: &mut Exposition,
+    subjects: &[Subject],
+    now: Timestamp,
+    device_name: fn(&str) -> String,
+) {
+    let mut w = Writer { out, millis: now.as_millisecond(), divisor: 1.0 };
+    write_cgroups(&mut w, subjects);
+    write_devices(&mut w, subjects, device_name);
+    write_specs(&mut w, subjects, now);
+}
+
+fn write_cgroups(w: &mut Writer<'_>, subjects: &[Subject]) {
+    w.family("cpu_usage_seconds_total", "CPU time.");
+    subjects.iter().for_each(|s| w.sample(s, &[("cpu", "total")], s.used.get(Stat::Cpu)));
+    for (name, stat, help) in OF_CGROUP {
+        w.family(name, help);
+        subjects.iter().for_each(|s| w.sample(s, &[], s.used.get(*stat)));
+    }
+    let has_quota = |s: &&Subject| {
+        s.limits.is_some_and(|limits| limits.cpu_quota_us > 0) || s.used.get(Stat::Periods) > Some(0)
+    };
+    for (name, stat, help) in OF_QUOTA {
+        w.family(name, help);
+        subjects.iter().filter(has_quota).for_each(|s| w.sample(s, &[], s.used.get(*stat)));
+    }
+    w.family("memory_failures_total", "Page faults.");
+    for (kind, stat) in [("pgfault", Stat::PageFaults), ("pgmajfault", Stat::MajorPageFaults)] {
+        let own = [("failure_type", kind), ("scope", "hierarchy")];
+        subjects.iter().for_each(|s| w.sample(s, &own, s.used.get(stat)));
+    }
+}
+
+fn write_devices(w: &mut Writer<'_>, subjects: &[Subject], device_name: fn(&str) -> String) {
+    let mut names = BTreeMap::new();
+    for s in subjects {
+        for device in s.used.block_io.iter().map(|io| &io.device).chain(s.layer.iter().map(|l| &l.device)) {
+            names.entry(device).or_insert_with(|| device_name(device));
+        }
+    }
+    for (name, value, help) in OF_BLOCK_IO {
+        w.family(name, help);
+        for s in subjects {
+            for io in &s.used.block_io {
+                w.sample(s, &[("device", &names[&io.device])], Some(value(io)));
+            }
+        }
+    }
+    for (name, value, help) in OF_LAYER {
+        w.family(name, help);
+        for (s, layer) in subjects.iter().filter_map(|s| Some((s, s.layer.as_ref()?))) {
+            w.sample(s, &[("device", &names[&layer.device])], Some(value(layer)));
+        }
+    }
+    for (name, column, help) in OF_INTERFACE {
+        w.family(name, help);
+        for s in subjects {
+            s.interfaces.iter().for_each(|i| w.sample(s, &[("interface", &i.name)], Some(i.get(*column))));
+        }
+    }
+}
+
+fn write_specs(w: &mut Writer<'_>, subjects: &[Subject], now: Timestamp) {
+    for (name, value, help) in OF_LIMITS {
+        w.family(name, help);
+        subjects.iter().for_each(|s| w.sample(s, &[], s.limits.as_ref().map(value).filter(|set| *set > 0)));
+    }
+    w.family("spec_memory_limit_bytes", "Memory limit; 0 if there is none.");
+    subjects.iter().for_each(|s| w.sample(s, &[], s.limits.map(|limits| limits.memory_bytes)));
+    let seconds = |at: Timestamp| at.as_second().unsigned_abs();
+    w.family("start_time_seconds", "Start time of the container, in Unix seconds.");
+    subjects.iter().for_each(|s| w.sample(s, &[], s.started_at.map(seconds)));
+    w.family("last_seen", "When the container was last seen running, in Unix seconds.");
+    subjects.iter().for_each(|s| w.sample(s, &[], s.started_at.map(|_| seconds(now))));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::traffic;
+    use super::*;
+
+    fn samples(subject: Subject) -> Vec<String> {
+        let mut out = Exposition::default();
+        let subject = Subject { labels: Labels::new(&[("id", "/c")]), ..subject };
+        write(&mut out, &[subject], Timestamp::UNIX_EPOCH, |numbers| format!("/dev/{numbers}"));
+        let text = out.finish();
+        text.lines().filter_map(|line| Some(line.strip_prefix("container_")?.replace('"', ""))).collect()
+    }
+
+    #[test]
+    fn only_what_was_measured_is_written_and_times_are_in_seconds() {
+        let mut used = Usage::default();
+        used.set(Stat::Cpu, Some(1_500_000_000));
+        used.set(Stat::Cache, Some(4096));
+        used.block_io.push(BlockIo {
+            device: "8:0".into(),
+            reads: 1,
+            read_bytes: 2,
+            writes: 3,
+            written_bytes: 4,
+        });
+        let expected = [
+            "cpu_usage_seconds_total{id=/c,cpu=total} 1.5 0",
+            "memory_cache{id=/c} 4096 0",
+            "fs_reads_bytes_total{id=/c,device=/dev/8:0} 2 0",
+            "fs_reads_total{id=/c,device=/dev/8:0} 1 0",
+            "fs_writes_bytes_total{id=/c,device=/dev/8:0} 4 0",
+            "fs_writes_total{id=/c,device=/dev/8:0} 3 0",
+        ];
+        assert_eq!(samples(Subject { used, ..Subject::default() }), expected);
+    }
+
+    #[test]
+    fn throttling_needs_a_quota() {
+        let has_periods = |cpu_quota_us| {
+            let mut used = Usage::default();
+            used.set(Stat::Periods, Some(0));
+            let limits = Some(Limits { cpu_quota_us, ..Limits::default() });
+            let lines = samples(Subject { used, limits, ..Subject::default() });
+            lines.iter().any(|line| line.starts_with("cpu_cfs_periods_total"))
+        };
+        assert_eq!([0, 50_000].map(has_periods), [false, true]);
+    }
+
+    #[test]
+    fn the_counters_of_an_interface() {
+        let interfaces = traffic::parse("  eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0\n");
+        let expected = [
+            "network_receive_bytes_total{id=/c,interface=eth0} 1 0",
+            "network_receive_errors_total{id=/c,interface=eth0} 3 0",
+            "network_receive_packets_dropped_total{id=/c,interface=eth0} 4 0",
+            "network_receive_packets_total{id=/c,interface=eth0} 2 0",
+            "network_transmit_bytes_total{id=/c,interface=eth0} 5 0",
+            "network_transmit_errors_total{id=/c,interface=eth0} 7 0",
+            "network_transmit_packets_dropped_total{id=/c,interface=eth0} 8 0",
+            "network_transmit_packets_total{id=/c,interface=eth0} 6 0",
+        ];
+        assert_eq!(samples(Subject { interfaces, ..Subject::default() }), expected);
+    }
+}

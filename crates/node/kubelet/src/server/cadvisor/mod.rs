@@ -1,0 +1,127 @@
+//! `/metrics/cadvisor`: the usage of the node, its pods and their containers, with cAdvisor's names and labels.
+//!
+//! As upstream, `id` is the cgroup, and `name` the container's ID. The series of a pod's cgroup have no `container`,
+//! `image` or `name`, and the node's have the `id` `/`.
+//!
+//! Unlike upstream, everything is measured during the scrape, no pause container has series, and pods on the host's
+//! network have no traffic of their own.
+
+mod families;
+mod refresh;
+
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use http::{Response, StatusCode};
+use isopod_kubelet_core::numa::topology::{Level, Topology};
+use isopod_kubelet_core::spec;
+use isopod_metrics::{Exposition, Labels, Type};
+use jiff::Timestamp;
+
+use super::measure::{self, PodUse};
+use super::{Body, stats, traffic};
+use crate::cgroups::{Detail, Stat, Usage};
+use crate::kubelet::Kubelet;
+use crate::node::{facts, machine};
+use families::Subject;
+
+/// Read once, as cAdvisor does, because it takes several files for each CPU.
+static TOPOLOGY: LazyLock<Topology> =
+    LazyLock::new(|| machine::read(Path::new("/sys/devices/system"), &facts::online_cpus()).topology);
+
+pub(super) async fn serve(kubelet: &Arc<Kubelet>) -> Response<Body> {
+    let (kubelet, now) = (kubelet.clone(), kubelet.now());
+    let scrape = async {
+        let pods = measure::running(&kubelet, Some(Detail::Swap), Some(Detail::Full)).await?;
+        refresh::refresh(&kubelet, &pods, now).await;
+        tokio::task::spawn_blocking(move || render(&kubelet, pods, now)).await
+    };
+    match scrape.await {
+        Ok(out) => super::metrics::response(out),
+        Err(error) => super::plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+    }
+}
+
+fn render(kubelet: &Kubelet, pods: Vec<PodUse>, now: Timestamp) -> Exposition {
+    let mut subjects = Vec::from(of_node(kubelet, now));
+    pods.into_iter().for_each(|pod| add_pod(kubelet, pod, &mut subjects));
+    let mut out = Exposition::default();
+    families::write(&mut out, &subjects, now, device_name);
+    write_machine(&mut out, kubelet);
+    out
+}
+
+fn labels([container, id, image, name, namespace, pod]: [&str; 6]) -> Labels {
+    Labels::new(&[
+        ("container", container),
+        ("id", id),
+        ("image", image),
+        ("name", name),
+        ("namespace", namespace),
+        ("pod", pod),
+    ])
+}
+
+/// The whole node, and the parent cgroup of all pods.
+fn of_node(kubelet: &Kubelet, now: Timestamp) -> [Subject; 2] {
+    let subject =
+        |id: &str, used| Subject { labels: labels(["", id, "", "", "", ""]), used, ..Subject::default() };
+    // The root cgroup lacks most files on cgroup v2.
+    let (node, mut used) = (stats::node_use(now), Usage::default());
+    used.set(Stat::Cpu, Some(node.cpu_nanos));
+    used.set(Stat::Memory, Some(node.memory_usage));
+    used.set(Stat::WorkingSet, Some(node.working_set));
+    used.set(Stat::Rss, Some(node.rss));
+    let pods = kubelet.cgroups.of_pods();
+    let of_pods = kubelet.gauges.round(&kubelet.cgroups).used(&pods, Detail::Full).unwrap_or_default();
+    [Subject { interfaces: traffic::of_node(), ..subject("/", used) }, subject(&pods, of_pods)]
+}
+
+fn add_pod(kubelet: &Kubelet, mut pod: PodUse, subjects: &mut Vec<Subject>) {
+    let (used, containers) = (pod.used.take().unwrap_or_default(), std::mem::take(&mut pod.containers));
+    let of = |container: &str, id: &str, image: &str, name: &str| Subject {
+        labels: labels([container, id, image, name, pod.namespace(), pod.name()]),
+        ..Subject::default()
+    };
+    subjects.push(Subject { used, ..of("", &pod.group, "", "") });
+    let scraped = pod.shared.scraped.lock();
+    if let Some(sandbox) = pod.sandbox.as_ref().filter(|_| !spec::host_network(&pod.pod)) {
+        // CRI-O has no process for a sandbox.
+        let pid = scraped.sandbox.as_ref().filter(|(id, _)| id == sandbox).and_then(|(_, pid)| *pid);
+        let pid = pid.or_else(|| containers.iter().find_map(|c| kubelet.cgroups.first_process(&c.group)));
+        let interfaces = pid.map(traffic::of_process).unwrap_or_default();
+        subjects.push(Subject { interfaces, ..of("", &pod.group, "", sandbox) });
+    }
+    for c in containers {
+        let Some(used) = c.used else { continue };
+        let layer = scraped.layers.get(&c.id).and_then(|(_, layer)| layer.clone());
+        let named = of(&c.name, &c.group, &c.image, &c.id);
+        subjects.push(Subject { used, started_at: c.started_at, limits: c.limits, layer, ..named });
+    }
+}
+
+/// The path of the block device `MAJOR:MINOR`, or these numbers for a file system without one.
+fn device_name(numbers: &str) -> String {
+    let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
+    link.file_name().map_or_else(|| numbers.to_owned(), |name| format!("/dev/{}", name.display()))
+}
+
+fn write_machine(out: &mut Exposition, kubelet: &Kubelet) {
+    let system = facts::system(&kubelet.runtime_version);
+    let labels = [
+        ("boot_id", system.boot_id.as_str()),
+        ("machine_id", &system.machine_id),
+        ("system_uuid", &system.system_uuid),
+    ];
+    let swap = system.swap.as_ref().and_then(|swap| swap.capacity).unwrap_or(0);
+    let memory = facts::memory().unwrap_or_default().capacity;
+    for (name, help, value) in [
+        ("machine_cpu_cores", "Logical CPUs.", TOPOLOGY.all().len() as f64),
+        ("machine_cpu_physical_cores", "Physical CPU cores.", TOPOLOGY.ids(Level::Core).len() as f64),
+        ("machine_cpu_sockets", "CPU sockets.", TOPOLOGY.ids(Level::Socket).len() as f64),
+        ("machine_memory_bytes", "Memory capacity.", memory as f64),
+        ("machine_swap_bytes", "Swap capacity.", swap as f64),
+    ] {
+        out.family(name, Type::Gauge, help).sample(&labels, value);
+    }
+}
