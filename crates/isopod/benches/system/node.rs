@@ -95,6 +95,58 @@ pub(crate) fn metrics(cluster: &Cluster, report: &mut Report) -> Result<()> {
         format!("{:.2} % of a core", asked - quiet),
         "0.1 %",
     );
+    scrapes(cluster, report)?;
     cluster.kubectl(&["delete", "deployment", "crowd", "--cascade=foreground"])?;
+    Ok(())
+}
+
+/// The kubelet's default `maxPods`.
+const FULL_NODE: u32 = 110;
+/// The kubelet's paths that Prometheus and metrics-server scrape.
+const SCRAPED: [&str; 5] =
+    ["metrics", "metrics/cadvisor", "metrics/probes", "metrics/resource", "metrics/slis"];
+/// Scrapes to average over, since CPU time is counted in steps of 10 ms.
+const SCRAPES: u32 = 50;
+
+/// The CPU time of a scrape of a full node. Scrapes are a second apart, so that CPU caches are cold.
+fn scrapes(cluster: &Cluster, report: &mut Report) -> Result<()> {
+    cluster.kubectl(&["scale", "deployment/crowd", &format!("--replicas={FULL_NODE}")])?;
+    cluster.kubectl(&["rollout", "status", "deployment/crowd", "--timeout=300s"])?;
+    cluster.kubectl(&["create", "serviceaccount", "scraper"])?;
+    let (role, account) = ("--clusterrole=system:kubelet-api-admin", "--serviceaccount=default:scraper");
+    cluster.kubectl(&["create", "clusterrolebinding", "scraper", role, account])?;
+    let header =
+        format!("Authorization: Bearer {}", cluster.kubectl(&["create", "token", "scraper"])?.trim());
+    let address =
+        cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[0].status.addresses[0].address}"])?;
+    let pid = cluster.pid()?;
+    for (what, paths, budget) in
+        [("all metrics paths", &SCRAPED[..], "20 ms"), ("/stats/summary", &["stats/summary"][..], "–")]
+    {
+        let scrape = || {
+            let mut curl = cluster.host.command("curl");
+            curl.args([
+                "--silent",
+                "--show-error",
+                "--fail",
+                "--fail-early",
+                "--insecure",
+                "--header",
+                &header,
+            ]);
+            isopod_testkit::run_ok(
+                curl.args(paths.iter().map(|path| format!("https://{address}:10250/{path}"))),
+            )
+        };
+        ensure!(scrape()?.matches("crowd-").count() >= FULL_NODE as usize, "{what}: pods are missing");
+        wait(SETTLE_SECONDS);
+        let begin = cpu_seconds(pid)?;
+        for _ in 0..SCRAPES {
+            scrape()?;
+            wait(1);
+        }
+        let millis = (cpu_seconds(pid)? - begin) * 1000.0 / f64::from(SCRAPES);
+        report.add(format!("scrape of {FULL_NODE} pods, {what}, CPU"), format!("{millis:.1} ms"), budget);
+    }
     Ok(())
 }
