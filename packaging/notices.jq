@@ -7,7 +7,8 @@ def label_of: "\(.name) \(.version)";
 | "Third-party notices for isopod
 
 isopod is licensed under the Apache License, Version 2.0. Its binary contains the components that are listed below,
-unmodified, each under its own licence.
+each under its own licence. They are unmodified, except that style-mod and @xterm/xterm are patched to add their
+styles in a way that the web console's Content Security Policy allows.
 
 The GNU C Library (glibc) and libseccomp are linked statically, and are covered by the GNU Lesser General Public
 License, version 2.1, whose text is below. You may modify them, link isopod with your modified versions, and reverse

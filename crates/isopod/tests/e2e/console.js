@@ -7,35 +7,55 @@ const check = (what, found, wanted) => {
   if (a !== b) faults.push(`${what}: ${a} and not ${b}`);
 };
 
-const [{ Screen }, { Parser }] = [await load('terminal/screen.js'), await load('terminal/parser.js')];
-const answers = [];
-/** The text of a screen of 10 by 4 after what a program has written, and where the cursor is. */
-const shown = (text, then = () => {}) => {
-  const screen = new Screen(10, 4, (answer) => answers.push(answer));
-  // In pieces, as a connection brings them.
-  const parser = new Parser(screen);
-  for (const char of text) parser.write(char);
-  then(screen);
-  const lines = screen.lines.map((line) => line.map((cell) => cell.text).join('').trimEnd());
-  return [lines.join('|'), screen.x, screen.y];
-};
-check('wraps and scrolls', shown('0123456789ab\r\nc\r\nd\r\ne'), ['ab|c|d|e', 1, 3]);
-check('waits at the last column', shown('0123456789\r\nx'), ['0123456789|x||', 1, 1]);
-check('moves and erases', shown('hello\x1b[2D\x1b[K\x1b[3;2Hx\x1b[1Ay'), ['hel|  y| x|', 3, 1]);
-check('inserts and deletes', shown('abcdef\x1b[1;3H\x1b[2P\x1b[1@-'), ['ab-ef|||', 3, 0]);
-check('scrolls a region', shown('a\r\nb\r\nc\r\nd\x1b[2;3r\x1b[3;1H\n'), ['a|c||d', 0, 2]);
-check('has a second screen', shown('sh\x1b[?1049hvi\x1b[?1049l'), ['sh|||', 2, 0]);
-check('knows wide and combined letters', shown('漢e\u0301x'), ['漢e\u0301x|||', 4, 0]);
-check('draws lines', shown('\x1b(0lqk\x1b(B'), ['┌─┐|||', 3, 0]);
-check('leaves out what it does not know', shown('a\x1b]0;title\x07b\x1bP1$r\x1b\\c\x1b[>4;2md\x1b[?2026he'), ['abcde|||', 5, 0]);
-check('shrinks to the cursor', shown('a\r\nb\r\nc', (screen) => screen.resize(5, 2)), ['b|c', 1, 1]);
-shown('ab\x1b[6n\x1b[c');
-check('answers', answers, ['\x1b[1;3R', '\x1b[?1;2c']);
+const { Colours } = await load('logs/ansi.js');
+const colours = new Colours();
+const runs = (line) => colours.read(line).runs.map(({ text, style }) => [text, style.fg, style.bg, style.bold && 'bold'].filter(Boolean).join('|'));
+check('reads colours', runs('a\x1b[1;31mb\x1b[22;48;5;196mc\x1b[m\x1b[38;2;1;2;3md'), ['a', 'b|var(--ansi-1)|bold', 'c|var(--ansi-1)|rgb(255 0 0)', 'd|rgb(1 2 3)']);
+check('keeps them for the next line', runs('e\x1b[0mf'), ['e|rgb(1 2 3)', 'f']);
+check('drops other sequences', colours.read('10%\r\x1b[2Ka\x1b]0;title\x07b\x1b[?25lc\r').text, 'abc');
 
-const { sequence } = await load('terminal/keys.js');
-const key = (name, held = {}, modes = {}) => sequence({ key: name, ...held }, modes);
-check('keys', [key('a'), key('c', { ctrlKey: true }), key('ArrowUp'), key('ArrowUp', {}, { applicationCursor: true }), key('ArrowLeft', { ctrlKey: true }), key('b', { altKey: true })],
-  ['', '\x03', '\x1b[A', '\x1bOA', '\x1b[1;5D', '\x1bb']);
+const { stamped } = await load('logs/follow.js');
+check('reads times', ['2026-01-02T03:04:05.5+01:00  a', 'b'].map(stamped).map(({ time, raw }) => [time, raw]), [['2026-01-02T02:04:05.500000000Z', ' a'], ['', 'b']]);
+
+const { Lines } = await load('logs/lines.js');
+let drawn = () => {};
+const lines = new Lines(() => drawn());
+const add = (...entries) => new Promise((done) => {
+  drawn = done;
+  lines.add(entries.map(([time, raw]) => ({ time, stamp: '', ...new Colours().read(raw) })));
+});
+const texts = (selector) => [...lines.element.querySelectorAll(selector)].map((element) => element.textContent.trim());
+await add(['1', 'one'], ['3', 't\x1b[31mh.ree']);
+await add(['2', 'the two'], ['4', 'four']);
+check('merges by time', texts('.block > div'), ['one', 'the two', 'th.ree', 'four']);
+lines.find('TH.', true);
+check('finds text across colours', [texts('.block > div'), texts('mark')], [['th.ree'], ['t', 'h.']]);
+
+const { causesOf, validate } = await load('yaml/validate.js');
+const { schemaOf } = await load('yaml/schema.js');
+const { read } = await load('yaml/text.js');
+const { pathAt, rangeOf } = await load('yaml/position.js');
+const manifest = `metadata: {name: a, labels: {version: 1}}
+spec:
+  hostNetwork: "yes"
+  containers:
+  - name: a
+    resources: {limits: {cpu: 1, memory: 1Gi}}
+    readinessProbe: {tcpSocket: {port: 80}}
+  - imag: b
+`;
+const tree = (await load('vendor/codemirror.mjs')).yaml().language.parser.parse(manifest);
+const blamed = (problem) => {
+  const { from, to } = rangeOf(tree, manifest, problem);
+  return `${manifest.slice(from, to)} → ${problem.message}`;
+};
+check('validates in place', validate(read(manifest), await schemaOf({ group: '', version: 'v1', kind: 'Pod' })).map(blamed), [
+  '1 → Must be a string. Put it in quotes.', '"yes" → Must be true or false.', 'imag → Unknown field "imag". Did you mean "image"?',
+  'imag: b → Missing required field "name".',
+]);
+const causes = [{ field: 'spec.containers[0].resources.limits[memory]', message: 'a' }, { field: 'spec.absent', message: 'b' }];
+check('places refusals', causesOf({ status: { details: { causes } } }).map(blamed), ['1Gi → a', 'spec → b']);
+check('knows where the cursor is', ['    po', '  - po', '  vo', 'st'].map((line) => pathAt(manifest + line).join('.')), ['spec.containers.0', 'spec.containers.0', 'spec', '']);
 
 const { changes, mergePatch } = await load('yaml/changes.js');
 const item = { properties: { name: {}, image: {}, args: {} } };

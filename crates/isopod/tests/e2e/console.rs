@@ -22,9 +22,10 @@ fn workloads() -> String {
         })
     };
     let broken = format!("echo 'no database: {}'; exit 3", MARKUP.replace('\'', "\""));
+    let web = r"printf 'starting\n\033[32mready\033[0m on %s\n' $HOSTNAME; sleep 100000";
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "guest", "namespace": "shop"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
-    let items = [namespace, account, pods("web", 1, "sleep 100000"), pods("broken", 1, &broken)];
+    let items = [namespace, account, pods("web", 1, web), pods("broken", 1, &broken)];
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
 
@@ -83,11 +84,36 @@ fn a_person_finds_what_fails_and_changes_what_runs() -> Result<()> {
     browser.see(&format!("//dd[.='{BUSYBOX}']"))?;
     browser.see("//dd[contains(., '3 of 3 ready')]")?;
 
+    // The logs of all pods, in colour, and those of a pod that starts later.
+    page("/logs")?;
+    let ready = |count: u32| {
+        browser
+            .see(&format!("//div[@role='log'][count(.//span[@class='coloured' and .='ready']) >= {count}]"))
+    };
+    ready(3)?;
+    browser.write("//input[@aria-label='Find lines']", "READY on")?;
+    browser.see("//div[@role='log'][.//mark and not(contains(., 'starting'))]")?;
+    cluster.kubectl(&["-n", "shop", "scale", "deployment/web", "--replicas=4"])?;
+    cluster.kubectl(&["-n", "shop", "rollout", "status", "deployment/web", "--timeout=60s"])?;
+    ready(4)?;
+
     page("/yaml")?;
-    browser.see("//textarea")?;
-    let edit = "const text = document.querySelector('textarea.code'); text.value = text.value.replace(...arguments); \
-                text.dispatchEvent(new Event('input'))";
-    browser.script(edit, &[json!("tier: front"), json!("tier: back")])?;
+    browser.see("//div[contains(@class, 'cm-lineNumbers')]/div[.='3']")?;
+    browser.see("//span[contains(@class, 'tok-propertyName') and .='apiVersion']")?;
+    // Selects a text and types over it.
+    let replace = |old: &str, new: &str| {
+        let select = "return import('/console/vendor/codemirror.mjs').then(({ EditorView }) => { \
+                      const view = EditorView.findFromDOM(document.querySelector('.cm-editor')); \
+                      const anchor = view.state.doc.toString().indexOf(arguments[0]); view.focus(); \
+                      view.dispatch({ selection: { anchor, head: anchor + arguments[0].length }, scrollIntoView: true }); })";
+        browser.script(select, &[json!(old)])?;
+        browser.press(new)
+    };
+    replace("labels", "lables")?;
+    browser.see("//span[contains(@class, 'cm-lintRange-error') and .='lables']")?;
+    browser.see("//ul[@class='problems']//button[contains(., 'Did you mean \"labels\"?')]")?;
+    replace("lables", "labels")?;
+    replace("front", "back")?;
     browser.click(&button("Review changes"))?;
     browser.see("//dialog//li[contains(., '.metadata.labels.tier') and contains(., 'kubectl')]")?;
     browser.see("//dialog//div[@class='added' and contains(., 'tier: back')]")?;
@@ -107,9 +133,12 @@ fn a_person_finds_what_fails_and_changes_what_runs() -> Result<()> {
     let pod = cluster.kubectl(&["-n", "shop", "get", "pods", "-l", "app=web", "-o", "name"])?;
     let pod = pod.lines().next().and_then(|line| line.split('/').next_back()).unwrap_or_default();
     browser.open(&format!("{}#/show/pods/shop/{pod}/terminal", url.split('#').next().unwrap_or_default()))?;
-    browser.see("//div[@class='line' and contains(., '/ #')]")?;
+    browser.see("//div[contains(@class, 'xterm-rows')]/div[contains(., '/ #')]")?;
     browser.press("echo $((6*7)) $IMAGE_NAME\u{E007}")?;
-    browser.see(&format!("//div[@class='line' and contains(., '42 {BUSYBOX}')]"))?;
+    browser.see(&format!("//div[contains(@class, 'xterm-rows')]/div[contains(., '42 {BUSYBOX}')]"))?;
+    // The Content Security Policy would block the libraries' own way to add styles.
+    let styled = "return getComputedStyle(document.querySelector('.xterm-rows')).fontSize";
+    ensure!(browser.script(styled, &[])? == "13px", "the terminal has no styles");
 
     // A user without permission sees the server's error message.
     let token = cluster.kubectl(&["-n", "shop", "create", "token", "guest"])?;

@@ -5,8 +5,9 @@ import { json } from '../api/http.js';
 import { MANAGER } from '../api/workloads.js';
 import { ask } from '../ui/dialog.js';
 import { h } from '../ui/dom.js';
-import { say } from '../ui/notice.js';
+import { complain, say } from '../ui/notice.js';
 import { toObject } from '../ui/router.js';
+import { editor } from '../yaml/editor.js';
 import { read } from '../yaml/text.js';
 
 /** Applies one object and says where it is. */
@@ -26,11 +27,19 @@ async function apply(object, namespace) {
 export function create({ group, version, kind }, namespace) {
   const start = `apiVersion: ${group ? `${group}/` : ''}${version}\nkind: ${kind}\nmetadata:\n  name: \n`;
   const open = async () => {
-    const text = h('textarea.code', { rows: 16, spellcheck: 'false', 'aria-label': 'Manifest', value: start });
-    const address = await ask({ title: `New ${kind}`, yes: 'Create', wide: true, content: text, act: () => apply(read(text.value), namespace) });
+    const closed = new AbortController();
+    const yaml = await editor({ label: 'Manifest', text: start }, closed.signal);
+    const act = () => apply(read(yaml.text), namespace).catch((error) => {
+      yaml.refuse(error);
+      throw error;
+    });
+    const answer = ask({ title: `New ${kind}`, yes: 'Create', wide: true, content: yaml.element, act });
+    yaml.focusAt(start.length - 1);
+    const address = await answer;
+    closed.abort();
     if (!address) return;
     say(`${kind} created`);
     location.hash = address;
   };
-  return h('button', { type: 'button', onclick: open }, 'New');
+  return h('button', { type: 'button', onclick: () => open().catch(complain) }, 'New');
 }

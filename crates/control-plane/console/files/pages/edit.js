@@ -8,6 +8,7 @@ import { h, put } from '../ui/dom.js';
 import { say } from '../ui/notice.js';
 import { changes, equal, mergePatch, settled } from '../yaml/changes.js';
 import { difference } from '../yaml/diff.js';
+import { editor } from '../yaml/editor.js';
 import { fieldOf, owners } from '../yaml/owners.js';
 import { schemaOf } from '../yaml/schema.js';
 import { plain, read, write } from '../yaml/text.js';
@@ -85,66 +86,50 @@ const warning = (found) => found.length > 0 && h('div.conflicts', { role: 'alert
   h('p', h('strong', 'Others look after some of this.'), ' They may change it back; when you save, it is yours.'),
   h('ul', found.map(({ field, manager }) => h('li', h('code', field), ' by ', h('strong', manager)))));
 
-/** Keeps the indentation of the line before. */
-function indent(event) {
-  const { target, key } = event;
-  if (key !== 'Enter' || event.isComposing || event.ctrlKey) return;
-  const line = target.value.slice(0, target.selectionStart).split('\n').at(-1);
-  const spaces = /^ *(- )?/.exec(line)[0].replace('- ', '  ');
-  event.preventDefault();
-  target.setRangeText(`\n${spaces}`, target.selectionStart, target.selectionEnd, 'end');
-  target.dispatchEvent(new Event('input'));
-}
-
-export function edit(context) {
+export async function edit(context, signal) {
   let before = context.current();
   let clean = write(plain(before));
-  const text = h('textarea.code', { spellcheck: 'false', autocapitalize: 'off', wrap: 'off', 'aria-label': 'YAML', value: clean, onkeydown: indent });
   const fault = h('p.fault', { role: 'alert', hidden: true });
   const news = h('p.stale', { hidden: true });
   const save = h('button.primary', { type: 'button', disabled: true }, 'Review changes');
   const reset = h('button', { type: 'button', disabled: true }, 'Reset');
-  const start = () => {
-    before = context.current();
-    clean = write(plain(before));
-    const { selectionStart, selectionEnd, scrollTop } = text;
-    text.value = clean;
-    text.setSelectionRange(selectionStart, selectionEnd);
-    text.scrollTop = scrollTop;
-    [save.disabled, reset.disabled, news.hidden, fault.hidden] = [true, true, true, true];
-  };
-  text.addEventListener('input', () => {
-    save.disabled = text.value === clean;
+  const changed = () => {
+    save.disabled = yaml.text === clean;
     reset.disabled = save.disabled;
-  });
+  };
+  const yaml = await editor({ label: 'YAML', text: clean, changed }, signal);
+  const show = (object) => {
+    before = object;
+    clean = write(plain(object));
+    yaml.text = clean;
+    [news.hidden, fault.hidden] = [true, true];
+    changed();
+  };
   context.onChange((object) => {
     // What has just been saved is newer than what the watch has told so far.
     if (Number(object.metadata.resourceVersion) <= Number(before.metadata.resourceVersion)) return;
-    if (text.value === clean) start();
+    if (yaml.text === clean) show(object);
     else if (!equal(written(object), written(before))) put(news, 'The object has changed meanwhile. Reset shows it as it is; what you have not touched is not overwritten.').hidden = false;
   });
-  reset.addEventListener('click', start);
+  reset.addEventListener('click', () => show(context.current()));
   save.addEventListener('click', async () => {
     fault.hidden = true;
     save.disabled = true;
     try {
-      const { request, force, others, result } = await review(context, before, text.value);
+      const { request, force, others, result } = await review(context, before, yaml.text);
       const done = await ask({
         title: 'What will change', wide: true, yes: others.length ? 'Take over and save' : 'Save', danger: others.length > 0,
         content: [warning(others), shown(before, result)], act: () => change(context, request, { force }),
       });
       if (done) {
         say(`${context.name} is saved`);
-        before = done;
-        clean = write(plain(done));
-        text.value = clean;
-        news.hidden = true;
+        show(done);
       }
     } catch (error) {
       put(fault, error.message).hidden = false;
+      yaml.refuse(error);
     }
-    save.disabled = text.value === clean;
-    reset.disabled = save.disabled;
+    changed();
   });
-  return h('div.editor', fault, news, text, h('footer', reset, save));
+  return h('div.editor', fault, news, yaml.element, h('footer', reset, save));
 }

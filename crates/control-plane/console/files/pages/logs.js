@@ -1,127 +1,198 @@
-// The log of a container, as it comes or of the run before.
+// The log of a pod's containers, or the merged logs of the pods that a workload or Service selects.
 
-import { pathOf } from '../api/discovery.js';
-import { send } from '../api/http.js';
+import { pathOf, resource } from '../api/discovery.js';
+import { isMultiplexed, live } from '../api/live.js';
+import { selector } from '../api/selectors.js';
+import { Colours } from '../logs/ansi.js';
+import { Follower } from '../logs/follow.js';
+import { Lines } from '../logs/lines.js';
 import { h, put } from '../ui/dom.js';
-import { failure } from '../ui/parts.js';
+import { count } from '../ui/format.js';
+import { empty, failure } from '../ui/parts.js';
 import { containersOf } from './pod.js';
 
-/** Lines asked for at first, and kept. */
-const FIRST = 2000;
-const KEPT = 20_000;
-/** Lines of one element, which the browser draws only when it is seen. */
-const BLOCK = 200;
+const KINDS = new Set(['pods', 'services', 'replicationcontrollers', 'deployments.apps', 'statefulsets.apps', 'daemonsets.apps', 'replicasets.apps', 'jobs.batch']);
 
-/** Colours and other sequences, which are for terminals. */
-// eslint-disable-next-line no-control-regex
-const SEQUENCES = /\x1b(\[[\d;:?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|[ -/]*[0-~])/g;
+/** Lines requested at first from each container, of a pod and of a workload. */
+const TAIL_POD = 2000;
+const TAIL_WORKLOAD = 500;
+/** Containers that are read at once. Without HTTP/2, browsers open only six connections for everything. */
+const STREAMS = 30;
+const STREAMS_HTTP1 = 4;
+/** Milliseconds after the last key until the search runs. */
+const FIND_DELAY = 120;
+/** ANSI colours that tell sources apart; red would look like an error. */
+const SOURCE_COLOURS = [6, 5, 2, 3, 4];
 
-/** Lines in blocks, the newest at the end, of which a word can choose some. */
-class Lines {
-  element = h('div.log', { tabindex: 0, role: 'log', 'aria-label': 'Log' });
-  all = [];
-  #word = '';
+export const hasLogs = (kind) => KINDS.has(kind.id);
 
-  add(lines) {
-    const atEnd = this.element.scrollTop + this.element.clientHeight >= this.element.scrollHeight - 8;
-    this.all.push(...lines);
-    this.#show(lines);
-    if (this.all.length > KEPT + BLOCK) {
-      this.all.splice(0, this.all.length - KEPT);
-      this.find(this.#word);
+/** The label selector of a workload or Service, as a query parameter. */
+const selectorOf = ({ kind, spec }) =>
+  selector(kind === 'Service' || kind === 'ReplicationController' ? { matchLabels: spec.selector } : spec.selector);
+
+/** Running containers first, then those of the newest pods. */
+const byInterest = (a, b) =>
+  b.container.runs - a.container.runs || b.pod.metadata.creationTimestamp.localeCompare(a.pod.metadata.creationTimestamp);
+
+/** Reads the logs of a changing set of containers into `lines`, until `signal`. */
+class Sources {
+  /** How many containers there are, and the followers of those that are read. */
+  total = 0;
+  active = [];
+  #followers = new Map();
+  #made = 0;
+  #options;
+
+  /** `nameOf(pod, container)` is what a container's lines are prefixed with, if anything. */
+  constructor(options) {
+    this.#options = options;
+  }
+
+  update(sources) {
+    const followers = new Map();
+    const limit = isMultiplexed() ? STREAMS : STREAMS_HTTP1;
+    this.total = sources.length;
+    this.active = [];
+    for (const { pod, container } of sources.sort(byInterest)) {
+      const key = `${pod.metadata.uid}/${container.name}`;
+      const isRead = this.active.length < limit;
+      const follower = this.#followers.get(key) ?? (isRead && this.#follower(pod, container));
+      if (follower) followers.set(key, follower);
+      if (!isRead) continue;
+      follower.update(container, this.#options.signal);
+      this.active.push(follower);
     }
-    if (atEnd) this.element.scrollTop = this.element.scrollHeight;
+    for (const follower of this.#followers.values()) if (!this.active.includes(follower)) follower.stop();
+    this.#followers = followers;
   }
 
-  find(word) {
-    this.#word = word.toLowerCase();
-    put(this.element);
-    this.#show(this.all);
-    this.element.scrollTop = this.element.scrollHeight;
-  }
-
-  #show(lines) {
-    for (const line of lines) {
-      if (!line.toLowerCase().includes(this.#word)) continue;
-      let block = this.element.lastElementChild;
-      if (!block || block.childElementCount >= BLOCK) {
-        block = h('div.block');
-        this.element.append(block);
-      }
-      block.append(h('div', line || ' '));
-    }
-  }
-
-  clear() {
-    this.all = [];
-    put(this.element);
+  #follower(pod, container) {
+    const { pods, query, nameOf, lines, changed } = this.#options;
+    const name = nameOf(pod, container);
+    const source = name ? { name, colour: `var(--ansi-${SOURCE_COLOURS[this.#made++ % SOURCE_COLOURS.length]})` } : undefined;
+    const colours = new Colours();
+    const add = (batch) => lines.add(batch.map(({ stamp, time, raw }) => ({ stamp, time, source, ...colours.read(raw) })));
+    const path = pathOf(pods, pod.metadata.namespace, pod.metadata.name, 'log');
+    return new Follower(path, { ...query, container: container.name }, { lines: add, changed });
   }
 }
 
-export function logs({ kind, namespace, name, current, rest }, signal) {
-  const [wanted, which] = rest;
-  const names = containersOf(current()).map((container) => container.name);
-  const container = h('select', { 'aria-label': 'Container' }, names.map((one) => h('option', { value: one }, one)));
-  container.value = names.includes(wanted) ? wanted : names[0];
-  const box = (title, checked) => {
-    const input = h('input', { type: 'checkbox', checked });
-    return [input, h('label.choice', input, title)];
-  };
-  const [follow, followLabel] = box('Follow', true);
-  const [previous, previousLabel] = box('Previous run', which === 'previous');
-  const [times, timesLabel] = box('Times', false);
-  const [wrap, wrapLabel] = box('Wrap', true);
-  const find = h('input', { type: 'search', placeholder: 'Find', 'aria-label': 'Find lines' });
-  const state = h('div.state', { role: 'status' });
-  const lines = new Lines();
-  let reading = new AbortController();
+/** What there is to say besides the lines. */
+function status({ active, total }, isEmpty, isFollowing) {
+  const all = (state) => active.every((follower) => follower.state === state);
+  const errors = active.map(({ state }) => state).filter((state) => state instanceof Error);
+  if (total === 0) return h('p.quiet', 'There are no containers with a log.');
+  if (isEmpty && errors.length === total) return failure(errors[0]);
+  if (isEmpty && all('loading')) return h('p.quiet', 'Loading …');
+  const sentences = [
+    active.length < total && `Reading ${active.length} of ${total} containers, the newest running ones first.`,
+    errors.length > 0 && `Cannot read ${count(errors.length, 'log')}: ${errors[0].message}`,
+    errors.length === 0 && isEmpty && 'The log is empty.',
+    isFollowing && !isEmpty && all('ended') && (total === 1 ? 'The container has ended.' : 'The containers have ended.'),
+  ].filter(Boolean);
+  return sentences.length > 0 && h('p.quiet', sentences.join(' '));
+}
 
-  async function load() {
+function checkbox(title, checked) {
+  const input = h('input', { type: 'checkbox', checked });
+  return [input, h('label.choice', input, title)];
+}
+
+/** The search field and its controls; `refresh` updates the number of matches. */
+function searchTools(lines) {
+  const field = h('input', { type: 'search', placeholder: 'Find', 'aria-label': 'Find lines' });
+  const [only, onlyLabel] = checkbox('Only matches', true);
+  const found = h('span.quiet');
+  const step = (title, label, direction) => h('button.plain', { type: 'button', 'aria-label': label, onclick: () => lines.step(direction) }, title);
+  const more = h('span.matches', { hidden: true }, found, step('↑', 'Previous match', -1), step('↓', 'Next match', 1), onlyLabel);
+  const find = () => lines.find(field.value, only.checked);
+  let timer;
+  field.addEventListener('input', () => {
+    clearTimeout(timer);
+    timer = setTimeout(find, FIND_DELAY);
+  });
+  field.addEventListener('keydown', ({ key, shiftKey }) => key === 'Enter' && lines.step(shiftKey ? -1 : 1));
+  only.addEventListener('change', find);
+  const refresh = () => {
+    more.hidden = field.value === '';
+    if (!more.hidden) put(found, count(lines.matches.length, 'line'));
+  };
+  return { elements: [field, more], refresh };
+}
+
+function download(name, lines, withTimes) {
+  const text = lines.map((line) => `${withTimes ? `${line.stamp} ` : ''}${line.source ? `${line.source.name} ` : ''}${line.text}\n`);
+  const file = URL.createObjectURL(new Blob(text, { type: 'text/plain' }));
+  h('a', { href: file, download: `${name}.log` }).click();
+  URL.revokeObjectURL(file);
+}
+
+export async function logs({ kind, namespace, name, current, onChange, rest: [wanted, which] }, signal) {
+  const isPod = kind.id === 'pods';
+  const labels = isPod ? '' : selectorOf(current());
+  if (!isPod && !labels) return empty(`This ${kind.kind} has no selector, so it has no pods.`);
+  const pods = await resource('pods');
+  const list = isPod ? undefined : live(pods, { namespace, labels, whole: true }, signal);
+  const selected = () => (isPod ? [current()] : [...list.rows.values()].map((row) => row.object));
+
+  const container = h('select', { 'aria-label': 'Container' });
+  const [follow, followLabel] = checkbox('Follow', true);
+  const [previous, previousLabel] = checkbox('Previous run', which === 'previous');
+  const [times, timesLabel] = checkbox('Times', false);
+  const [wrap, wrapLabel] = checkbox('Wrap', true);
+  const state = h('div.state', { role: 'status' });
+  const lines = new Lines(report);
+  const search = searchTools(lines);
+  let names = [];
+  let chosen = wanted ?? (isPod ? current().metadata.annotations?.['kubectl.kubernetes.io/default-container'] : '');
+  let reading = new AbortController();
+  let sources;
+
+  function report() {
+    search.refresh();
+    let said = status(sources, lines.isEmpty, follow.checked && !previous.checked);
+    if (list && !list.complete) said = list.failure ? failure(list.failure) : h('p.quiet', 'Loading …');
+    // Screen readers announce every change.
+    if (state.textContent !== (said.textContent ?? '')) put(state, said);
+  }
+
+  function update() {
+    const all = selected().flatMap((pod) => containersOf(pod).map((one) => ({ pod, container: one })));
+    const found = [...new Set([...names, ...all.map((one) => one.container.name)])];
+    if (isPod && chosen !== '' && !found.includes(chosen)) [chosen] = found;
+    if (found.length > names.length) {
+      names = found;
+      put(container, h('option', { value: '' }, 'All containers'), names.map((one) => h('option', { value: one }, one))).value = chosen;
+    }
+    container.hidden = names.length < 2;
+    // For a single container, the server's error says why there is no log.
+    const hasLog = ({ state: now, lastState } = {}) => (isPod && chosen) || lastState?.terminated || (!previous.checked && (now?.running || now?.terminated));
+    sources.update(all.filter((one) => (!chosen || one.container.name === chosen) && hasLog(one.container.status)));
+    report();
+  }
+
+  function restart() {
     follow.disabled = previous.checked;
     reading.abort();
     reading = new AbortController();
-    const end = AbortSignal.any([reading.signal, signal]);
     lines.clear();
-    put(state, h('p.quiet', 'Loading …'));
-    const query = {
-      container: container.value, tailLines: FIRST, previous: previous.checked && 'true', timestamps: times.checked && 'true',
-      follow: follow.checked && !previous.checked && 'true',
-    };
-    try {
-      const response = await send(pathOf(kind, namespace, name, 'log'), { query, accept: 'text/plain, */*', signal: end });
-      put(state);
-      await read(response.body, end);
-      if (!end.aborted) put(state, lines.all.length === 0 ? h('p.quiet', 'The log is empty.') : query.follow && h('p.quiet', 'The container has ended.'));
-    } catch (error) {
-      if (!end.aborted) put(state, failure(error));
-    }
+    const query = { tailLines: isPod ? TAIL_POD : TAIL_WORKLOAD, previous: previous.checked && 'true', follow: follow.checked && !previous.checked && 'true' };
+    const nameOf = (pod, one) => [!isPod && pod.metadata.name.replace(`${name}-`, ''), !chosen && names.length > 1 && one.name].filter(Boolean).join('/');
+    sources = new Sources({ pods, query, nameOf, lines, changed: report, signal: AbortSignal.any([reading.signal, signal]) });
+    update();
   }
 
-  async function read(body, end) {
-    const reader = body.pipeThrough(new TextDecoderStream()).getReader();
-    let open = '';
-    while (!end.aborted) {
-      const { done, value } = await reader.read();
-      if (done) break;
-      const parts = (open + value).replace(SEQUENCES, '').split('\n');
-      open = parts.pop();
-      if (!end.aborted) lines.add(parts.map((line) => line.replace(/\r$/, '').replace(/^.*\r/, '')));
-    }
-    if (open && !end.aborted) lines.add([open]);
-  }
-
-  const keep = () => {
-    const file = URL.createObjectURL(new Blob([lines.all.join('\n'), '\n'], { type: 'text/plain' }));
-    h('a', { href: file, download: `${name}-${container.value}.log` }).click();
-    URL.revokeObjectURL(file);
+  const layout = () => {
+    lines.element.classList.toggle('wrap', wrap.checked);
+    lines.element.classList.toggle('times', times.checked);
   };
-  const flow = () => lines.element.classList.toggle('wrap', wrap.checked);
-  [container, follow, previous, times].forEach((input) => input.addEventListener('change', load));
-  wrap.addEventListener('change', flow);
-  find.addEventListener('input', () => lines.find(find.value));
-  flow();
-  load();
-  return h('div.logs',
-    h('div.tools', names.length > 1 && container, find, followLabel, previousLabel, timesLabel, wrapLabel, h('button', { type: 'button', onclick: keep }, 'Save')),
-    state, lines.element);
+  container.addEventListener('change', () => { chosen = container.value; });
+  [container, follow, previous].forEach((input) => input.addEventListener('change', restart));
+  [times, wrap].forEach((input) => input.addEventListener('change', layout));
+  layout();
+  restart();
+  if (isPod) onChange(update);
+  else list.listen(update, signal);
+  const save = h('button', { type: 'button', onclick: () => download(chosen ? `${name}-${chosen}` : name, lines.all, times.checked) }, 'Save');
+  return h('div.logs', h('div.tools', container, search.elements, followLabel, previousLabel, timesLabel, wrapLabel, save), state, lines.element);
 }

@@ -8,14 +8,14 @@ import { empty, failure, later, tabs } from '../ui/parts.js';
 import { to, toObject } from '../ui/router.js';
 import { actions } from './actions.js';
 import { edit } from './edit.js';
-import { logs } from './logs.js';
+import { hasLogs, logs } from './logs.js';
 import { summary } from './summary.js';
 import { terminal } from './terminal.js';
 
 /** Tabs by their address; those of pods alone come last. */
 const TABS = { '': ['Summary', summary], yaml: ['YAML', edit], logs: ['Log', logs], terminal: ['Terminal', terminal] };
 
-const hasTab = (kind, id) => kind.id === 'pods' || (id !== 'logs' && id !== 'terminal');
+const hasTab = (kind, id) => (id === 'logs' ? hasLogs(kind) : id !== 'terminal' || kind.id === 'pods');
 
 /** Waits for the object, then follows it. `draw` is called with every state of it. */
 function follow(list, draw, signal) {

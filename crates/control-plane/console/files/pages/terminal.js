@@ -1,7 +1,7 @@
 // A shell in a container.
 
 import { SHELL, exec } from '../api/exec.js';
-import { Terminal } from '../terminal/view.js';
+import { terminalView } from '../terminal/view.js';
 import { h, put } from '../ui/dom.js';
 import { containersOf } from './pod.js';
 
@@ -15,31 +15,31 @@ export function terminal({ namespace, name, current, rest }, signal) {
   const place = h('div.terminal-place');
   let session = new AbortController();
 
-  async function start() {
+  async function connect() {
     session.abort();
     session = new AbortController();
     const end = AbortSignal.any([session.signal, signal]);
-    let channel;
-    const view = new Terminal({ send: (text) => channel?.input(text), resized: (...size) => channel?.resize(...size) }, end);
-    put(place, view.element);
     if (names.length === 0) {
       put(state, 'No container of this pod runs.');
       return;
     }
     put(state, 'Connecting …');
+    let channel;
+    const view = await terminalView({ send: (text) => channel?.input(text), resized: (...size) => channel?.resize(...size) }, end);
+    put(place, view.element);
     const words = command.value.trim().split(/\s+/).filter(Boolean);
     const target = { namespace, pod: name, container: container.value, command: words.length ? words : SHELL };
     channel = await exec(target, {
       output: (bytes) => view.write(bytes),
       opened: () => {
         put(state);
-        channel.resize(...view.size);
-        view.focus();
+        channel.resize(...view.size());
       },
       ended: (why) => put(state, why),
     }, end);
   }
 
+  const start = () => connect().catch((error) => error.name !== 'AbortError' && put(state, error.message));
   container.addEventListener('change', start);
   const submit = (event) => {
     event.preventDefault();

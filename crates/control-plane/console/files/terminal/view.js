@@ -1,172 +1,79 @@
-// A terminal on the page: shows a screen, sends what is typed. Its size follows the place it has.
+// A terminal on the page: xterm.js, sized to the space it has, with the keys that a phone's keyboard lacks.
 
-import { h, put } from '../ui/dom.js';
-import { sequence } from './keys.js';
-import { Parser } from './parser.js';
-import { Screen } from './screen.js';
+import { h } from '../ui/dom.js';
+import { library } from '../ui/library.js';
 
 /** Lines above the screen that can be scrolled back to. */
-const BACK_MAX = 5000;
+const SCROLLBACK = 5000;
 
-const FLAGS = ['bold', 'dim', 'italic', 'underline', 'strike', 'hidden'];
+/** Dark in both colour schemes, because programs choose their colours for that. */
+const THEME = {
+  background: '#10151a', foreground: '#dfe5ea', cursor: '#9fd3e6', cursorAccent: '#10151a', selectionBackground: '#2f5566',
+  black: '#2a323a', red: '#f07a70', green: '#73c991', yellow: '#e2b45c', blue: '#6fa8f0', magenta: '#c792ea', cyan: '#62c4d0', white: '#c3ccd4',
+  brightBlack: '#7c8994', brightRed: '#ff9c92', brightGreen: '#97e5b0', brightYellow: '#f7d184', brightBlue: '#9cc6ff',
+  brightMagenta: '#e0b8fb', brightCyan: '#93e3ec', brightWhite: '#ffffff',
+};
 
-/** Cells of one style as one element; plain ones as text alone. */
-function run(text, style, isCursor) {
-  const [fg, bg] = style.inverse ? [style.bg || 'back', style.fg || 'front'] : [style.fg, style.bg];
-  const names = FLAGS.filter((flag) => style[flag]);
-  const element = h('span');
-  for (const [prefix, colour, property] of [['f', fg, 'color'], ['b', bg, 'backgroundColor']]) {
-    if (colour.startsWith('rgb')) element.style[property] = colour;
-    else if (colour) names.push(`${prefix}-${colour}`);
+/** What a character sends while Ctrl is held. */
+const withControl = (text) => (/^[ @-_a-z]$/.test(text) ? String.fromCharCode(text.charCodeAt(0) % 32) : text);
+
+/** Copying, pasting and leaving the terminal; returns whether the key goes to the program. */
+function shortcut(xterm, event) {
+  const { type, key, code, ctrlKey, shiftKey } = event;
+  if (shiftKey && key === 'F6') {
+    xterm.blur();
+    return false;
   }
-  if (isCursor) names.push('cursor');
-  if (!names.length && !element.hasAttribute('style')) return text;
-  element.className = names.join(' ');
-  element.append(text);
-  return element;
+  if (!ctrlKey || !shiftKey) return true;
+  if (code === 'KeyC' && type === 'keydown') {
+    event.preventDefault();
+    navigator.clipboard?.writeText(xterm.getSelection());
+  }
+  return code !== 'KeyC' && code !== 'KeyV';
 }
 
-/** A line; `cursor` is the column it has the cursor in, or -1. */
-function line(cells, cursor = -1) {
-  const parts = [];
-  let text = '';
-  cells.forEach((cell, at) => {
-    const next = cells[at + 1];
-    text += cell.text;
-    if (at === cursor || at + 1 === cursor || next?.style !== cell.style) {
-      parts.push(run(text, cell.style, at === cursor));
-      text = '';
-    }
+/** A terminal that lasts until `signal`. `send` gets what is typed, `resized` columns and rows. */
+export async function terminalView({ send, resized }, signal) {
+  const { FitAddon, Terminal } = await library('xterm');
+  signal.throwIfAborted();
+  const fontFamily = getComputedStyle(document.documentElement).getPropertyValue('--mono');
+  const xterm = new Terminal({ fontFamily, fontSize: 13, lineHeight: 1.15, scrollback: SCROLLBACK, theme: THEME, minimumContrastRatio: 3 });
+  const fit = new FitAddon();
+  xterm.loadAddon(fit);
+  xterm.attachCustomKeyEventHandler((event) => shortcut(xterm, event));
+  xterm.onResize(({ cols, rows }) => resized(cols, rows));
+
+  const key = (title, attributes, press) => h('button', { type: 'button', ...attributes, onclick: () => { press(); xterm.focus(); } }, title);
+  const control = key('Ctrl', { 'aria-pressed': 'false' }, () => hold(!isHeld()));
+  const isHeld = () => control.getAttribute('aria-pressed') === 'true';
+  const hold = (on) => control.setAttribute('aria-pressed', on);
+  const arrow = (title, name, letter) =>
+    key(title, { 'aria-label': name }, () => xterm.input(`\x1b${xterm.modes.applicationCursorKeysMode ? 'O' : '['}${letter}`));
+  const keys = h('div.keys', control, key('Esc', {}, () => xterm.input('\x1b')), key('Tab', {}, () => xterm.input('\t')),
+    arrow('←', 'Left', 'D'), arrow('↑', 'Up', 'A'), arrow('↓', 'Down', 'B'), arrow('→', 'Right', 'C'));
+  xterm.onData((text) => {
+    send(isHeld() ? withControl(text) : text);
+    hold(false);
   });
-  return h('div.line', parts);
-}
 
-export class Terminal {
-  #screen;
-  #parser;
-  #decoder = new TextDecoder();
-  #send;
-  #resized;
-  #frame = 0;
-  #control = false;
-  #back = h('div');
-  #front = h('div');
-  #probe = h('span.probe', 'W'.repeat(10));
-  #input = h('textarea', { 'aria-label': 'Terminal input', autocapitalize: 'off', autocomplete: 'off', autocorrect: 'off', spellcheck: 'false', rows: 1 });
-
-  /** `send` gets text, `resized` columns and rows. */
-  constructor({ send, resized }, signal) {
-    this.#send = send;
-    this.#resized = resized;
-    this.#screen = new Screen(80, 24, send);
-    this.#parser = new Parser(this.#screen);
-    this.view = h('div.terminal', { onclick: () => getSelection().isCollapsed && this.focus() }, this.#back, this.#front, this.#probe, this.#input);
-    this.element = h('div.terminal-place', this.view, this.#keys());
-    this.#listen();
-    const observer = new ResizeObserver(() => this.#fit());
-    observer.observe(this.view);
-    signal.addEventListener('abort', () => observer.disconnect());
-  }
-
-  get size() {
-    return [this.#screen.columns, this.#screen.rows];
-  }
-
-  focus() {
-    this.#input.focus({ preventScroll: true });
-  }
-
-  /** Shows what a program has written. */
-  write(bytes) {
-    this.#parser.write(typeof bytes === 'string' ? bytes : this.#decoder.decode(bytes, { stream: true }));
-    this.#later();
-  }
-
-  /** Keys that the keyboard of a phone has not. */
-  #keys() {
-    const press = (key) => () => {
-      this.#type({ key });
-      this.focus();
-    };
-    const control = h('button', { type: 'button', 'aria-pressed': 'false', onclick: () => { this.#hold(!this.#control); this.focus(); } }, 'Ctrl');
-    this.#hold = (on) => {
-      this.#control = on;
-      control.setAttribute('aria-pressed', on);
-    };
-    const keys = { Esc: 'Escape', Tab: 'Tab', '←': 'ArrowLeft', '↑': 'ArrowUp', '↓': 'ArrowDown', '→': 'ArrowRight' };
-    return h('div.keys', control, Object.entries(keys).map(([title, key]) => h('button', { type: 'button', 'aria-label': key, onclick: press(key) }, title)));
-  }
-
-  #hold = () => {};
-
-  #type(event) {
-    const text = sequence({ ...event, ctrlKey: event.ctrlKey || this.#control }, this.#screen.modes);
-    if (text) this.#send(text);
-    if (text && this.#control) this.#hold(false);
-    return text !== '';
-  }
-
-  #listen() {
-    this.#input.addEventListener('keydown', (event) => {
-      const { key, ctrlKey, altKey, shiftKey, metaKey, isComposing } = event;
-      // These stay with the browser: copying, pasting, and the way out for who has no mouse.
-      if (isComposing || (ctrlKey && shiftKey) || (shiftKey && key === 'Insert')) return;
-      if (shiftKey && key === 'F6') {
-        this.#input.blur();
-        return;
-      }
-      if (this.#type({ key, ctrlKey, altKey, shiftKey, metaKey })) event.preventDefault();
-    });
-    const typed = () => {
-      const text = this.#input.value;
-      this.#input.value = '';
-      if (!text) return;
-      if (this.#control && text.length === 1) this.#type({ key: text });
-      else this.#send(text.replaceAll('\n', '\r'));
-    };
-    this.#input.addEventListener('input', (event) => !event.isComposing && typed());
-    this.#input.addEventListener('compositionend', typed);
-    this.#input.addEventListener('beforeinput', (event) => {
-      // Keyboards of phones delete without pressing a key.
-      if (event.inputType === 'deleteContentBackward' && !this.#input.value) this.#send('\x7f');
-    });
-    this.#input.addEventListener('paste', (event) => {
-      event.preventDefault();
-      const text = event.clipboardData.getData('text').replaceAll('\r\n', '\r').replaceAll('\n', '\r');
-      // What is pasted must not end the brackets by itself.
-      const inner = text.replaceAll('\x1b', '');
-      this.#send(this.#screen.modes.paste ? `\x1b[200~${inner}\x1b[201~` : text);
-    });
-  }
-
-  #fit() {
-    const { width, height } = this.#probe.getBoundingClientRect();
-    if (!width || !this.view.clientHeight) return;
-    const style = getComputedStyle(this.view);
-    const room = (size, ...edges) => size - edges.reduce((sum, edge) => sum + parseFloat(style[edge]), 0);
-    const columns = Math.max(20, Math.floor(room(this.view.clientWidth, 'paddingLeft', 'paddingRight') / (width / 10)));
-    const rows = Math.max(4, Math.floor(room(this.view.clientHeight, 'paddingTop', 'paddingBottom') / height));
-    if (columns === this.#screen.columns && rows === this.#screen.rows) return;
-    this.#screen.resize(columns, rows);
-    this.#resized(columns, rows);
-    this.#later();
-  }
-
-  #later() {
-    this.#frame ||= requestAnimationFrame(() => this.#draw());
-  }
-
-  #draw() {
-    this.#frame = 0;
-    const { lines, passed, modes, x, y } = this.#screen;
-    const { scrollTop, scrollHeight, clientHeight } = this.view;
-    const atEnd = scrollTop + clientHeight >= scrollHeight - 4;
-    this.#back.append(...passed.splice(0).map((cells) => line(cells)));
-    while (this.#back.childElementCount > BACK_MAX) this.#back.firstChild.remove();
-    this.#back.hidden = modes.alternate;
-    put(this.#front, lines.map((cells, at) => line(cells, modes.cursor && at === y ? x : -1)));
-    const cursor = this.#front.children[y];
-    this.#input.style.top = `${cursor?.offsetTop ?? 0}px`;
-    if (atEnd) this.view.scrollTop = this.view.scrollHeight;
-  }
+  // xterm.js measures its font when it opens, so it has to be on the page by then.
+  const screen = h('div');
+  const observer = new ResizeObserver(() => {
+    if (!screen.clientHeight) return;
+    if (!xterm.element) {
+      xterm.open(screen);
+      xterm.focus();
+    }
+    fit.fit();
+  });
+  observer.observe(screen);
+  signal.addEventListener('abort', () => {
+    observer.disconnect();
+    xterm.dispose();
+  });
+  return {
+    element: h('div.terminal-place', h('div.screen', screen), keys),
+    size: () => [xterm.cols, xterm.rows],
+    write: (bytes) => xterm.write(bytes),
+  };
 }

@@ -29,6 +29,6 @@ export function read(text) {
     return load(text, { schema: CORE_SCHEMA });
   } catch (error) {
     const line = error.mark ? `Line ${error.mark.line + 1}: ` : '';
-    throw new Error(`${line}${error.reason ?? error.message}`);
+    throw new Error(`${line}${error.reason ?? error.message}`, { cause: error });
   }
 }
