@@ -1,7 +1,7 @@
-//! The web console at three screen sizes, with keyboard navigation, and with unknown kinds.
+//! The web console at three screen sizes, with keyboard navigation, with unknown kinds, and its workload page.
 
 use crate::console::address;
-use crate::{control_plane, sandbox};
+use crate::{BUSYBOX, cluster, control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Browser, until};
 use serde_json::{Value, json};
@@ -60,7 +60,10 @@ fn every_kind_on_every_screen() -> Result<()> {
     let page = |at: &str| browser.open(&format!("{base}#/{at}"));
 
     // A kind that nobody has told the console of, by the columns that its definition gives it.
+    browser.click("//nav[@id='pages']//a[.='Custom resources']")?;
+    browser.see("//main[.//td/a[.='Ships']][not(.//td/a[.='Pods'])]")?;
     page("resources")?;
+    browser.see("//h1[.='All resources']")?;
     browser.write("//input[@type='search']", "ship")?;
     browser.click("//main//td/a[.='Ships']")?;
     for title in ["Harbour", "Masts"] {
@@ -103,7 +106,8 @@ fn screens(browser: &Browser, base: &str) -> Result<()> {
         ("overview", "", "//h1[.='Cluster']"),
         ("list", "list/deployments.apps", "//div[@role='grid']//a[.='web']"),
         ("service", "show/services/default/front", "//td[.='10.42.0.7']"),
-        ("yaml", "show/deployments.apps/default/web/yaml", "//textarea"),
+        ("workload", "show/deployments.apps/default/web", "//p[contains(., 'is not running because')]"),
+        ("yaml", "show/deployments.apps/default/web/yaml", "//*[self::textarea or @role='textbox']"),
         ("access", "access", "//td[.='everything']"),
     ];
     for (screen, size) in [("phone", (390, 844)), ("tablet", (820, 1180)), ("desk", (1440, 900))] {
@@ -125,6 +129,74 @@ fn screens(browser: &Browser, base: &str) -> Result<()> {
     browser.click("//header//button[@aria-label='Pages']")?;
     browser.click("//nav[@id='pages']//a[.='Nodes']")?;
     browser.see("//h1[.='Nodes']")
+}
+
+/// A Deployment with all that its picture shows, one that crashes, and a Service with a mistyped selector.
+fn shop() -> Value {
+    let deployment = |name: &str, command: &str| {
+        let container = json!({"name": "main", "image": BUSYBOX, "command": ["sh", "-c", command],
+            "resources": {"limits": {"memory": "64Mi"}}});
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+            "spec": {"selector": {"matchLabels": {"app": name}}, "template": {"metadata": {"labels": {"app": name}},
+                "spec": {"containers": [container], "volumes": [{"name": "keys", "secret": {"secretName": "keys"}}]}}}})
+    };
+    let service = |name: &str, app: &str| {
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+            "spec": {"selector": {"app": app}, "ports": [{"port": 80}]}})
+    };
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys"}, "stringData": {"word": "sesame"}});
+    let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "shop"},
+        "spec": {"defaultBackend": {"service": {"name": "front", "port": {"number": 80}}}}});
+    json!({"apiVersion": "v1", "kind": "List", "items": [secret, ingress, deployment("web", "sleep 100000"),
+        deployment("broken", "exit 3"), service("front", "web"), service("typo", "wbe")]})
+}
+
+#[test]
+fn a_workload_is_found_drawn_measured_and_explained() -> Result<()> {
+    sandbox!();
+    let mut cluster = cluster()?;
+    cluster.apply(&shop().to_string())?;
+    let url = address(&cluster)?;
+    let browser = Browser::start(&cluster.lan.host()?)?;
+    browser.open(&url)?;
+    browser.see("//section[h2='Failing pods']//span[.='container main exited with code 3']")?;
+    let search = |query: &str, name: &str, kind: &str| {
+        browser.press(&format!("/{query}"))?;
+        browser.see(&format!("//dialog//a[@aria-selected='true'][span='{name}'][span='{kind}']"))?;
+        browser.press(&ENTER.to_string())?;
+        browser.see(&format!("//h1[.='{name}']"))
+    };
+
+    search("deploy web", "web", "Deployment")?;
+    for (column, title) in [
+        ("Ingresses and routes", "Ingress shop"),
+        ("Services", "Service front (1 endpoint)"),
+        ("Pods", "Pod web-"),
+        ("Volumes", "Secret keys"),
+        ("Nodes", "Node node-1 (Ready)"),
+    ] {
+        browser.see(&format!("//div[@aria-label='{column}']//a[starts-with(@title, '{title}')]"))?;
+    }
+    browser.see("//div[@class='topology']/*[local-name()='svg'][count(*)=4]")?;
+    browser.see("//div[@role='row']/div[@data-title='Memory' and contains(., 'iB')]")?;
+    browser.click("//div[@aria-label='Pods']//a")?;
+    browser.see("//h1[starts-with(., 'web-')]")?;
+    browser.see("//figcaption[span='Memory'][contains(., '% of 64 MiB limit')]")?;
+
+    search("broken", "broken", "Deployment")?;
+    browser.see("//p[contains(., 'is not running because container main exited with code 3')]")?;
+
+    search("svc typo", "typo", "Service")?;
+    browser.see("//p[contains(., 'no pod matches its selector app=wbe') and contains(., 'has app=web')]")?;
+    cluster.kubectl(&["patch", "service", "typo", "-p", r#"{"spec":{"selector":{"app":"web"}}}"#])?;
+    browser
+        .see("//main[.//a[@title='Service typo (1 endpoint)']][not(.//p[contains(., 'no endpoints')])]")?;
+
+    browser.click("//nav[@id='pages']//a[.='Configuration']")?;
+    browser.click("//main//nav/a[.='Secrets']")?;
+    browser.click("//div[@role='grid']//a[.='keys']")?;
+    browser.click("//article[not(contains(., 'sesame'))]//button[.='Show']")?;
+    browser.see("//pre[.='sesame']")
 }
 
 /// Browsers break off what they load when an address appears or goes, as happens with every pod on the machine they run on.
