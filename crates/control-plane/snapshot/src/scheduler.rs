@@ -8,10 +8,8 @@ use crate::take::{self, Source};
 use isopod_client::{Clock, SystemClock};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use prometheus::{IntCounterVec, IntGauge, register_int_counter_vec, register_int_gauge};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -24,21 +22,14 @@ const LAST: &str = "snapshot-last.json";
 /// Maximum sleep before the clock is read again, since it may have been changed.
 const LOOK: Duration = Duration::from_secs(60);
 
-static SNAPSHOTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!(
-        "isopod_scheduled_snapshots_total",
-        "Scheduled snapshots, by whether they were taken",
-        &["result"]
-    )
-    .expect("registered once")
-});
-static LAST_TAKEN: LazyLock<IntGauge> = LazyLock::new(|| {
-    register_int_gauge!(
+isopod_metrics::metrics! {
+    target = Etcd;
+    SNAPSHOTS: IntCounterVec =
+        Unrated("isopod_scheduled_snapshots_total", "Scheduled snapshots, by whether they were taken.", ["result"]);
+    LAST_TAKEN: IntGauge = Unrated(
         "isopod_scheduled_snapshot_last_success_timestamp_seconds",
-        "When a scheduled snapshot was last taken; 0 if never"
-    )
-    .expect("registered once")
-});
+        "When a scheduled snapshot was last taken; 0 if never.");
+}
 
 /// This server's schedule and its status, as shown by `isopod snapshot list`.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -5,31 +5,19 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use isopod_kv::Code;
+use isopod_metrics::{Histogram, IntCounter};
 use parking_lot::RwLock;
-use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, register_histogram_vec,
-    register_int_counter_vec,
-};
+
+isopod_metrics::metrics! {
+    target = Etcd;
+    STARTED: IntCounterVec = Unrated("grpc_server_started_total", "Calls begun.", LABELS);
+    HANDLED: IntCounterVec = Unrated(
+        "grpc_server_handled_total", "Calls ended, by outcome.", [&LABELS[..], &["grpc_code"]].concat());
+    /// etcd exports it only with `--metrics extensive`, but its alerts use it.
+    HANDLING: HistogramVec = Unrated("grpc_server_handling_seconds", "Latency of gRPC calls.", LABELS);
+}
 
 const LABELS: [&str; 3] = ["grpc_type", "grpc_service", "grpc_method"];
-
-static STARTED: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!("grpc_server_started_total", "Calls begun.", &LABELS)
-        .expect("a metric is registered once")
-});
-
-static HANDLED: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let labels = [&LABELS[..], &["grpc_code"]].concat();
-    register_int_counter_vec!("grpc_server_handled_total", "Calls ended, by outcome.", &labels)
-        .expect("a metric is registered once")
-});
-
-/// The latency of gRPC calls. etcd exports it only with `--metrics extensive`, but its alerts use it.
-static HANDLING: LazyLock<HistogramVec> = LazyLock::new(|| {
-    let options =
-        HistogramOpts::new("grpc_server_handling_seconds", "Seconds from a call's begin to its end.");
-    register_histogram_vec!(options, &LABELS).expect("a metric is registered once")
-});
 
 /// Keyed by path. Only existing methods are added, so clients cannot make it grow.
 static CALLS: LazyLock<RwLock<HashMap<String, Arc<Calls>>>> = LazyLock::new(RwLock::default);

@@ -1,49 +1,33 @@
 //! Peer traffic metrics, by peer, as in etcd. IDs are hexadecimal.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    exponential_buckets, register_histogram_vec, register_int_counter_vec, register_int_gauge_vec,
-};
+use isopod_metrics::{Histogram, IntCounter, IntGauge, exponential};
 
-macro_rules! counters {
-    ($($name:ident = $metric:literal, $help:literal, $labels:expr;)*) => {
-        $(static $name: LazyLock<IntCounterVec> = LazyLock::new(|| {
-            register_int_counter_vec!($metric, $help, $labels).expect("a metric is registered once")
-        });)*
-    };
+isopod_metrics::metrics! {
+    target = Etcd;
+    SENT: IntCounterVec = Unrated(
+        "etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", ["To"]);
+    RECEIVED: IntCounterVec = Unrated(
+        "etcd_network_peer_received_bytes_total", "Bytes received from a peer.", ["From"]);
+    SENT_FAILURES: IntCounterVec = Unrated(
+        "etcd_network_peer_sent_failures_total", "Messages that did not reach a peer.", ["To"]);
+    RECEIVED_FAILURES: IntCounterVec = Unrated(
+        "etcd_network_peer_received_failures_total", "Connections of a peer that ended over what came on them.", ["From"]);
+    DISCONNECTED: IntCounterVec = Unrated(
+        "etcd_network_disconnected_peers_total", "Connections to a peer that ended.", ["Local", "Remote"]);
+    SNAPSHOTS_SENT: IntCounterVec = Unrated(
+        "etcd_network_snapshot_send_success", "Snapshots that a peer has taken.", ["To"]);
+    SNAPSHOTS_FAILED: IntCounterVec = Unrated(
+        "etcd_network_snapshot_send_failures", "Snapshots that a peer has not taken.", ["To"]);
+    SNAPSHOTS_RECEIVED: IntCounterVec = Unrated(
+        "etcd_network_snapshot_receive_success", "Snapshots of a peer taken.", ["From"]);
+    SNAPSHOTS_REFUSED: IntCounterVec = Unrated(
+        "etcd_network_snapshot_receive_failures", "Snapshots of a peer not taken.", ["From"]);
+    ACTIVE: IntGaugeVec = Unrated("etcd_network_active_peers", "Connections to a peer.", ["Local", "Remote"]);
+    ROUND_TRIP: HistogramVec = Unrated(
+        "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.", ["To"], exponential(0.0001, 2.0, 16));
 }
-
-counters! {
-    SENT = "etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", &["To"];
-    RECEIVED = "etcd_network_peer_received_bytes_total", "Bytes received from a peer.", &["From"];
-    SENT_FAILURES = "etcd_network_peer_sent_failures_total", "Messages that did not reach a peer.", &["To"];
-    RECEIVED_FAILURES = "etcd_network_peer_received_failures_total",
-        "Connections of a peer that ended over what came on them.", &["From"];
-    DISCONNECTED = "etcd_network_disconnected_peers_total", "Connections to a peer that ended.",
-        &["Local", "Remote"];
-    SNAPSHOTS_SENT = "etcd_network_snapshot_send_success", "Snapshots that a peer has taken.", &["To"];
-    SNAPSHOTS_FAILED = "etcd_network_snapshot_send_failures", "Snapshots that a peer has not taken.", &["To"];
-    SNAPSHOTS_RECEIVED = "etcd_network_snapshot_receive_success", "Snapshots of a peer taken.", &["From"];
-    SNAPSHOTS_REFUSED = "etcd_network_snapshot_receive_failures", "Snapshots of a peer not taken.", &["From"];
-}
-
-static ACTIVE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let help = "Connections to a peer.";
-    register_int_gauge_vec!("etcd_network_active_peers", help, &["Local", "Remote"])
-        .expect("a metric is registered once")
-});
-
-static ROUND_TRIP: LazyLock<HistogramVec> = LazyLock::new(|| {
-    let buckets = exponential_buckets(0.0001, 2.0, 16).expect("constant");
-    let options = HistogramOpts::new(
-        "etcd_network_peer_round_trip_time_seconds",
-        "Seconds until a peer answers a request that asks for little.",
-    );
-    register_histogram_vec!(options.buckets(buckets), &["To"]).expect("a metric is registered once")
-});
 
 /// The metrics of one peer, which are exported from its creation on.
 #[derive(Clone, Debug)]

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use hyper::{Method, Response, StatusCode, Uri, header};
 use isopod_kv::{AlarmType, RangeRequest};
-use prometheus::{Encoder, TextEncoder};
 use tonic::body::Body;
 
 use crate::engine::{Engine, VERSION};
@@ -214,15 +213,7 @@ impl<'a> Query<'a> {
 fn metrics(engine: &Engine) -> Response<Body> {
     let shared = engine.shared();
     crate::metrics::scrape(VERSION, shared.member_id, shared.quota(), shared.is_learner());
-    let mut body = Vec::new();
-    let encoder = TextEncoder::new();
-    match encoder.encode(&prometheus::gather(), &mut body) {
-        Ok(()) => {
-            let body = String::from_utf8_lossy(&body).into_owned();
-            respond(StatusCode::OK, encoder.format_type(), body)
-        }
-        Err(error) => respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
-    }
+    respond(StatusCode::OK, isopod_metrics::CONTENT_TYPE, isopod_metrics::Target::Etcd.render())
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
