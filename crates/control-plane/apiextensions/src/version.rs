@@ -37,10 +37,12 @@ pub struct Version {
     prunes: bool,
     packed: Packed,
     compiled: OnceLock<Compiled>,
+    /// Only writes need them.
+    rules: OnceLock<Option<Rules>>,
     ownership: OnceLock<Schema>,
 }
 
-/// The compiled schema and rules.
+/// The compiled schema.
 #[derive(Debug)]
 struct Compiled {
     columns: Vec<Column>,
@@ -48,7 +50,6 @@ struct Compiled {
     has_defaults: bool,
     prunes_defaults: bool,
     has_embedded: bool,
-    rules: Option<Rules>,
 }
 
 impl Compiled {
@@ -60,7 +61,6 @@ impl Compiled {
             has_defaults: default::has_defaults(&structural),
             prunes_defaults: default::may_need_pruning(&structural),
             has_embedded: embedded::occurs(&structural),
-            rules: schema.and_then(|schema| Rules::new(schema, &structural, true)),
             structural,
         }
     }
@@ -153,6 +153,7 @@ impl Version {
             prunes: version.pointer("/schema/openAPIV3Schema").is_some_and(Value::is_object),
             packed: Packed::new(version),
             compiled: OnceLock::new(),
+            rules: OnceLock::new(),
             ownership: OnceLock::new(),
         }
     }
@@ -164,6 +165,14 @@ impl Version {
 
     fn compiled(&self) -> &Compiled {
         self.compiled.get_or_init(|| Compiled::new(&self.source()))
+    }
+
+    fn rules(&self) -> Option<&Rules> {
+        let compile = || {
+            let source = self.source();
+            Rules::new(source.pointer("/schema/openAPIV3Schema")?, &self.compiled().structural, true)
+        };
+        self.rules.get_or_init(compile).as_ref()
     }
 
     /// Whether unknown fields are dropped. They are kept where the CRD has `spec.preserveUnknownFields`, as those that
@@ -226,7 +235,12 @@ impl Version {
 
     /// Whether it has CEL validation rules, which can be slow to evaluate.
     pub fn has_rules(&self) -> bool {
-        self.compiled().rules.is_some()
+        self.rules().is_some()
+    }
+
+    /// Whether its rules have been compiled, which the first [`Version::has_rules`] or [`Version::validate`] does.
+    pub fn has_compiled_rules(&self) -> bool {
+        self.rules.get().is_some()
     }
 
     /// Validates an object, except its metadata. `old` is the stored object on an update. Rules that fail on unchanged
@@ -239,7 +253,7 @@ impl Version {
         meta: MetaRule,
         warnings: &mut Vec<String>,
     ) -> ErrorList {
-        let Compiled { structural, has_embedded, rules, .. } = self.compiled();
+        let Compiled { structural, has_embedded, .. } = self.compiled();
         let mut errors = match part {
             Part::Object => validate::validate(&Path::root(), new, old, structural),
             Part::Status => match (new.get("status"), structural.properties.get("status")) {
@@ -264,7 +278,7 @@ impl Version {
         if old.is_none_or(|old| lists::validate(&Path::root(), old, structural).is_empty()) {
             errors.extend(lists::validate(&Path::root(), new, structural));
         }
-        if let Some(rules) = rules {
+        if let Some(rules) = self.rules() {
             // Rules rely on values that match the schema.
             if errors.iter().any(|error| is_blocking(error.kind)) {
                 let detail = "some validation rules were not checked because the object was invalid; correct the existing \

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::audit::Record;
 use crate::flow::WatchPermit;
+use crate::metrics::observation::{Observation, Waiting};
 use crate::options::Query;
 use crate::registry::converted::Conversions;
 use crate::request_info::RequestInfo;
@@ -37,6 +38,8 @@ pub struct Ctx {
     pub deadline: Instant,
     /// The request's record in the audit log, if it has one.
     pub(crate) audit: Option<Arc<Record>>,
+    /// The request's metrics; `None` for the server's own writes.
+    pub(crate) observation: Option<Arc<Observation>>,
     /// The permit that counts this request against its client's watch limit, if it is a watch.
     pub(crate) watch: Option<WatchPermit>,
     /// What a conversion webhook has converted for field management.
@@ -61,6 +64,7 @@ impl Ctx {
             now,
             deadline,
             audit: None,
+            observation: None,
             watch: None,
             conversions,
             warnings,
@@ -89,12 +93,25 @@ impl Ctx {
         self.warnings.lock().add(text.into());
     }
 
-    /// Warns that the requested API is deprecated, and marks the request in the audit log.
+    /// Warns that the requested API is deprecated, and marks the request in the audit log and the metrics.
     pub(crate) fn deprecated(&self, warning: impl Into<String>) {
         self.warn(warning);
+        if let Some(observation) = &self.observation {
+            observation.deprecated();
+        }
         if let Some(record) = &self.audit {
             record.annotate("k8s.io/deprecated", "true");
         }
+    }
+
+    /// Leaves the time until the result is dropped out of the request's SLI latency.
+    pub(crate) fn waiting(&self) -> Option<Waiting<'_>> {
+        self.observation.as_deref().map(Observation::waiting)
+    }
+
+    /// What an upgraded connection holds until it closes, so that its end is audited and counted.
+    pub(crate) fn stream_guard(&self) -> impl Send + use<> {
+        (self.audit.clone(), self.observation.clone())
     }
 
     /// Records a character that resembles YAML syntax.

@@ -2,7 +2,24 @@
 //!
 //! Within upstream's cost budget, the rules of one object can take seconds.
 
+use std::time::Instant;
+
+use isopod_apiextensions::Version;
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::metrics::{CEL_COMPILATION, CEL_EVALUATION};
+
+/// Runs the validation of a custom resource. If its version has CEL rules, they are compiled first and timed.
+pub(crate) fn validate<T>(version: &Version, run: impl FnOnce() -> T) -> T {
+    let compiling = (!version.has_compiled_rules()).then(Instant::now);
+    if !version.has_rules() {
+        return run();
+    }
+    if let Some(since) = compiling {
+        CEL_COMPILATION.observe(since.elapsed().as_secs_f64());
+    }
+    evaluate(|| CEL_EVALUATION.observe_closure_duration(run))
+}
 
 /// Runs CEL evaluation without blocking other tasks. This wakes another thread, so skip it for writes without
 /// expressions. A single-threaded runtime blocks.

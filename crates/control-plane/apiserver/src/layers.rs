@@ -200,6 +200,10 @@ pub trait Admission: Send + Sync {
     fn name(&self) -> &'static str;
     /// Whether the plugin looks at such requests at all (cheap filter).
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool;
+    /// Whether the plugin takes part in a phase.
+    fn runs_in(&self, _phase: AdmissionPhase) -> bool {
+        true
+    }
     /// Mutating phase, in list order.
     async fn admit(
         &self,

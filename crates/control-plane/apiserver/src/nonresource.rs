@@ -28,8 +28,8 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     match segments[..] {
         ["version"] => Ok(respond::json_value(200, &version())),
-        ["metrics"] => Ok(exposition(metrics::render(server))),
-        ["metrics", "slis"] => Ok(exposition(metrics::slis::render(server.started))),
+        ["metrics"] => Ok(exposition(metrics::endpoint::render(server).await)),
+        ["metrics", "slis"] => Ok(exposition(isopod_metrics::Target::ApiServer.render_slis())),
         ["isopod", "upgrade", name, part] => crate::upgrade_files::serve(server, name, part).await,
         ["flagz"] => zpages::flagz(server, ctx),
         ["statusz"] => zpages::statusz(server, ctx),
@@ -56,7 +56,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
 /// Metrics in Prometheus's text format.
 fn exposition(text: String) -> http::Response<Body> {
     let mut response = respond::text(200, text);
-    let kind = http::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    let kind = http::HeaderValue::from_static(isopod_metrics::CONTENT_TYPE);
     response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
     response
 }

@@ -22,10 +22,11 @@ use crate::console;
 use crate::context::Ctx;
 use crate::flow::{self, Kind, Schema, Seat};
 use crate::layers::{Authenticated, Decision, PeerCertificates};
+use crate::metrics::observation::Observation;
 use crate::request_info::{RequestInfo, query_pairs};
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::{aggregator, impersonation};
+use crate::{aggregator, impersonation, traces};
 
 /// Paths that need no credentials: health, version and issuer discovery. Authorization still applies.
 const ANONYMOUS: &[&str] = &[
@@ -45,11 +46,13 @@ const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-in
 /// How long a request runs past its deadline, so that a write that has timed out can release what it reserved.
 const ROLLBACK_TIME: Duration = Duration::from_millis(500);
 
-/// The audit record and FlowSchema of a request, which are needed whatever its outcome.
-#[derive(Default)]
+/// The audit record, FlowSchema, span and metrics of a request, which are needed whatever its outcome.
 struct RequestTrace {
     record: Option<Arc<Record>>,
     schema: Option<Arc<Schema>>,
+    span: isopod_traces::Span,
+    observation: Arc<Observation>,
+    started: Instant,
 }
 
 impl ApiServer {
@@ -96,9 +99,10 @@ impl ApiServer {
         let started = Instant::now();
         let headers = parts.headers.clone();
         let audit_id = crate::audit::id_of(&headers);
-        let mut noted = RequestTrace::default();
+        let observation = Observation::begin(&parts, &info, started);
+        let mut noted =
+            RequestTrace { record: None, schema: None, span: Default::default(), observation, started };
         let long = info.is_long_running();
-        let label = crate::metrics::Label::of(&self.registry, &info);
         let allowed = (!long).then(|| time_allowed(parts.uri.query(), self.config.request_timeout));
         let outcome = match allowed.transpose() {
             Ok(allowed) => {
@@ -119,6 +123,7 @@ impl ApiServer {
             }
         };
         let outcome = outcome.unwrap_or_else(|_| {
+            noted.observation.timed_out();
             Ok(Err(Status::timeout(
                 "the server was unable to return a response in the time allotted, but may still be processing the request",
             )))
@@ -150,8 +155,7 @@ impl ApiServer {
         if let Ok(id) = HeaderValue::from_str(&audit_id) {
             response.headers_mut().insert("audit-id", id);
         }
-        crate::metrics::observe(&label, response.status().as_u16(), started.elapsed());
-        response
+        traces::finish(noted.span, noted.observation.respond(response))
     }
 
     async fn serve_layers(
@@ -172,6 +176,9 @@ impl ApiServer {
                 return Err(status);
             }
         };
+        let arrival =
+            traces::Arrival { parts: &parts, info: &info, user: &user, audit_id, started: noted.started };
+        noted.span = arrival.span(&self.tracer);
         noted.record = record_of(Some(&user));
         if let Some(record) = &noted.record {
             annotations.into_iter().for_each(|(name, value)| record.annotate(name, value));
@@ -185,17 +192,26 @@ impl ApiServer {
         }
         let mut ctx = Ctx::new(user, info, parts, self.clock.now());
         ctx.audit.clone_from(&noted.record);
+        ctx.observation = Some(Arc::clone(&noted.observation));
         warning.into_iter().for_each(|warning| ctx.warn(warning));
         ctx.deadline = ctx.deadline.min(Instant::now() + self.config.request_timeout);
         if let Some(wanted) = impersonation::wanted_user(&ctx.parts.headers)? {
             Box::pin(self.impersonate(&mut ctx, wanted)).await?;
         }
-        let _seat = self.queue(&mut ctx, noted, remote.is_some()).await?;
-        self.authorize(&ctx).await?;
+        let span = noted.span.child("priorityandfairness");
+        let seat = self.queue(&mut ctx, noted, remote.is_some()).await;
+        drop(span);
+        let _seat = seat.inspect_err(|_| {
+            self.attribute(&noted.observation, &ctx.info, remote.is_some());
+            noted.observation.rejected();
+        })?;
+        noted.span.child("authorization").scope(pin!(self.authorize(&ctx))).await?;
+        self.attribute(&noted.observation, &ctx.info, remote.is_some());
+        let span = traces::handler(&noted.span, &ctx.info);
         let ctx = Arc::new(ctx);
         let answer = match remote {
-            Some(remote) => Box::pin(aggregator::proxy::serve(&self, &ctx, &remote, body)).await,
-            None => Arc::clone(&self).dispatch(Arc::clone(&ctx), body).await,
+            Some(remote) => span.scope(Box::pin(aggregator::proxy::serve(&self, &ctx, &remote, body))).await,
+            None => span.scope(pin!(Arc::clone(&self).dispatch(Arc::clone(&ctx), body))).await,
         };
         let mut response = match ctx.explain(answer) {
             Ok(response) => response,
@@ -213,6 +229,19 @@ impl ApiServer {
             }
         }
         Ok(response)
+    }
+
+    /// Decides under which labels a request is counted.
+    fn attribute(&self, observation: &Observation, info: &RequestInfo, remote: bool) {
+        if remote {
+            observation.for_extension();
+        } else if !info.is_resource {
+            observation.for_path(&info.path);
+        } else if let Some(resource) =
+            self.registry.served().resource(&info.group, &info.version, &info.resource)
+        {
+            observation.for_resource(info, &resource.facts, &resource.requests);
+        }
     }
 
     /// Layer 1: authentication.
@@ -266,6 +295,7 @@ impl ApiServer {
         let kind = Kind { read_only: ctx.info.is_read_only(), watch };
         let max = self.config.request_timeout;
         let timeout = if watch { max } else { time_allowed(ctx.parts.uri.query(), max)? };
+        let _waiting = noted.observation.waiting();
         self.flow.seat(&schema, flow, kind, timeout, |nominal| self.width(ctx, nominal)).await.map(Some)
     }
 

@@ -3,14 +3,13 @@
 //! A file is checked when its configuration is used, at most every few seconds. An invalid file leaves the previous
 //! configuration in place and is reported in a metric.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use isopod_metrics::{Exposition, Stability, Type};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use prometheus::{GaugeVec, IntCounterVec, opts};
-
-use crate::metrics::register;
 
 /// The minimum interval between checks of a file.
 pub(crate) const LOOK: Duration = Duration::from_secs(5);
@@ -23,25 +22,40 @@ fn state(file: &Path) -> State {
     Some((data.modified().ok()?, data.len()))
 }
 
+/// The reloads of each configuration that can be reloaded.
+pub(crate) static AUTHENTICATION: Reloads = Reloads::new("authentication", Stability::Beta);
+pub(crate) static AUTHORIZATION: Reloads = Reloads::new("authorization", Stability::Beta);
+pub(crate) static ENCRYPTION: Reloads = Reloads::new("encryption", Stability::Alpha);
+
+/// Writes the reload metrics of the API server whose identity has the hash `id_hash`.
+pub(crate) fn write_metrics(out: &mut Exposition, id_hash: &str) {
+    for Reloads { what, stability, results } in [&AUTHENTICATION, &AUTHORIZATION, &ENCRYPTION] {
+        let (results, stability) = (results.lock().clone(), stability.as_str());
+        let prefix = format!("apiserver_{what}_config_controller_automatic_reload");
+        let help = format!("[{stability}] Reloads of the {what} configuration.");
+        out.family(&format!("{prefix}s_total"), Type::Counter, &help);
+        for (status, (count, _)) in &results {
+            out.sample(&[("apiserver_id_hash", id_hash), ("status", status)], *count as f64);
+        }
+        let help = format!("[{stability}] Time of the last reload of the {what} configuration.");
+        out.family(&format!("{prefix}_last_timestamp_seconds"), Type::Gauge, &help);
+        for (status, (_, last)) in &results {
+            out.sample(&[("apiserver_id_hash", id_hash), ("status", status)], last.as_second() as f64);
+        }
+    }
+}
+
 /// The reload metrics of one configuration.
 pub(crate) struct Reloads {
     what: &'static str,
-    total: IntCounterVec,
-    last: GaugeVec,
+    stability: Stability,
+    /// The number of reloads and the time of the last one, by status.
+    results: Mutex<BTreeMap<&'static str, (u64, Timestamp)>>,
 }
 
 impl Reloads {
-    /// Registers the metrics of a configuration, such as `authentication`.
-    pub(crate) fn new(what: &'static str) -> Reloads {
-        let prefix = format!("apiserver_{what}_config_controller_automatic_reload");
-        let total = opts!(format!("{prefix}s_total"), format!("Reloads of the {what} configuration"));
-        let name = format!("{prefix}_last_timestamp_seconds");
-        let last = opts!(name, format!("Last reload of the {what} configuration"));
-        Reloads {
-            what,
-            total: register(IntCounterVec::new(total, &["status"])),
-            last: register(GaugeVec::new(last, &["status"])),
-        }
+    const fn new(what: &'static str, stability: Stability) -> Reloads {
+        Reloads { what, stability, results: Mutex::new(BTreeMap::new()) }
     }
 
     /// Logs and counts the result of a reload, and returns the new configuration on success.
@@ -61,8 +75,9 @@ impl Reloads {
                 "failure"
             }
         };
-        self.total.with_label_values(&[status]).inc();
-        self.last.with_label_values(&[status]).set(Timestamp::now().as_second() as f64);
+        let mut results = self.results.lock();
+        let result = results.entry(status).or_default();
+        *result = (result.0 + 1, Timestamp::now());
         made.ok()
     }
 }

@@ -24,6 +24,11 @@ pub(crate) fn is_insufficient_storage(status: &Status) -> bool {
     status.code == CODE
 }
 
+/// The size of the store's database, unless the store is unresponsive.
+pub(crate) async fn size_bytes(store: &dyn Store) -> Option<i64> {
+    Some(tokio::time::timeout(STATUS_TIMEOUT, store.status()).await.ok()?.ok()?.db_size)
+}
+
 /// The store's out-of-space alarm, if any. An unresponsive store reports none, since other checks cover that.
 pub(crate) async fn alarm(store: &dyn Store) -> Option<String> {
     let status = tokio::time::timeout(STATUS_TIMEOUT, store.status()).await.ok()?.ok()?;

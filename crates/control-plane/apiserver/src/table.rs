@@ -10,9 +10,15 @@ use crate::registry::form::column_definition;
 use crate::registry::list::Page;
 use crate::respond::partial_metadata;
 
-/// One row. `stored` is the object in the storage version, which the kind's rules read.
-pub(crate) fn row(ctx: &Ctx, resource: &Resource, stored: Value, version: &str) -> Value {
-    let cells = resource.table_form().cells(&stored, ctx.now);
+/// One row. `stored` is the object in the storage version, which the kind's rules read. Ages are as of `now`.
+pub(crate) fn row(
+    ctx: &Ctx,
+    resource: &Resource,
+    stored: Value,
+    version: &str,
+    now: jiff::Timestamp,
+) -> Value {
+    let cells = resource.table_form().cells(&stored, now);
     let mut row = json!({"cells": cells});
     if let Some(condition) = (resource.stored.form.strategy.row_condition)(&stored) {
         row["conditions"] = json!([condition]);
@@ -35,7 +41,7 @@ pub(crate) fn table(resource: &Resource, rows: Vec<Value>, metadata: Value, vers
 pub(crate) fn single(ctx: &Ctx, resource: &Resource, object: Value, version: &str) -> Value {
     let revision = object["metadata"]["resourceVersion"].clone();
     let stored = resource.to_storage(object.clone()).unwrap_or(object);
-    let row = row(ctx, resource, stored, version);
+    let row = row(ctx, resource, stored, version, ctx.now);
     table(resource, vec![row], json!({"resourceVersion": revision}), version)
 }
 
@@ -73,7 +79,7 @@ pub(crate) fn list(ctx: &Ctx, resource: &Resource, page: &Page, metadata: Value,
     if let Some(order) = resource.stored.form.strategy.row_order {
         objects.sort_by_key(order);
     }
-    let rows = objects.into_iter().map(|object| row(ctx, resource, object, version)).collect();
+    let rows = objects.into_iter().map(|object| row(ctx, resource, object, version, ctx.now)).collect();
     table(resource, rows, metadata, version)
 }
 

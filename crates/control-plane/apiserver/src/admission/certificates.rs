@@ -15,7 +15,8 @@ use isopod_pki::{RequestedNames, requested_names};
 
 use super::escalation::is_housekeeping;
 use crate::layers::{
-    Admission, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation, Rollbacks,
+    Admission, AdmissionPhase, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation,
+    Rollbacks,
 };
 
 const GROUP: &str = "certificates.k8s.io";
@@ -119,6 +120,10 @@ impl Admission for SignerRight {
         is_write && group == GROUP && self.written.contains(&(resource, subresource))
     }
 
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
+    }
+
     async fn validate(
         &self,
         request: &mut AdmissionRequest<'_>,
@@ -159,6 +164,10 @@ impl Admission for SubjectRestriction {
         operation == Operation::Create && (group, resource, subresource) == (GROUP, RESOURCE, "")
     }
 
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
+    }
+
     async fn validate(
         &self,
         request: &mut AdmissionRequest<'_>,
@@ -185,6 +194,10 @@ impl Admission for NodeRequests {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         operation == Operation::Create && (group, resource, subresource) == (GROUP, RESOURCE, "")
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

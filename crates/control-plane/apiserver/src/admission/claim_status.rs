@@ -10,7 +10,8 @@ use isopod_apiserver_core::rbac::claim_status::{changed_drivers, changes_binding
 
 use crate::authz::attributes::{attributes, forbidden};
 use crate::layers::{
-    Admission, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation, Rollbacks,
+    Admission, AdmissionPhase, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation,
+    Rollbacks,
 };
 
 const GROUP: &str = "resource.k8s.io";
@@ -48,6 +49,10 @@ impl Admission for ClaimStatus {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         (operation, group, resource, subresource) == (Operation::Update, GROUP, "resourceclaims", "status")
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

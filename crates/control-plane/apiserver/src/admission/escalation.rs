@@ -9,7 +9,9 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::rbac::{GROUP, Rule, escalation};
 
 use crate::authz::{Authorization, Rbac};
-use crate::layers::{Admission, AdmissionRequest, Attributes, Decision, Layers, Operation, Rollbacks};
+use crate::layers::{
+    Admission, AdmissionPhase, AdmissionRequest, Attributes, Decision, Layers, Operation, Rollbacks,
+};
 
 /// Checks writes of roles and bindings.
 pub(super) struct Escalation {
@@ -107,6 +109,10 @@ impl Admission for Escalation {
 
     fn handles(&self, operation: Operation, group: &str, _resource: &str, subresource: &str) -> bool {
         group == GROUP && subresource.is_empty() && matches!(operation, Operation::Create | Operation::Update)
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

@@ -8,7 +8,7 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::admission::{EventLimit, EventScope, Request};
 use parking_lot::Mutex;
 
-use crate::layers::{Admission, AdmissionRequest, Operation, Rollbacks};
+use crate::layers::{Admission, AdmissionPhase, AdmissionRequest, Operation, Rollbacks};
 
 /// The default for `cacheSize`, the maximum number of buckets of a limit.
 const BUCKETS_MAX: usize = 4096;
@@ -86,6 +86,10 @@ impl Admission for EventRateLimit {
         matches!(operation, Operation::Create | Operation::Update)
             && resource == "events"
             && matches!(group, "" | "events.k8s.io")
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

@@ -13,7 +13,7 @@ use isopod_api::{Value, json};
 use isopod_apiserver_core::admission::SettingsError;
 use serde::Deserialize;
 
-use crate::layers::{Admission, AdmissionRequest, Objects, Operation, Rollbacks};
+use crate::layers::{Admission, AdmissionPhase, AdmissionRequest, Objects, Operation, Rollbacks};
 use crate::webhook::{CacheKey, KubeconfigError, ResponseCache, Reviewer};
 
 /// The plugin's name.
@@ -116,6 +116,10 @@ impl Admission for ImagePolicy {
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         matches!(operation, Operation::Create | Operation::Update)
             && matches!((group, resource, subresource), ("", "pods", "" | "ephemeralcontainers"))
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use isopod_api::json;
 use isopod_api::status::Status;
 
-use crate::layers::{Admission, AdmissionRequest, Objects, Operation, Rollbacks};
+use crate::layers::{Admission, AdmissionPhase, AdmissionRequest, Objects, Operation, Rollbacks};
 
 pub(super) struct NamespaceAutoProvision {
     objects: Arc<dyn Objects>,
@@ -28,6 +28,10 @@ impl Admission for NamespaceAutoProvision {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, _subresource: &str) -> bool {
         operation == Operation::Create && (group, resource) != ("", "namespaces")
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Mutating
     }
 
     async fn admit(

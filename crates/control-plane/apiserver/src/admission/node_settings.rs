@@ -11,7 +11,8 @@ use isopod_apiserver_core::rbac::escalation::exempt;
 
 use super::escalation::is_housekeeping;
 use crate::layers::{
-    Admission, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation, Rollbacks,
+    Admission, AdmissionPhase, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation,
+    Rollbacks,
 };
 
 const NAMESPACE: &str = "kube-system";
@@ -36,6 +37,10 @@ impl Admission for NodeSettings {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, _subresource: &str) -> bool {
         (group, resource) == ("", "configmaps") && matches!(operation, Operation::Create | Operation::Update)
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

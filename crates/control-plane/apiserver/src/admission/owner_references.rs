@@ -12,7 +12,8 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 
 use crate::layers::{
-    Admission, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Objects, Operation, Rollbacks,
+    Admission, AdmissionPhase, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Objects,
+    Operation, Rollbacks,
 };
 
 pub(super) struct OwnerReferences {
@@ -96,6 +97,10 @@ impl Admission for OwnerReferences {
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         matches!(operation, Operation::Create | Operation::Update)
             && (group, resource, subresource) != ("", "pods", "status")
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

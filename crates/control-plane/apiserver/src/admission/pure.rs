@@ -8,7 +8,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::admission::{Handler, Lookup, Operation, Plugin, Query, Request, Settings, View};
 
-use crate::layers::{Admission, AdmissionRequest, Objects, Rollbacks};
+use crate::layers::{Admission, AdmissionPhase, AdmissionRequest, Objects, Rollbacks};
 
 /// How often, and at what interval, the cache is checked for an expected object. Upstream waits about as long.
 const EXPECTED_POLLS: u32 = 70;
@@ -73,6 +73,13 @@ impl Admission for Pure {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         (self.plugin.handles)(operation, group, resource, subresource)
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        match phase {
+            AdmissionPhase::Mutating => self.plugin.admit.is_some(),
+            AdmissionPhase::Validating => self.plugin.validate.is_some(),
+        }
     }
 
     async fn admit(

@@ -16,7 +16,7 @@ use isopod_apiserver_core::quota::{
     extended_resource_owner, unreserve,
 };
 
-use crate::layers::{Admission, AdmissionRequest, Objects, Operation, Rollback, Rollbacks};
+use crate::layers::{Admission, AdmissionPhase, AdmissionRequest, Objects, Operation, Rollback, Rollbacks};
 
 const RESOURCE: &str = "resourcequotas";
 
@@ -160,6 +160,10 @@ impl Admission for ResourceQuota {
             (_, _, "") | ("", "pods", "resize") | ("", "persistentvolumeclaims", "status")
         );
         matches!(operation, Operation::Create | Operation::Update) && charged
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

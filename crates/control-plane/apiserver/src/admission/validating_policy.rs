@@ -1,6 +1,7 @@
 //! The ValidatingAdmissionPolicy plugin: validates objects with CEL expressions.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use isopod_api::Value;
@@ -9,7 +10,10 @@ use isopod_apiserver_core::admission::Target;
 use isopod_apiserver_core::admission::policy::{Actions, ValidatingPolicy as Policy, Verdict};
 
 use super::policies::{self, AuthzChecks, Binding, Hook, Source, Subjects, is_open_to_policies, is_written};
-use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
+use crate::layers::{
+    Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
+};
+use crate::metrics::admission::{forget_binding, observe_policy};
 
 const OWN: [&str; 2] = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
 
@@ -29,7 +33,7 @@ struct ValidationState<'a, 'r> {
 
 impl ValidatingPolicy {
     pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let source = Source::new(objects, OWN, Policy::new);
+        let source = Source::new(objects, OWN, Policy::new).on_unbound(forget_binding);
         Self { source, objects: Arc::clone(objects), layers: AuthzChecks::layers(authorizers) }
     }
 
@@ -73,8 +77,10 @@ impl ValidatingPolicy {
         subjects.prepare(request, target, &*self.objects).await?;
         let actions = Actions::of(&binding.object);
         for param in params {
+            let started = Instant::now();
             let judgement =
                 authz_checks.settle(|answers| hook.policy.judge(subjects.seen(target, param, answers))).await;
+            observe_policy(&hook.name, &binding.name, &actions, &judgement, started.elapsed());
             verdict.add(&hook.name, &binding.name, &actions, judgement);
         }
         Ok(())
@@ -89,6 +95,10 @@ impl Admission for ValidatingPolicy {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         is_open_to_policies(group, resource) || is_written(operation, group, resource, subresource, OWN)
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(

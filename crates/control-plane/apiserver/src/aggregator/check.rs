@@ -5,7 +5,7 @@
 //! this task; its last response stays in discovery, marked as stale.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -18,7 +18,6 @@ use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::selector::{FieldSelector, LabelSelector};
 use isopod_apiserver_core::apiservices::{Available, discovery, obstacle};
 use isopod_backoff::Backoff;
-use prometheus::{IntCounterVec, IntGaugeVec, opts};
 use rand::seq::SliceRandom as _;
 
 use super::error::{DiscoveryError, RemoteError};
@@ -26,7 +25,6 @@ use super::identity::identify;
 use super::remote::{Remote, ServiceEndpoints};
 use super::{Aggregator, GROUP, PLURAL};
 use crate::cache::{Filter, Watch};
-use crate::metrics::register;
 
 /// The interval between checks of an available server.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -38,17 +36,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 5;
 /// Maximum size of a discovery document. Most are under 10 kB.
 const DISCOVERY_BYTES_MAX: usize = 2 << 20;
-
-static UNAVAILABLE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let opts =
-        opts!("aggregator_unavailable_apiservice", "Whether the server of an APIService is unavailable.");
-    register(IntGaugeVec::new(opts, &["name"]))
-});
-
-static FAILURES: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let about = "How often the server of an APIService has become unavailable, by APIService and reason.";
-    register(IntCounterVec::new(opts!("aggregator_unavailable_apiservice_total", about), &["name", "reason"]))
-});
 
 /// Checks a server until its task is cancelled.
 pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
@@ -96,19 +83,13 @@ pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
     }
 }
 
-/// Sets the metrics of a server.
+/// Records the result of a check for the metrics.
 fn note(remote: &Remote, available: &Available) {
-    let gauge = UNAVAILABLE.with_label_values(&[&remote.name]);
-    if !available.status && gauge.get() == 0 {
-        FAILURES.with_label_values(&[&*remote.name, available.reason]).inc();
+    let mut outages = remote.outages.lock();
+    if !available.status && outages.is_unavailable != Some(true) {
+        *outages.by_reason.entry(available.reason).or_default() += 1;
     }
-    gauge.set((!available.status).into());
-}
-
-/// Removes the metrics of a server that is no longer registered.
-pub(super) fn forget(remote: &Remote) {
-    // A server that was never checked has none.
-    let _ = UNAVAILABLE.remove_label_values(&[&remote.name]);
+    outages.is_unavailable = Some(!available.status);
 }
 
 fn learn(aggregator: &Aggregator, remote: &Remote, entry: Option<Value>) {

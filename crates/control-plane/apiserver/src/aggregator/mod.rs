@@ -28,6 +28,7 @@ use isopod_api::Value;
 use isopod_api::status::Status;
 use isopod_apiserver_core::apiservices::{Available, GROUP, Reference};
 use isopod_client::clock::Clock;
+use isopod_metrics::{Exposition, Type};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::{Event, Filter, Snapshot};
@@ -113,6 +114,34 @@ impl Aggregator {
     /// A generation that changes whenever the discovery of extension API servers does.
     pub(crate) fn edition(&self) -> u64 {
         self.edition.load(Ordering::Acquire)
+    }
+
+    /// Writes the availability of all APIServices. Those that this server serves itself are always available.
+    pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        let remotes = self.remotes.load_full();
+        let stored = self.registry.stored(GROUP, PLURAL).ok();
+        let services = stored.and_then(|stored| stored.cache.snapshot(self.registry.feed.progress()));
+        out.family(
+            "aggregator_unavailable_apiservice",
+            Type::Gauge,
+            "[ALPHA] 1 while an APIService is unavailable.",
+        );
+        for service in services.iter().flat_map(|all| all.objects.with_prefix("")).map(|entry| entry.object())
+        {
+            let name = service["metadata"]["name"].as_str().unwrap_or_default();
+            let is_unavailable = match remotes.iter().find(|remote| remote.name == name) {
+                Some(remote) => remote.outages.lock().is_unavailable,
+                None => Reference::of(&service).is_none().then_some(false),
+            };
+            is_unavailable.into_iter().for_each(|is| out.sample(&[("name", name)], u8::from(is).into()));
+        }
+        let help = "[ALPHA] How often an APIService has become unavailable.";
+        out.family("aggregator_unavailable_apiservice_total", Type::Counter, help);
+        for remote in remotes.iter() {
+            for (reason, count) in &remote.outages.lock().by_reason {
+                out.sample(&[("name", &remote.name), ("reason", reason)], *count as f64);
+            }
+        }
     }
 
     fn changed(&self) {
@@ -207,6 +236,7 @@ impl Aggregator {
         let remote = Arc::new(Remote::new(name, spec, to, &self.identity, shown, egress, &self.shutdown));
         if let Some(known) = known {
             remote.learn_from(known);
+            *remote.outages.lock() = known.outages.lock().clone();
             known.stop.cancel();
         }
         let others = remotes.iter().filter(|other| other.name != name).cloned();
@@ -227,7 +257,6 @@ impl Aggregator {
         let remotes = self.remotes.load_full();
         if let Some(known) = remotes.iter().find(|remote| remote.name == name) {
             known.stop.cancel();
-            check::forget(known);
             self.remotes
                 .store(Arc::new(remotes.iter().filter(|other| other.name != name).cloned().collect()));
             self.changed();

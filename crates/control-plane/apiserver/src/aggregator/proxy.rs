@@ -88,7 +88,7 @@ pub(crate) async fn serve(
             Err(error) => return failed(500, error),
         };
         headers.insert(header::HOST, address.to_string().parse().map_err(Status::internal)?);
-        return tunnel::upgrade(&backend, request, client, server.shutdown().clone(), ctx.audit.clone())
+        return tunnel::upgrade(&backend, request, client, server.shutdown().clone(), ctx.stream_guard())
             .await;
     }
     let mut span = Span::request(&ctx.parts.method, address, ctx.parts.uri.path());

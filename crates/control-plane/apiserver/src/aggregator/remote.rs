@@ -60,6 +60,15 @@ pub(super) struct RemoteState {
     pub(super) documents: super::openapi::Documents,
 }
 
+/// The results of availability checks.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Outages {
+    /// `None` before the first check.
+    pub(super) is_unavailable: Option<bool>,
+    /// How often the server has become unavailable.
+    pub(super) by_reason: HashMap<&'static str, u64>,
+}
+
 /// An extension API server for one group version.
 pub(crate) struct Remote {
     /// Name of the APIService.
@@ -74,6 +83,7 @@ pub(crate) struct Remote {
     pub(super) identity: Arc<IdentityHeaders>,
     /// Cancels its background tasks.
     pub(super) stop: CancellationToken,
+    pub(super) outages: Mutex<Outages>,
     tls: Result<Tls, Arc<TlsConfigError>>,
     egress: Egress,
     shared: Mutex<HashMap<SocketAddr, Http2Sender>>,
@@ -127,6 +137,7 @@ impl Remote {
             to,
             identity: Arc::clone(identity),
             stop: shutdown.child_token(),
+            outages: Mutex::default(),
             shared: Mutex::default(),
             learned: Mutex::default(),
         }

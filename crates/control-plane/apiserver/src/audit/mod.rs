@@ -18,7 +18,7 @@ use http::HeaderMap;
 use isopod_api::identity::UserInfo;
 use isopod_apiserver_core::audit::{Level, Policy, PolicyError, Stage, Subject};
 use isopod_client::Clock;
-use prometheus::{IntCounter, IntCounterVec, opts};
+use isopod_metrics::IntCounter;
 
 use backends::Backends;
 pub(crate) use record::Record;
@@ -67,28 +67,13 @@ pub fn parse_policy(text: &str) -> Result<Policy, Error> {
     Ok(Policy::parse(text)?)
 }
 
-/// Counters of generated events, dropped events and requests by level, with upstream's names.
-static EVENTS: LazyLock<IntCounter> = LazyLock::new(|| {
-    let opts = opts!(
-        "apiserver_audit_event_total",
-        "Counter of audit events generated and sent to the audit backend."
-    );
-    crate::metrics::register(IntCounter::with_opts(opts))
-});
-static ERRORS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let opts = opts!(
-        "apiserver_audit_error_total",
-        "Counter of audit events that failed to be recorded, by plugin."
-    );
-    crate::metrics::register(IntCounterVec::new(opts, &["plugin"]))
-});
-static LEVELS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let opts = opts!(
-        "apiserver_audit_level_total",
-        "Counter of policy levels for audit events, one for each request."
-    );
-    crate::metrics::register(IntCounterVec::new(opts, &["level"]))
-});
+isopod_metrics::metrics! {
+    target = ApiServer;
+    EVENTS: IntCounter = Alpha("apiserver_audit_event_total", "Audit events passed to the backends.");
+    ERRORS: IntCounterVec = Alpha("apiserver_audit_error_total", "Audit events that were lost.", ["plugin"]);
+    LEVELS: IntCounterVec = Alpha("apiserver_audit_level_total", "Requests, by audit level.", ["level"]);
+}
+
 /// The per-level counters, looked up once.
 static BY_LEVEL: LazyLock<[IntCounter; 4]> = LazyLock::new(|| {
     [Level::None, Level::Metadata, Level::Request, Level::RequestResponse]

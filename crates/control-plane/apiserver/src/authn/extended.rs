@@ -4,14 +4,9 @@
 //! year and records when it should have been replaced. Later use is counted and annotated in the audit log. Matches
 //! upstream's `--service-account-extend-token-expiration`.
 
-use std::sync::LazyLock;
-
 use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use jiff::Timestamp;
-use prometheus::{IntCounter, opts};
-
-use crate::metrics::register;
 
 /// The requested lifetime, in seconds, that marks a token for extension.
 pub(super) const MARK_SECONDS: i64 = 60 * 60 + 7;
@@ -22,16 +17,11 @@ pub(super) const WARN_AFTER: &str = "warnafter";
 /// Annotation in the audit log.
 const STALE_TOKEN: &str = "authentication.k8s.io/stale-token";
 
-fn counter(name: &str, help: &str) -> IntCounter {
-    register(IntCounter::with_opts(opts!(name, help)))
+isopod_metrics::metrics! {
+    target = ApiServer;
+    STALE: IntCounter = Alpha("serviceaccount_stale_tokens_total", "Uses of projected tokens that are overdue.");
+    VALID: IntCounter = Alpha("serviceaccount_valid_tokens_total", "Uses of projected tokens that are current.");
 }
-
-static STALE: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("serviceaccount_stale_tokens_total", "Cumulative stale projected service account tokens used")
-});
-static VALID: LazyLock<IntCounter> = LazyLock::new(|| {
-    counter("serviceaccount_valid_tokens_total", "Cumulative valid projected service account tokens used")
-});
 
 /// Counts a use of an extended token, and returns the seconds since it should have been replaced.
 pub(super) fn overdue(claims: &Value, now: Timestamp) -> Option<i64> {

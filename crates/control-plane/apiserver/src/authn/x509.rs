@@ -18,6 +18,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::foreign_page;
 use super::groups::with_authenticated_group;
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCertificates};
+use crate::metrics::CERTIFICATE_EXPIRATION;
 
 /// How long a verified chain is cached; this bounds how late its expiry is noticed.
 const REMEMBERED_SECONDS: i64 = 60;
@@ -40,6 +41,8 @@ pub(super) struct Subject {
     organizations: Vec<String>,
     uid: String,
     fingerprint: String,
+    /// The expiry of the certificate, in Unix seconds.
+    expiry: i64,
 }
 
 /// The extra key for the credential ID, and the prefix of a certificate's ID.
@@ -70,18 +73,17 @@ impl Verifier {
         }
         let seconds = u64::try_from(now).unwrap_or(0);
         self.trust.verify(chain, seconds).map_err(|error| AuthenticationError(format!("x509: {error}")))?;
-        let (subject, expiry) = subject_of(chain)?;
-        let subject = Arc::new(subject);
+        let subject = Arc::new(subject_of(chain)?);
         let mut verified = self.verified.lock();
         if verified.len() >= REMEMBERED_MAX {
             verified.clear();
         }
-        verified.insert(digest, (subject.clone(), (now + REMEMBERED_SECONDS).min(expiry)));
+        verified.insert(digest, (subject.clone(), (now + REMEMBERED_SECONDS).min(subject.expiry)));
         Ok(subject)
     }
 }
 
-fn subject_of(chain: &[CertificateDer<'static>]) -> Result<(Subject, i64), AuthenticationError> {
+fn subject_of(chain: &[CertificateDer<'static>]) -> Result<Subject, AuthenticationError> {
     let unreadable = || AuthenticationError("x509: certificate cannot be parsed".into());
     let leaf = chain.first().ok_or_else(unreadable)?;
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| unreadable())?;
@@ -100,8 +102,9 @@ fn subject_of(chain: &[CertificateDer<'static>]) -> Result<(Subject, i64), Authe
         organizations: name.iter_organization().filter_map(text).collect(),
         uid,
         fingerprint: hex,
+        expiry: certificate.validity().not_after.timestamp(),
     };
-    Ok((subject, certificate.validity().not_after.timestamp()))
+    Ok(subject)
 }
 
 /// The expiry of the client certificate, in Unix seconds.
@@ -143,6 +146,7 @@ impl Authenticator for ClientCertificate {
             return Err(AuthenticationError("x509: a browser asks for a page of another origin".into()));
         }
         let subject = self.0.verify(&peer.0)?;
+        CERTIFICATE_EXPIRATION.observe((subject.expiry - self.0.clock.now().as_second()) as f64);
         if subject.common_name.is_empty() {
             return Ok(None);
         }
@@ -201,7 +205,7 @@ mod tests {
             let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
             subject_of(&[certificate.der().clone()])
                 .ok()
-                .map(|(subject, _)| (subject.common_name, subject.uid))
+                .map(|subject| (subject.common_name, subject.uid))
         };
         let uid = [1, 3, 6, 1, 4, 1, 57683, 2];
         assert_eq!(subject(&[2, 5, 4, 3], "last"), Some(("last".into(), String::new())));

@@ -5,7 +5,7 @@
 //! mistake would lock out the cluster's own components.
 
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -18,9 +18,7 @@ use super::webhook::Webhook;
 use super::{Rbac, settings};
 use crate::body::BoxError;
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
-use crate::reload::{Reloads, WatchedFile};
-
-static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("authorization"));
+use crate::reload::{self, WatchedFile};
 
 /// An invalid authorization configuration.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +118,7 @@ impl Configuration {
             if missing.is_empty() { Ok(entries) } else { Err(Error::Missing(missing)) }
         };
         let entries = content.map_err(BoxError::from).and_then(|text| Ok(read(text)?));
-        if let Some(entries) = RELOADS.ended(file, entries) {
+        if let Some(entries) = reload::AUTHORIZATION.ended(file, entries) {
             self.current.store(Arc::new(entries));
         }
     }

@@ -2,58 +2,35 @@
 //!
 //! Responses are cached, allowed ones for longer than others.
 
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use isopod_api::identity::UserInfo;
 use isopod_api::object::typed;
 use isopod_api::{Value, json};
 use k8s_openapi::api::authorization::v1::SubjectAccessReviewStatus;
-use prometheus::{HistogramVec, IntCounterVec, histogram_opts, opts};
 
 use super::conditions::{Condition, hold};
 use super::review_spec;
 use crate::layers::{Attributes, Decision, Objects};
 use crate::limits::REQUEST_TIMEOUT;
-use crate::metrics::register;
 use crate::webhook::{CacheKey, Failure, ResponseCache, Reviewer};
 
-static EVALUATIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let opts = opts!(
-        "apiserver_authorization_webhook_evaluations_total",
-        "Calls to authorization webhooks, by name and result"
-    );
-    register(IntCounterVec::new(opts, &["name", "result"]))
-});
-static SECONDS: LazyLock<HistogramVec> = LazyLock::new(|| {
-    let name = "apiserver_authorization_webhook_duration_seconds";
-    let steps = vec![0.005, 0.05, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0];
-    register(HistogramVec::new(
-        histogram_opts!(name, "Latency of authorization webhook calls in seconds", steps),
-        &["name", "result"],
-    ))
-});
-static OPEN: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let name = "apiserver_authorization_webhook_evaluations_fail_open_total";
-    register(IntCounterVec::new(
-        opts!(name, "Authorization webhook failures that fell through to later authorizers"),
-        &["name", "result"],
-    ))
-});
-static SPARED: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let name = "apiserver_authorization_match_condition_exclusions_total";
-    register(IntCounterVec::new(
-        opts!(name, "Requests for which matchConditions skipped an authorization webhook"),
-        &["type", "name"],
-    ))
-});
-static FAULTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let name = "apiserver_authorization_match_condition_evaluation_errors_total";
-    register(IntCounterVec::new(
-        opts!(name, "Evaluation errors of authorization webhook matchConditions"),
-        &["type", "name"],
-    ))
-});
+isopod_metrics::metrics! {
+    target = ApiServer;
+    EVALUATIONS: IntCounterVec = Alpha(
+        "apiserver_authorization_webhook_evaluations_total", "Calls to authorization webhooks.", ["name", "result"]);
+    SECONDS: HistogramVec = Alpha(
+        "apiserver_authorization_webhook_duration_seconds", "Latency of authorization webhooks.", ["name", "result"]);
+    OPEN: IntCounterVec = Alpha(
+        "apiserver_authorization_webhook_evaluations_fail_open_total",
+        "Authorization webhook failures that fell through to later authorizers.", ["name", "result"]);
+    SPARED: IntCounterVec = Alpha(
+        "apiserver_authorization_match_condition_exclusions_total",
+        "Requests for which matchConditions skipped an authorization webhook.", ["type", "name"]);
+    FAULTS: IntCounterVec = Alpha(
+        "apiserver_authorization_match_condition_evaluation_errors_total",
+        "Evaluation errors of authorization webhook matchConditions.", ["type", "name"]);
+}
 
 /// The webhook.
 pub(super) struct Webhook {

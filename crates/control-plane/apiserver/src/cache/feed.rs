@@ -5,6 +5,7 @@
 //! breaks, the caches are reset and their watches are closed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -184,6 +185,7 @@ impl Feed {
             let after = caches.partition_point(|c| c.spec.prefix.as_bytes() <= &kv.key[..]);
             let Some(last) = after.checked_sub(1).map(|i| &caches[i]) else { continue };
             let Some(key) = last.suffix(&kv.key) else { continue };
+            last.events_received.fetch_add(1, Ordering::Relaxed);
             let deleted = event.r#type == event::EventType::Delete as i32;
             let raw = Raw {
                 key: key.to_owned(),

@@ -8,6 +8,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use isopod_api::Value;
@@ -97,6 +98,8 @@ impl Spec {
 pub struct Cache {
     /// The description of the resource.
     pub spec: Spec,
+    /// How many events the feed has received for it.
+    pub(crate) events_received: AtomicU64,
     pub(super) state: Mutex<State>,
     /// Notified whenever queued changes have been converted or abandoned.
     pub(super) settled: Notify,
@@ -188,6 +191,7 @@ impl Cache {
     pub fn new(spec: Spec) -> Cache {
         Cache {
             spec,
+            events_received: AtomicU64::new(0),
             state: Mutex::default(),
             settled: Notify::new(),
             filling: tokio::sync::Mutex::default(),

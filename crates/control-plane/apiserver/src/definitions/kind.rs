@@ -111,7 +111,9 @@ pub(super) fn resources(
     served.sort_by_key(|version| !version.storage);
     let resource = |version: &Arc<Version>| {
         let facts = facts(version);
-        Arc::new(Resource { form: form(version), stored: stored(&facts, version), facts })
+        let before = registry.resource(&facts.group, &facts.version, &facts.plural);
+        let requests = before.map(|before| Arc::clone(&before.requests)).unwrap_or_default();
+        Arc::new(Resource { form: form(version), stored: stored(&facts, version), facts, requests })
     };
     served.into_iter().map(resource).collect()
 }

@@ -9,7 +9,6 @@ use isopod_apiserver_core::flowcontrol::queues::{Arrival, Queues, Ticket};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::metrics::LevelMetrics;
 use super::{Rejection, Schema};
 
 /// How a request is counted.
@@ -62,7 +61,6 @@ impl Pool {
 pub(super) struct Level {
     exempt: bool,
     pool: Arc<Pool>,
-    metrics: LevelMetrics,
     nominal: AtomicU32,
     state: Mutex<State>,
 }
@@ -78,6 +76,7 @@ struct State {
 struct QueuedRequest {
     schema: Arc<Schema>,
     kind: Kind,
+    width: u32,
     sender: oneshot::Sender<Seat>,
 }
 
@@ -97,14 +96,18 @@ impl State {
 }
 
 impl Level {
-    pub(super) fn new(name: &str, exempt: bool, pool: Arc<Pool>) -> Level {
+    pub(super) fn new(exempt: bool, pool: Arc<Pool>) -> Level {
         let state = State { seats: Seats::default(), committed: 0, queues: Queues::new(None) };
-        let metrics = LevelMetrics::of(name);
-        Level { exempt, pool, metrics, nominal: AtomicU32::new(0), state: Mutex::new(state) }
+        Level { exempt, pool, nominal: AtomicU32::new(0), state: Mutex::new(state) }
     }
 
     pub(super) fn is_exempt(&self) -> bool {
         self.exempt
+    }
+
+    /// Its limits.
+    pub(super) fn seats(&self) -> Seats {
+        self.state.lock().seats
     }
 
     /// Its nominal seats.
@@ -115,7 +118,6 @@ impl Level {
     /// Reconfigures seats and queues, and dispatches the queued requests that then fit.
     pub(super) fn set(self: &Arc<Self>, seats: Seats, queuing: Option<Queuing>) {
         self.nominal.store(seats.nominal, Ordering::Relaxed);
-        self.metrics.seats(seats);
         let granted = {
             let mut state = self.state.lock();
             state.seats = seats;
@@ -131,7 +133,10 @@ impl Level {
         let mut granted = Vec::new();
         while let Some((ticket, waiting)) = state.queues.next(state.limit(&self.pool)) {
             state.settle(&self.pool);
-            granted.push((waiting.sender, Seat::new(&waiting.schema, Some(ticket), waiting.kind)));
+            granted.push((
+                waiting.sender,
+                Seat::new(&waiting.schema, Some(ticket), waiting.kind, waiting.width),
+            ));
         }
         granted
     }
@@ -146,7 +151,7 @@ impl Level {
     ) -> Result<Seat, Rejection> {
         let level = &schema.level;
         if level.exempt {
-            return Ok(Seat::new(schema, None, kind));
+            return Ok(Seat::new(schema, None, kind, width));
         }
         let mut receiver = None;
         let (arrival, granted) = {
@@ -155,7 +160,7 @@ impl Level {
             let arrival = state.queues.arrive(flow, width, limit, |_| {
                 let (sender, receives) = oneshot::channel();
                 receiver = Some(receives);
-                QueuedRequest { schema: Arc::clone(schema), kind, sender }
+                QueuedRequest { schema: Arc::clone(schema), kind, width, sender }
             });
             // Other levels may lend more seats than when the last request finished.
             let granted = match arrival {
@@ -169,7 +174,10 @@ impl Level {
         };
         send(granted);
         let ticket = match arrival {
-            Arrival::Run(ticket) => return Ok(Seat::new(schema, Some(ticket), kind)),
+            Arrival::Run(ticket) => {
+                schema.metrics.waited(Duration::ZERO, true);
+                return Ok(Seat::new(schema, Some(ticket), kind, width));
+            }
             Arrival::Refused(why) => return Err(Rejection::Level(why)),
             Arrival::Wait(ticket) => ticket,
         };
@@ -247,14 +255,15 @@ pub(crate) struct Seat {
     /// `None` at an exempt level.
     ticket: Option<Ticket>,
     kind: Kind,
+    width: u32,
     started: Instant,
 }
 
 impl Seat {
-    fn new(schema: &Arc<Schema>, ticket: Option<Ticket>, kind: Kind) -> Seat {
+    fn new(schema: &Arc<Schema>, ticket: Option<Ticket>, kind: Kind, width: u32) -> Seat {
         schema.level.pool.counter(kind.read_only).fetch_add(1, Ordering::Relaxed);
-        schema.metrics.started();
-        Seat { schema: Arc::clone(schema), ticket, kind, started: Instant::now() }
+        schema.metrics.started(width);
+        Seat { schema: Arc::clone(schema), ticket, kind, width, started: Instant::now() }
     }
 }
 
@@ -269,7 +278,7 @@ impl Drop for Seat {
         let level = &self.schema.level;
         level.pool.counter(self.kind.read_only).fetch_sub(1, Ordering::Relaxed);
         let took = self.started.elapsed();
-        self.schema.metrics.ended(took, self.kind.watch);
+        self.schema.metrics.ended(self.width, took, self.kind.watch);
         if let Some(ticket) = self.ticket {
             level.leave(ticket, took.as_secs_f64());
         }

@@ -1,150 +1,116 @@
-//! The `apiserver_flowcontrol_*` metrics, with upstream's names. Labels are names of objects that administrators
-//! create.
+//! The `apiserver_flowcontrol_*` metrics, with upstream's names. A series is removed with its FlowSchema or priority
+//! level.
 //!
 //! The metrics of upstream's periodic adjustment (`demand_seats…`, `target_seats`, `seat_fair_frac`) do not exist here,
 //! since seats are lent on demand.
 
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use isopod_apiserver_core::flowcontrol::level::Seats;
-use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, histogram_opts, opts,
-};
+use isopod_metrics::{Exposition, Type};
+use parking_lot::Mutex;
 
-use crate::metrics::register;
+use crate::metrics::buckets::Buckets;
 
-const BOTH: &[&str] = &["priority_level", "flow_schema"];
+const BOUNDS: [f64; 13] = [0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 
-fn gauge(name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-    register(IntGaugeVec::new(opts!(name, help), labels))
-}
+/// The metrics of one FlowSchema at one priority level.
+#[derive(Default)]
+pub(super) struct SchemaMetrics(Mutex<Counts>);
 
-fn seconds(name: &str, help: &str, labels: &[&str]) -> HistogramVec {
-    let buckets = vec![0.0, 0.005, 0.02, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
-    register(HistogramVec::new(histogram_opts!(name, help, buckets), labels))
-}
-
-struct FlowMetrics {
-    dispatched: IntCounterVec,
-    rejected: IntCounterVec,
-    waiting: IntGaugeVec,
-    running: IntGaugeVec,
-    wait: HistogramVec,
-    execution: HistogramVec,
-    nominal: IntGaugeVec,
-    lower: IntGaugeVec,
-    upper: IntGaugeVec,
-}
-
-static ALL: LazyLock<FlowMetrics> = LazyLock::new(|| FlowMetrics {
-    dispatched: register(IntCounterVec::new(
-        opts!(
-            "apiserver_flowcontrol_dispatched_requests_total",
-            "Requests that were started, by flow schema."
-        ),
-        BOTH,
-    )),
-    rejected: register(IntCounterVec::new(
-        opts!(
-            "apiserver_flowcontrol_rejected_requests_total",
-            "Requests that were refused, by flow schema and reason."
-        ),
-        &["priority_level", "flow_schema", "reason"],
-    )),
-    waiting: gauge("apiserver_flowcontrol_current_inqueue_requests", "Requests that wait in queues.", BOTH),
-    running: gauge("apiserver_flowcontrol_current_executing_requests", "Requests that run.", BOTH),
-    wait: seconds(
-        "apiserver_flowcontrol_request_wait_duration_seconds",
-        "How long requests waited in queues.",
-        &["priority_level", "flow_schema", "execute"],
-    ),
-    execution: seconds(
-        "apiserver_flowcontrol_request_execution_seconds",
-        "How long requests had their seats.",
-        &["priority_level", "flow_schema", "type"],
-    ),
-    nominal: gauge(
-        "apiserver_flowcontrol_nominal_limit_seats",
-        "Seats of a priority level.",
-        &["priority_level"],
-    ),
-    lower: gauge(
-        "apiserver_flowcontrol_lower_limit_seats",
-        "Seats that a priority level does not lend.",
-        &["priority_level"],
-    ),
-    upper: gauge(
-        "apiserver_flowcontrol_upper_limit_seats",
-        "Seats that a priority level may have with those it borrows.",
-        &["priority_level"],
-    ),
-});
-
-/// The metrics of one FlowSchema, looked up once.
-pub(super) struct SchemaMetrics {
-    names: [String; 2],
-    dispatched: IntCounter,
-    waiting: IntGauge,
-    running: IntGauge,
-    execution: [Histogram; 2],
+#[derive(Clone, Default)]
+struct Counts {
+    dispatched: u64,
+    rejected: BTreeMap<&'static str, u64>,
+    waiting: u32,
+    running: u32,
+    seats: u32,
+    /// Of rejected and of executed requests.
+    wait: [Buckets<13>; 2],
+    /// Of regular requests and of watches.
+    execution: [Buckets<13>; 2],
 }
 
 impl SchemaMetrics {
-    pub(super) fn of(level: &str, schema: &str) -> SchemaMetrics {
-        let both = [level, schema];
-        let execution =
-            ["regular", "watch"].map(|kind| ALL.execution.with_label_values(&[level, schema, kind]));
-        SchemaMetrics {
-            names: both.map(str::to_owned),
-            dispatched: ALL.dispatched.with_label_values(&both),
-            waiting: ALL.waiting.with_label_values(&both),
-            running: ALL.running.with_label_values(&both),
-            execution,
-        }
-    }
-
-    pub(super) fn rejected(&self, reason: &str) {
-        ALL.rejected.with_label_values(&[&*self.names[0], &*self.names[1], reason]).inc();
+    pub(super) fn rejected(&self, reason: &'static str) {
+        *self.0.lock().rejected.entry(reason).or_default() += 1;
     }
 
     pub(super) fn entered_queue(&self) {
-        self.waiting.inc();
+        self.0.lock().waiting += 1;
     }
 
     pub(super) fn left_queue(&self) {
-        self.waiting.dec();
+        self.0.lock().waiting -= 1;
     }
 
     pub(super) fn waited(&self, time: Duration, executed: bool) {
-        let executed = if executed { "true" } else { "false" };
-        let labels = [&*self.names[0], &*self.names[1], executed];
-        ALL.wait.with_label_values(&labels).observe(time.as_secs_f64());
+        self.0.lock().wait[usize::from(executed)].observe(&BOUNDS, time.as_secs_f64());
     }
 
-    pub(super) fn started(&self) {
-        self.dispatched.inc();
-        self.running.inc();
+    pub(super) fn started(&self, seats: u32) {
+        let mut counts = self.0.lock();
+        counts.dispatched += 1;
+        counts.running += 1;
+        counts.seats += seats;
     }
 
-    pub(super) fn ended(&self, took: Duration, watch: bool) {
-        self.running.dec();
-        self.execution[usize::from(watch)].observe(took.as_secs_f64());
+    pub(super) fn ended(&self, seats: u32, took: Duration, watch: bool) {
+        let mut counts = self.0.lock();
+        counts.running -= 1;
+        counts.seats -= seats;
+        counts.execution[usize::from(watch)].observe(&BOUNDS, took.as_secs_f64());
     }
 }
 
-/// The metrics of one priority level.
-pub(super) struct LevelMetrics(String);
-
-impl LevelMetrics {
-    pub(super) fn of(level: &str) -> LevelMetrics {
-        LevelMetrics(level.to_owned())
+/// Writes the metrics of FlowSchemas, each given with its name and that of its level.
+pub(super) fn write_schemas<'a>(
+    out: &mut Exposition,
+    schemas: impl Iterator<Item = (&'a str, &'a str, &'a SchemaMetrics)>,
+) {
+    let rows: Vec<_> = schemas
+        .map(|(name, level, metrics)| {
+            ([("flow_schema", name), ("priority_level", level)], metrics.0.lock().clone())
+        })
+        .collect();
+    let mut family = |name: &str, kind, help, value: fn(&Counts) -> f64| {
+        out.family(&format!("apiserver_flowcontrol_{name}"), kind, help);
+        rows.iter().for_each(|(labels, counts)| out.sample(labels, value(counts)));
+    };
+    family("dispatched_requests_total", Type::Counter, "[BETA] Started requests.", |c| c.dispatched as f64);
+    family("current_inqueue_requests", Type::Gauge, "[BETA] Queued requests.", |c| c.waiting.into());
+    family("current_executing_requests", Type::Gauge, "[BETA] Running requests.", |c| c.running.into());
+    family("current_executing_seats", Type::Gauge, "[BETA] Seats of running requests.", |c| c.seats.into());
+    out.family("apiserver_flowcontrol_rejected_requests_total", Type::Counter, "[BETA] Rejected requests.");
+    for ([schema, level], counts) in &rows {
+        for (reason, count) in &counts.rejected {
+            out.sample(&[*schema, *level, ("reason", reason)], *count as f64);
+        }
     }
-
-    pub(super) fn seats(&self, seats: Seats) {
-        let name = &[&*self.0];
-        ALL.nominal.with_label_values(name).set(seats.nominal.into());
-        ALL.lower.with_label_values(name).set(seats.reserved.into());
-        ALL.upper.with_label_values(name).set(seats.upper.into());
+    let help = "[BETA] Time that requests waited in queues.";
+    out.histograms("apiserver_flowcontrol_request_wait_duration_seconds", help, &BOUNDS);
+    for ([schema, level], counts) in &rows {
+        for (executed, wait) in ["false", "true"].into_iter().zip(&counts.wait) {
+            wait.write(out, &[("execute", executed), *schema, *level]);
+        }
     }
+    let help = "[ALPHA] Time that requests held their seats.";
+    out.histograms("apiserver_flowcontrol_request_execution_seconds", help, &BOUNDS);
+    for ([schema, level], counts) in &rows {
+        for (kind, execution) in ["regular", "watch"].into_iter().zip(&counts.execution) {
+            execution.write(out, &[*schema, *level, ("type", kind)]);
+        }
+    }
+}
+
+/// Writes the limits of priority levels.
+pub(super) fn write_levels(out: &mut Exposition, levels: &BTreeMap<&str, Seats>) {
+    let mut family = |limit: &str, help, value: fn(&Seats) -> u32| {
+        out.family(&format!("apiserver_flowcontrol_{limit}_limit_seats"), Type::Gauge, help);
+        levels.iter().for_each(|(name, seats)| out.sample(&[("priority_level", name)], value(seats).into()));
+    };
+    family("nominal", "[BETA] Seats of a priority level.", |seats| seats.nominal);
+    family("lower", "[ALPHA] Seats that a priority level does not lend.", |seats| seats.reserved);
+    family("upper", "[ALPHA] Seats that a priority level may have by borrowing.", |seats| seats.upper);
 }

@@ -49,7 +49,7 @@ pub(crate) struct Schema {
     uid: HeaderValue,
     level: Arc<Level>,
     level_uid: HeaderValue,
-    metrics: SchemaMetrics,
+    metrics: Arc<SchemaMetrics>,
 }
 
 impl std::fmt::Debug for Schema {
@@ -121,11 +121,7 @@ impl Flow {
         for (level, seats) in levels.iter().zip(shares) {
             let made = match before.levels.get(&level.name) {
                 Some(kept) if kept.is_exempt() == (level.kind == rules::Kind::Exempt) => Arc::clone(kept),
-                _ => Arc::new(Level::new(
-                    &level.name,
-                    level.kind == rules::Kind::Exempt,
-                    Arc::clone(&self.pool),
-                )),
+                _ => Arc::new(Level::new(level.kind == rules::Kind::Exempt, Arc::clone(&self.pool))),
             };
             made.set(seats, queuing(&level.kind));
             now.levels.insert(level.name.clone(), made);
@@ -140,11 +136,13 @@ impl Flow {
         for rule in in_order(schemas) {
             let Some(level) = now.levels.get(&rule.level) else { continue };
             let level_uid = levels.iter().find(|l| l.name == rule.level).map_or("", |l| &*l.uid);
+            let same =
+                before.schemas.iter().find(|old| old.rule.name == rule.name && old.rule.level == rule.level);
             now.schemas.push(Arc::new(Schema {
                 uid: value(&rule.uid),
                 level: Arc::clone(level),
                 level_uid: value(level_uid),
-                metrics: SchemaMetrics::of(&rule.level, &rule.name),
+                metrics: same.map(|same| Arc::clone(&same.metrics)).unwrap_or_default(),
                 rule,
             }));
         }
@@ -182,6 +180,15 @@ impl Flow {
                 Err(Status::too_many_requests("Too many requests, please try again later.", 1))
             }
         }
+    }
+
+    /// Writes the metrics of the current FlowSchemas and priority levels.
+    pub(crate) fn write_metrics(&self, out: &mut isopod_metrics::Exposition) {
+        let state = Arc::clone(&self.state.read());
+        let schemas = state.schemas.iter();
+        metrics::write_schemas(out, schemas.map(|one| (&*one.rule.name, &*one.rule.level, &*one.metrics)));
+        let levels = state.levels.iter().map(|(name, level)| (name.as_str(), level.seats()));
+        metrics::write_levels(out, &levels.collect());
     }
 
     /// Read-only and mutating requests running now.

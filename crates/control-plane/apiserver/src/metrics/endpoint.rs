@@ -1,45 +1,85 @@
 //! The `/metrics` endpoint, and the gauges that are sampled when it is scraped.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 
-use prometheus::{IntGaugeVec, opts};
+use isopod_metrics::{Exposition, Target, Type};
+use sha2::{Digest as _, Sha256};
 
-use super::register;
+use super::observation::NON_RESOURCE;
+use super::{admission, requests};
+use crate::bootstrap::identity_lease::lease_name;
+use crate::registry::Registry;
 use crate::server::ApiServer;
+use crate::{reload, store_space};
 
-static IN_FLIGHT: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let opts = opts!("apiserver_current_inflight_requests", "Requests being served, by kind.");
-    register(IntGaugeVec::new(opts, &["request_kind"]))
-});
+/// The API server's metrics as text, with those of a store and an ingress controller in the same process, which have no
+/// port of their own.
+pub(crate) async fn render(server: &ApiServer) -> String {
+    let size = store_space::size_bytes(&*server.registry.store).await;
+    super::register();
+    let mut out = Target::ApiServer.scrape();
+    Target::Etcd.write_own(&mut out);
+    Target::Ingress.write_own(&mut out);
+    write_requests(&mut out, server);
+    write_storage(&mut out, &server.registry);
+    if let Some(size) = size {
+        out.family("apiserver_storage_size_bytes", Type::Gauge, "[STABLE] Size of the store's database.");
+        out.sample(&[("storage_cluster_id", "etcd-0")], size as f64);
+    }
+    admission::write(&mut out);
+    server.flow.write_metrics(&mut out);
+    server.aggregator.write_metrics(&mut out);
+    let id = server.config.hostname.as_deref().map(lease_name);
+    reload::write_metrics(
+        &mut out,
+        &id.map(|id| format!("sha256:{:x}", Sha256::digest(id))).unwrap_or_default(),
+    );
+    out.finish()
+}
 
-static OBJECTS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let opts = opts!("apiserver_storage_objects", "Number of stored objects, by resource.");
-    register(IntGaugeVec::new(opts, &["resource"]))
-});
-
-static WATCHERS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let opts = opts!("apiserver_longrunning_requests", "Watches being served, by resource.");
-    register(IntGaugeVec::new(opts, &["resource"]))
-});
-
-/// All metrics of the process as text.
-pub(crate) fn render(server: &ApiServer) -> String {
+fn write_requests(out: &mut Exposition, server: &ApiServer) {
+    let served = server.registry.served_now();
+    let mut rows = NON_RESOURCE.snapshot("", "", "");
+    for resource in served.resources() {
+        let facts = &resource.facts;
+        rows.extend(resource.requests.snapshot(&facts.group, &facts.version, &facts.plural));
+    }
+    requests::write(out, &rows);
     let (reads, writes) = server.flow.in_flight();
-    IN_FLIGHT.with_label_values(&["readOnly"]).set(i64::try_from(reads).unwrap_or(i64::MAX));
-    IN_FLIGHT.with_label_values(&["mutating"]).set(i64::try_from(writes).unwrap_or(i64::MAX));
+    out.family("apiserver_current_inflight_requests", Type::Gauge, "[STABLE] Requests being served.");
+    out.sample(&[("request_kind", "mutating")], writes as f64);
+    out.sample(&[("request_kind", "readOnly")], reads as f64);
+}
+
+/// Objects are counted in the watch caches, so a resource has no count until it is first read.
+fn write_storage(out: &mut Exposition, registry: &Registry) {
+    let caches = registry.feed.caches();
     // A kind that a webhook converts has a cache for each version.
-    let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
-    for cache in server.registry().feed.caches().iter().filter(|cache| cache.is_ready()) {
-        let name = isopod_api::status::qualified(&cache.spec.group, &cache.spec.resource);
-        let (objects, watchers) = cache.counts();
-        let count = counts.entry(name).or_default();
-        *count = (count.0.max(objects), count.1 + watchers);
+    let (mut objects, mut events) = (BTreeMap::new(), BTreeMap::new());
+    for cache in &caches {
+        let key = (cache.spec.group.as_str(), cache.spec.resource.as_str());
+        *events.entry(key).or_insert(0) += cache.events_received.load(Ordering::Relaxed);
+        if cache.is_ready() {
+            let count = objects.entry(key).or_insert(0);
+            *count = cache.counts().0.max(*count);
+        }
     }
-    for (name, (objects, watchers)) in &counts {
-        OBJECTS.with_label_values(&[name]).set(i64::try_from(*objects).unwrap_or(i64::MAX));
-        WATCHERS.with_label_values(&[name]).set(i64::try_from(*watchers).unwrap_or(i64::MAX));
+    let help = "[STABLE] (Deprecated since 1.34.0) Stored objects. Use apiserver_resource_objects.";
+    out.family("apiserver_storage_objects", Type::Gauge, help);
+    for (&(group, resource), count) in &objects {
+        out.sample(&[("resource", &isopod_api::status::qualified(group, resource))], *count as f64);
     }
-    let families = prometheus::gather();
-    prometheus::TextEncoder::new().encode_to_string(&families).unwrap_or_default()
+    out.family("apiserver_resource_objects", Type::Gauge, "[ALPHA] Stored objects.");
+    for (&(group, resource), count) in &objects {
+        out.sample(&[("group", group), ("resource", resource)], *count as f64);
+    }
+    out.family(
+        "apiserver_storage_events_received_total",
+        Type::Counter,
+        "[BETA] Watch events from the store.",
+    );
+    for (&(group, resource), count) in events.iter().filter(|(_, count)| **count > 0) {
+        out.sample(&[("group", group), ("resource", resource)], *count as f64);
+    }
 }

@@ -4,6 +4,7 @@
 //! whatever the parent resource.
 
 use std::sync::OnceLock;
+use std::time::Instant;
 
 use isopod_api::Value;
 use isopod_api::status::Status;
@@ -14,6 +15,7 @@ use super::scale::{rescaled, scale_of};
 use super::versions::{Versions, kind_of};
 use super::write::Write;
 use crate::layers::{AdmissionPhase, AdmissionRequest, Operation, Rollbacks};
+use crate::metrics::admission::observe_step;
 
 impl Write<'_> {
     /// Runs one phase of admission over an object.
@@ -146,6 +148,7 @@ impl Write<'_> {
             deadline: self.ctx.deadline,
             records_objects: self.ctx.audit.as_ref().is_some_and(|record| record.wants_request()),
         };
+        let started = Instant::now();
         let result = loop {
             let result = self.round(phase, &mut request, rollbacks).await;
             let reinvocation = &mut *request.reinvocation;
@@ -154,6 +157,7 @@ impl Write<'_> {
             }
             reinvocation.again = true;
         };
+        observe_step(None, phase, operation, result.is_err(), started.elapsed());
         warnings.into_iter().for_each(|w| self.ctx.warn(w));
         if let Some(record) = &self.ctx.audit {
             annotations.into_iter().for_each(|(name, value)| record.annotate(name, value));
@@ -167,14 +171,21 @@ impl Write<'_> {
         request: &mut AdmissionRequest<'_>,
         rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
+        let mut started = Instant::now();
         for plugin in self.admission {
-            if !plugin.handles(request.operation, request.group, request.resource, request.subresource) {
+            if !plugin.runs_in(phase)
+                || !plugin.handles(request.operation, request.group, request.resource, request.subresource)
+            {
                 continue;
             }
-            match phase {
-                AdmissionPhase::Mutating => plugin.admit(request, rollbacks).await?,
-                AdmissionPhase::Validating => plugin.validate(request, rollbacks).await?,
-            }
+            let result = match phase {
+                AdmissionPhase::Mutating => plugin.admit(request, rollbacks).await,
+                AdmissionPhase::Validating => plugin.validate(request, rollbacks).await,
+            };
+            let ended = Instant::now();
+            observe_step(Some(plugin.name()), phase, request.operation, result.is_err(), ended - started);
+            result?;
+            started = ended;
         }
         Ok(())
     }

@@ -84,7 +84,8 @@ impl Registry {
                 Arc::new(stored)
             });
             let form = Form::shown(facts);
-            let resource = Resource { facts: facts.clone(), form, stored: Arc::clone(stored) };
+            let resource =
+                Resource { facts: facts.clone(), form, stored: Arc::clone(stored), requests: Arc::default() };
             if is_served { &mut resources } else { &mut hidden }.push(Arc::new(resource));
         }
         Registry {

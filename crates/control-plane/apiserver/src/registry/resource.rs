@@ -14,6 +14,7 @@ use super::encryption::{Encryption, EncryptionError, Sealing, is_encrypted};
 use crate::cache::resource::{Decode, Spec};
 use crate::cache::undecodable::{Cause, DecodeError};
 use crate::cache::{Cache, filter};
+use crate::metrics::requests::RequestMetrics;
 
 /// How objects are stored.
 #[derive(Debug, Clone)]
@@ -37,6 +38,8 @@ pub struct Resource {
     pub form: Form,
     /// Where its objects are stored.
     pub stored: Arc<Stored>,
+    /// The metrics of its requests.
+    pub requests: Arc<RequestMetrics>,
 }
 
 impl Resource {

@@ -14,7 +14,7 @@ use crate::context::Ctx;
 
 /// Converts the objects of a write to the versions that webhooks and policies match.
 pub struct Versions<'a> {
-    pub(super) ctx: &'a Ctx,
+    pub(crate) ctx: &'a Ctx,
     pub(super) registry: &'a Registry,
     pub(super) resource: &'a Arc<Resource>,
     pub(super) subresource: &'a str,

@@ -53,10 +53,12 @@ impl Registry {
             accept,
             envelope: respond::envelope(resource),
             has_sent_columns: Cell::new(false),
+            started: Instant::now(),
         };
         let (mut initial, mut start) = (Vec::new(), Vec::new());
         let from_scratch =
             options.send_initial_events.unwrap_or(options.resource_version.is_none_or(|v| v == 0));
+        let is_list = options.send_initial_events == Some(true) && options.bookmarks;
         let (watch, mut seen) = if from_scratch {
             let at_least = if options.resource_version == Some(0) { Some(0) } else { None };
             let at_least = at_least.or(options.resource_version);
@@ -74,7 +76,7 @@ impl Registry {
                     None => encoder.entry(&mut start, Change::Added, entry),
                 }
             }
-            if options.send_initial_events == Some(true) && options.bookmarks {
+            if is_list {
                 encoder.bookmark(&mut start, snapshot.revision, true);
             }
             (watch, snapshot.revision)
@@ -109,6 +111,7 @@ impl Registry {
         let stream = Stream {
             initial: initial.into_iter(),
             start,
+            is_list,
             events: watch.events,
             feed: Arc::clone(&self.feed),
             deadline: Instant::now() + life,
@@ -137,6 +140,8 @@ struct Stream {
     initial: std::vec::IntoIter<Arc<Entry>>,
     /// The pre-encoded events that follow them.
     start: Vec<u8>,
+    /// Whether those contain the bookmark that ends a streaming list.
+    is_list: bool,
     events: mpsc::Receiver<FilteredEvent>,
     feed: Arc<Feed>,
     deadline: Instant,
@@ -169,6 +174,9 @@ impl Stream {
             return Some((Ok(out.into()), self));
         }
         if !self.start.is_empty() {
+            if let Some(observation) = self.encoder.ctx.observation.as_ref().filter(|_| self.is_list) {
+                observation.listed();
+            }
             return Some((Ok(std::mem::take(&mut self.start).into()), self));
         }
         let seen = tokio::select! {
@@ -221,6 +229,8 @@ struct Encoder {
     envelope: Envelope,
     /// Only the first Table of a watch has column definitions.
     has_sent_columns: Cell<bool>,
+    /// When the watch began; the ages in table rows advance from then on.
+    started: Instant,
 }
 
 impl Encoder {
@@ -276,7 +286,8 @@ impl Encoder {
             Target::Metadata(version) => respond::partial_metadata(&object, version),
             Target::Table(version) => {
                 let revision = object["metadata"]["resourceVersion"].clone();
-                let row = table::row(&self.ctx, &self.resource, object, version);
+                let now = self.ctx.now + self.started.elapsed();
+                let row = table::row(&self.ctx, &self.resource, object, version, now);
                 self.table(row, json!({"resourceVersion": revision}), version)
             }
         };

@@ -251,7 +251,7 @@ impl Write<'_> {
             let old = old.map(|old| self.resource.to_version(old.clone()));
             form.faults(&self.resource.to_version(new.clone()), old.as_ref(), part, &mut warnings)
         };
-        let errors = if definition.has_rules() { expressions::evaluate(find) } else { find() };
+        let errors = expressions::validate(definition, &mut find);
         warnings.into_iter().for_each(|warning| self.ctx.warn(warning));
         errors
     }

@@ -31,7 +31,6 @@ use isopod_api::status::Status;
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
-use crate::audit::Record;
 use crate::authn::IdentityHeaders;
 use crate::body::{Body, BoxError, RequestBody};
 use crate::egress::{Egress, Stream};
@@ -163,13 +162,14 @@ fn is_identity(name: &HeaderName) -> bool {
     name == "authorization" || name.starts_with("impersonate-") || name.starts_with("x-remote-")
 }
 
-/// Sends an upgrade request on and, once the backend has switched protocols, pipes bytes both ways.
+/// Sends an upgrade request on and, once the backend has switched protocols, pipes bytes both ways. `guard` is
+/// dropped when the stream ends.
 pub(crate) async fn upgrade(
     backend: &Backend,
     request: Request<RequestBody>,
     client: OnUpgrade,
     shutdown: CancellationToken,
-    audit: Option<Arc<Record>>,
+    guard: impl Send + 'static,
 ) -> Result<Response<Body>, Status> {
     let mut answer = backend.send(request).await.map_err(dial_error)?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -180,8 +180,7 @@ pub(crate) async fn upgrade(
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = answer.headers().clone();
     tokio::spawn(async move {
-        // Dropping the audit record logs the end of the stream.
-        let _audit = audit;
+        let _guard = guard;
         let (Ok(client), Ok(upstream)) = tokio::join!(client, upstream) else { return };
         tokio::select! {
             () = isopod_streaming::pipe(TokioIo::new(client), TokioIo::new(upstream)) => {}

@@ -34,7 +34,11 @@ fn facts() -> ResourceFacts {
 fn add(registry: &Registry) {
     let (facts, form) = (facts(), Form::shown(&facts()));
     let stored = registry.add_storage(&facts, form.clone());
-    registry.replace("example.com", "widgets", vec![Arc::new(Resource { facts, form, stored })]);
+    registry.replace(
+        "example.com",
+        "widgets",
+        vec![Arc::new(Resource { facts, form, stored, requests: Arc::default() })],
+    );
 }
 
 #[tokio::test]

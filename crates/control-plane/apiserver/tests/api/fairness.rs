@@ -80,6 +80,7 @@ async fn a_flood_does_not_starve_others() {
     let other = Caller::of(&server, "client-b", &[]);
     let asked = tokio::spawn(async move { other.get(MAPS).await });
     eventually("the other client waits", async || metric(&admin, waiting).await == 301).await;
+    assert_eq!(metric(&admin, "apiserver_flowcontrol_current_executing_seats{").await, running);
     // Administrators and watches of the system are not in anybody's queue.
     assert_eq!(admin.get(MAPS).await.code, 200);
     let mut before = 0;
@@ -104,6 +105,10 @@ async fn a_flood_does_not_starve_others() {
         (&refused[0].headers["retry-after"], &refused[0].body["reason"]),
         (&"1".parse().unwrap(), &json!("TooManyRequests"))
     );
+    let text = String::from_utf8(admin.get("/metrics").await.bytes).unwrap();
+    let terminated = |line: &&str| line.starts_with("apiserver_request_terminations_total{code=\"429\"");
+    let line = text.lines().filter(terminated).find(|line| line.contains("configmaps")).unwrap();
+    assert!(line.ends_with(&format!(" {}", refused.len())), "{line}");
     assert!(answers.iter().all(|a| matches!(a.code, 200 | 429)));
     server.stop();
 }

@@ -35,6 +35,7 @@ mod kms;
 mod konnectivity;
 mod leniency;
 mod lifecycle;
+mod metrics;
 mod multiplexing;
 mod names;
 mod node_authorizer;

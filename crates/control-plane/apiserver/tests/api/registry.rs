@@ -188,3 +188,19 @@ async fn a_certificate_request_must_be_signed_with_its_key() {
         assert_eq!(answer.code, code, "{}", answer.body);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn ages_in_a_watched_table_are_as_of_each_event() {
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let caller = crate::support::Caller::new(&crate::support::server().await);
+    let request = http::Request::get(format!("{maps}?watch=1&fieldSelector=metadata.name%3Dlate"))
+        .header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
+        .body(kube::client::Body::empty());
+    let mut watch = caller.0.send(request.expect("a request")).await.expect("a watch").into_body();
+    // Only the watch's clock advances, so the object seems to have been created that long ago.
+    tokio::time::advance(std::time::Duration::from_secs(630)).await;
+    assert_eq!(caller.post(maps, &isopod_api::json!({"metadata": {"name": "late"}})).await.code, 201);
+    let frame = http_body_util::BodyExt::frame(&mut watch).await.expect("an event").expect("no error");
+    let event: isopod_api::Value = serde_json::from_slice(frame.data_ref().expect("data")).expect("JSON");
+    assert_eq!(event["object"]["rows"][0]["cells"][2], "10m");
+}

@@ -50,6 +50,8 @@ pub struct ValidationResult {
     pub annotations: Vec<(String, String)>,
     /// Audit annotations that failed to evaluate. They deny the request regardless of the binding's actions.
     pub faults: Vec<String>,
+    /// Validations that could not be evaluated, which `failurePolicy: Ignore` lets pass.
+    pub ignored: Vec<String>,
 }
 
 impl ValidatingPolicy {
@@ -92,12 +94,11 @@ impl ValidatingPolicy {
             Ok(false) => return Ok(ValidationResult::default()),
             Err(why) => return Ok(self.failed(&why)),
         }
-        let denials = match self.validate(seen) {
-            Ok(denials) => denials,
+        let mut judgement = match self.validate(seen) {
+            Ok(judgement) => judgement,
             Err(Stop::NeedsAuthorization(check)) => return Err(check),
             Err(Stop::OverBudget) => return Ok(self.failed(&PolicyError::OverBudget)),
         };
-        let mut judgement = ValidationResult { denials, ..ValidationResult::default() };
         match self.annotate(seen, &mut judgement) {
             Ok(()) => Ok(judgement),
             Err(Stop::NeedsAuthorization(check)) => Err(check),
@@ -107,21 +108,24 @@ impl ValidatingPolicy {
 
     /// The result of a policy that could not be evaluated.
     fn failed(&self, error: &PolicyError) -> ValidationResult {
-        let denial = Denial { index: 0, message: error.to_string(), reason: String::new() };
-        let denials = if self.failure == Failure::Fail { vec![denial] } else { Vec::new() };
-        ValidationResult { denials, ..ValidationResult::default() }
+        let (mut judgement, message) = (ValidationResult::default(), error.to_string());
+        match self.failure {
+            Failure::Fail => judgement.denials.push(Denial { index: 0, message, reason: String::new() }),
+            Failure::Ignore => judgement.ignored.push(message),
+        }
+        judgement
     }
 
-    fn validate(&self, seen: PolicyInput<'_>) -> Result<Vec<Denial>, Stop> {
+    fn validate(&self, seen: PolicyInput<'_>) -> Result<ValidationResult, Stop> {
         let mut budget = Budget::new(limits::PER_OBJECT);
         let scope = Scope::new(seen, &self.variables);
-        let mut failed = Vec::new();
+        let (mut failed, mut ignored) = (Vec::new(), Vec::new());
         for (index, validation) in self.validations.iter().enumerate() {
             match scope.evaluate(&validation.expression, &mut budget)? {
                 Ok(value) if value.as_bool() == Some(true) => {}
                 Ok(_) => failed.push((index, None)),
                 Err(fault) if self.failure == Failure::Fail => failed.push((index, Some(fault))),
-                Err(_) => {}
+                Err(fault) => ignored.push(fault.to_string()),
             }
         }
         let mut denials = Vec::with_capacity(failed.len());
@@ -140,7 +144,7 @@ impl ValidatingPolicy {
             };
             denials.push(Denial { index, message, reason });
         }
-        Ok(denials)
+        Ok(ValidationResult { denials, ignored, ..ValidationResult::default() })
     }
 
     fn annotate(&self, seen: PolicyInput<'_>, judgement: &mut ValidationResult) -> Result<(), Stop> {

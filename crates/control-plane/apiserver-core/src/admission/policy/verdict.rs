@@ -26,7 +26,8 @@ impl Actions {
         Actions(actions.filter_map(Value::as_str).map(str::to_owned).collect())
     }
 
-    fn has(&self, action: &str) -> bool {
+    /// Whether they include `Deny`, `Warn` or `Audit`.
+    pub fn has(&self, action: &str) -> bool {
         self.0.iter().any(|wanted| wanted == action)
     }
 }

@@ -94,6 +94,7 @@ pub(in crate::admission) struct Source<P> {
     policies: &'static str,
     bindings: &'static str,
     compile: fn(&Value) -> P,
+    unbound: fn(&str, &str),
     compiled: ArcSwap<CompiledPolicies<P>>,
     /// Held during compilation, so that concurrent requests compile only once.
     turn: tokio::sync::Mutex<()>,
@@ -112,9 +113,15 @@ impl<P> Source<P> {
             policies,
             bindings,
             compile,
+            unbound: |_, _| {},
             compiled: ArcSwap::from_pointee(none),
             turn: tokio::sync::Mutex::default(),
         }
+    }
+
+    /// Calls `unbound` with the names of a policy and a binding when that pair has ceased to exist.
+    pub(in crate::admission) fn on_unbound(self, unbound: fn(&str, &str)) -> Source<P> {
+        Source { unbound, ..self }
     }
 
     /// The policies that are bound now, by name.
@@ -128,6 +135,13 @@ impl<P> Source<P> {
             return Ok(hooks);
         }
         let hooks = Arc::new(self.make().await?);
+        for old in self.compiled.load().hooks.iter() {
+            let kept = hooks.iter().find(|hook| hook.name == old.name).map_or(&[][..], |hook| &hook.bindings);
+            for gone in old.bindings.iter().filter(|binding| kept.iter().all(|one| one.name != binding.name))
+            {
+                (self.unbound)(&old.name, &gone.name);
+            }
+        }
         let is_custom = |hook: &Hook<P>| {
             hook.params.as_ref().map_or(true, |kind| kind.as_ref().is_some_and(|k| k.custom))
         };

@@ -14,8 +14,8 @@ use isopod_apiserver_core::admission::{AdmissionPhase, Target, review};
 use isopod_traces::{Kind, Span};
 
 use super::hook::Hook;
-use super::metrics::{self, CallOutcome};
 use crate::layers::{AdmissionRequest, Objects};
+use crate::metrics::admission::{CallOutcome, observe_webhook};
 
 /// Maximum response size: a base64 patch may contain an object of the maximum size.
 const ANSWER_BYTES_MAX: usize = 5 * 1024 * 1024;
@@ -77,7 +77,7 @@ impl Hook {
             Err(Refusal::Failed(..)) if self.may_fail => CallOutcome::Ignored,
             Err(Refusal::Failed(..)) => CallOutcome::Failed,
         };
-        metrics::observe(&self.name, phase, request.operation, &end, started.elapsed());
+        observe_webhook(&self.name, phase, request.operation, &end, started.elapsed());
         call
     }
 

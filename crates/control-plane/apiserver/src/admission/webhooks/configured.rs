@@ -10,6 +10,8 @@ use arc_swap::ArcSwap;
 use isopod_api::status::Status;
 
 use super::hook::Hook;
+use crate::layers::AdmissionPhase;
+use crate::metrics::admission::forget_webhook;
 use crate::objects::Objects;
 use crate::webhook::WebhookUsers;
 
@@ -18,6 +20,8 @@ const GROUP: &str = "admissionregistration.k8s.io";
 /// Loads and caches the mutating or the validating webhooks.
 pub(super) struct HookSource {
     objects: Arc<dyn Objects>,
+    phase: AdmissionPhase,
+    /// The plural of the webhook configurations.
     resource: &'static str,
     users: WebhookUsers,
     known: ArcSwap<CompiledHooks>,
@@ -35,16 +39,15 @@ struct CompiledHooks {
 }
 
 impl HookSource {
-    /// `resource` is the plural of the webhook configurations.
-    pub(super) fn new(
-        objects: &Arc<dyn Objects>,
-        resource: &'static str,
-        users: &WebhookUsers,
-    ) -> HookSource {
+    pub(super) fn new(objects: &Arc<dyn Objects>, phase: AdmissionPhase, users: &WebhookUsers) -> HookSource {
         let known = ArcSwap::from_pointee(CompiledHooks { revision: -1, ..CompiledHooks::default() });
         HookSource {
             objects: Arc::clone(objects),
-            resource,
+            phase,
+            resource: match phase {
+                AdmissionPhase::Mutating => "mutatingwebhookconfigurations",
+                AdmissionPhase::Validating => "validatingwebhookconfigurations",
+            },
             users: users.clone(),
             known,
             turn: tokio::sync::Mutex::default(),
@@ -75,6 +78,9 @@ impl HookSource {
             };
             all.extend(hooks.iter().cloned());
             known.by_configuration.insert(key, hooks);
+        }
+        for gone in before.hooks.iter().filter(|old| all.iter().all(|hook| hook.name != old.name)) {
+            forget_webhook(&gone.name, self.phase);
         }
         known.hooks = all.into();
         let hooks = Arc::clone(&known.hooks);

@@ -6,7 +6,6 @@
 mod call;
 mod configured;
 mod hook;
-mod metrics;
 mod mutating;
 mod validating;
 

@@ -30,7 +30,7 @@ impl Mutating {
         authorizers: &[Arc<dyn Authorizer>],
         users: &WebhookUsers,
     ) -> Self {
-        let configured = HookSource::new(objects, "mutatingwebhookconfigurations", users);
+        let configured = HookSource::new(objects, AdmissionPhase::Mutating, users);
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 
@@ -46,8 +46,10 @@ impl Mutating {
             }
             let Some(target) = hook.wants(request, &*self.objects, &self.layers).await? else { continue };
             let mut object = request.versions.show(request.object, &target).await?;
+            let waiting = request.versions.ctx.waiting();
             let mut call =
                 hook.ask(&*self.objects, request, &target, &mut object, AdmissionPhase::Mutating).await;
+            drop(waiting);
             call.tell(request);
             let place = format!("mutation.webhook.admission.k8s.io/round_{}_index_{at}", u8::from(again));
             let mut changed = false;
@@ -109,6 +111,10 @@ impl Admission for Mutating {
 
     fn handles(&self, _operation: Operation, _group: &str, _resource: &str, _subresource: &str) -> bool {
         true
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Mutating
     }
 
     async fn admit(

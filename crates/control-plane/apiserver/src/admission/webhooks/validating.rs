@@ -27,7 +27,7 @@ impl Validating {
         authorizers: &[Arc<dyn Authorizer>],
         users: &WebhookUsers,
     ) -> Self {
-        let configured = HookSource::new(objects, "validatingwebhookconfigurations", users);
+        let configured = HookSource::new(objects, AdmissionPhase::Validating, users);
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 }
@@ -40,6 +40,10 @@ impl Admission for Validating {
 
     fn handles(&self, _operation: Operation, _group: &str, _resource: &str, _subresource: &str) -> bool {
         true
+    }
+
+    fn runs_in(&self, phase: AdmissionPhase) -> bool {
+        phase == AdmissionPhase::Validating
     }
 
     async fn validate(
@@ -62,7 +66,9 @@ impl Admission for Validating {
         let calls = asked.iter_mut().map(|(hook, target, object)| {
             hook.ask(objects, shared, target, object, AdmissionPhase::Validating)
         });
+        let waiting = shared.versions.ctx.waiting();
         let answers = join_all(calls).await;
+        drop(waiting);
         // The first rejection in configuration order wins, regardless of which call finished first.
         let mut result = Ok(());
         for (at, ((hook, ..), mut call)) in asked.into_iter().zip(answers).enumerate() {

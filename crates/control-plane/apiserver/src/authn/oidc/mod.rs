@@ -10,7 +10,7 @@ mod provider;
 mod settings;
 
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -20,7 +20,7 @@ use jiff::Timestamp;
 
 use super::jwt;
 use crate::layers::AuthenticationError;
-use crate::reload::{Reloads, WatchedFile};
+use crate::reload::{self, WatchedFile};
 use identity::{ClaimError, Mapping};
 use provider::{Provider, SignatureError};
 
@@ -30,8 +30,6 @@ pub const ALGORITHMS: [&str; 9] =
 
 /// The clock skew allowed for the `nbf` claim.
 const NOT_BEFORE_LEEWAY_SECONDS: i64 = 5 * 60;
-
-static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("authentication"));
 
 /// An invalid `AuthenticationConfiguration`.
 #[derive(Debug, thiserror::Error)]
@@ -129,7 +127,7 @@ impl Issuers {
         let issuers = content
             .map_err(|e| e.to_string())
             .and_then(|text| settings::issuers(&text, &self.own, &algorithms()).map_err(|e| e.to_string()));
-        if let Some(issuers) = RELOADS.ended(file, issuers) {
+        if let Some(issuers) = reload::AUTHENTICATION.ended(file, issuers) {
             self.current.store(Arc::new(issuers));
         }
     }

@@ -4,8 +4,8 @@
 //! configuration unchanged.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -15,9 +15,7 @@ use isopod_api::yaml;
 use super::kms::{Plugin, PluginError};
 use super::{Step, Transformer, config};
 use crate::body::BoxError;
-use crate::reload::{Reloads, WatchedFile};
-
-static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("encryption"));
+use crate::reload::{self, WatchedFile};
 
 type Transformers = Vec<Arc<Transformer>>;
 
@@ -111,7 +109,7 @@ impl Encryption {
         let waiting = made.as_ref().map(plugins).unwrap_or_default();
         if waiting.is_empty() {
             self.edition.fetch_add(1, Ordering::Relaxed);
-            if let Some(made) = RELOADS.ended(&file, made) {
+            if let Some(made) = reload::ENCRYPTION.ended(&file, made) {
                 current.store(Arc::new(made));
             }
             return;
@@ -123,7 +121,7 @@ impl Encryption {
             if edition.load(Ordering::Relaxed) != number {
                 return;
             }
-            if let Some(made) = RELOADS.ended(&file, made) {
+            if let Some(made) = reload::ENCRYPTION.ended(&file, made) {
                 waiting.iter().for_each(Plugin::follow);
                 current.store(Arc::new(made));
             }
