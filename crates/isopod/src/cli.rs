@@ -65,13 +65,13 @@ pub(crate) enum Command {
     /// Run kube-apiserver as a standalone component
     KubeApiserver(ParsedFlags<crate::parts::apiserver::Flags>),
     /// Run kube-scheduler as a standalone component
-    KubeScheduler(crate::parts::scheduler::Flags),
+    KubeScheduler(ParsedFlags<crate::parts::scheduler::Flags>),
     /// Run kube-controller-manager as a standalone component
-    KubeControllerManager(crate::parts::controller_manager::Flags),
+    KubeControllerManager(ParsedFlags<crate::parts::controller_manager::Flags>),
     /// Run the kubelet as a standalone component
-    Kubelet(Box<crate::parts::kubelet::Flags>),
+    Kubelet(Box<ParsedFlags<crate::parts::kubelet::Flags>>),
     /// Run kube-proxy as a standalone component
-    KubeProxy(crate::parts::proxy::Flags),
+    KubeProxy(ParsedFlags<crate::parts::proxy::Flags>),
     /// Print a shell completion script for bash, zsh or fish
     Completion(crate::manual::CompletionArgs),
     /// Print the release, the commit and the Kubernetes version

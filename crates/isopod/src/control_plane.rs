@@ -20,7 +20,7 @@ use isopod_client::{Clock, Informers, SystemClock};
 use isopod_kv::Store;
 use isopod_membership::{Member, NodeSettings, Services};
 use isopod_pki::Pki;
-use isopod_pki::tls::{Clients, ServingCertificate, server_config_with};
+use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(crate) struct ControlPlane {
     /// Informers shared by the components of this process.
     pub(crate) informers: Informers,
     /// Replaced when it is renewed.
-    pub(crate) kubelet_serving: Arc<ServingCertificate>,
+    kubelet_serving: Arc<ServingCertificate>,
     /// Ends when any part fails.
     pub(crate) parts: JoinSet<Result<()>>,
     /// The store's tasks, which stop after the components.
@@ -230,6 +230,7 @@ impl ControlPlane {
         };
         certificates::write_kubeconfig(config, &plane.pki)?;
         plane.run_controllers(config, shutdown)?;
+        plane.offer_metrics(config, shutdown)?;
         plane.run_fake_nodes(config, shutdown);
         let (member, admin) = (served.member.as_ref(), plane.admin_client());
         cluster::spawn_tasks(config, member, &plane.informers, admin, &mut plane.parts, shutdown);
@@ -260,6 +261,26 @@ impl ControlPlane {
     /// A client with a component's identity, such as `system:kube-proxy`.
     pub(crate) fn client(&self, user: &str) -> kube::Client {
         self.api.in_process(component(user))
+    }
+
+    /// The kubelet's serving certificate, and the CA of its clients.
+    pub(crate) fn kubelet_tls(&self) -> Result<isopod_kubelet::Tls> {
+        let clients = Arc::new(ClientTrust::new(self.pki.client_ca.certificate_pem())?);
+        Ok(isopod_kubelet::Tls { serving: self.kubelet_serving.clone(), clients })
+    }
+
+    /// Serves the metrics of the scheduler and the controller manager, and publishes the cluster's scrape targets.
+    fn offer_metrics(&self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
+        let server = crate::monitoring::server::Config {
+            name: &config.node_name,
+            ip: config.node_ip(),
+            forced: config.flags.metrics_targets,
+            tls: &self.kubelet_tls()?,
+            tls_options: &config.flags.api.tls.parse()?,
+            admin: self.admin_client(),
+            scheduler: self.client("system:kube-scheduler"),
+        };
+        crate::monitoring::server::start(server, &self.informers, shutdown)
     }
 
     /// Starts the simulator of `--fake-nodes`.

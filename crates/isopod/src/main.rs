@@ -28,6 +28,7 @@ mod kubeconfig;
 mod lifecycle;
 mod local;
 mod manual;
+mod monitoring;
 mod node_ip;
 mod parts;
 mod process;
@@ -54,6 +55,7 @@ use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use nix::sys::prctl::set_thp_disable;
 use parts::upstream::{self, TranslatedArguments};
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
@@ -129,6 +131,19 @@ fn log_to_stderr(filter: &str) -> Result<()> {
     Ok(())
 }
 
+/// The flags of a command that serves `/flagz`. A server publishes its own, once it has completed them.
+fn published_flags(command: &Command) -> Option<BTreeMap<String, String>> {
+    match command {
+        Command::Agent(flags) => Some(flags.published()),
+        Command::KubeApiserver(flags) => Some(flags.published()),
+        Command::KubeScheduler(flags) => Some(flags.published()),
+        Command::KubeControllerManager(flags) => Some(flags.published()),
+        Command::Kubelet(flags) => Some(flags.published()),
+        Command::KubeProxy(flags) => Some(flags.published()),
+        _ => None,
+    }
+}
+
 async fn run(command: Command) -> Result<()> {
     // Not for `up`, whose server would take the raised limit for the one to give to containers.
     if matches!(
@@ -141,6 +156,9 @@ async fn run(command: Command) -> Result<()> {
             | Command::KubeProxy(_)
     ) {
         isopod_runtime::open_files::raise();
+    }
+    if let Some(flags) = published_flags(&command) {
+        monitoring::about::publish(flags);
     }
     match command {
         Command::Server(args) => server::run(args).await,
@@ -167,10 +185,10 @@ async fn run(command: Command) -> Result<()> {
         Command::Etcd(flags) => parts::etcd::run(flags).await,
         Command::Etcdutl(flags) => parts::etcdutl::run(flags),
         Command::KubeApiserver(flags) => parts::apiserver::run(flags).await,
-        Command::KubeScheduler(flags) => parts::scheduler::run(flags).await,
-        Command::KubeControllerManager(flags) => parts::controller_manager::run(flags).await,
-        Command::Kubelet(flags) => parts::kubelet::run(*flags).await,
-        Command::KubeProxy(flags) => parts::proxy::run(flags).await,
+        Command::KubeScheduler(flags) => parts::scheduler::run(flags.args).await,
+        Command::KubeControllerManager(flags) => parts::controller_manager::run(flags.args).await,
+        Command::Kubelet(flags) => parts::kubelet::run(flags.args).await,
+        Command::KubeProxy(flags) => parts::proxy::run(flags.args).await,
         Command::DemoServer(flags) => demo::serve(flags).await,
         Command::Completion(args) => {
             manual::completion(&args, Cli::command());

@@ -108,7 +108,7 @@ pub(crate) async fn store(server: &ApiServer) -> Result<(), CheckError> {
 /// Runs a check and records its result for `/metrics/slis`.
 async fn observed(server: &ApiServer, endpoint: &str, name: &str, what: Check) -> Result<(), CheckError> {
     let result = check(server, what).await;
-    crate::metrics::slis::observe(name, endpoint, result.is_ok());
+    isopod_metrics::Target::ApiServer.observe_check(name, endpoint, result.is_ok());
     result
 }
 

@@ -195,7 +195,9 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
             service_cidrs: node.service_cidrs.clone(),
             ..args.network.proxy.config(&joined.node)?
         };
-        let informers = isopod_client::Informers::new(client.clone(), shutdown.clone());
+        let proxy_client = servers.client_of(isopod_metrics::Target::Proxy);
+        let informers = isopod_client::Informers::new(proxy_client.clone(), shutdown.clone());
+        node.offer_metrics(client.clone(), informers.clone(), &shutdown)?;
         let network = super::start_node(
             node,
             Some(dns.local()),
@@ -232,7 +234,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
             tunnels.await;
             Ok(())
         });
-        super::replaced::run_proxy(&args.components, proxy, client, informers, &mut parts, &shutdown);
+        super::replaced::run_proxy(&args.components, proxy, proxy_client, informers, &mut parts, &shutdown);
         process::say_ready();
         crate::shutdown::until_one_ends(parts, &shutdown).await
     })

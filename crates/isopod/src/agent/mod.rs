@@ -26,7 +26,6 @@ use isopod_kubelet::SystemLogs;
 use isopod_kubelet::thresholds::{Signal, Value};
 use isopod_netpolicy::Policies;
 use isopod_network::{routes, wireguard};
-use isopod_pki::tls::ClientTrust;
 use isopod_runtime::Runtime;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node as NodeObject;
@@ -100,6 +99,23 @@ impl Node {
         self.tuning = file.tuning.clone();
         other_runtime::claim(&self)?;
         Ok(self)
+    }
+
+    /// Offers the metrics of kube-proxy and DNS to a cluster's Prometheus. `client` has the node's identity.
+    fn offer_metrics(
+        &self,
+        client: kube::Client,
+        informers: Informers,
+        shutdown: &CancellationToken,
+    ) -> Result<()> {
+        let node = crate::monitoring::node::Config {
+            name: &self.name,
+            ip: *self.addresses.first().context("the node has no IP address")?,
+            has_proxy: !self.components.disable_kube_proxy,
+            tls: &self.tls,
+            tls_options: &self.tls_options,
+        };
+        crate::monitoring::node::start(&node, client, informers, shutdown)
     }
 }
 
@@ -239,7 +255,8 @@ fn run_policies(
     }
     let config =
         isopod_netpolicy::Config { node_name: node.name.clone(), cluster_cidrs: node.cluster_cidrs.clone() };
-    let recorder = EventRecorder::new(client, "network-policy", &node.name);
+    let recorder =
+        EventRecorder::new(client, "network-policy", &node.name).of(isopod_metrics::Target::Kubelet);
     let stop = shutdown.clone();
     parts.spawn(async move {
         policies.run(config, informers, recorder, stop).await;
@@ -289,10 +306,7 @@ pub(crate) async fn start(
         run_dir: config.flags.directories.run_dir.clone(),
         cluster_cidrs: config.cluster_cidrs.clone(),
         service_cidrs: config.service_cidrs.clone(),
-        tls: isopod_kubelet::Tls {
-            serving: plane.kubelet_serving.clone(),
-            clients: Arc::new(ClientTrust::new(plane.pki.client_ca.certificate_pem())?),
-        },
+        tls: plane.kubelet_tls()?,
         tls_options: config.flags.api.tls.parse()?,
         bind_address: everywhere(&config.node_ips),
         port: config.flags.network.kubelet_port,
@@ -311,6 +325,7 @@ pub(crate) async fn start(
     let node = node.prepare(&config.kubelet)?;
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
+    node.offer_metrics(client.clone(), plane.informers.clone(), shutdown)?;
     // Servers connect to each other directly, so none is behind NAT.
     let (_, hidden) = watch::channel(None);
     let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);

@@ -48,7 +48,9 @@ impl NodeNetwork {
             cluster_cidrs: node.cluster_cidrs.clone(),
             service_cidrs: node.service_cidrs.clone(),
             mtu: None,
-            recorder: Some(EventRecorder::new(client, "pod-network", &node.name)),
+            recorder: Some(
+                EventRecorder::new(client, "pod-network", &node.name).of(isopod_metrics::Target::Kubelet),
+            ),
         });
         Ok(Self::BuiltIn(network.await.context("failed to set up the pod network")?))
     }

@@ -94,6 +94,10 @@ pub(crate) struct ServerArgs {
     pub(crate) pod_manifest_path: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) log: LogFlags,
+    /// Serve the metrics of the scheduler, controller manager, kube-proxy and DNS on the node IPs, with Services for
+    /// Prometheus; the same on every server [default: while the ServiceMonitor CRD exists]
+    #[arg(long, optional_switch(), help_heading = "Networking")]
+    pub(crate) metrics_targets: Option<bool>,
     /// How long a node may miss heartbeats before it is marked Unknown
     #[arg(long, default_value = "50s", value_name = "DURATION", help_heading = "Controllers")]
     pub(crate) node_monitor_grace_period: String,

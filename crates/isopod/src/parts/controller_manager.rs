@@ -315,7 +315,7 @@ mod tests {
             else {
                 panic!("a controller manager")
             };
-            assert_eq!(masks(&flags), want, "{line:?}");
+            assert_eq!(masks(&flags.args), want, "{line:?}");
         }
     }
 }

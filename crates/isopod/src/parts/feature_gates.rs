@@ -2,6 +2,8 @@
 
 use anyhow::{Context, Result, bail};
 use isopod_apiserver::{Gate, Gates};
+use isopod_metrics::Feature;
+use std::collections::HashMap;
 
 /// Gates that upstream requires in addition to `--runtime-config` to serve an API. In isopod `--runtime-config` is
 /// enough.
@@ -15,6 +17,9 @@ const SERVED: [&str; 5] = [
 
 /// Gates that cannot be toggled, grouped by their [`Support`].
 const OTHERS: &str = include_str!("upstream/gates.txt");
+
+/// All gates, grouped by their stage.
+const STAGES: &str = include_str!("upstream/stages.txt");
 
 /// How much of a feature isopod has, with the reason for what it lacks.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +63,33 @@ pub(crate) fn parse(pairs: &[String]) -> Result<Gates> {
         );
     }
     Ok(gates)
+}
+
+/// Whether each feature is in effect with this `--feature-gates`, for `kubernetes_feature_enabled`. Those that depend on
+/// `--runtime-config` are left out.
+pub(crate) fn states(flag: &str) -> Vec<Feature> {
+    let switches = flag.split(',').filter_map(|pair| switch(pair).ok());
+    let switches = switches.filter_map(|(name, on)| Some((Gate::named(name)?, on)));
+    let gates = switches.fold(Gates::DEFAULT, |gates, (gate, on)| gates.with(gate, on));
+    let mut enabled: HashMap<_, _> = Gate::ALL.iter().map(|(name, gate)| (*name, gates.has(*gate))).collect();
+    let is_there = |group: &str| group.starts_with("implemented") || group.starts_with("partial");
+    enabled.extend(grouped(OTHERS).map(|(group, name)| (name, is_there(group))));
+    let feature = |(stage, name): (&'static str, &'static str)| {
+        Some(Feature { name, stage: if stage == "GA" { "" } else { stage }, enabled: *enabled.get(name)? })
+    };
+    grouped(STAGES).filter_map(feature).collect()
+}
+
+/// The gates in a file, each with the first line of its group.
+fn grouped(file: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let mut group = "";
+    file.lines().flat_map(move |line| {
+        let gates = line.strip_prefix("  ").unwrap_or_else(|| {
+            group = line;
+            ""
+        });
+        std::iter::repeat(group).zip(gates.split_whitespace())
+    })
 }
 
 /// A warning for each gate setting that does not have its full effect.
@@ -136,8 +168,8 @@ mod tests {
             "KMSv1=true",
             "GangScheduling=true",
             "X=true",
-            "APIServerTracing=true",
-            "APIServerTracing=false",
+            "DetectCacheInconsistency=true",
+            "DetectCacheInconsistency=false",
             "AnonymousAuthConfigurableEndpoints=true",
             "WinDSR=true",
         ];
@@ -146,12 +178,24 @@ mod tests {
             "x.yaml: NodeSwap=false has no effect: the feature is always enabled in isopod",
             "x.yaml: KMSv1=true has no effect: isopod does not implement the feature: only KMS v2 plugins are supported",
             "x.yaml: X=true has no effect: unknown feature gate",
-            "x.yaml: APIServerTracing=true has no effect: isopod does not implement the feature: traces are not exported",
+            "x.yaml: DetectCacheInconsistency=true has no effect: isopod does not implement the feature: the watch cache \
+             is not compared with etcd",
             "x.yaml: AnonymousAuthConfigurableEndpoints is only partly implemented: anonymous access can be restricted, \
              but not extended to other paths",
             "x.yaml: WinDSR=true has no effect: it applies to Windows nodes",
         ];
         assert_eq!(told, want);
+    }
+
+    #[test]
+    fn states_follow_the_flag_and_what_is_implemented() {
+        let states = states("GangScheduling=true,NodeSwap=false,x");
+        for (name, stage, enabled) in
+            [("GangScheduling", "ALPHA", true), ("NodeSwap", "", true), ("KMSv1", "DEPRECATED", false)]
+        {
+            assert!(states.contains(&Feature { name, stage, enabled }), "{name}");
+        }
+        assert!(Gate::ALL.iter().all(|(name, _)| states.iter().any(|state| state.name == *name)));
     }
 
     #[test]

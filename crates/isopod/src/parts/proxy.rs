@@ -84,6 +84,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         masquerade_all: flags.masquerade_all,
         healthz_bind_address: Some(flags.healthz_bind_address),
         metrics_bind_address: Some(flags.metrics_bind_address),
+        serve_flags: true,
         ..flags.proxy.config(&node_name)?
     };
     let client = super::client(&flags.kubeconfig, isopod_client::Component::Proxy).await?;

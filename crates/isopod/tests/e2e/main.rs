@@ -40,6 +40,7 @@ mod local;
 mod logs;
 mod manifests;
 mod metrics_apis;
+mod metrics_targets;
 mod moments;
 mod network;
 mod no_nftables;
