@@ -84,7 +84,7 @@ fn create(machine: &Machine) -> Result<()> {
             machine.isopod("cluster delete timed")?;
             Ok(time)
         })?;
-        report(&format!("{what} Ready, DNS answering (median of {RUNS})"), &time, budget);
+        report(&format!("{what} Ready, DNS listening (median of {RUNS})"), &time, budget);
     }
     Ok(())
 }
