@@ -158,7 +158,7 @@ async fn run(command: Command) -> Result<()> {
         isopod_runtime::open_files::raise();
     }
     if let Some(flags) = published_flags(&command) {
-        monitoring::about::publish(flags);
+        monitoring::process_info::publish(flags);
     }
     match command {
         Command::Server(args) => server::run(args).await,

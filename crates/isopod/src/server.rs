@@ -33,7 +33,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let Some(upgrades) = crate::upgrade::prepare(&config.data_dir, &config.flags.upgrade).await? else {
         return Ok(());
     };
-    crate::monitoring::about::publish(config.published_flags.clone());
+    crate::monitoring::process_info::publish(config.published_flags.clone());
     config.check_files()?;
     crate::role::check_server(&config)?;
     crate::node_ip::check::server(&config).await?;

@@ -75,7 +75,7 @@ impl Accounts {
 
     /// A client for an account. Its first request waits for the first token.
     pub fn client(&self, name: &str) -> kube::Client {
-        if name == crate::SELF {
+        if name == crate::names::SELF {
             return self.manager.clone();
         }
         let (send, receive) = watch::channel(None);
@@ -223,7 +223,7 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(3600)).await;
         maps.get("x").await.unwrap();
         assert_eq!(bare.lock()[1..], [format!("Bearer t2 GET {path}")]);
-        let own: Api<ServiceAccount> = Api::namespaced(accounts.client(crate::SELF), "a");
+        let own: Api<ServiceAccount> = Api::namespaced(accounts.client(crate::names::SELF), "a");
         own.get("x").await.unwrap();
         assert_eq!(manager.lock().last().unwrap(), &format!("- GET {path}"));
         stop.cancel();

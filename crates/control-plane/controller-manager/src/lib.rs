@@ -32,9 +32,7 @@ pub use isopod_controller_manager_core::certificate;
 pub use names::{UnknownController, check_controllers};
 
 use context::{Context, Deletions};
-
-/// The identity that reads for all loops and holds the lease.
-const SELF: &str = "kube-controller-manager";
+use names::SELF;
 
 /// Runs the enabled control loops until `shutdown`, or until the lease is lost.
 ///

@@ -1,5 +1,8 @@
 //! The names that `--controllers` accepts: upstream's, their short forms, and those of isopod's own controllers.
 
+/// The controller manager's own name: the identity that reads for all loops and holds the lease.
+pub(crate) const SELF: &str = "kube-controller-manager";
+
 /// Each name, followed by its alias if it has one. Upstream's controllers that isopod lacks are included.
 const NAMES: &[&[&str]] = &[
     &["bootstrap-signer-controller", "bootstrapsigner"],

@@ -8,8 +8,8 @@
 //! - every request to these ports is authenticated and authorized;
 //! - an address is published only once this process listens on it, because Prometheus sends its token there.
 
-pub(crate) mod about;
 mod listener;
 pub(crate) mod node;
 mod objects;
+pub(crate) mod process_info;
 pub(crate) mod server;

@@ -1,7 +1,7 @@
 //! The paths that every component serves besides `/metrics`: `/metrics/slis`, `/statusz` and `/flagz`.
 
 use http::HeaderValue;
-use isopod_metrics::{About, CONTENT_TYPE, Target};
+use isopod_metrics::{CONTENT_TYPE, ProcessInfo, Target};
 use jiff::Timestamp;
 
 use crate::plain::{PlainResponse, answer};
@@ -9,7 +9,7 @@ use crate::zpages::Subject;
 
 /// The response to a GET of one of these paths; `None` for other paths. The caller authorizes the request.
 ///
-/// `/statusz` and `/flagz` exist once the binary has published [`About`].
+/// `/statusz` and `/flagz` exist once the binary has published [`ProcessInfo`].
 pub fn introspect(target: Target, path: &str, accept: &str, now: Timestamp) -> Option<PlainResponse> {
     let page = match path {
         "/metrics/slis" => return Some(answer(200, CONTENT_TYPE, target.render_slis())),
@@ -39,7 +39,7 @@ fn subject(target: Target) -> Option<Subject<'static>> {
         // The API server has its own pages, and upstream has none for the others.
         Target::ApiServer | Target::Dns | Target::Ingress | Target::Etcd => return None,
     };
-    let about = About::get()?;
+    let info = ProcessInfo::get()?;
     let started = Timestamp::from_second(isopod_metrics::start_time()? as i64).ok()?;
-    Some(Subject { name, git_version: about.git_version, started, flags: &about.flags, paths })
+    Some(Subject { name, git_version: info.git_version, started, flags: &info.flags, paths })
 }

@@ -4,17 +4,17 @@
 //!
 //! Invariant: nothing runs between scrapes. Events update counters and histograms; state is sampled during a scrape.
 
-mod about;
 mod declare;
 mod exposition;
 mod process;
+mod process_info;
 mod slis;
 mod target;
 
-pub use about::{About, Feature};
 pub use declare::{Description, Kind, Shared, Stability, exponential, linear};
 pub use exposition::{CONTENT_TYPE, Exposition, Labels, Type};
 pub use process::start_time;
+pub use process_info::{Feature, ProcessInfo};
 pub use prometheus::{
     Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec,

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 
-use crate::{About, Exposition, Stability, Type, process};
+use crate::{Exposition, ProcessInfo, Stability, Type, process};
 
 /// A component with a `/metrics` endpoint of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Target {
         process::write(&mut out);
         if !matches!(self, Self::Dns | Self::Ingress | Self::Etcd) {
             self.write_registered(&mut out);
-            About::get().into_iter().for_each(|about| about.write(&mut out));
+            ProcessInfo::get().into_iter().for_each(|info| info.write(&mut out));
         }
         out
     }

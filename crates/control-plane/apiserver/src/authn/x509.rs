@@ -203,9 +203,7 @@ mod tests {
             params.distinguished_name.push(rcgen::DnType::CommonName, "first");
             params.distinguished_name.push(rcgen::DnType::CustomDnType(oid.to_vec()), value);
             let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-            subject_of(&[certificate.der().clone()])
-                .ok()
-                .map(|subject| (subject.common_name, subject.uid))
+            subject_of(&[certificate.der().clone()]).ok().map(|subject| (subject.common_name, subject.uid))
         };
         let uid = [1, 3, 6, 1, 4, 1, 57683, 2];
         assert_eq!(subject(&[2, 5, 4, 3], "last"), Some(("last".into(), String::new())));

@@ -204,7 +204,7 @@ mod tests {
             assert!(!accounts.is_empty(), "{name} acts as nobody");
             for account in accounts {
                 // The process itself is a user, not an account.
-                let prefix = if account == crate::SELF { "system:" } else { "system:controller:" };
+                let prefix = if account == crate::names::SELF { "system:" } else { "system:controller:" };
                 let role = format!("{prefix}{account}");
                 assert!(roles.contains(role.as_str()), "{name} acts as {account}, which has no role {role}");
             }

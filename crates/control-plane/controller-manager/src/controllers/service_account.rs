@@ -67,7 +67,7 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
             .into_iter()
             .collect()
     });
-    let mut control = ControlLoop::new(context, "serviceaccount_tokens_secret", crate::SELF);
+    let mut control = ControlLoop::new(context, "serviceaccount_tokens_secret", crate::names::SELF);
     control.of(&secrets);
     let by_account = secrets.store();
     control.on(&accounts, move |queue, change| {
@@ -105,7 +105,7 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
 
 /// Removes deleted token Secrets from the `secrets` of their ServiceAccounts.
 fn remove_references(context: &Context, secrets: &Informer<Secret>) -> Running {
-    let mut control = ControlLoop::new(context, "serviceaccount_tokens_service", crate::SELF);
+    let mut control = ControlLoop::new(context, "serviceaccount_tokens_service", crate::names::SELF);
     control.workers(1);
     // The last state of each deleted Secret, until its reference is gone.
     let deleted: Arc<Mutex<HashMap<ObjectKey, Arc<Secret>>>> = Arc::default();

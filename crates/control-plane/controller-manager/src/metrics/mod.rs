@@ -14,6 +14,7 @@ use isopod_controller_manager_core::plan::Observation;
 use isopod_metrics::{IntGauge, exponential};
 
 use crate::executor::SyncResult;
+use crate::names::SELF;
 
 isopod_metrics::metrics! {
     target = ControllerManager;
@@ -49,7 +50,7 @@ pub(crate) struct RunningController(IntGauge);
 
 impl RunningController {
     pub(crate) fn start(name: &str) -> Self {
-        let gauge = RUNNING.with_label_values(&[name, crate::SELF]);
+        let gauge = RUNNING.with_label_values(&[name, SELF]);
         gauge.inc();
         Self(gauge)
     }

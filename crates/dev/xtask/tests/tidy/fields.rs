@@ -11,7 +11,10 @@ use std::path::{Path, PathBuf};
 /// Names and chains that are not in the schema, grouped by where they come from.
 const ALLOWED: &[(&str, &str)] = &[
     ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
-    ("custom metrics API, kubelet stats", "windowSeconds inodesUsed interfaces logs psi usedBytes"),
+    (
+        "custom metrics API, kubelet stats",
+        "windowSeconds inodesUsed interfaces logs network psi runtime swapAvailableBytes swapUsageBytes usedBytes",
+    ),
     (
         "Gateway API",
         "allowedRoutes backendRefs certificateRefs controllerName filters frontend frontendValidation gatewayClassName \
@@ -31,7 +34,7 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "kubeconfig and component configuration",
         "certificateAuthority cluster clusters context contexts ignoredResources imagePolicy numaNode password \
-         shutdownGracePeriodSeconds tokenFile users",
+         shutdownGracePeriodSeconds tokenFile tracing users",
     ),
     (
         "arguments of scheduler plugins",
@@ -44,6 +47,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "additionalGids apparmorProfile cwd hooks hugetlb linux.resources linux.resources.devices mountLabel mounts \
          noNewPrivileges oomScoreAdj process rootfsPropagation seccomp selinuxLabel User",
     ),
+    ("verbose CRI status", "info"),
     ("continue tokens, snapshot keys", "form rv v"),
     (
         "query parameters, HTTP, environment",

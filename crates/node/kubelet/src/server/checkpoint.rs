@@ -8,7 +8,8 @@ use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
 use isopod_kubelet_core::spec;
 
-use super::{Body, Query, plain};
+use super::query::Query;
+use super::response::{Body, plain};
 use crate::kubelet::Kubelet;
 
 /// Asks the runtime to write a checkpoint archive, and responds with its path. Messages match upstream's.
@@ -46,7 +47,7 @@ pub(super) async fn serve(
         timeout: timeout.unwrap_or(0),
     };
     match kubelet.runtime.checkpoint_container(request).await {
-        Ok(_) => super::json(&json!({"items": [location]})),
+        Ok(_) => super::response::json(&json!({"items": [location]})),
         Err(error) => failed(&error.message),
     }
 }

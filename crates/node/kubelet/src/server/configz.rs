@@ -10,7 +10,7 @@ use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::Amounts;
 use isopod_kubelet_core::thresholds::Threshold;
 
-use super::{Body, json as answer};
+use super::response::{Body, json as answer};
 use crate::config::{Config, SystemLogs};
 use crate::kubelet::Kubelet;
 

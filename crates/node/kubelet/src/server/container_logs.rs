@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Body, Query, plain};
+use super::query::Query;
+use super::response::{Body, plain};
 use crate::container_config::log_path;
 use crate::kubelet::Kubelet;
 use crate::logs::read::{self, Options};

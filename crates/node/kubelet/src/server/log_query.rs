@@ -18,8 +18,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio_util::io::ReaderStream;
 
+use super::query::Query;
+use super::response::{Body, plain};
 use super::system_logs::{self, DIRECTORY};
-use super::{Body, Query, plain};
 
 const SERVICES_MAX: usize = 4;
 const SERVICE_BYTES_MAX: usize = 256;

@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 use isopod_kubelet_core::ContainerState;
 use isopod_metrics::{CONTENT_TYPE, Exposition, Target, Type};
 
-use super::{Body, answer};
+use super::response::{Body, answer};
 use crate::kubelet::Kubelet;
 use crate::pods::{PodShared, runs};
 use crate::volumes;

@@ -12,7 +12,9 @@ mod log_query;
 mod measure;
 mod metrics;
 mod pods;
+mod query;
 mod resource;
+mod response;
 mod stats;
 mod streaming;
 mod system_containers;
@@ -25,10 +27,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -47,9 +47,8 @@ use crate::kubelet::Kubelet;
 use crate::metrics::health_check;
 use crate::volumes::local;
 use auth::Authenticator;
-
-/// The body type of all responses.
-pub(crate) type Body = BoxBody<Bytes, io::Error>;
+use query::Query;
+use response::{Body, plain};
 
 /// The connection limit, far above what an API server and its log followers need.
 const CONNECTIONS_MAX: usize = 2000;
@@ -252,81 +251,5 @@ async fn remove_volume(kubelet: &Kubelet, name: &str) -> Response<Body> {
     match removed.map_err(io::Error::other).flatten() {
         Ok(()) => plain(StatusCode::OK, "ok"),
         Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-    }
-}
-
-/// A plain text response.
-pub(crate) fn plain(status: StatusCode, text: &str) -> Response<Body> {
-    let mut text = text.to_owned();
-    if status != StatusCode::OK {
-        text.push('\n');
-    }
-    answer(status, "text/plain; charset=utf-8", text.into())
-}
-
-/// A response with a complete body.
-pub(crate) fn answer(status: StatusCode, kind: &str, body: Bytes) -> Response<Body> {
-    Response::builder()
-        .status(status)
-        .header(http::header::CONTENT_TYPE, kind)
-        .body(Full::new(body).map_err(|never| match never {}).boxed())
-        .expect("status and header are valid")
-}
-
-/// A JSON response.
-pub(crate) fn json(value: &impl serde::Serialize) -> Response<Body> {
-    match serde_json::to_vec(value) {
-        Ok(body) => answer(StatusCode::OK, "application/json", body.into()),
-        Err(e) => plain(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
-    }
-}
-
-/// Query parameters.
-pub(crate) struct Query(Vec<(String, String)>);
-
-impl Query {
-    pub(crate) fn of<B>(request: &Request<B>) -> Self {
-        let text = request.uri().query().unwrap_or_default();
-        let decode = |s: &str| percent_decode(&s.replace('+', " "));
-        Self(
-            text.split('&')
-                .filter(|p| !p.is_empty())
-                .map(|p| p.split_once('=').unwrap_or((p, "")))
-                .map(|(k, v)| (decode(k), decode(v)))
-                .collect(),
-        )
-    }
-
-    pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str())
-    }
-
-    pub(crate) fn all(&self, name: &str) -> Vec<String> {
-        self.0.iter().filter(|(k, _)| k == name).map(|(_, v)| v.clone()).collect()
-    }
-
-    /// Any of the names is set and not to a false value.
-    pub(crate) fn flag(&self, names: &[&str]) -> bool {
-        names.iter().any(|n| self.get(n).is_some_and(|v| !matches!(v, "" | "0" | "false")))
-    }
-}
-
-fn percent_decode(text: &str) -> String {
-    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queries() {
-        let r = Request::get("/x?command=sh&command=-c&command=a%20b%26+c&tty=1&stdin=0&bad=%zz")
-            .body(())
-            .unwrap();
-        let q = Query::of(&r);
-        assert_eq!(q.all("command"), ["sh", "-c", "a b& c"]);
-        assert!(q.flag(&["tty"]) && !q.flag(&["stdin"]) && !q.flag(&["none"]));
-        assert_eq!(q.get("bad"), Some("%zz"));
     }
 }

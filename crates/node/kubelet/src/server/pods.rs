@@ -6,7 +6,7 @@ use http::Response;
 use isopod_api::json;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Body, json as answer};
+use super::response::{Body, json as answer};
 use crate::kubelet::Kubelet;
 use crate::pods::runs;
 

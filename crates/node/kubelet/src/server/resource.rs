@@ -8,7 +8,8 @@ use http::Response;
 use isopod_metrics::{Exposition, Type};
 
 use super::measure::{self, ContainerUse, PodUse};
-use super::{Body, stats};
+use super::response::Body;
+use super::stats;
 use crate::cgroups::{Detail, Stat, Usage};
 use crate::kubelet::Kubelet;
 use crate::node::facts;

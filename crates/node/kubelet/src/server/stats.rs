@@ -13,8 +13,9 @@ use isopod_kubelet_core::spec;
 use isopod_kubelet_core::stored::StorageUsage;
 use jiff::{SignedDuration, Timestamp};
 
+use super::response::Body;
+use super::system_containers;
 use super::traffic::{self, Column, Interface};
-use super::{Body, system_containers};
 use crate::kubelet::Kubelet;
 use crate::node::facts;
 use crate::pods::PodShared;
@@ -340,7 +341,7 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
     let [image_fs, container_fs] = [image_fs, container_fs].map(|fs| fs.map(|fs| fs.stats(now)));
     node["runtime"] = json!({"imageFs": image_fs, "containerFs": container_fs});
     node["network"] = host_network;
-    super::json(&json!({"node": finish(node, "/"), "pods": pods}))
+    super::response::json(&json!({"node": finish(node, "/"), "pods": pods}))
 }
 
 /// A file system of the runtime, and how much of it the runtime uses.

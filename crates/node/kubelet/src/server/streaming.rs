@@ -15,7 +15,8 @@ use hyper_util::rt::TokioIo;
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
 
-use super::{Body, Query, plain};
+use super::query::Query;
+use super::response::{Body, plain};
 use crate::kubelet::Kubelet;
 
 /// Why the `port` parameters of a port-forward request are invalid.
@@ -163,7 +164,7 @@ pub(super) async fn run(
         Ok(a) if a.exit_code == 0 => {
             let mut out = a.stdout;
             out.extend_from_slice(&a.stderr);
-            super::answer(StatusCode::OK, "text/plain; charset=utf-8", out.into())
+            super::response::answer(StatusCode::OK, "text/plain; charset=utf-8", out.into())
         }
         Ok(a) => {
             let text = format!("command exited with {}: {}", a.exit_code, crate::hooks::output(&a));
@@ -238,7 +239,7 @@ async fn short_answer(response: Response<Incoming>) -> Result<Response<Body>, Pr
     let (head, body) = response.into_parts();
     let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(ProxyError::ReadResponse)?.to_bytes();
     let kind = head.headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("text/plain");
-    Ok(super::answer(head.status, kind, body))
+    Ok(super::response::answer(head.status, kind, body))
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio_stream::StreamExt as _;
 use tokio_util::io::ReaderStream;
 
-use super::{Body, answer, percent_decode, plain};
+use super::query::percent_decode;
+use super::response::{Body, answer, plain};
 
 /// The directory that is served.
 pub(super) const DIRECTORY: &str = "/var/log";

@@ -10,18 +10,21 @@ mod upstream;
 
 use crate::{BUSYBOX, busybox_images, cluster_with, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Agent, Cluster, run, until};
+use isopod_testkit::{Agent, Cluster, run, run_ok, until};
 use manual::Exceptions;
 use nix::sys::stat::{major, minor};
 use server::Prometheus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 use stock::{Kind, Query, text};
 
 const MINUTES: Duration = Duration::from_secs(120);
+/// The disk that `shop.yaml` reads and writes.
+const DISK: &str = "/run/isopod/disk";
 
 /// Each job, and its number of instances.
 const JOBS: [(&str, usize); 8] = [
@@ -46,8 +49,8 @@ const POSSIBLE_ALERTS: [&str; 1] = ["KubeAggregatedAPIErrors"];
 #[test]
 fn kube_prometheus_has_data_and_alerts_on_faults_only() -> Result<()> {
     sandbox!();
+    mount_disk()?;
     let mut cluster = cluster_with(&["--node-monitor-grace-period=25s"])?;
-    count_disk_io(cluster.directory.path())?;
     let host = cluster.lan.host()?;
     let image = &busybox_images(cluster.directory.path())?[0];
     let mut agent = Agent::join(&cluster, host.clone(), "node-2", image)?;
@@ -78,18 +81,20 @@ fn kube_prometheus_has_data_and_alerts_on_faults_only() -> Result<()> {
     until("every query has data", Duration::from_secs(30), || test.has_all_series())
 }
 
-/// On cgroup v1, recent kernels count a disk's I/O only once a cgroup has had a limit for it. This one is "unlimited".
-fn count_disk_io(directory: &Path) -> Result<()> {
+/// Mounts a loop device at [`DISK`]. It is detached when the test's mount namespace ends.
+fn mount_disk() -> Result<()> {
+    let image = format!("{DISK}.img");
+    fs::File::create(&image)?.set_len(8 << 20)?;
+    fs::create_dir(DISK)?;
+    run_ok(Command::new("mke2fs").args(["-q", "-t", "ext4", &image]))?;
+    run_ok(Command::new("mount").args(["-o", "loop", &image, DISK]))?;
+    // On cgroup v1, recent kernels count a disk's I/O only once a cgroup has had a limit for it. 0 is "unlimited".
     let limits = Path::new("/sys/fs/cgroup/blkio/blkio.throttle.read_iops_device");
-    if !limits.exists() {
-        return Ok(());
+    if limits.exists() {
+        let device = fs::metadata(DISK)?.dev();
+        fs::write(limits, format!("{}:{} 0", major(device), minor(device)))?;
     }
-    let device = fs::metadata(directory)?.dev();
-    let device = PathBuf::from(format!("/sys/dev/block/{}:{}", major(device), minor(device)));
-    let disk = if device.join("partition").exists() { device.join("..") } else { device };
-    let numbers =
-        fs::read_to_string(disk.join("dev")).context("this test needs its files on a block device")?;
-    Ok(fs::write(limits, format!("{} 0", numbers.trim()))?)
+    Ok(())
 }
 
 struct Test<'c> {

@@ -60,14 +60,17 @@ spec:
         - -c
         - |
           while sleep 1; do
-            dd if=/dev/zero of=/data/block bs=4096 count=1 oflag=direct
-            dd if=/data/block of=/dev/null bs=4096 iflag=direct
+            dd if=/dev/zero of=/disk/block bs=4096 count=1 oflag=direct
+            dd if=/disk/block of=/dev/null bs=4096 iflag=direct
             get web 80 /passwd
           done >/dev/null 2>&1
         volumeMounts:
         - {name: data, mountPath: /data}
+        - {name: disk, mountPath: /disk}
         - {name: tools, mountPath: /tools}
-      volumes: [{name: tools, image: {reference: BUSYBOX}}]
+      volumes:
+      - {name: disk, hostPath: {path: /run/isopod/disk}}
+      - {name: tools, image: {reference: BUSYBOX}}
   volumeClaimTemplates:
   - metadata: {name: data}
     spec:

@@ -19,7 +19,8 @@ use isopod_metrics::{Exposition, Labels, Type};
 use jiff::Timestamp;
 
 use super::measure::{self, PodUse};
-use super::{Body, stats, traffic};
+use super::response::Body;
+use super::{stats, traffic};
 use crate::cgroups::{Detail, Stat, Usage};
 use crate::kubelet::Kubelet;
 use crate::node::{facts, machine};
@@ -38,7 +39,7 @@ pub(super) async fn serve(kubelet: &Arc<Kubelet>) -> Response<Body> {
     };
     match scrape.await {
         Ok(out) => super::metrics::response(out),
-        Err(error) => super::plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        Err(error) => super::response::plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::OnceLock;
 
 use crate::{Exposition, Type};
 
-static ABOUT: OnceLock<About> = OnceLock::new();
+static INFO: OnceLock<ProcessInfo> = OnceLock::new();
 
 /// The binary and how it was started.
 #[derive(Debug)]
-pub struct About {
+pub struct ProcessInfo {
     /// The Kubernetes version, such as `v1.36.3+isopod`.
     pub git_version: &'static str,
     /// The flags for `/flagz`, without secrets.
@@ -29,15 +29,15 @@ pub struct Feature {
     pub enabled: bool,
 }
 
-impl About {
+impl ProcessInfo {
     /// Makes it known to all components. Only the first call has an effect.
     pub fn publish(self) {
-        let _ = ABOUT.set(self);
+        let _ = INFO.set(self);
     }
 
     /// What was published.
-    pub fn get() -> Option<&'static About> {
-        ABOUT.get()
+    pub fn get() -> Option<&'static ProcessInfo> {
+        INFO.get()
     }
 
     /// The major and minor version.
