@@ -35,7 +35,9 @@ def relationship($from; $type; $to): {spdxElementId: $from, relationshipType: $t
     # A scanner would take the workspace's crates for those of the same name on crates.io.
     | if .downloadLocation == "NOASSERTION" then
         .externalRefs[0].referenceLocator |= sub("^pkg:cargo/"; "pkg:generic/")
-      else . end),
+      else . end
+    # The SPDX project's validator rejects top-level domains of more than five letters. The purl locates the package too.
+    | .downloadLocation |= if test("://[^/]*\\.[a-z]{6,}/") then "NOASSERTION" else . end),
     relationships: [
         relationship("SPDXRef-DOCUMENT"; "DESCRIBES"; $isopod.purl | id),
         (.[] | (.purl | id) as $from | .dependencies[] | relationship($from; "DEPENDS_ON"; id)),

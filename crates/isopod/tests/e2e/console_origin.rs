@@ -58,7 +58,7 @@ fn a_page_of_a_pod_works_and_cannot_read_the_token() -> Result<()> {
     browser.script("location.href = arguments[0]", &[json!(page)])?;
     browser.see("//body[contains(., 'works')]")?;
     let readable = browser.script(READABLE, &[])?.to_string();
-    ensure!(readable.contains("#/list/pods") && !readable.contains(token), "{readable}");
+    ensure!(readable.contains("isopod.login") && !readable.contains(token), "{readable}");
     let registered = browser.script(REGISTERS, &[])?.to_string();
     ensure!(registered.contains("403"), "{registered}");
     browser.script("history.back()", &[])?;
