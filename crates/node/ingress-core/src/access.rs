@@ -5,7 +5,7 @@
 
 use crate::annotations::{Effect, effect};
 use crate::item::Item;
-use crate::table::Secret;
+use crate::tls::Secret;
 use crate::warning::Problem;
 use ipnet::IpNet;
 use std::net::IpAddr;

@@ -8,7 +8,7 @@
 use crate::access::Access;
 use crate::item::Precedence;
 use crate::matching::{Conditions, Head, Weight};
-use crate::table::Path;
+use crate::routes::Path;
 use regex_automata::meta::Regex;
 use std::cmp::Reverse;
 use std::sync::Arc;

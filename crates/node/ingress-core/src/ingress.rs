@@ -9,8 +9,11 @@ use crate::classes::IngressClasses;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
 use crate::item::{Item, Kind, list, port, text};
+use crate::ports::Socket;
+use crate::routes::{Path, Route, Routes};
 use crate::rule::{Action, Redirect, Rule, Split};
-use crate::table::{Backend, Builder, Certificate, Path, PortName, Route, Routes};
+use crate::table::{Backend, Builder, PortName};
+use crate::tls::Certificate;
 use crate::warning::Problem;
 use crate::{ClusterObjects, Lookup, Status, Warning};
 use serde_json::{Value, json};
@@ -254,7 +257,7 @@ fn rule(ingress: &Item<'_>, backend: &Value, table: &mut Builder) -> Rule {
     // Resource backends are not supported.
     let (Some(name), Some(port)) = (text(service, "name"), named) else { return Rule::new(Action::Fail) };
     let namespace = ingress.namespace().to_owned();
-    let backend = Backend { namespace, service: name.to_owned(), port, http2: false };
+    let backend = Backend::new(&namespace, name, port);
     Rule::new(Action::Forward(Split::one(table.backend(backend))))
 }
 
@@ -285,7 +288,8 @@ fn certificates<'a>(ingress: &Item<'a>, lookup: &dyn Lookup, table: &mut Builder
 
 fn status(ingress: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Status> {
     let ports = [Some(HTTP), asks_for_tls(ingress).then_some(HTTPS)];
-    let addresses = ports.iter().flatten().filter_map(|port| world.addresses.get(port)).flatten();
+    let addresses =
+        ports.iter().flatten().filter_map(|port| world.addresses.get(&Socket::tcp(*port))).flatten();
     let addresses: BTreeSet<_> = addresses.collect();
     let field = |address: &str| if address.parse::<IpAddr>().is_ok() { "ip" } else { "hostname" };
     let wanted: Vec<_> = addresses.into_iter().map(|address| json!({field(address): address})).collect();

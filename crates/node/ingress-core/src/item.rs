@@ -19,6 +19,16 @@ pub enum Kind {
     HttpRoute,
     /// GRPCRoute.
     GrpcRoute,
+    /// TLSRoute.
+    TlsRoute,
+    /// TCPRoute.
+    TcpRoute,
+    /// UDPRoute.
+    UdpRoute,
+    /// ListenerSet.
+    ListenerSet,
+    /// BackendTLSPolicy.
+    BackendTlsPolicy,
 }
 
 /// An object.

@@ -28,11 +28,14 @@ mod hosts;
 mod ingress;
 mod item;
 mod matching;
+mod ports;
+mod routes;
 mod rule;
 mod shared;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod warning;
 
 pub use access::{Access, BasicAuth, Checks, SecretFormat, Verdict};
@@ -41,9 +44,15 @@ pub use classes::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, NAME, is_made_default}
 pub use draft::Draft;
 pub use item::{Item, Kind};
 pub use matching::{Fields, Head};
+pub use ports::{Owner, Port, Socket, Transport};
+pub use routes::{Route, RouteLookup, Routes};
 pub use rule::{Action, HeaderEdits, Rule, Split, Target};
 pub use shared::Pages;
-pub use table::{Backend, PortName, Route, RouteLookup, Routes, Secret, Table, TlsRoutes};
+pub use table::{Backend, PortName, Table};
+pub use tls::{
+    BackendTls, CaBundle, CaKind, ClientValidation, Secret, SubjectAltName, TlsMode, TlsRoutes, TlsStream,
+    Trust,
+};
 pub use warning::{PasswordProblem, Warning};
 
 use jiff::Timestamp;
@@ -67,10 +76,20 @@ pub struct ClusterObjects<'a> {
     pub http_routes: Vec<Item<'a>>,
     /// GRPCRoutes.
     pub grpc_routes: Vec<Item<'a>>,
+    /// TLSRoutes.
+    pub tls_routes: Vec<Item<'a>>,
+    /// TCPRoutes.
+    pub tcp_routes: Vec<Item<'a>>,
+    /// UDPRoutes.
+    pub udp_routes: Vec<Item<'a>>,
+    /// ListenerSets.
+    pub listener_sets: Vec<Item<'a>>,
+    /// BackendTLSPolicies.
+    pub backend_tls_policies: Vec<Item<'a>>,
     /// ReferenceGrants.
     pub grants: Vec<Item<'a>>,
-    /// The IPs or cloud load balancer host names at which clients reach each port.
-    pub addresses: BTreeMap<u16, Vec<String>>,
+    /// The IPs or cloud load balancer host names at which clients reach each shared socket.
+    pub addresses: BTreeMap<Socket, Vec<String>>,
 }
 
 /// Lookups of individual Services and certificates.
@@ -79,6 +98,10 @@ pub trait Lookup {
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
     /// Whether a Secret holds a certificate and its key.
     fn has_certificate(&self, namespace: &str, name: &str) -> bool;
+    /// The key `ca.crt` of an object, if it holds a CA certificate.
+    fn ca_bundle(&self, _kind: CaKind, _namespace: &str, _name: &str) -> Option<CaBundle> {
+        None
+    }
     /// What is wrong with the Secret of `auth`, as far as that is known.
     fn password_problem(&self, _auth: &BasicAuth) -> Option<PasswordProblem> {
         None

@@ -1,58 +1,43 @@
-//! The routing table: ports, hosts, paths and match conditions.
-//!
-//! Routing takes one lookup for the host and one per matched path segment, regardless of the number of rules.
+//! The routing table: what each port serves, and the backends that its rules name.
 
-use crate::access::Access;
-use crate::guard::{Guard, Rank, normalize};
-use crate::hosts::{HostMap, Pattern};
+use crate::hosts::Pattern;
 use crate::item::Precedence;
-use crate::matching::{Conditions, Head, Weight};
-use crate::rule::{Action, Rule};
+use crate::ports::{Port, Socket, Transport};
+use crate::routes::Routes;
+use crate::rule::Split;
 use crate::shared::Pages;
-use regex_automata::meta::Regex;
+use crate::tls::{BackendTls, Certificate, Secret, TlsRoutes, TlsStream};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The routing table, built by [`evaluate`](crate::evaluate). Clones share unchanged parts.
 #[derive(Debug, Default, Clone)]
 pub struct Table {
-    /// What is served on each port without TLS.
-    pub plain: BTreeMap<u16, Routes>,
+    /// What is served on each port as HTTP without TLS.
+    pub plain: BTreeMap<Port, Routes>,
     /// What is served on each port with TLS.
-    pub secure: BTreeMap<u16, TlsRoutes>,
+    pub secure: BTreeMap<Port, TlsRoutes>,
+    /// Where TCP connections go. These ports are neither `plain` nor `secure`.
+    pub tcp: BTreeMap<Port, Arc<Split>>,
+    /// Where UDP datagrams go.
+    pub udp: BTreeMap<Port, Arc<Split>>,
     /// The Services that rules name.
     pub backends: Pages<Backend>,
     /// The Secrets that rules name for basic authentication.
     pub auth_secrets: Arc<BTreeSet<Secret>>,
 }
 
-/// What is served with TLS.
-#[derive(Debug, Default, Clone)]
-pub struct TlsRoutes {
-    /// Where requests go.
-    pub routes: Routes,
-    certificates: HostMap<Vec<Certificate>>,
-}
-
-impl TlsRoutes {
-    /// The certificates for a host name, oldest object first, so that a newer object cannot displace another's.
-    pub fn certificates(&self, host: &str) -> impl Iterator<Item = &Secret> {
-        self.certificates.of(host).flat_map(|(named, _)| named).map(|named| &named.secret)
+impl Table {
+    /// The sockets to listen on.
+    #[must_use]
+    pub fn sockets(&self) -> BTreeSet<Socket> {
+        let tcp = self.plain.keys().chain(self.secure.keys()).chain(self.tcp.keys());
+        let udp = self.udp.keys().map(|port| Socket { port: *port, transport: Transport::Udp });
+        tcp.map(|port| Socket::tcp(*port)).chain(udp).collect()
     }
 }
 
-/// A certificate and the object that references it.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Certificate {
-    pub(crate) age: Precedence,
-    pub(crate) of_ingress: bool,
-    pub(crate) secret: Secret,
-}
-
-/// A Secret, by namespace and name.
-pub type Secret = (String, String);
-
-/// A port of a Service.
+/// A port of a Service, and how to connect to it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Backend {
     /// Namespace of the Service.
@@ -61,8 +46,21 @@ pub struct Backend {
     pub service: String,
     /// Its port.
     pub port: PortName,
+    /// The port's protocol.
+    pub transport: Transport,
     /// Whether to use HTTP/2 regardless of the Service's `appProtocol`.
     pub http2: bool,
+    /// `None` connects without TLS.
+    pub tls: Option<Arc<BackendTls>>,
+}
+
+impl Backend {
+    /// A TCP port without TLS.
+    #[must_use]
+    pub fn new(namespace: &str, service: &str, port: PortName) -> Self {
+        let (namespace, service) = (namespace.to_owned(), service.to_owned());
+        Self { namespace, service, port, transport: Transport::Tcp, http2: false, tls: None }
+    }
 }
 
 /// How a port is named.
@@ -74,197 +72,6 @@ pub enum PortName {
     Name(String),
 }
 
-/// The path match of a rule.
-#[derive(Debug, Clone)]
-pub(crate) enum Path {
-    Exact(String),
-    /// Whole segments.
-    Prefix(String),
-    Like(Arc<Regex>),
-}
-
-/// The precedence among rules that match equally well.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Order(Weight, Precedence, usize);
-
-/// One match of a rule.
-#[derive(Debug, Clone)]
-pub struct Route {
-    conditions: Arc<Conditions>,
-    order: Order,
-    /// Whether a wildcard matches exactly one label, as in Ingresses.
-    one_label: bool,
-    /// Length of the matched path prefix, for a prefix match.
-    pub matched: usize,
-    /// What to do with a matching request.
-    pub rule: Arc<Rule>,
-}
-
-impl Route {
-    /// `number` tells the rules of one object apart.
-    pub(crate) fn new(conditions: Arc<Conditions>, age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
-        let order = Order(conditions.weight(), age, number);
-        Self { conditions, order, one_label: false, matched: 0, rule }
-    }
-
-    pub(crate) fn of_ingress(age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
-        Self { one_label: true, ..Self::new(Arc::default(), age, number, rule) }
-    }
-
-    fn is_of_ingress(&self, age: &Precedence) -> bool {
-        self.one_label && self.order.1 == *age
-    }
-}
-
-#[derive(Debug, Default, Clone)]
-struct PathRoutes {
-    exact: Vec<Route>,
-    below: Vec<Route>,
-}
-
-/// The rules of one host.
-#[derive(Debug, Default, Clone)]
-struct Paths {
-    known: HashMap<Box<str>, PathRoutes>,
-    like: Vec<(Arc<Regex>, Route)>,
-    guards: Vec<Guard>,
-    /// The most segments of any path here. Lookups ignore segments beyond that.
-    segments_max: usize,
-}
-
-/// Inserts a route in precedence order.
-fn insert(routes: &mut Vec<Route>, route: Route) {
-    let at = routes.partition_point(|known| known.order <= route.order);
-    routes.insert(at, route);
-}
-
-impl Paths {
-    fn add(&mut self, path: Path, mut route: Route) {
-        let (path, exact) = match path {
-            Path::Like(regex) => {
-                let at = self.like.partition_point(|(_, known)| known.order <= route.order);
-                return self.like.insert(at, (regex, route));
-            }
-            Path::Exact(path) => (path, true),
-            Path::Prefix(path) => (path.trim_end_matches('/').to_owned(), false),
-        };
-        self.segments_max = self.segments_max.max(path.matches('/').count());
-        let at = self.known.entry(path.as_str().into()).or_default();
-        if exact {
-            insert(&mut at.exact, route);
-        } else {
-            route.matched = path.len();
-            insert(&mut at.below, route);
-        }
-    }
-
-    /// Removes the rules of an Ingress. Returns whether no rules remain.
-    fn forget(&mut self, age: &Precedence) -> bool {
-        self.known.retain(|_, at| {
-            at.exact.retain(|route| !route.is_of_ingress(age));
-            at.below.retain(|route| !route.is_of_ingress(age));
-            !at.exact.is_empty() || !at.below.is_empty()
-        });
-        self.guards.retain(|guard| !(guard.of_ingress && guard.owner == *age));
-        self.known.is_empty() && self.like.is_empty() && self.guards.is_empty()
-    }
-
-    fn find(&self, head: &Head<'_>, several_labels: bool) -> Option<(&Route, Rank)> {
-        let fits = |route: &&Route| !(route.one_label && several_labels) && route.conditions.hold(head);
-        if let Some(route) = self.known.get(head.path).and_then(|at| at.exact.iter().find(fits)) {
-            return Some((route, Rank::Exact));
-        }
-        let like = self.like.iter().filter(|(regex, _)| regex.is_match(head.path)).map(|(_, route)| route);
-        if let Some(route) = like.into_iter().find(fits) {
-            return Some((route, Rank::Regex));
-        }
-        let end = head.path.match_indices('/').nth(self.segments_max).map_or(head.path.len(), |(at, _)| at);
-        let mut path = head.path[..end].trim_end_matches('/');
-        loop {
-            if let Some(route) = self.known.get(path).and_then(|at| at.below.iter().find(fits)) {
-                return Some((route, Rank::Prefix(route.matched)));
-            }
-            path = &path[..path.rfind('/')?];
-        }
-    }
-
-    /// The restrictions of the guards that apply to a request, given the rule of this host that takes it.
-    fn guarding(
-        &self,
-        head: &Head<'_>,
-        several_labels: bool,
-        taken: Option<(&Route, Rank)>,
-    ) -> Vec<&Arc<Access>> {
-        if self.guards.is_empty() {
-            return Vec::new();
-        }
-        let normalized = normalize(head.path);
-        let applies = |guard: &&Guard| {
-            !(guard.of_ingress && several_labels)
-                && taken.is_none_or(|(route, rank)| guard.overrides(rank, route.order.0, &route.order.1))
-                && guard.covers(head, &normalized)
-        };
-        self.guards.iter().filter(applies).map(|guard| &guard.access).collect()
-    }
-}
-
-/// The result of routing a request.
-#[derive(Debug, Default)]
-pub struct RouteLookup<'a> {
-    /// The matching route.
-    pub route: Option<&'a Route>,
-    /// The client has to pass all of these first.
-    pub restrictions: Vec<&'a Arc<Access>>,
-}
-
-/// The rules of one port.
-#[derive(Debug, Default, Clone)]
-pub struct Routes {
-    hosts: HostMap<Paths>,
-    /// Default backends, for requests that match no rule of any host.
-    rest: HostMap<Paths>,
-}
-
-impl Routes {
-    /// The route that a request takes, and the restrictions on it.
-    #[must_use]
-    pub fn find(&self, head: &Head<'_>) -> RouteLookup<'_> {
-        let mut found = RouteLookup::default();
-        for (paths, several_labels) in self.hosts.of(head.host).chain(self.rest.of(head.host)) {
-            let taken = paths.find(head, several_labels);
-            found.restrictions.extend(paths.guarding(head, several_labels, taken));
-            let Some((route, _)) = taken else { continue };
-            found.route = Some(route);
-            if matches!(route.rule.action, Action::Forward(_)) {
-                found.restrictions.extend(&route.rule.access);
-                found.restrictions.dedup_by(|one, other| Arc::ptr_eq(one, other));
-            } else {
-                // No backend is reached, and a redirect to HTTPS has to come before the password prompt.
-                found.restrictions.clear();
-            }
-            break;
-        }
-        found
-    }
-
-    pub(crate) fn add_guard(&mut self, host: &Pattern, guard: Guard) {
-        self.hosts.entry(host, Paths::default).guards.push(guard);
-    }
-
-    pub(crate) fn add(&mut self, host: &Pattern, path: Path, route: Route) {
-        self.hosts.entry(host, Paths::default).add(path, route);
-    }
-
-    pub(crate) fn add_default(&mut self, host: &Pattern, route: Route) {
-        self.rest.entry(host, Paths::default).add(Path::Prefix(String::new()), route);
-    }
-
-    fn forget(&mut self, host: &Pattern, age: &Precedence) {
-        self.hosts.take(host, |paths| paths.forget(age));
-        self.rest.take(host, |paths| paths.forget(age));
-    }
-}
-
 /// Builds a [`Table`].
 #[derive(Default)]
 pub(crate) struct Builder {
@@ -273,20 +80,36 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn plain(&mut self, port: u16) -> &mut Routes {
-        self.table.plain.entry(port).or_default()
+    /// Opens a port for HTTP.
+    pub(crate) fn plain(&mut self, port: impl Into<Port>) -> &mut Routes {
+        self.table.plain.entry(port.into()).or_default()
     }
 
-    pub(crate) fn secure(&mut self, port: u16) -> &mut TlsRoutes {
-        self.table.secure.entry(port).or_default()
+    /// Opens a port for TLS, but not yet for HTTPS.
+    pub(crate) fn tls(&mut self, port: impl Into<Port>) -> &mut TlsRoutes {
+        self.table.secure.entry(port.into()).or_default()
     }
 
-    pub(crate) fn certificate(&mut self, port: u16, host: &Pattern, certificate: Certificate) {
-        let known = self.secure(port).certificates.entry(host, Vec::new);
-        if !known.contains(&certificate) {
-            let at = known.partition_point(|known| known.age <= certificate.age);
-            known.insert(at, certificate);
-        }
+    /// Opens a port for HTTPS.
+    pub(crate) fn secure(&mut self, port: impl Into<Port>) -> &mut TlsRoutes {
+        let secure = self.tls(port);
+        secure.has_https = true;
+        secure
+    }
+
+    pub(crate) fn certificate(&mut self, port: impl Into<Port>, host: &Pattern, certificate: Certificate) {
+        self.secure(port).add_certificate(host, certificate);
+    }
+
+    pub(crate) fn stream(
+        &mut self,
+        port: impl Into<Port>,
+        host: &Pattern,
+        age: Precedence,
+        of_ingress: bool,
+        stream: TlsStream,
+    ) {
+        self.tls(port).add_stream(host, age, of_ingress, stream);
     }
 
     pub(crate) fn backend(&mut self, backend: Backend) -> usize {
@@ -306,13 +129,7 @@ impl Builder {
     /// Removes the rules that an Ingress has for a host.
     pub(crate) fn forget(&mut self, host: &Pattern, age: &Precedence) {
         self.table.plain.values_mut().for_each(|routes| routes.forget(host, age));
-        for secure in self.table.secure.values_mut() {
-            secure.routes.forget(host, age);
-            secure.certificates.take(host, |all| {
-                all.retain(|certificate| !(certificate.of_ingress && certificate.age == *age));
-                all.is_empty()
-            });
-        }
+        self.table.secure.values_mut().for_each(|secure| secure.forget(host, age));
     }
 }
 
@@ -320,8 +137,6 @@ impl Builder {
 impl Table {
     /// The number of shards of non-TLS hosts that an update copied.
     pub(crate) fn copied(&self, before: &Self) -> usize {
-        let hosts =
-            |table: &Self| table.plain.values().map(|routes| routes.hosts.exact.clone()).collect::<Vec<_>>();
-        hosts(self).iter().zip(hosts(before)).map(|(now, before)| now.copied(&before)).sum()
+        self.plain.values().zip(before.plain.values()).map(|(now, before)| now.copied(before)).sum()
     }
 }

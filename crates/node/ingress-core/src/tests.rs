@@ -58,7 +58,12 @@ impl Objects {
             http_routes: all("HTTPRoute"),
             grpc_routes: all("GRPCRoute"),
             grants: all("ReferenceGrant"),
-            addresses: [80, 443].map(|port| (port, vec!["192.0.2.1".to_owned()])).into(),
+            tls_routes: all("TLSRoute"),
+            tcp_routes: all("TCPRoute"),
+            udp_routes: all("UDPRoute"),
+            listener_sets: all("ListenerSet"),
+            backend_tls_policies: all("BackendTLSPolicy"),
+            addresses: [80, 443].map(|port| (Socket::tcp(port), vec!["192.0.2.1".to_owned()])).into(),
         }
     }
 
@@ -103,7 +108,7 @@ fn went(table: &Table, request: &str) -> String {
         headers.append(name.parse::<http::HeaderName>().unwrap(), value.parse().unwrap());
     }
     let head = Head { host, path, query, method: &method, headers: &headers };
-    let found = table.plain.get(&80).map(|routes| routes.find(&head)).unwrap_or_default();
+    let found = table.plain.get(&80.into()).map(|routes| routes.find(&head)).unwrap_or_default();
     let source = headers.get("from").and_then(|from| from.to_str().ok()?.parse().ok());
     for access in &found.restrictions {
         match access.check(source) {
@@ -222,7 +227,7 @@ fn tls_of_an_ingress() {
     objects.add("Ingress", "secure", json!({"tls": tls, "rules": rules(&["Prefix d.com/ s"])}));
     let (table, statuses) = objects.evaluate();
     let names = |host: &str| {
-        let found = table.secure[&443].certificates(host);
+        let found = table.secure[&443.into()].certificates(host);
         found.map(|(_, name)| name.as_str()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(["b.com", "x.c.com", "d.com", "a.com"].map(names), ["one", "one", "two", ""]);
@@ -247,7 +252,7 @@ fn the_oldest_certificate_of_a_host_comes_first() {
     // Informers list objects by namespace and name.
     objects.0.sort_by_key(|(_, meta, _)| (meta.namespace.clone(), meta.name.clone()));
     let (table, _) = objects.evaluate();
-    let found = table.secure[&443].certificates("a.com");
+    let found = table.secure[&443.into()].certificates("a.com");
     let found: Vec<_> = found.map(|(namespace, name)| format!("{namespace}/{name}")).collect();
     assert_eq!(found, ["z/first", "y/second", "b/third", "a/fourth"]);
 }

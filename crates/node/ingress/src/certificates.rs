@@ -96,7 +96,7 @@ impl std::fmt::Debug for Resolver {
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let routing = self.proxy.routing();
-        let secure = routing.table.secure.get(&self.port)?;
+        let secure = routing.table.secure.get(&self.port.into())?;
         let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
         let mut keys = routing.keys.iter().flat_map(|keys| {
             secure.certificates(&name).filter_map(|(namespace, name)| keys.get(namespace, name))

@@ -207,7 +207,7 @@ impl Controller {
         let Outcome { table, draft, statuses, warnings } = outcome;
         self.sources.follow_passwords(&table.auth_secrets);
         let balancers = self.upstreams.set(table.backends.from(0), |key| self.sources.known(key));
-        let ports: BTreeSet<u16> = table.plain.keys().chain(table.secure.keys()).copied().collect();
+        let ports: BTreeSet<u16> = table.sockets().iter().map(|socket| socket.port.number).collect();
         let keys = self.sources.keys().cloned();
         self.proxy.serve(Routing { table, balancers: balancers.clone(), keys });
         let all_listen = self.listen(&ports).await;
@@ -250,8 +250,11 @@ impl Controller {
         Ok(())
     }
 
-    fn addresses(&self) -> BTreeMap<u16, Vec<String>> {
-        self.open.keys().map(|port| (*port, self.sources.addresses(*port))).collect()
+    fn addresses(&self) -> BTreeMap<isopod_ingress_core::Socket, Vec<String>> {
+        self.open
+            .keys()
+            .map(|port| (isopod_ingress_core::Socket::tcp(*port), self.sources.addresses(*port)))
+            .collect()
     }
 
     /// Evaluates all objects. Returns the outcome and the Ingresses it is based on, or `None` until the informers have
@@ -344,6 +347,7 @@ impl Controller {
             Kind::Gateway => self.sources.gateway_kind(1),
             Kind::HttpRoute => self.sources.gateway_kind(2),
             Kind::GrpcRoute => self.sources.gateway_kind(3),
+            _ => None,
         };
         let Some((resource, objects)) = kind else { return Ok(()) };
         let Some(object) = objects.store().find(&status.namespace, &status.name) else { return Ok(()) };

@@ -122,7 +122,7 @@ fn set_options(stream: &TcpStream) -> nix::Result<()> {
 /// Whether the client uses TLS. `None` if the port is not served or the client sends nothing.
 async fn speaks_tls(proxy: &Proxy, stream: &TcpStream, port: u16) -> Option<bool> {
     let table = &proxy.routing().table;
-    match (table.plain.contains_key(&port), table.secure.contains_key(&port)) {
+    match (table.plain.contains_key(&port.into()), table.secure.contains_key(&port.into())) {
         (true, false) => Some(false),
         (false, true) => Some(true),
         (false, false) => None,

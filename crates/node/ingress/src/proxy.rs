@@ -317,8 +317,8 @@ fn choose<'t>(
     }
     let head = Head { host: &host, path, query: uri.query(), method: request.method(), headers };
     let routes = match client.secure {
-        true => table.secure.get(&client.to_port).map(|secure| &secure.routes),
-        false => table.plain.get(&client.to_port),
+        true => table.secure.get(&client.to_port.into()).map(|secure| &secure.routes),
+        false => table.plain.get(&client.to_port.into()),
     };
     let found = routes.ok_or(NO_RULE)?.find(&head);
     let mut logins = Vec::new();

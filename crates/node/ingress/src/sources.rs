@@ -398,7 +398,10 @@ impl Objects {
         self.ingresses.iter().map(|ingress| (ObjectKey::of(&**ingress), ingress.clone())).collect()
     }
 
-    pub(crate) fn world(&self, addresses: BTreeMap<u16, Vec<String>>) -> ClusterObjects<'_> {
+    pub(crate) fn world(
+        &self,
+        addresses: BTreeMap<isopod_ingress_core::Socket, Vec<String>>,
+    ) -> ClusterObjects<'_> {
         let [gateway_classes, gateways, http_routes, grpc_routes, grants] = &self.gateway;
         ClusterObjects {
             ingress_classes: items(&self.classes),
@@ -409,6 +412,7 @@ impl Objects {
             grpc_routes: items(grpc_routes),
             grants: items(grants),
             addresses,
+            ..ClusterObjects::default()
         }
     }
 }

@@ -7,7 +7,9 @@ use crate::access::Access;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
 use crate::item::{Item, Kind, Precedence, list, port, text};
-use crate::table::{Builder, Certificate, Routes, Secret};
+use crate::routes::Routes;
+use crate::table::Builder;
+use crate::tls::{Certificate, Secret};
 use crate::{ClusterObjects, Lookup};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -169,7 +171,7 @@ impl<'a> Listener<'a> {
     /// Keeps the less specific listeners of an open port from serving a hostname that asks for client certificates.
     pub(super) fn guard(&self, owner: Precedence, table: &mut Builder) {
         let is_restricted = self.checks_clients && self.is_secure() && self.host != Pattern::Any;
-        if let Some(secure) = table.table.secure.get_mut(&self.port).filter(|_| is_restricted) {
+        if let Some(secure) = table.table.secure.get_mut(&self.port.into()).filter(|_| is_restricted) {
             let (coverage, access) = (Coverage::all(Rank::Host), Arc::new(Access::Denied));
             let guard = Guard { coverage, conditions: Arc::default(), owner, of_ingress: false, access };
             secure.routes.add_guard(&self.host, guard);

@@ -3,7 +3,7 @@
 use crate::error::RuleError;
 use crate::item::{Kind, list, text};
 use crate::matching::{Conditions, Text, regex};
-use crate::table::Path;
+use crate::routes::Path;
 use http::{HeaderName, Method};
 use serde_json::Value;
 

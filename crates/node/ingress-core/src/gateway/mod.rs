@@ -93,7 +93,7 @@ impl<'a> Gateway<'a> {
         let valid = self.listeners.iter().filter(|listener| listener.served).count();
         let ports: BTreeSet<u16> =
             self.listeners.iter().filter(|listener| listener.served).map(|listener| listener.port).collect();
-        let at = |port: &u16| world.addresses.get(port).map_or(&[][..], Vec::as_slice);
+        let at = |port: &u16| world.addresses.get(&crate::Socket::tcp(*port)).map_or(&[][..], Vec::as_slice);
         let addresses: BTreeSet<&String> = ports.iter().flat_map(at).collect();
         let without = ports.iter().find(|port| at(port).is_empty());
         let accepted = match &self.refused {

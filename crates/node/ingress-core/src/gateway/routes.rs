@@ -14,8 +14,9 @@ use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
 use crate::item::{Item, Kind, list, port, text};
 use crate::matching::Conditions;
+use crate::routes::{Path, Route, Routes};
 use crate::rule::{Action, Rule, Split, Target};
-use crate::table::{Backend, Builder, Path, PortName, Route, Routes};
+use crate::table::{Backend, Builder, PortName};
 use crate::{ClusterObjects, Lookup, Status};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -312,10 +313,8 @@ impl RouteAttacher<'_, '_> {
             return refuse("UnsupportedProtocol", &format!("{protocol} to a backend is not supported"));
         }
         Ok(self.table.backend(Backend {
-            namespace: namespace.to_owned(),
-            service: name.to_owned(),
-            port: port.clone(),
             http2: kind == Kind::GrpcRoute,
+            ..Backend::new(namespace, name, port.clone())
         }))
     }
 }

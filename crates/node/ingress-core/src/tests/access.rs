@@ -236,7 +236,7 @@ fn a_listener_that_checks_client_certificates_does_not_fall_through() {
     let (table, headers) = (objects.outcome().table, HeaderMap::new());
     let is_denied = |host| {
         let head = Head { host, path: "/", query: None, method: &Method::GET, headers: &headers };
-        !table.secure[&443].routes.find(&head).restrictions.is_empty()
+        !table.secure[&443.into()].routes.find(&head).restrictions.is_empty()
     };
     assert_eq!(["a.com", "b.com"].map(is_denied), [true, false]);
 }

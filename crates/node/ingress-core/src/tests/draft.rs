@@ -70,8 +70,8 @@ fn a_change_of_one_ingress_is_as_if_all_were_read() {
             assert_eq!(went(&table, &request), went(&want.table, &request), "{at} {request}");
         }
         for host in ["a.com", "b.com", "c.com", "d.com", "net"] {
-            let [got, want] =
-                [&table, &want.table].map(|table| table.secure[&443].certificates(host).collect::<Vec<_>>());
+            let [got, want] = [&table, &want.table]
+                .map(|table| table.secure[&443.into()].certificates(host).collect::<Vec<_>>());
             assert_eq!(got, want, "{at} {host}");
         }
     }

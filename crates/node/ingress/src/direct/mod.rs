@@ -122,8 +122,8 @@ impl Session<'_> {
                 let routing = self.proxy.routing.load();
                 let table = &routing.table;
                 let routes = match self.secure {
-                    true => table.secure.get(&self.to_port).map(|secure| &secure.routes),
-                    false => table.plain.get(&self.to_port),
+                    true => table.secure.get(&self.to_port.into()).map(|secure| &secure.routes),
+                    false => table.plain.get(&self.to_port.into()),
                 };
                 let Some(routes) = routes else { return Ok(false) };
                 parse_request(&self.input.0, &routing, routes, &self.announcement, &mut output.0)

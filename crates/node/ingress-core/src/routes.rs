@@ -1,0 +1,229 @@
+//! The HTTP routes of one port, by host, path and match conditions.
+//!
+//! Routing takes one lookup for the host and one per matched path segment, regardless of the number of rules.
+
+use crate::access::Access;
+use crate::guard::{Guard, Rank, normalize};
+use crate::hosts::{HostMap, Pattern};
+use crate::item::Precedence;
+use crate::matching::{Conditions, Head, Weight};
+use crate::rule::{Action, Rule};
+use regex_automata::meta::Regex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The path match of a rule.
+#[derive(Debug, Clone)]
+pub(crate) enum Path {
+    Exact(String),
+    /// Whole segments.
+    Prefix(String),
+    Like(Arc<Regex>),
+}
+
+/// The precedence among rules that match equally well.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Order(Weight, Precedence, usize);
+
+/// One match of a rule.
+#[derive(Debug, Clone)]
+pub struct Route {
+    conditions: Arc<Conditions>,
+    order: Order,
+    /// Whether a wildcard matches exactly one label, as in Ingresses.
+    one_label: bool,
+    /// Length of the matched path prefix, for a prefix match.
+    pub matched: usize,
+    /// What to do with a matching request.
+    pub rule: Arc<Rule>,
+}
+
+impl Route {
+    /// `number` tells the rules of one object apart.
+    pub(crate) fn new(conditions: Arc<Conditions>, age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
+        let order = Order(conditions.weight(), age, number);
+        Self { conditions, order, one_label: false, matched: 0, rule }
+    }
+
+    pub(crate) fn of_ingress(age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
+        Self { one_label: true, ..Self::new(Arc::default(), age, number, rule) }
+    }
+
+    fn is_of_ingress(&self, age: &Precedence) -> bool {
+        self.one_label && self.order.1 == *age
+    }
+}
+
+#[derive(Debug, Default, Clone)]
+struct PathRoutes {
+    exact: Vec<Route>,
+    below: Vec<Route>,
+}
+
+/// The rules of one host.
+#[derive(Debug, Default, Clone)]
+struct Paths {
+    known: HashMap<Box<str>, PathRoutes>,
+    like: Vec<(Arc<Regex>, Route)>,
+    guards: Vec<Guard>,
+    /// The most segments of any path here. Lookups ignore segments beyond that.
+    segments_max: usize,
+}
+
+/// Inserts a route in precedence order.
+fn insert(routes: &mut Vec<Route>, route: Route) {
+    let at = routes.partition_point(|known| known.order <= route.order);
+    routes.insert(at, route);
+}
+
+impl Paths {
+    fn add(&mut self, path: Path, mut route: Route) {
+        let (path, exact) = match path {
+            Path::Like(regex) => {
+                let at = self.like.partition_point(|(_, known)| known.order <= route.order);
+                return self.like.insert(at, (regex, route));
+            }
+            Path::Exact(path) => (path, true),
+            Path::Prefix(path) => (path.trim_end_matches('/').to_owned(), false),
+        };
+        self.segments_max = self.segments_max.max(path.matches('/').count());
+        let at = self.known.entry(path.as_str().into()).or_default();
+        if exact {
+            insert(&mut at.exact, route);
+        } else {
+            route.matched = path.len();
+            insert(&mut at.below, route);
+        }
+    }
+
+    /// Removes the rules of an Ingress. Returns whether no rules remain.
+    fn forget(&mut self, age: &Precedence) -> bool {
+        self.known.retain(|_, at| {
+            at.exact.retain(|route| !route.is_of_ingress(age));
+            at.below.retain(|route| !route.is_of_ingress(age));
+            !at.exact.is_empty() || !at.below.is_empty()
+        });
+        self.guards.retain(|guard| !(guard.of_ingress && guard.owner == *age));
+        self.known.is_empty() && self.like.is_empty() && self.guards.is_empty()
+    }
+
+    fn find(&self, head: &Head<'_>, several_labels: bool) -> Option<(&Route, Rank)> {
+        let fits = |route: &&Route| !(route.one_label && several_labels) && route.conditions.hold(head);
+        if let Some(route) = self.known.get(head.path).and_then(|at| at.exact.iter().find(fits)) {
+            return Some((route, Rank::Exact));
+        }
+        let like = self.like.iter().filter(|(regex, _)| regex.is_match(head.path)).map(|(_, route)| route);
+        if let Some(route) = like.into_iter().find(fits) {
+            return Some((route, Rank::Regex));
+        }
+        let end = head.path.match_indices('/').nth(self.segments_max).map_or(head.path.len(), |(at, _)| at);
+        let mut path = head.path[..end].trim_end_matches('/');
+        loop {
+            if let Some(route) = self.known.get(path).and_then(|at| at.below.iter().find(fits)) {
+                return Some((route, Rank::Prefix(route.matched)));
+            }
+            path = &path[..path.rfind('/')?];
+        }
+    }
+
+    /// The restrictions of the guards that apply to a request, given the rule of this host that takes it.
+    fn guarding(
+        &self,
+        head: &Head<'_>,
+        several_labels: bool,
+        taken: Option<(&Route, Rank)>,
+    ) -> Vec<&Arc<Access>> {
+        if self.guards.is_empty() {
+            return Vec::new();
+        }
+        let normalized = normalize(head.path);
+        let applies = |guard: &&Guard| {
+            !(guard.of_ingress && several_labels)
+                && taken.is_none_or(|(route, rank)| guard.overrides(rank, route.order.0, &route.order.1))
+                && guard.covers(head, &normalized)
+        };
+        self.guards.iter().filter(applies).map(|guard| &guard.access).collect()
+    }
+}
+
+/// The result of routing a request.
+#[derive(Debug, Default)]
+pub struct RouteLookup<'a> {
+    /// The matching route.
+    pub route: Option<&'a Route>,
+    /// The client has to pass all of these first.
+    pub restrictions: Vec<&'a Arc<Access>>,
+}
+
+/// The rules of one port.
+#[derive(Debug, Default, Clone)]
+pub struct Routes {
+    hosts: HostMap<Paths>,
+    /// Default backends, for requests that match no rule of any host.
+    rest: HostMap<Paths>,
+    /// The listeners of a dedicated Gateway. Only the most specific one for a host sees its requests.
+    listeners: Option<Box<HostMap<Routes>>>,
+}
+
+impl Routes {
+    /// The route that a request takes, and the restrictions on it.
+    #[must_use]
+    pub fn find(&self, head: &Head<'_>) -> RouteLookup<'_> {
+        if let Some(listener) = self.listener(head.host) {
+            return listener.find(head);
+        }
+        let mut found = RouteLookup::default();
+        for (paths, several_labels) in self.hosts.of(head.host).chain(self.rest.of(head.host)) {
+            let taken = paths.find(head, several_labels);
+            found.restrictions.extend(paths.guarding(head, several_labels, taken));
+            let Some((route, _)) = taken else { continue };
+            found.route = Some(route);
+            if matches!(route.rule.action, Action::Forward(_)) {
+                found.restrictions.extend(&route.rule.access);
+                found.restrictions.dedup_by(|one, other| Arc::ptr_eq(one, other));
+            } else {
+                // No backend is reached, and a redirect to HTTPS has to come before the password prompt.
+                found.restrictions.clear();
+            }
+            break;
+        }
+        found
+    }
+
+    pub(crate) fn has_listeners(&self) -> bool {
+        self.listeners.is_some()
+    }
+
+    /// The routes of the isolated listener that takes a host.
+    pub(crate) fn listener(&self, host: &str) -> Option<&Self> {
+        self.listeners.as_ref()?.of(host).next().map(|(routes, _)| routes)
+    }
+
+    /// Adds a listener whose hosts no other listener serves.
+    pub(crate) fn isolate(&mut self, host: &Pattern) -> &mut Self {
+        self.listeners.get_or_insert_default().entry(host, Self::default)
+    }
+
+    /// The number of shards of hosts that an update copied.
+    #[cfg(test)]
+    pub(crate) fn copied(&self, before: &Self) -> usize {
+        self.hosts.exact.copied(&before.hosts.exact)
+    }
+
+    pub(crate) fn add_guard(&mut self, host: &Pattern, guard: Guard) {
+        self.hosts.entry(host, Paths::default).guards.push(guard);
+    }
+
+    pub(crate) fn add(&mut self, host: &Pattern, path: Path, route: Route) {
+        self.hosts.entry(host, Paths::default).add(path, route);
+    }
+
+    pub(crate) fn add_default(&mut self, host: &Pattern, route: Route) {
+        self.rest.entry(host, Paths::default).add(Path::Prefix(String::new()), route);
+    }
+
+    pub(crate) fn forget(&mut self, host: &Pattern, age: &Precedence) {
+        self.hosts.take(host, |paths| paths.forget(age));
+        self.rest.take(host, |paths| paths.forget(age));
+    }
+}

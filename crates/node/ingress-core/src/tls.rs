@@ -1,0 +1,220 @@
+//! TLS settings: what a port does with a server name, and how clients and backends are verified.
+
+use crate::access::Access;
+use crate::hosts::{HostMap, Pattern};
+use crate::item::Precedence;
+use crate::routes::Routes;
+use crate::rule::Split;
+use std::sync::Arc;
+
+/// A Secret, by namespace and name.
+pub type Secret = (String, String);
+
+/// CA certificates in PEM.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct CaBundle(pub Arc<str>);
+
+/// The kinds of objects whose key `ca.crt` can hold a [`CaBundle`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum CaKind {
+    /// A ConfigMap.
+    ConfigMap,
+    /// A Secret.
+    Secret,
+}
+
+/// How to connect to a backend with TLS.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct BackendTls {
+    /// The name to send as SNI, which the certificate must have unless there are `subject_alt_names`.
+    pub server_name: Option<String>,
+    /// Who may have signed the certificate.
+    pub trust: Trust,
+    /// If there are any, the certificate must have one of them.
+    pub subject_alt_names: Vec<SubjectAltName>,
+    /// The certificate to present to the backend.
+    pub client_certificate: Option<Secret>,
+}
+
+/// The CAs that are trusted for a backend.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Trust {
+    /// Any certificate is accepted.
+    Unverified,
+    /// The host's CAs.
+    System,
+    /// These CAs.
+    Bundle(CaBundle),
+}
+
+/// A subject alternative name of a certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum SubjectAltName {
+    /// A DNS name.
+    Dns(String),
+    /// A URI, such as a SPIFFE ID.
+    Uri(String),
+}
+
+/// The validation of client certificates.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ClientValidation {
+    /// Who may have signed them.
+    pub ca: CaBundle,
+    /// Whether a client without a valid certificate is refused.
+    pub required: bool,
+}
+
+/// Who ends the TLS of a [`TlsStream`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TlsMode {
+    /// The backend.
+    Passthrough,
+    /// The proxy.
+    Terminate,
+}
+
+/// TLS connections that are forwarded as byte streams, not as HTTP.
+#[derive(Debug, Clone)]
+pub struct TlsStream {
+    /// Who ends the TLS.
+    pub mode: TlsMode,
+    /// The backends.
+    pub split: Arc<Split>,
+    /// Who may connect; `None`: everybody.
+    pub access: Option<Arc<Access>>,
+}
+
+/// A certificate and the object that references it.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Certificate {
+    pub(crate) age: Precedence,
+    pub(crate) of_ingress: bool,
+    pub(crate) secret: Secret,
+}
+
+/// A stream and the object that defines it.
+#[derive(Debug, Clone)]
+struct OwnedStream {
+    age: Precedence,
+    of_ingress: bool,
+    stream: TlsStream,
+}
+
+/// What objects ask for one server name or wildcard. Each list has the oldest object first.
+#[derive(Debug, Default, Clone)]
+struct ServerName {
+    https_certificates: Vec<Certificate>,
+    stream_certificates: Vec<Certificate>,
+    streams: Vec<OwnedStream>,
+}
+
+fn insert(known: &mut Vec<Certificate>, certificate: Certificate) {
+    if !known.contains(&certificate) {
+        known.insert(known.partition_point(|known| known.age <= certificate.age), certificate);
+    }
+}
+
+/// What a port serves with TLS.
+#[derive(Debug, Default, Clone)]
+pub struct TlsRoutes {
+    /// Where HTTPS requests go.
+    pub routes: Routes,
+    names: HostMap<ServerName>,
+    streams: usize,
+    /// Whether an Ingress or an HTTPS listener uses the port.
+    pub(crate) has_https: bool,
+    pub(crate) client_validation: Option<ClientValidation>,
+}
+
+impl TlsRoutes {
+    /// The certificates for a server name, oldest object first, so that a newer object cannot displace another's.
+    pub fn certificates(&self, server_name: &str) -> impl Iterator<Item = &Secret> {
+        let is_stream = self.stream(server_name).is_some();
+        let names = self.names.of(server_name);
+        names
+            .flat_map(
+                move |(name, _)| if is_stream { &name.stream_certificates } else { &name.https_certificates },
+            )
+            .map(|certificate| &certificate.secret)
+    }
+
+    /// The stream that takes a server name; `None` if HTTPS does. The most specific name wins, then the oldest object.
+    #[must_use]
+    pub fn stream(&self, server_name: &str) -> Option<&TlsStream> {
+        if !self.has_streams() {
+            return None;
+        }
+        let mut names = self.names.of(server_name).map(|(name, _)| name);
+        let name = names.find(|name| !name.streams.is_empty() || !name.https_certificates.is_empty())?;
+        let oldest = name.streams.first()?;
+        name.https_certificates.first().is_none_or(|https| oldest.age <= https.age).then_some(&oldest.stream)
+    }
+
+    /// Whether the server name can decide anything but the certificate.
+    #[must_use]
+    pub fn has_streams(&self) -> bool {
+        self.streams > 0 || !self.has_https
+    }
+
+    /// Whether anything takes connections for a server name.
+    #[must_use]
+    pub fn serves(&self, server_name: &str) -> bool {
+        self.has_https || self.stream(server_name).is_some()
+    }
+
+    /// The validation of the certificates of HTTPS clients.
+    #[must_use]
+    pub fn client_validation(&self) -> Option<&ClientValidation> {
+        self.client_validation.as_ref()
+    }
+
+    /// Whether a request can be [misdirected](Self::is_misdirected).
+    #[must_use]
+    pub fn checks_sni(&self) -> bool {
+        self.routes.has_listeners()
+    }
+
+    /// Whether a request's host belongs to another listener than the server name of its connection.
+    #[must_use]
+    pub fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
+        let listener = |name| self.routes.listener(name).map(std::ptr::from_ref);
+        listener(host).is_some_and(|wanted| listener(server_name) != Some(wanted))
+    }
+
+    pub(crate) fn add_certificate(&mut self, host: &Pattern, certificate: Certificate) {
+        insert(&mut self.names.entry(host, ServerName::default).https_certificates, certificate);
+    }
+
+    pub(crate) fn add_stream_certificate(&mut self, host: &Pattern, certificate: Certificate) {
+        insert(&mut self.names.entry(host, ServerName::default).stream_certificates, certificate);
+    }
+
+    pub(crate) fn add_stream(
+        &mut self,
+        host: &Pattern,
+        age: Precedence,
+        of_ingress: bool,
+        stream: TlsStream,
+    ) {
+        let known = &mut self.names.entry(host, ServerName::default).streams;
+        known
+            .insert(known.partition_point(|known| known.age <= age), OwnedStream { age, of_ingress, stream });
+        self.streams += 1;
+    }
+
+    /// Removes what an Ingress has for a host.
+    pub(crate) fn forget(&mut self, host: &Pattern, age: &Precedence) {
+        self.routes.forget(host, age);
+        self.names.take(host, |name| {
+            let before = name.streams.len();
+            name.streams.retain(|stream| !(stream.of_ingress && stream.age == *age));
+            self.streams -= before - name.streams.len();
+            name.https_certificates
+                .retain(|certificate| !(certificate.of_ingress && certificate.age == *age));
+            name.streams.is_empty()
+                && name.https_certificates.is_empty()
+                && name.stream_certificates.is_empty()
+        });
+    }
+}
