@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::{FileExt, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 use sha2::{Digest, Sha256};
@@ -12,7 +12,7 @@ use super::index::{LayerRecord, hex, remove_tree};
 use super::lower::LowerLayers;
 use super::unpack::unpack;
 use super::zstd::Frames;
-use super::{ImageConfig, ImageRecord, ImageStore};
+use super::{ImageConfig, ImageRecord, ImageStore, Usage};
 use crate::error::{Context, Error};
 
 /// A reader that computes the digest of what it reads.
@@ -99,6 +99,15 @@ impl ImageStore {
         diff_id: &str,
         blob: impl Read,
     ) -> Result<(), Error> {
+        self.install_layer_by(chain_ids, |dir, lower| unpack_verified(dir, diff_id, blob, lower))
+    }
+
+    /// Like [`install_layer`](Self::install_layer), where `fill` writes the layer into an empty directory.
+    pub(super) fn install_layer_by(
+        &self,
+        chain_ids: &[String],
+        fill: impl FnOnce(&Path, LowerLayers) -> Result<Usage, Error>,
+    ) -> Result<(), Error> {
         let [below @ .., chain_id] = chain_ids else { return Err(Error::invalid("a layer has no chain id")) };
         if self.has_layer(chain_id)? {
             return Ok(());
@@ -106,7 +115,7 @@ impl ImageStore {
         let lower = self.merged(&self.layer_numbers(below)?, self.format()?);
         let format = lower.format;
         let (number, dir) = self.new_layer_dir()?;
-        let outcome = self.fill_layer(&dir, diff_id, blob, lower);
+        let outcome = fill(&dir, lower).and_then(|usage| sync(&dir).map(|()| usage));
         let usage = match outcome {
             Ok(usage) => usage,
             Err(e) => {
@@ -147,25 +156,6 @@ impl ImageStore {
         Ok((number, dir))
     }
 
-    fn fill_layer(
-        &self,
-        dir: &std::path::Path,
-        diff_id: &str,
-        blob: impl Read,
-        lower: LowerLayers,
-    ) -> Result<super::Usage, Error> {
-        let mut content = DigestReader::new(decompress(blob)?);
-        let usage = unpack(&mut content, dir, lower)?;
-        let digest = content.finish().what(|| "read layer".to_owned())?;
-        if digest != diff_id {
-            return Err(Error::Invalid(format!("layer content has digest {digest}, expected {diff_id}")));
-        }
-        // The index must never refer to a layer whose files could be lost in a power failure.
-        let root = std::fs::File::open(dir).what(|| format!("open {}", dir.display()))?;
-        nix::unistd::syncfs(&root).what(|| format!("sync {}", dir.display()))?;
-        Ok(usage)
-    }
-
     /// Adds an image whose layers are installed to the index.
     pub(crate) fn install_image(
         &self,
@@ -192,4 +182,20 @@ impl ImageStore {
             Ok(record)
         })
     }
+}
+
+fn unpack_verified(dir: &Path, diff_id: &str, blob: impl Read, lower: LowerLayers) -> Result<Usage, Error> {
+    let mut content = DigestReader::new(decompress(blob)?);
+    let usage = unpack(&mut content, dir, lower)?;
+    let digest = content.finish().what(|| "read layer".to_owned())?;
+    if digest != diff_id {
+        return Err(Error::Invalid(format!("layer content has digest {digest}, expected {diff_id}")));
+    }
+    Ok(usage)
+}
+
+/// The index must never refer to a layer whose files could be lost in a power failure.
+fn sync(dir: &Path) -> Result<(), Error> {
+    let root = File::open(dir).what(|| format!("open {}", dir.display()))?;
+    nix::unistd::syncfs(&root).what(|| format!("sync {}", dir.display()))
 }

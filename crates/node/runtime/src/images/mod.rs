@@ -11,6 +11,7 @@
 
 mod archive;
 mod config;
+mod content;
 mod index;
 mod keyed_locks;
 mod layers;
@@ -30,6 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use config::ImageConfig;
+pub use content::{ContentStore, StoredImage};
 use index::Index;
 pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
