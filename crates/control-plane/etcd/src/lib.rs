@@ -13,7 +13,7 @@
 //! The state is kept in memory, in purpose-built structures. An embedded database would add a second log and a second
 //! cache for data that must be in memory anyway to be served quickly.
 
-mod bbolt;
+pub mod bbolt;
 mod bootstrap;
 mod checkpoint;
 mod config;

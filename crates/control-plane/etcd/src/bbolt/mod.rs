@@ -1,4 +1,4 @@
-//! Reads and writes whole bbolt files, the format of etcd's backend.
+//! Reads and writes whole bbolt files, the format of etcd's backend and of containerd's metadata.
 //!
 //! A file consists of fixed-size pages. The first two are meta pages that point to the root; the newer intact one is
 //! used. Buckets are B+trees: branch pages point to leaves, leaves hold sorted keys and values, and a value may itself
@@ -9,7 +9,7 @@
 mod read;
 mod write;
 
-pub(crate) use read::{Bucket, Database};
+pub use read::{Bucket, Database};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use write::seal;
 pub(crate) use write::{Entries, Layout};
@@ -39,13 +39,18 @@ const IS_BUCKET: u32 = 0x01;
 
 /// Why a file cannot be read.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BboltError {
+pub enum BboltError {
     /// Neither meta page is intact.
     #[error("not a bbolt file, or both meta pages are corrupt")]
     NoMeta,
     /// A page is corrupt.
     #[error("page {page} is damaged: {reason}")]
-    Damaged { page: u64, reason: &'static str },
+    Damaged {
+        /// The page's number.
+        page: u64,
+        /// What is wrong with it.
+        reason: &'static str,
+    },
 }
 
 /// The checksum of a meta page: FNV-1a.

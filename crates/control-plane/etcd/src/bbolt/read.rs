@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 64;
 
 /// A file in memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Database<'a> {
+pub struct Database<'a> {
     bytes: &'a [u8],
     page_size: usize,
     root: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Database<'a> {
 
 /// A bucket.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Bucket<'a> {
+pub struct Bucket<'a> {
     database: Database<'a>,
     root: Root<'a>,
 }
@@ -85,7 +85,7 @@ impl<'a> Database<'a> {
     ///
     /// # Errors
     /// [`BboltError::NoMeta`].
-    pub(crate) fn open(bytes: &'a [u8]) -> Result<Database<'a>, BboltError> {
+    pub fn open(bytes: &'a [u8]) -> Result<Database<'a>, BboltError> {
         // The second meta page's offset is the page size, which is known only if the first is intact.
         let first = meta(bytes, 0);
         let sizes = PAGE_SIZES.map(|bits| 1usize << bits);
@@ -119,21 +119,8 @@ impl<'a> Database<'a> {
     ///
     /// # Errors
     /// [`BboltError::Damaged`].
-    pub(crate) fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'a>>, BboltError> {
-        let mut found = None;
-        self.root().walk(&mut |key, value, flags| {
-            if key == name && flags & IS_BUCKET != 0 {
-                found = Some(value);
-            }
-            Ok(())
-        })?;
-        let Some(value) = found else { return Ok(None) };
-        let root = match u64_at(value, 0) {
-            Some(0) if value.len() >= BUCKET_HEADER => Root::Inline(&value[BUCKET_HEADER..]),
-            Some(root) if root != 0 => Root::Page(root),
-            _ => return Err(BboltError::Damaged { page: self.root, reason: "truncated bucket" }),
-        };
-        Ok(Some(Bucket { database: *self, root }))
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'a>>, BboltError> {
+        self.root().bucket(name)
     }
 
     fn root(&self) -> Bucket<'a> {
@@ -188,13 +175,52 @@ impl<'a> Bucket<'a> {
     ///
     /// # Errors
     /// [`BboltError::Damaged`].
-    pub(crate) fn each(&self, visit: &mut dyn FnMut(&'a [u8], &'a [u8])) -> Result<(), BboltError> {
+    pub fn each(&self, visit: &mut dyn FnMut(&'a [u8], &'a [u8])) -> Result<(), BboltError> {
         self.walk(&mut |key, value, flags| {
             if flags & IS_BUCKET == 0 {
                 visit(key, value);
             }
             Ok(())
         })
+    }
+
+    /// The nested buckets with their names, in order.
+    ///
+    /// # Errors
+    /// [`BboltError::Damaged`].
+    pub fn buckets(&self) -> Result<Vec<(&'a [u8], Bucket<'a>)>, BboltError> {
+        let mut buckets = Vec::new();
+        self.walk(&mut |key, value, flags| {
+            if flags & IS_BUCKET != 0 {
+                buckets.push((key, self.nested(value)?));
+            }
+            Ok(())
+        })?;
+        Ok(buckets)
+    }
+
+    /// The nested bucket of a name.
+    ///
+    /// # Errors
+    /// [`BboltError::Damaged`].
+    pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'a>>, BboltError> {
+        let mut found = None;
+        self.walk(&mut |key, value, flags| {
+            if key == name && flags & IS_BUCKET != 0 {
+                found = Some(value);
+            }
+            Ok(())
+        })?;
+        found.map(|value| self.nested(value)).transpose()
+    }
+
+    fn nested(&self, value: &'a [u8]) -> Result<Bucket<'a>, BboltError> {
+        let root = match u64_at(value, 0) {
+            Some(0) if value.len() >= BUCKET_HEADER => Root::Inline(&value[BUCKET_HEADER..]),
+            Some(root) if root != 0 => Root::Page(root),
+            _ => return Err(BboltError::Damaged { page: self.database.root, reason: "truncated bucket" }),
+        };
+        Ok(Bucket { database: self.database, root })
     }
 
     fn walk(
