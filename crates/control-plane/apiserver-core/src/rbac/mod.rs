@@ -7,13 +7,15 @@
 //! - [`aggregate`]: ClusterRole aggregation;
 //! - [`bootstrap`]: the default roles and bindings, and their reconciliation;
 //! - [`claim_status`]: the additional permissions for the status of a ResourceClaim;
-//! - [`node`]: the Node authorizer, with the [`references`] that it follows.
+//! - [`node`]: the Node authorizer, with the [`references`] that it follows;
+//! - [`ingress_node`]: what it adds for the nodes that serve Ingresses.
 
 pub mod aggregate;
 pub mod bootstrap;
 pub mod claim_status;
 pub mod escalation;
 pub mod index;
+pub mod ingress_node;
 pub mod node;
 pub mod references;
 pub mod rule;

@@ -6,6 +6,7 @@
 pub(crate) mod attributes;
 mod conditions;
 mod configured;
+mod ingress_node;
 mod masters;
 mod node;
 mod rbac;

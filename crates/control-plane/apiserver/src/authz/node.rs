@@ -16,6 +16,7 @@ use isopod_apiserver_core::rbac::references::{
 use isopod_apiserver_core::rbac::{Request, Rule, bootstrap};
 use isopod_apiserver_core::verb::Verb;
 
+use super::ingress_node::IngressNodes;
 use super::rbac::request;
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
 use crate::objects::{Candidates, Search};
@@ -25,11 +26,12 @@ use crate::tunnel;
 pub(super) struct Node {
     objects: Arc<dyn Objects>,
     rules: Vec<Rule>,
+    ingress_nodes: IngressNodes,
 }
 
 impl Node {
     pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
-        Self { objects, rules: bootstrap::rules_of("system:node") }
+        Self { objects, rules: bootstrap::rules_of("system:node"), ingress_nodes: IngressNodes::new() }
     }
 
     async fn is_related(
@@ -113,13 +115,18 @@ impl Authorizer for Node {
             return Decision::Allow("a node has a tunnel to its own kubelet alone".to_owned());
         }
         let request = request(attributes);
-        let relation = match required_relation(&self.rules, node, &request) {
-            Ok(relation) => relation,
-            Err(denial) => return Decision::NoOpinion(denial.to_string()),
+        let relation = required_relation(&self.rules, node, &request);
+        let reason = match &relation {
+            Ok(relation) => match self.is_related(node, *relation, &request).await {
+                Ok(true) => return Decision::Allow(String::new()),
+                Ok(false) => NodeDenial::Unrelated(node.to_owned()).to_string(),
+                Err(status) => status.message,
+            },
+            Err(denial) => denial.to_string(),
         };
-        match self.is_related(node, relation, &request).await {
-            Ok(true) => Decision::Allow(String::new()),
-            Ok(false) => Decision::NoOpinion(NodeDenial::Unrelated(node.to_owned()).to_string()),
+        match self.ingress_nodes.allow(&*self.objects, node, &request, relation.ok()).await {
+            Ok(true) => Decision::Allow("the node is labelled to serve Ingresses".to_owned()),
+            Ok(false) => Decision::NoOpinion(reason),
             Err(status) => Decision::NoOpinion(status.message),
         }
     }

@@ -1,0 +1,158 @@
+//! What the Node authorizer allows an ingress node beyond upstream's rules.
+//!
+//! An administrator chooses such a node with a label that NodeRestriction forbids a kubelet to set. The node may then
+//! read what [`ROLE`] lists, and the Secrets and ConfigMaps that Ingresses and Gateway API objects name, one by one.
+//! As with pods, whoever may create such an object in a namespace decides which of its Secrets the node can read.
+
+use isopod_api::Value;
+
+use super::references::Referent;
+
+/// The role with the rules of an ingress node. Like `system:node`, it is bound to nobody.
+pub const ROLE: &str = "isopod:ingress-node";
+/// The label that chooses a node if it is `true`. The ingress controller checks the same one.
+const LABEL: &str = "node-restriction.kubernetes.io/isopod-ingress";
+/// The API group of the Gateway API.
+pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+/// The Gateway API resources that name Secrets or ConfigMaps, with their kinds.
+pub const GATEWAY_REFERRERS: [(&str, &str); 3] =
+    [("gateways", "Gateway"), ("listenersets", "ListenerSet"), ("backendtlspolicies", "BackendTLSPolicy")];
+const AUTH_SECRET: [&str; 2] =
+    ["nginx.ingress.kubernetes.io/auth-secret", "ingress.kubernetes.io/auth-secret"];
+
+/// A Secret or ConfigMap that a node asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct RequestedObject<'a> {
+    /// [`Referent::Secret`] or [`Referent::ConfigMap`].
+    pub referent: Referent,
+    /// Its namespace.
+    pub namespace: &'a str,
+    /// Its name.
+    pub name: &'a str,
+}
+
+/// Whether an administrator has chosen a Node to serve Ingresses and Gateways.
+pub fn is_chosen(node: &Value) -> bool {
+    node["metadata"]["labels"][LABEL] == "true"
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+impl RequestedObject<'_> {
+    fn kind(&self) -> &'static str {
+        if self.referent == Referent::Secret { "Secret" } else { "ConfigMap" }
+    }
+
+    /// Whether an Ingress of its namespace names it.
+    pub fn is_named_by_ingress(&self, ingress: &Value) -> bool {
+        let is_certificate = items(&ingress["spec"]["tls"]).iter().any(|tls| tls["secretName"] == self.name);
+        let mut users =
+            AUTH_SECRET.iter().filter_map(|key| ingress["metadata"]["annotations"][*key].as_str());
+        let is_it = |text: &str| match text.trim().split_once('/') {
+            Some(qualified) => qualified == (self.namespace, self.name),
+            None => text.trim() == self.name,
+        };
+        self.referent == Referent::Secret && (is_certificate || users.any(is_it))
+    }
+
+    /// Whether a Gateway, ListenerSet or BackendTLSPolicy names it. One of another namespace also needs a
+    /// [grant](Self::is_granted).
+    pub fn is_named_by(&self, object: &Value) -> bool {
+        let (spec, frontend) = (&object["spec"], &object["spec"]["tls"]["frontend"]);
+        let certificates =
+            items(&spec["listeners"]).iter().flat_map(|it| items(&it["tls"]["certificateRefs"]));
+        let per_port = items(&frontend["perPort"]).iter().map(|port| &port["tls"]);
+        let validated = per_port.chain([&frontend["default"], spec]);
+        let authorities = validated.flat_map(|it| items(&it["validation"]["caCertificateRefs"]));
+        let mut references =
+            certificates.chain(authorities).chain([&spec["tls"]["backend"]["clientCertificateRef"]]);
+        references.any(|reference| {
+            reference["name"] == self.name
+                && reference["group"].as_str().unwrap_or_default().is_empty()
+                && reference["kind"].as_str().unwrap_or("Secret") == self.kind()
+                && reference["namespace"].as_str().or(object["metadata"]["namespace"].as_str())
+                    == Some(self.namespace)
+        })
+    }
+
+    /// Whether a ReferenceGrant of its namespace lets objects of `kind` in `namespace` name it.
+    pub fn is_granted(&self, grant: &Value, kind: &str, namespace: &str) -> bool {
+        let from = |from: &Value| {
+            from["group"] == GATEWAY_GROUP && from["kind"] == kind && from["namespace"] == namespace
+        };
+        let to = |to: &Value| {
+            to["group"] == ""
+                && to["kind"] == self.kind()
+                && to["name"].as_str().is_none_or(|name| name == self.name)
+        };
+        items(&grant["spec"]["from"]).iter().any(from) && items(&grant["spec"]["to"]).iter().any(to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    fn secret(name: &str) -> RequestedObject<'_> {
+        RequestedObject { referent: Referent::Secret, namespace: "a", name }
+    }
+
+    fn config_map(name: &str) -> RequestedObject<'_> {
+        RequestedObject { referent: Referent::ConfigMap, ..secret(name) }
+    }
+
+    #[test]
+    fn a_kubelet_cannot_choose_its_node() {
+        assert!(crate::admission::is_forbidden_node_label(LABEL));
+    }
+
+    #[test]
+    fn an_ingress_names_certificates_and_users() {
+        let ingress = |users: &str| {
+            json!({"metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": users}},
+                "spec": {"tls": [{"secretName": "cert"}]}})
+        };
+        assert!(secret("cert").is_named_by_ingress(&ingress("")));
+        assert!(!config_map("cert").is_named_by_ingress(&ingress("")));
+        assert!(!secret("web").is_named_by_ingress(&ingress("")));
+        for (users, expected) in [("users", true), ("a/users", true), ("b/users", false), ("users-2", false)]
+        {
+            assert_eq!(secret("users").is_named_by_ingress(&ingress(users)), expected, "{users}");
+        }
+    }
+
+    #[test]
+    fn gateways_and_policies_name_certificates_and_cas() {
+        let ca =
+            |name: &str| json!({"validation": {"caCertificateRefs": [{"kind": "ConfigMap", "name": name}]}});
+        let gateway = json!({"metadata": {"namespace": "a"}, "spec": {
+            "listeners": [{"tls": {"certificateRefs": [{"name": "cert"}, {"name": "far", "namespace": "b"}]}}],
+            "tls": {"backend": {"clientCertificateRef": {"name": "client"}},
+                "frontend": {"default": ca("ca"), "perPort": [{"tls": ca("port-ca")}]}}}});
+        let far = RequestedObject { namespace: "b", ..secret("far") };
+        for wanted in [secret("cert"), secret("client"), far, config_map("ca"), config_map("port-ca")] {
+            assert!(wanted.is_named_by(&gateway), "{wanted:?}");
+        }
+        for wanted in
+            [secret("far"), secret("ca"), config_map("cert"), RequestedObject { name: "cert", ..far }]
+        {
+            assert!(!wanted.is_named_by(&gateway), "{wanted:?}");
+        }
+        assert!(config_map("ca").is_named_by(&json!({"metadata": {"namespace": "a"}, "spec": ca("ca")})));
+    }
+
+    #[test]
+    fn a_grant_is_for_one_kind_and_namespace() {
+        let grant = json!({"spec": {"from": [{"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": "b"}],
+            "to": [{"group": "", "kind": "Secret", "name": "cert"}, {"group": "", "kind": "ConfigMap"}]}});
+        assert!(secret("cert").is_granted(&grant, "Gateway", "b"));
+        assert!(config_map("any").is_granted(&grant, "Gateway", "b"));
+        assert!(!secret("other").is_granted(&grant, "Gateway", "b"));
+        assert!(!secret("cert").is_granted(&grant, "ListenerSet", "b"));
+        assert!(!secret("cert").is_granted(&grant, "Gateway", "c"));
+    }
+}
