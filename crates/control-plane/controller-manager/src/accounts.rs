@@ -73,7 +73,7 @@ impl Accounts {
         Accounts { manager, bare, clock, shutdown }
     }
 
-    /// A client for an account. Its first request waits for the first token.
+    /// A client for an account. Its first request creates the account if it is missing, and waits for a token.
     pub fn client(&self, name: &str) -> kube::Client {
         if name == crate::names::SELF {
             return self.manager.clone();
@@ -81,15 +81,17 @@ impl Accounts {
         let (send, receive) = watch::channel(None);
         let (manager, clock, shutdown) = (self.manager.clone(), self.clock.clone(), self.shutdown.clone());
         let (account, rejected) = (name.to_owned(), Arc::new(Notify::new()));
-        let renew = rejected.clone();
+        let (renew, used) = (rejected.clone(), CancellationToken::new());
+        let first_use = used.clone().cancelled_owned();
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = keep_token(manager, &account, &*clock, &send, &renew) => {}
+                () = async { first_use.await; keep_token(manager, &account, &*clock, &send, &renew).await } => {}
             }
         });
         let bare = self.bare.clone();
         let service = tower::service_fn(move |request| {
+            used.cancel();
             send_with_token(bare.clone(), receive.clone(), rejected.clone(), request)
         });
         kube::Client::new(service, NAMESPACE)

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use isopod_client::LeaderElectionConfig;
 use isopod_controller_manager_core::certificate::Subject;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 
 use crate::names;
 
@@ -58,8 +59,8 @@ pub fn leader_election(identity: &str) -> LeaderElectionConfig {
 pub struct Config {
     /// Controllers to run, by upstream's names or their aliases: `*` for all, `-name` to leave one out.
     pub controllers: Vec<String>,
-    /// The process runs apart from the API server (false). `*` then leaves out the bootstrap token controllers, as
-    /// upstream does.
+    /// The process runs apart from the API server (false). `*` then leaves out the bootstrap token controllers and
+    /// the load balancer, as upstream does, and limits the controllers that upstream lacks to isopod's nodes.
     pub standalone: bool,
     /// Leader election settings; `None` starts without an election.
     pub leader_elect: Option<LeaderElectionConfig>,
@@ -159,6 +160,21 @@ impl Default for Config {
     }
 }
 
+/// The nodes that a controller works for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    AllNodes,
+    /// Those with isopod's kubelet, which depend on it.
+    IsopodNodes,
+}
+
+impl Scope {
+    pub(crate) fn includes(self, node: &Node) -> bool {
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        self == Self::AllNodes || info.is_some_and(|info| info.kubelet_version.contains("+isopod"))
+    }
+}
+
 /// Why the control loops could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -206,6 +222,12 @@ impl Config {
         names::selection(&self.controllers, name)
             .unwrap_or_else(|| !is_off && self.controllers.iter().any(|entry| entry == "*"))
     }
+
+    /// The nodes for which a controller that upstream lacks does its work.
+    pub(crate) fn scope(&self, name: &str) -> Scope {
+        let is_asked_for = !self.standalone || names::selection(&self.controllers, name).is_some();
+        if is_asked_for { Scope::AllNodes } else { Scope::IsopodNodes }
+    }
 }
 
 #[cfg(test)]
@@ -230,6 +252,19 @@ mod tests {
             assert!(with(&["*"]).enables(name) && !standalone(&["*"]).enables(name));
         }
         assert!(standalone(&["*", "bootstrapsigner", "tokencleaner"]).enables("bootstrap-signer-controller"));
+        let peers = "network-policy-peers-controller";
+        let scopes =
+            [with(&["*"]), standalone(&["*"]), standalone(&["*", peers])].map(|config| config.scope(peers));
+        assert_eq!(scopes, [Scope::AllNodes, Scope::IsopodNodes, Scope::AllNodes]);
+        for (version, is_isopod) in [("v1.36.3+isopod", true), ("v1.34.3", false)] {
+            let mut node = Node::default();
+            node.status.get_or_insert_default().node_info.get_or_insert_default().kubelet_version =
+                version.to_owned();
+            assert_eq!(
+                (Scope::IsopodNodes.includes(&node), Scope::AllNodes.includes(&node)),
+                (is_isopod, true)
+            );
+        }
         assert_eq!(
             with(&["*", "-jobs"]).validate().unwrap_err().to_string(),
             r#"invalid configuration: "jobs" is not in the list of known controllers"#

@@ -66,7 +66,8 @@ const NAMES: &[&[&str]] = &[
 pub(crate) const OFF_BY_DEFAULT: &str = "selinux-warning-controller";
 
 /// The controllers that a standalone controller manager runs only if they are named.
-pub(crate) const OFF_WHEN_STANDALONE: [&str; 2] = ["bootstrap-signer-controller", "token-cleaner-controller"];
+pub(crate) const OFF_WHEN_STANDALONE: [&str; 3] =
+    ["bootstrap-signer-controller", "service-lb-controller", "token-cleaner-controller"];
 
 /// A name in `--controllers` that no controller has.
 #[derive(Debug, thiserror::Error)]

@@ -188,6 +188,17 @@ fn load_balancers(mode: &str) -> Result<()> {
     let path = "jsonpath={.status.loadBalancer.ingress}{.metadata.finalizers}";
     let left = cluster.kubectl(&["get", "service/web", "-o", path])?;
     ensure!(left.is_empty(), "{left}");
+    // Another load balancer replaces the address, as MetalLB does, and keeps the Service until it is given back.
+    let set_status = |status: &str| {
+        let patch = format!(r#"{{"status":{status}}}"#);
+        cluster.kubectl(&["patch", "service/second", "--subresource=status", "--type=merge", "-p", &patch])
+    };
+    set_status(r#"{"loadBalancer":{"ingress":[{"ip":"198.51.100.7"}]}}"#)?;
+    is_told("second", "OtherLoadBalancer", "Another load balancer")?;
+    let path = "jsonpath={.status.loadBalancer.ingress[*].ip}{.metadata.finalizers}";
+    assert_eq!(cluster.kubectl(&["get", "service/second", "-o", path])?, "198.51.100.7");
+    set_status(r#"{"conditions":null,"loadBalancer":null}"#)?;
+    has_address("second")?;
     cluster.kubectl(&["delete", "service/second", "service/greedy", "--timeout=60s"])?;
     Ok(())
 }

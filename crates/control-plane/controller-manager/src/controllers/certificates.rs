@@ -120,9 +120,11 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
     control.needs(&services);
     control.needs(&slices);
     // A CSR may arrive before its node has registered, reported its addresses, or been labelled.
-    let waiting = requests.store();
+    let (waiting, scope) = (requests.store(), context.config.scope("kubelet-serving-approving-controller"));
     control.on(&nodes, move |queue, change| {
-        let told = |node: &Node| (kubelet_serving::addresses(node), kubelet_serving::is_control_plane(node));
+        let told = |node: &Node| {
+            (kubelet_serving::addresses(node), kubelet_serving::is_control_plane(node), scope.includes(node))
+        };
         if matches!(change, Change::Updated { old, new } if told(old) == told(new)) {
             return;
         }
@@ -142,6 +144,10 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
         async move {
             let Some(request) = found else { return SyncResult::default() };
             let Ok(subject) = signer.subject(&request.spec.request.0) else { return SyncResult::default() };
+            let node = subject.common_name.strip_prefix("system:node:").and_then(|name| nodes.find("", name));
+            if node.is_some_and(|node| !scope.includes(&node)) {
+                return SyncResult::default();
+            }
             let mut hosts = context.config.api_server_hosts.clone();
             if let Some(lookup) = &context.config.api_server_lookup {
                 match lookup().await {

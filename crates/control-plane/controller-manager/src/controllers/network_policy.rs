@@ -4,10 +4,11 @@ use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::network_policy_peers::{View, is_dns, matters, reconcile};
 use isopod_controller_manager_core::plan::Plan;
-use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
+use crate::config::Scope;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
@@ -34,7 +35,19 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
             all.for_each(|namespace| queue.add(key(namespace.name())));
         }
     });
-    let present = policies.store();
+    let (nodes, scope) =
+        (context.informers.get::<Node>(), context.config.scope("network-policy-peers-controller"));
+    let (all, present) = (namespaces.store(), policies.store());
+    control.on(&nodes, move |queue, change| {
+        let differs = match change {
+            Change::Updated { old, new } => scope.includes(old) != scope.includes(new),
+            _ => scope.includes(change.object()),
+        };
+        if differs && scope == Scope::IsopodNodes && !present.is_empty() {
+            all.for_each(|namespace| queue.add(key(namespace.name())));
+        }
+    });
+    let (nodes, present) = (nodes.store(), policies.store());
     control.on(&pods, move |queue, change| {
         let shown = !matches!(change, Change::Updated { old, new } if !matters(old, new));
         if shown && !present.is_empty() {
@@ -52,7 +65,8 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
         let Some(namespace) = namespaces.find("", key.name()).filter(|_| settled) else {
             return Plan::nothing();
         };
-        let (wanted, name) = (!policies.is_empty(), key.name());
+        let is_read = || scope == Scope::AllNodes || nodes.list().iter().any(|node| scope.includes(node));
+        let (wanted, name) = (!policies.is_empty() && is_read(), key.name());
         let view = View { wanted, pods: pods.list_namespace(name), slices: slices.list_namespace(name) };
         reconcile(&namespace, &view)
     }))

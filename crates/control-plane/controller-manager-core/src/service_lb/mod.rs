@@ -7,18 +7,23 @@
 //! - With `externalTrafficPolicy: Local`, only nodes with a serving endpoint are listed, because no external load
 //!   balancer runs health checks against them. While a Service's selector yields none, all nodes are listed, so that
 //!   it is not pending for lack of pods.
+//! - A Service whose addresses another load balancer sets is left to it.
+
+mod ownership;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::json;
+use isopod_api::{Value, json};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::meta::{Meta, key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
+use ownership::Ownership;
 
 /// Keeps a deleted Service until its load balancer is gone.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
@@ -38,6 +43,8 @@ pub struct View {
     pub slices: Vec<Arc<EndpointSlice>>,
     /// Services that want one of the same [`ports`]; the Service itself may be among them.
     pub others: Vec<Arc<Service>>,
+    /// The current time.
+    pub now: Timestamp,
 }
 
 fn is_balanced(service: &Service) -> bool {
@@ -48,15 +55,19 @@ fn is_held(service: &Service) -> bool {
     service.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
 }
 
+fn is_yielded(service: &Service) -> bool {
+    ownership::recorded(service) == Some(Ownership::Yielded)
+}
+
 /// Whether this controller provides the Service's load balancer. One with a `loadBalancerClass` has another.
 fn is_wanted(service: &Service) -> bool {
     let class = service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref());
-    is_balanced(service) && class.is_none() && !service.deleting()
+    is_balanced(service) && class.is_none() && !service.deleting() && !is_yielded(service)
 }
 
 /// Whether the Service needs reconciling by this controller.
 pub fn concerns(service: &Service) -> bool {
-    is_wanted(service) || is_held(service)
+    is_wanted(service) || is_held(service) && !is_yielded(service)
 }
 
 /// The ports that the Service wants on the nodes, as `80/TCP`.
@@ -72,15 +83,21 @@ pub fn ports(service: &Service) -> Vec<String> {
 pub fn reconcile(service: &Service, view: &View) -> Plan {
     let held = is_held(service);
     if !is_wanted(service) {
-        let over = held && (service.deleting() || !is_balanced(service));
-        return if over { release(service) } else { Plan::nothing() };
+        let over = concerns(service) && (service.deleting() || !is_balanced(service));
+        return if over { release(service, view.now) } else { Plan::nothing() };
+    }
+    let nodes: BTreeSet<IpAddr> = view.nodes.iter().flat_map(|node| node_addresses(node)).collect();
+    let ownership = ownership::judge(service, &|ip| nodes.contains(&ip));
+    if ownership == Ownership::Yielded {
+        return yield_to_other(service, view);
     }
     let taken = view.others.iter().find_map(|other| Some((other, taken_by(service, other)?)));
     let addresses = if taken.is_some() { Vec::new() } else { addresses(service, view) };
     let current = current(service);
     let mut plan = Plan::nothing();
-    if !held || addresses != current {
-        let mut action = write(service, &addresses, true);
+    if !held || addresses != current || ownership::recorded(service) != Some(ownership) {
+        let conditions = ownership::with(service, Some((ownership, &addresses)), view.now);
+        let mut action = write(service, status(&addresses, conditions), true);
         let about = || reference(service);
         if !held {
             let event = Event::normal(about(), "EnsuringLoadBalancer", "Ensuring load balancer");
@@ -110,11 +127,11 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
 }
 
 /// Removes the addresses and the finalizer of a Service that no longer needs a load balancer.
-fn release(service: &Service) -> Plan {
+fn release(service: &Service, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let event = |reason, text: &str| Event::normal(reference(service), reason, text);
     plan.push(
-        write(service, &[], false)
+        write(service, status(&[], ownership::with(service, None, now)), false)
             .ok_event(event("DeletingLoadBalancer", "Deleting load balancer"))
             .ok_event(event("DeletedLoadBalancer", "Deleted load balancer"))
             .tolerating(Tolerate { not_found: true, ..Tolerate::default() }),
@@ -122,18 +139,38 @@ fn release(service: &Service) -> Plan {
     plan
 }
 
-/// Sets the addresses and the finalizer in one write, which fails if the Service has changed.
-fn write(service: &Service, addresses: &[IpAddr], hold: bool) -> Action {
+/// Leaves the addresses to the load balancer that has set them.
+fn yield_to_other(service: &Service, view: &View) -> Plan {
+    // A cloud controller manager uses the same finalizer, and removes it. k3s sets provider IDs without having one.
+    let mut providers = view.nodes.iter().filter_map(|node| node.spec.as_ref()?.provider_id.as_deref());
+    let hold = is_held(service) && providers.any(|id| !id.starts_with("k3s://"));
+    let conditions = ownership::with(service, Some((Ownership::Yielded, &[])), view.now);
+    let text = "Another load balancer has changed the addresses, so the nodes' are not assigned";
+    let mut plan = Plan::nothing();
+    plan.push(write(service, json!({"conditions": conditions}), hold).ok_event(Event::normal(
+        reference(service),
+        "OtherLoadBalancer",
+        text,
+    )));
+    plan
+}
+
+fn status(addresses: &[IpAddr], conditions: Value) -> Value {
+    let ingress: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+    json!({"loadBalancer": {"ingress": (!ingress.is_empty()).then_some(ingress)}, "conditions": conditions})
+}
+
+/// Patches the status and sets the finalizer in one write, which fails if the Service has changed.
+fn write(service: &Service, status: Value, hold: bool) -> Action {
     let mut finalizers: Vec<&str> =
         service.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect();
     finalizers.extend(hold.then_some(FINALIZER));
-    let ingress: Vec<_> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
     let body = json!({
         "metadata": {
             "resourceVersion": service.metadata.resource_version,
             "finalizers": (!finalizers.is_empty()).then_some(finalizers),
         },
-        "status": {"loadBalancer": {"ingress": (!ingress.is_empty()).then_some(ingress)}},
+        "status": status,
     });
     let text = "Error syncing load balancer: failed to update load balancer status: ";
     Action::patch_status(Target::of(service), PatchKind::Merge, body)
@@ -233,7 +270,6 @@ pub fn facts(node: &Node) -> (bool, Vec<IpAddr>) {
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use isopod_api::Value;
 
     fn node(name: &str, ready: &str, labels: Value, addresses: &[(&str, &str)]) -> Arc<Node> {
         let addresses: Vec<_> = addresses.iter().map(|(t, a)| json!({"type": t, "address": a})).collect();
@@ -270,7 +306,11 @@ mod tests {
 
     fn with_addresses(ips: &[&str]) -> Value {
         let ingress: Vec<_> = ips.iter().map(|ip| json!({"ip": ip})).collect();
-        json!({"metadata": {"finalizers": ["x", FINALIZER]}, "status": {"loadBalancer": {"ingress": ingress}}})
+        let ips: Vec<IpAddr> = ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        let conditions =
+            ownership::with(&Service::default(), Some((Ownership::Assigned, &ips)), Timestamp::UNIX_EPOCH);
+        let status = json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions});
+        json!({"metadata": {"finalizers": ["x", FINALIZER]}, "status": status})
     }
 
     /// The addresses that a plan sets, and the reasons of its events.
@@ -376,10 +416,60 @@ mod tests {
             assert_eq!(
                 describe(&plan),
                 "patch services/web/status {\"metadata\":{\"finalizers\":[\"x\"],\"resourceVersion\":\"7\"},\
-                 \"status\":{\"loadBalancer\":{\"ingress\":null}}}\n  \
+                 \"status\":{\"conditions\":null,\"loadBalancer\":{\"ingress\":null}}}\n  \
                  ok: DeletingLoadBalancer Deleting load balancer\n  \
                  ok: DeletedLoadBalancer Deleted load balancer\n"
             );
+        }
+    }
+
+    /// Applies the controller's write, if it has one.
+    fn sync(service: &mut Service, view: &View) -> bool {
+        let plan = reconcile(service, view);
+        let Some(crate::plan::Step::One(action)) = plan.steps.first() else { return false };
+        let crate::plan::Write::Patch { body, .. } = &action.write else { panic!("{action:?}") };
+        let patch: Service = isopod_api::object::typed(&body.value()).unwrap();
+        let (status, new) = (service.status.get_or_insert_default(), patch.status.unwrap());
+        (status.conditions, service.metadata.finalizers) = (new.conditions, patch.metadata.finalizers);
+        status.load_balancer = new.load_balancer.or(status.load_balancer.take());
+        true
+    }
+
+    #[test]
+    fn another_load_balancer_gets_the_service() {
+        let mut in_cloud = nodes();
+        Arc::make_mut(&mut in_cloud[0]).spec.get_or_insert_default().provider_id =
+            Some("aws:///i-1".to_owned());
+        // The other one insists on its addresses, as MetalLB does.
+        for (what, nodes, theirs, writes, held) in [
+            ("an address of a pool", nodes(), json!([{"ip": "198.51.100.7"}]), 2, false),
+            ("no pool", nodes(), json!([]), 3, false),
+            ("a pool of one node's address", nodes(), json!([{"ip": "10.0.0.1"}]), 3, false),
+            ("a cloud's host name", in_cloud, json!([{"hostname": "lb.example.com"}]), 2, true),
+        ] {
+            let view = View { nodes, ..View::default() };
+            let theirs = isopod_api::object::typed(&json!({"ingress": theirs})).ok();
+            let (mut service, mut count) = (service(json!({})), 0);
+            while count < 10 && sync(&mut service, &view) {
+                service.status.as_mut().unwrap().load_balancer.clone_from(&theirs);
+                count += 1;
+            }
+            assert_eq!((count, is_held(&service)), (writes, held), "{what}");
+            assert!(ports(&service).is_empty() && !concerns(&service), "{what}");
+        }
+    }
+
+    #[test]
+    fn addresses_without_a_condition_are_ours_if_a_node_has_one() {
+        let view = View { nodes: nodes(), ..View::default() };
+        for (ips, ownership) in
+            [(["10.0.0.1", "10.9.9.9"], Ownership::Assigned), (["10.9.9.8", "10.9.9.9"], Ownership::Yielded)]
+        {
+            let mut service = service(with_addresses(&ips));
+            service.status.as_mut().unwrap().conditions = None;
+            assert!(sync(&mut service, &view) && !sync(&mut service, &view));
+            assert_eq!(ownership::recorded(&service), Some(ownership));
+            assert_eq!(is_held(&service), ownership == Ownership::Assigned);
         }
     }
 
