@@ -1,71 +1,16 @@
 //! Header changes that the proxy makes to every request and response (RFC 9110, section 7.6).
 
+pub use crate::client::Client;
+
 use http::header::{CONNECTION, COOKIE, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use std::borrow::Cow;
-use std::net::IpAddr;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
-
-/// The client of a request and its connection.
-#[derive(Debug, Clone)]
-pub struct Client {
-    address: HeaderValue,
-    port: HeaderValue,
-    /// Its address, if neither NAT nor a proxy in the cluster can have replaced that.
-    pub source: Option<IpAddr>,
-    /// Whether it used TLS.
-    pub secure: bool,
-    /// The port that it connected to.
-    pub to_port: u16,
-}
-
-fn value(text: &dyn std::fmt::Display) -> HeaderValue {
-    HeaderValue::from_str(&text.to_string()).expect("addresses and numbers are plain text")
-}
-
-impl Client {
-    /// A client at `address` that came to `to_port`.
-    #[must_use]
-    pub fn new(address: IpAddr, to_port: u16, secure: bool) -> Self {
-        Self { address: value(&address.to_canonical()), port: value(&to_port), source: None, secure, to_port }
-    }
-
-    /// The headers that describe the client to the backend, except the host, as HTTP/1 header lines.
-    #[must_use]
-    pub fn announcement(&self) -> Vec<u8> {
-        let (address, port) = (self.address.as_bytes(), self.port.as_bytes());
-        let proto: &[u8] = if self.secure { b"https" } else { b"http" };
-        let fields =
-            [(FORWARDED_FOR, address), (REAL_IP, address), (FORWARDED_PORT, port), (FORWARDED_PROTO, proto)];
-        fields
-            .iter()
-            .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value, b"\r\n"].concat())
-            .collect()
-    }
-
-    /// Sets the headers that describe the client to the backend. Values sent by the client are not trusted.
-    pub fn announce(&self, headers: &mut HeaderMap) {
-        let proto = HeaderValue::from_static(if self.secure { "https" } else { "http" });
-        headers.insert(FORWARDED_FOR, self.address.clone());
-        headers.insert(REAL_IP, self.address.clone());
-        headers.insert(FORWARDED_PORT, self.port.clone());
-        headers.insert(FORWARDED_PROTO, proto);
-        match headers.get(HOST).cloned() {
-            Some(host) => headers.insert(FORWARDED_HOST, host),
-            None => headers.remove(FORWARDED_HOST),
-        };
-    }
-}
 
 /// The request's host in lower case without a port, and the host as it is forwarded. `None` if the host is missing or
 /// duplicated.

@@ -18,6 +18,7 @@
 mod access;
 mod annotations;
 mod classes;
+mod client;
 mod draft;
 pub mod endpoints;
 mod error;
@@ -28,6 +29,7 @@ mod hosts;
 mod ingress;
 mod item;
 mod matching;
+pub mod policy;
 mod ports;
 mod routes;
 mod rule;
@@ -46,7 +48,7 @@ pub use item::{Item, Kind};
 pub use matching::{Fields, Head};
 pub use ports::{Owner, Port, Socket, Transport};
 pub use routes::{Route, RouteLookup, Routes};
-pub use rule::{Action, HeaderEdits, Rule, Split, Target};
+pub use rule::{Action, HeaderEdits, NewPath, Rule, Split, Target};
 pub use shared::Pages;
 pub use table::{Backend, PortName, Table};
 pub use tls::{

@@ -4,6 +4,7 @@ use crate::error::RuleError;
 use http::{HeaderMap, HeaderName, Method};
 use regex_automata::meta::{Config, Regex};
 use regex_automata::util::syntax;
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -27,11 +28,17 @@ fn expressions() -> MutexGuard<'static, Expressions> {
 pub trait Fields: std::fmt::Debug {
     /// Whether any value of the header satisfies `fits`. Non-ASCII values never match.
     fn any(&self, name: &HeaderName, fits: &dyn Fn(&str) -> bool) -> bool;
+    /// Visits the values of the header in order.
+    fn each(&self, name: &HeaderName, visit: &mut dyn FnMut(&[u8]));
 }
 
 impl Fields for HeaderMap {
     fn any(&self, name: &HeaderName, fits: &dyn Fn(&str) -> bool) -> bool {
         self.get_all(name).iter().any(|value| value.to_str().is_ok_and(fits))
+    }
+
+    fn each(&self, name: &HeaderName, visit: &mut dyn FnMut(&[u8])) {
+        self.get_all(name).iter().for_each(|value| visit(value.as_bytes()));
     }
 }
 
@@ -48,6 +55,18 @@ pub struct Head<'a> {
     pub method: &'a Method,
     /// Header fields.
     pub headers: &'a dyn Fields,
+}
+
+impl<'a> Head<'a> {
+    /// The host as a URL has it: an IPv6 address is in brackets.
+    pub(crate) fn url_host(&self) -> Cow<'a, str> {
+        if self.host.contains(':') { format!("[{}]", self.host).into() } else { self.host.into() }
+    }
+
+    /// The path with the query.
+    pub(crate) fn target(&self) -> String {
+        self.query.map_or_else(|| self.path.to_owned(), |query| format!("{}?{query}", self.path))
+    }
 }
 
 /// An exact or regular expression match on a string.

@@ -2,12 +2,13 @@
 
 use crate::access::Access;
 use crate::matching::Head;
+use crate::policy::{Affinity, Canary, Cors, IdleTimeouts, Mirror, RateLimit, Retry, Rewrite, Template};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A rule.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Rule {
     /// What to do with a matching request.
     pub action: Action,
@@ -25,6 +26,22 @@ pub struct Rule {
     pub request_timeout: Option<Duration>,
     /// Timeout for one backend to start its response.
     pub attempt_timeout: Option<Duration>,
+    /// How long a backend may be silent.
+    pub timeouts: IdleTimeouts,
+    /// The largest request body, in bytes; `None`: any.
+    pub body_limit: Option<u64>,
+    /// The CORS policy.
+    pub cors: Option<Arc<Cors>>,
+    /// Where copies of requests go.
+    pub mirrors: Vec<Mirror>,
+    /// When to repeat a request. If `None`, only where that is known to be safe.
+    pub retry: Option<Arc<Retry>>,
+    /// Limits that each client has to keep.
+    pub rate_limits: Vec<RateLimit>,
+    /// Session affinity.
+    pub affinity: Option<Arc<Affinity>>,
+    /// A backend that takes some requests instead of the action's.
+    pub canary: Option<Arc<Canary>>,
 }
 
 impl Rule {
@@ -38,18 +55,45 @@ impl Rule {
             path: None,
             request_timeout: None,
             attempt_timeout: None,
+            timeouts: IdleTimeouts::default(),
+            body_limit: None,
+            cors: None,
+            mirrors: Vec::new(),
+            retry: None,
+            rate_limits: Vec::new(),
+            affinity: None,
+            canary: None,
         }
     }
 
-    /// The backends, if the rule forwards requests unchanged and with default timeouts.
+    /// The backends, if the rule does nothing with a request without a body but forward it, within its
+    /// [`timeouts`](Self::timeouts).
     #[must_use]
     pub fn hands_on(&self) -> Option<&Split> {
-        let is_unchanged = self.request.is_empty()
-            && self.response.is_empty()
-            && self.host.is_none()
-            && self.path.is_none()
-            && self.request_timeout.is_none()
-            && self.attempt_timeout.is_none();
+        // No `..`, so that a new field cannot be skipped by the fast path unnoticed.
+        let Self {
+            action: _,
+            access: _,
+            timeouts: _,
+            body_limit: _,
+            request,
+            response,
+            mirrors,
+            rate_limits,
+            host: None,
+            path: None,
+            request_timeout: None,
+            attempt_timeout: None,
+            cors: None,
+            retry: None,
+            affinity: None,
+            canary: None,
+        } = self
+        else {
+            return None;
+        };
+        let is_unchanged =
+            request.is_empty() && response.is_empty() && mirrors.is_empty() && rate_limits.is_empty();
         match &self.action {
             Action::Forward(split) if is_unchanged => Some(split),
             _ => None,
@@ -58,7 +102,7 @@ impl Rule {
 }
 
 /// What is done with a request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Action {
     /// It goes to one of several Services.
     Forward(Split),
@@ -69,14 +113,14 @@ pub enum Action {
 }
 
 /// Weighted backends.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Split {
     targets: Vec<(u32, Target)>,
     total: u32,
 }
 
 /// One weighted backend.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Target {
     /// Its index in [`Table::backends`](crate::Table::backends). `None` for an unresolved reference, whose share of
     /// requests gets a 500.
@@ -85,6 +129,29 @@ pub struct Target {
     pub request: HeaderEdits,
     /// Response header modifications.
     pub response: HeaderEdits,
+    /// The rewritten host, instead of the rule's.
+    pub host: Option<HeaderValue>,
+    /// The rewritten path, instead of the rule's.
+    pub path: Option<NewPath>,
+    /// A redirect that its share of requests gets instead.
+    pub redirect: Option<Box<Redirect>>,
+    /// The CORS policy, instead of the rule's.
+    pub cors: Option<Arc<Cors>>,
+    /// Mirrors, besides the rule's.
+    pub mirrors: Vec<Mirror>,
+}
+
+impl Target {
+    /// The backend, if requests go there unchanged.
+    #[must_use]
+    pub fn hands_on(&self) -> Option<usize> {
+        let Self { backend, request, response, mirrors, host: None, path: None, redirect: None, cors: None } =
+            self
+        else {
+            return None;
+        };
+        backend.filter(|_| request.is_empty() && response.is_empty() && mirrors.is_empty())
+    }
 }
 
 impl Split {
@@ -97,6 +164,11 @@ impl Split {
     pub(crate) fn add(&mut self, weight: u32, target: Target) {
         self.total = self.total.saturating_add(weight);
         self.targets.push((weight, target));
+    }
+
+    /// The backends that can be picked.
+    pub fn backends(&self) -> impl Iterator<Item = usize> {
+        self.targets.iter().filter(|(weight, _)| *weight > 0).filter_map(|(_, target)| target.backend)
     }
 
     /// Picks a backend at random by weight. `None` if all weights are zero.
@@ -115,7 +187,7 @@ impl Split {
 }
 
 /// Header modifications.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct HeaderEdits {
     pub(crate) set: Vec<(HeaderName, HeaderValue)>,
     pub(crate) add: Vec<(HeaderName, HeaderValue)>,
@@ -144,37 +216,42 @@ impl HeaderEdits {
 }
 
 /// A path rewrite.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum NewPath {
     /// Replaces the full path.
     Full(String),
     /// Replaces the matched prefix.
     Prefix(String),
+    /// Builds the path from the captures of a regular expression.
+    Regex(Rewrite),
 }
 
 impl NewPath {
-    /// The rewritten path; `matched` is the length of the prefix that the rule matched.
+    /// The rewritten path and query; `matched` is the length of the prefix that the rule matched. `None` if a regular
+    /// expression does not match.
     #[must_use]
-    pub fn of(&self, path: &str, matched: usize) -> String {
-        match self {
-            Self::Full(new) if new.starts_with('/') => new.clone(),
-            Self::Full(new) => format!("/{new}"),
+    pub fn target(&self, path: &str, query: Option<&str>, matched: usize) -> Option<String> {
+        let path = match self {
+            Self::Full(new) => new.clone(),
             Self::Prefix(new) => {
-                let rest = path.get(matched..).unwrap_or_default();
-                let joined = format!("{}{rest}", new.trim_end_matches('/'));
-                if joined.starts_with('/') { joined } else { format!("/{joined}") }
+                format!("{}{}", new.trim_end_matches('/'), path.get(matched..).unwrap_or_default())
             }
-        }
+            Self::Regex(rewrite) => return rewrite.apply(path, query),
+        };
+        let slash = if path.starts_with('/') { "" } else { "/" };
+        Some(format!("{slash}{path}{}{}", query.map_or("", |_| "?"), query.unwrap_or_default()))
     }
 }
 
 /// A redirect.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Redirect {
     pub(crate) scheme: Option<String>,
     pub(crate) host: Option<String>,
     pub(crate) port: Option<u16>,
     pub(crate) path: Option<NewPath>,
+    /// The whole location, instead of the parts above.
+    pub(crate) url: Option<Template>,
     /// The response status code.
     pub status: u16,
 }
@@ -183,16 +260,20 @@ impl Redirect {
     /// The value of `Location` for a client that came to `port`, with TLS or without.
     #[must_use]
     pub fn location(&self, head: &Head<'_>, secure: bool, port: u16, matched: usize) -> String {
+        if let Some(url) = &self.url {
+            return url.expand(head, secure);
+        }
+        let target = match self.path.as_ref().and_then(|new| new.target(head.path, head.query, matched)) {
+            Some(url) if !url.starts_with('/') => return url,
+            target => target.unwrap_or_else(|| head.target()),
+        };
         let scheme = self.scheme.as_deref().unwrap_or(if secure { "https" } else { "http" });
         let usual = if scheme == "https" { 443 } else { 80 };
         // If the scheme changes, the client's port no longer applies.
         let port = self.port.unwrap_or(if self.scheme.is_some() { usual } else { port });
-        let host = self.host.as_deref().unwrap_or(head.host);
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        let host = Head { host: self.host.as_deref().unwrap_or(head.host), ..*head }.url_host();
         let port = if port == usual { String::new() } else { format!(":{port}") };
-        let path = self.path.as_ref().map_or_else(|| head.path.to_owned(), |new| new.of(head.path, matched));
-        let query = head.query.map(|query| format!("?{query}")).unwrap_or_default();
-        format!("{scheme}://{host}{port}{path}{query}")
+        format!("{scheme}://{host}{port}{target}")
     }
 }
 
@@ -213,9 +294,13 @@ mod tests {
             ("/foo", "/foo", "", "/"),
             ("/foo", "", "/xyz", "/xyz/foo"),
         ] {
-            assert_eq!(NewPath::Prefix(new.into()).of(path, matched.len()), want, "{path} {matched} {new}");
+            assert_eq!(
+                NewPath::Prefix(new.into()).target(path, None, matched.len()).unwrap(),
+                want,
+                "{path} {matched} {new}"
+            );
         }
-        assert_eq!(NewPath::Full("/a".into()).of("/foo", 4), "/a");
+        assert_eq!(NewPath::Full("/a".into()).target("/foo", Some("q"), 4).unwrap(), "/a?q");
     }
 
     #[test]
