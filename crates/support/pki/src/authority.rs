@@ -34,6 +34,9 @@ pub struct Authority {
 impl Authority {
     /// Loads or creates the CA stored in `directory` as `stem.crt` and `stem.key`. Renewal keeps the key, so issued
     /// certificates stay valid. Returns whether a certificate was created.
+    ///
+    /// A CA with another name, as that of an imported cluster, is kept until it expires: the certificates that it has
+    /// issued name its subject, and clients that have its certificate expect that subject.
     pub(crate) fn ensure(
         directory: &Path,
         stem: &str,
@@ -51,7 +54,8 @@ impl Authority {
         let mut others = String::new();
         if !fresh_key && let Some(bundle) = read_text(&cert_path)? {
             let (own, rest) = split(&cert_path, &key_path, &bundle, &key)?;
-            if !Validity::of(&cert_path, &own)?.wants_renewal(now) {
+            let validity = Validity::of(&cert_path, &own)?;
+            if !validity.wants_renewal(now) || validity.is_valid_under_other_name(common_name, now) {
                 return Ok((Self::load(&cert_path, common_name, &own, &rest, key)?, false));
             }
             others = rest;
@@ -72,8 +76,17 @@ impl Authority {
         let missing =
             |path: &Path| Error::Corrupt { path: path.to_owned(), reason: "it does not exist".into() };
         let cert = read_text(cert_path)?.ok_or_else(|| missing(cert_path))?;
-        let key = parse_key(key_path, &read_text(key_path)?.ok_or_else(|| missing(key_path))?)?;
-        let (own, others) = split(cert_path, key_path, &cert, &key)?;
+        let key = read_text(key_path)?.ok_or_else(|| missing(key_path))?;
+        Self::from_pem((cert_path, &cert), (key_path, &key))
+    }
+
+    /// [`Self::from_files`] for files that have been read, each given by its path and its content.
+    ///
+    /// # Errors
+    /// Either cannot be parsed, or the key does not match the certificate.
+    pub fn from_pem((cert_path, cert): (&Path, &str), (key_path, key): (&Path, &str)) -> Result<Self, Error> {
+        let key = parse_key(key_path, key)?;
+        let (own, others) = split(cert_path, key_path, cert, &key)?;
         Self::load(cert_path, &cert_path.display().to_string(), &own, &others, key)
     }
 

@@ -341,6 +341,18 @@ mod tests {
     }
 
     #[test]
+    fn an_imported_ca_keeps_its_certificate() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let config = config(directory.path());
+        let (imported, _) =
+            Authority::ensure(&config.directory, "client-ca", "kubernetes", now()).expect("a CA");
+        ensure(&config, now()).expect("first start");
+        let late = ensure(&config, now() + Duration::from_secs(9 * 365 * 24 * 3600)).expect("a late start");
+        assert!(late.changed.contains(&"serving-ca".to_owned()), "{:?}", late.changed);
+        assert_eq!(late.client_ca.certificate_pem(), imported.certificate_pem());
+    }
+
+    #[test]
     fn the_bare_key_of_an_older_version_is_taken_over() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let config = config(directory.path());

@@ -225,6 +225,11 @@ impl Validity {
         left < (self.not_after - self.not_before) / 3
     }
 
+    /// Whether it has not expired, and has another common name.
+    pub(crate) fn is_valid_under_other_name(&self, common_name: &str, now: Timestamp) -> bool {
+        self.common_name != common_name && now.as_second() < self.not_after
+    }
+
     fn names(&self, identity: &Identity) -> bool {
         self.common_name == identity.common_name
             && self.organization == identity.organization
