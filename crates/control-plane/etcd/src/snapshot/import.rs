@@ -156,6 +156,12 @@ pub(crate) fn compacted(database: &Database<'_>) -> Result<i64, SnapshotError> {
     Ok(compacted)
 }
 
+/// The index of the last log entry that the file contains.
+pub(crate) fn consistent_index(database: &Database<'_>) -> Result<u64, SnapshotError> {
+    let Some(value) = get(database, buckets::META, buckets::CONSISTENT_INDEX)? else { return Ok(0) };
+    value.try_into().map(u64::from_be_bytes).map_err(|_| damaged("invalid consistent index"))
+}
+
 /// The version of the data, which etcd notes since 3.6; empty before.
 pub(crate) fn storage_version(database: &Database<'_>) -> Result<String, SnapshotError> {
     let version = get(database, buckets::META, buckets::STORAGE_VERSION)?;

@@ -4,6 +4,8 @@
 //! cluster can be migrated.
 
 pub(crate) mod buckets;
+mod contents;
+mod etcd_wal;
 mod export;
 pub(crate) mod import;
 mod restore;
@@ -18,6 +20,7 @@ use sha2::{Digest, Sha256};
 use crate::bbolt::{BboltError, Database};
 use crate::error::OpenError;
 
+pub use contents::{Contents, Entry};
 pub(crate) use export::write as write_snapshot;
 pub use restore::{RestoreOptions, restore};
 pub use status::{FileHash, FileStatus, hash_kv, status};

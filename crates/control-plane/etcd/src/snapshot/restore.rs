@@ -65,26 +65,29 @@ pub fn restore(options: &RestoreOptions) -> Result<(), SnapshotError> {
             "couldn't find local name {name:?} in the initial cluster configuration"
         ))
     })?;
-    write(import.into_state()?, members, own, options)
+    write(import.into_state()?, members, own, &options.config)
 }
 
-fn write(
-    state: State,
-    members: Vec<Member>,
-    own: u64,
-    options: &RestoreOptions,
-) -> Result<(), SnapshotError> {
-    let dir = &options.config.data_dir;
+/// Makes the data directory of the only member of a new cluster.
+pub(super) fn write_alone(state: State, config: &Config) -> Result<(), SnapshotError> {
+    let id = member_id(&config.peer_urls, &format!("isopod-{:032x}", rand::random::<u128>()));
+    let member =
+        Member { id, name: config.name.clone(), peer_urls: config.peer_urls.clone(), ..Member::default() };
+    write(state, vec![member], id, config)
+}
+
+fn write(state: State, members: Vec<Member>, own: u64, config: &Config) -> Result<(), SnapshotError> {
+    let dir = &config.data_dir;
     let failed = |operation| OpenError::io(operation, dir.display().to_string());
     let storage: Arc<dyn Storage> = Arc::new(DiskStorage::open(dir).map_err(failed("create"))?);
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
     let cluster_id = cluster_id(&ids);
     // Write the checkpoint first: without a WAL it is rejected at startup, so an interrupted restore is not mistaken
     // for a store.
-    let shared = Shared::new(state, Membership::new(members), (cluster_id, own), options.config.clone());
+    let shared = Shared::new(state, Membership::new(members), (cluster_id, own), config.clone());
     checkpoint::write(&storage, &Arc::new(shared), &mut Unthrottled)
         .map_err(failed("write a checkpoint in"))?;
-    let wal = WalOptions { segment_bytes: options.config.segment_bytes, fsync: options.config.fsync };
+    let wal = WalOptions { segment_bytes: config.segment_bytes, fsync: config.fsync };
     let (first_index, term, commit) = (FIRST_INDEX + 1, FIRST_TERM, FIRST_INDEX);
     let meta = Meta { cluster_id, member_id: own, first_index, term, vote: 0, commit, origin: None };
     Wal::create(storage, wal, meta).map_err(failed("create a WAL in"))?;
