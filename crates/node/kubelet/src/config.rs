@@ -77,6 +77,13 @@ pub enum SystemLogs {
     Query,
 }
 
+/// What a kubelet in standalone mode cannot learn from an API server.
+#[derive(Clone, Debug, Default)]
+pub struct Standalone {
+    /// The node's pod CIDRs, for the container runtime; may be empty.
+    pub pod_cidrs: Vec<String>,
+}
+
 /// The kubelet's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -88,8 +95,12 @@ pub struct Config {
     pub external_ips: Vec<IpAddr>,
     /// Receives the source address of each request that an API server has authenticated, unless it is full.
     pub api_server_addresses: Option<tokio::sync::mpsc::Sender<IpAddr>>,
-    /// State of pods: `<data>/kubelet`.
+    /// Set for a kubelet without an API server, which runs only static pods.
+    pub standalone: Option<Standalone>,
+    /// State of pods, in upstream's layout: `<data>/kubelet`, or the root directory of upstream's kubelet.
     pub data_dir: PathBuf,
+    /// PersistentVolumes of the `local` storage class: `<data>/kubelet/local-volumes`.
+    pub local_volume_dir: PathBuf,
     /// Where upstream's kubelet may have left the checkpoints of containers that still run.
     pub upstream_root_dirs: Vec<PathBuf>,
     /// Volatile state.
@@ -100,6 +111,8 @@ pub struct Config {
     pub host_paths: Option<HostPaths>,
     /// The export of OpenTelemetry traces; `None` disables it.
     pub tracing: Option<isopod_traces::Config>,
+    /// Whether the HTTPS server runs.
+    pub enable_server: bool,
     /// Address that the HTTPS server listens on.
     pub bind_address: IpAddr,
     /// Port of the HTTPS server; zero picks a free one.
@@ -217,11 +230,6 @@ impl Config {
         located(path, &self.data_dir, Path::exists)
     }
 
-    /// The directory of PersistentVolumes of the `local` storage class.
-    #[must_use]
-    pub fn local_volumes(&self) -> PathBuf {
-        self.data_dir.join("local-volumes")
-    }
     /// A configuration with upstream's defaults for all other fields.
     #[must_use]
     pub fn new(node_name: &str, node_ip: IpAddr, data_dir: PathBuf, tls: Tls) -> Self {
@@ -231,11 +239,14 @@ impl Config {
             external_ips: Vec::new(),
             api_server_addresses: None,
             pod_log_dir: data_dir.join("log/pods"),
+            standalone: None,
             data_dir: data_dir.join("kubelet"),
+            local_volume_dir: data_dir.join("kubelet/local-volumes"),
             host_paths: None,
             tracing: None,
             upstream_root_dirs: Vec::new(),
             run_dir: PathBuf::from("/run/isopod"),
+            enable_server: true,
             bind_address: IpAddr::from([0, 0, 0, 0]),
             port: 10250,
             healthz: None,

@@ -7,7 +7,8 @@ use isopod_client::{EventRecorder, EventType, object_reference};
 use isopod_kubelet_core::spec;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 
-use crate::pods::Pods;
+use crate::config::Config;
+use crate::pods::{Pods, name_of};
 
 /// The kubelet's event recorder. Clones share one queue.
 #[derive(Clone)]
@@ -15,19 +16,26 @@ pub(crate) struct Events {
     pub(crate) recorder: EventRecorder,
     node_name: String,
     pods: Arc<Pods>,
+    /// There is no API server, so events go to the log.
+    is_standalone: bool,
 }
 
 impl Events {
-    pub(crate) fn new(client: kube::Client, node_name: &str, pods: Arc<Pods>) -> Self {
+    pub(crate) fn new(client: kube::Client, config: &Config, pods: Arc<Pods>) -> Self {
+        let node_name = &config.node_name;
         Self {
             recorder: EventRecorder::new(client, "kubelet", node_name).of(isopod_metrics::Target::Kubelet),
-            node_name: node_name.to_owned(),
+            node_name: node_name.clone(),
             pods,
+            is_standalone: config.standalone.is_some(),
         }
     }
 
     /// Records an event about a pod or one of its containers. Events of a static pod refer to its mirror pod.
     pub(crate) fn pod(&self, pod: &Pod, container: Option<&str>, warning: bool, reason: &str, text: String) {
+        if self.is_standalone {
+            return log(Some(pod), warning, reason, &text);
+        }
         let mut about = self.reference(pod);
         about.field_path = container.map(|name| field_path(pod, name));
         self.recorder.event(about, event_type(warning), reason, text);
@@ -35,6 +43,9 @@ impl Events {
 
     /// Records the eviction of a pod.
     pub(crate) fn evicted(&self, pod: &Pod, annotations: Option<BTreeMap<String, String>>, text: String) {
+        if self.is_standalone {
+            return log(Some(pod), true, "Evicted", &text);
+        }
         self.recorder.annotated(self.reference(pod), annotations, EventType::Warning, "Evicted", text, None);
     }
 
@@ -46,6 +57,9 @@ impl Events {
 
     /// Records an event about the node.
     pub(crate) fn node(&self, warning: bool, reason: &str, text: String) {
+        if self.is_standalone {
+            return log(None, warning, reason, &text);
+        }
         let about = ObjectReference {
             kind: Some("Node".into()),
             name: Some(self.node_name.clone()),
@@ -53,6 +67,15 @@ impl Events {
             ..ObjectReference::default()
         };
         self.recorder.event(about, event_type(warning), reason, text);
+    }
+}
+
+fn log(pod: Option<&Pod>, warning: bool, reason: &str, text: &str) {
+    let pod = pod.map(name_of);
+    if warning {
+        tracing::warn!(pod, reason, "{text}");
+    } else {
+        tracing::info!(pod, reason, "{text}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use isopod_client::{Clock, Informer};
-use isopod_cri::{RuntimeService, StreamingDial};
+use isopod_cri::{Code, RuntimeService, StreamingDial, v1};
 use isopod_kubelet_core::admit::Pressure;
 use isopod_kubelet_core::cgroup::Limits;
 use jiff::Timestamp;
@@ -25,6 +25,9 @@ use crate::pods::Pods;
 use crate::tokens::Tokens;
 use crate::userns::UserRanges;
 use crate::{csi, images, volumes};
+
+/// The retry delay while the container runtime restarts.
+const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 
 /// Shared by everything that belongs to one kubelet.
 pub(crate) struct Kubelet {
@@ -101,6 +104,20 @@ impl Kubelet {
     /// Publishes an event about the node.
     pub(crate) fn node_event(&self, warning: bool, reason: &str, text: String) {
         self.events.node(warning, reason, text);
+    }
+
+    /// Passes the node's pod CIDRs to the runtime, and waits for one that is down.
+    pub(crate) async fn update_pod_cidrs(&self, ranges: &[String]) {
+        let network_config = Some(v1::NetworkConfig { pod_cidr: ranges.join(",") });
+        let request =
+            v1::UpdateRuntimeConfigRequest { runtime_config: Some(v1::RuntimeConfig { network_config }) };
+        while let Err(error) = self.runtime.update_runtime_config(request.clone()).await {
+            tracing::warn!(%error, "failed to update the pod CIDR in the container runtime");
+            if error.code != Code::Unavailable {
+                return;
+            }
+            tokio::time::sleep(RUNTIME_RETRY).await;
+        }
     }
 
     /// Waits up to `limit` for the runtime's network, and returns whether it is ready.

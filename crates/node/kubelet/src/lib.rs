@@ -55,7 +55,7 @@ mod watch_dir;
 
 pub use config::{
     CgroupDriver, Config, Eviction, HostPaths, ImageGc, Placing, Reserve, ReservedGroup, Shutdown,
-    SystemLogs, Tls,
+    Standalone, SystemLogs, Tls,
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;

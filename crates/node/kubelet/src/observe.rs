@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
 
 use isopod_cri::{Error, v1};
 use isopod_kubelet_core::observed::{Container, ContainerState, Limits, Observed, Sandbox};
@@ -153,10 +154,10 @@ fn limits(resources: &v1::LinuxContainerResources) -> Limits {
 /// failure with `FallbackToLogsOnError`.
 fn message(kubelet: &Kubelet, uid: &str, c: &Container, status: &v1::ContainerStatus) -> String {
     let file = container_config::message_file(kubelet, uid, &c.name, c.attempt);
-    let mut text = read_tail(&file);
+    let mut text = read_tail(&mounted_beside(&file, status).unwrap_or(file));
     let policy = status.annotations.get(labels::MESSAGE_POLICY).map(String::as_str);
     if text.is_empty() && policy == Some("FallbackToLogsOnError") && c.exit_code != 0 {
-        let path = std::path::Path::new(&status.log_path);
+        let path = Path::new(&status.log_path);
         text = crate::logs::tail_text(path, FROM_LOG.0, FROM_LOG.1);
     }
     let parts: Vec<&str> =
@@ -164,8 +165,15 @@ fn message(kubelet: &Kubelet, uid: &str, c: &Container, status: &v1::ContainerSt
     parts.join(": ")
 }
 
+/// The message file that a container has mounted from the directory of `own`. Upstream's kubelet gives it a random name.
+fn mounted_beside(own: &Path, status: &v1::ContainerStatus) -> Option<PathBuf> {
+    let target = status.annotations.get(labels::MESSAGE_PATH)?;
+    let mounts = status.mounts.iter().filter(|mount| mount.container_path == *target);
+    mounts.map(|mount| PathBuf::from(&mount.host_path)).find(|file| file.parent() == own.parent())
+}
+
 /// Reads only the end of a file, because the container controls its size.
-fn read_tail(path: &std::path::Path) -> String {
+fn read_tail(path: &Path) -> String {
     let Ok(mut file) = fs::File::open(path) else { return String::new() };
     let length = file.metadata().map_or(0, |metadata| metadata.len());
     let mut out = Vec::new();

@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_client::{Change, Clock, Informers, Scope};
+use isopod_client::{Change, Clock, Informer, Informers, Scope};
 use isopod_component_server::plain;
 use isopod_cri::{ImageService, RuntimeService, StreamingDial, v1};
 use isopod_plugin_api::registration;
@@ -29,7 +29,8 @@ use crate::node::devices::{DevicePlugins, DraDrivers};
 use crate::objects::{Objects, OnChange};
 use crate::plugins::{Registrar, Registrars};
 use crate::pods::manifest::PodValidator;
-use crate::pods::{Pods, orphans, source, static_pods};
+use crate::pods::static_pods::{self, StaticPods};
+use crate::pods::{Pods, orphans, source};
 use crate::runtime_timeouts::WithTimeout;
 use crate::tokens::Tokens;
 use crate::userns::UserRanges;
@@ -81,10 +82,7 @@ pub fn run(
         let timeout = config.runtime_request_timeout;
         let runtime: Arc<dyn RuntimeService> = Arc::new(WithTimeout { service: runtime, timeout });
         let images: Arc<dyn ImageService> = Arc::new(WithTimeout { service: images, timeout });
-        let address = SocketAddr::new(config.bind_address, config.port);
-        let listener =
-            TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
-        config.port = listener.local_addr().map_or(config.port, |a| a.port());
+        let listener = listen(&mut config).await?;
         make_directories(&config)?;
         let mut cgroups =
             Cgroups::detect(&config.cgroup_root, config.pod_pids_limit, config.cpu_quota_period);
@@ -116,11 +114,15 @@ pub fn run(
         node::allocatable::hold_others(&config, &cgroups)?;
         crate::host::publish(&config, &*runtime).await;
         let image_access = image_access(&config, &*images, &*clock).await?;
-        let informers = Informers::new(client.clone(), stop.clone());
+        let stop_informers = stop.child_token();
+        if config.standalone.is_some() {
+            stop_informers.cancel();
+        }
+        let informers = Informers::new(client.clone(), stop_informers);
         let kubelet = Arc::new_cyclic(|weak: &std::sync::Weak<Kubelet>| {
             let on_change = on_change(weak.clone());
             let (config, placement, pods) = (Arc::new(config), Arc::new(placement), Arc::new(Pods::new()));
-            let events = Events::new(client.clone(), &config.node_name, pods.clone());
+            let events = Events::new(client.clone(), &config, pods.clone());
             let config_maps = Arc::new(Objects::new(client.clone(), on_change.clone()));
             let secrets = Arc::new(Objects::new(client.clone(), on_change));
             let tokens = Arc::new(Tokens::new(client.clone(), clock.clone()));
@@ -214,9 +216,11 @@ pub fn run(
         let first = node::register::initial(&kubelet).await;
         kubelet.node.send_replace(Arc::new(first));
         let mut tasks = Tasks::default();
-        let server = tokio::spawn(server::run(kubelet.clone(), listener));
+        let server = listener.map(|listener| tokio::spawn(server::run(kubelet.clone(), listener)));
         if let Some(path) = kubelet.config.static_pod_dir.clone() {
-            tasks.spawn(static_pods::follow(kubelet.clone(), path, validate_pod));
+            let start = StaticPods::start(kubelet.clone(), path, validate_pod);
+            let Some(pods) = shutdown.run_until_cancelled(start).await else { return Ok(()) };
+            tasks.spawn(static_pods::follow(pods));
         }
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
@@ -224,11 +228,22 @@ pub fn run(
         }
         shutdown.cancelled().await;
         tasks.0.shutdown().await;
-        match server.await {
-            Ok(result) => result,
-            Err(_) => Ok(()),
+        match server {
+            Some(server) => server.await.unwrap_or(Ok(())),
+            None => Ok(()),
         }
     })
+}
+
+/// Binds the port of the HTTPS server, if that runs.
+async fn listen(config: &mut Config) -> Result<Option<TcpListener>, Error> {
+    if !config.enable_server {
+        return Ok(None);
+    }
+    let address = SocketAddr::new(config.bind_address, config.port);
+    let listener = TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
+    config.port = listener.local_addr().map_or(config.port, |a| a.port());
+    Ok(Some(listener))
 }
 
 /// Serves the unauthenticated health endpoints for tools on the node.
@@ -331,30 +346,21 @@ fn background(
     tasks: &mut Tasks,
 ) {
     let node_changed = Arc::new(Notify::new());
-    follow_node(kubelet, informers, on_pod_cidr, node_changed.clone(), tasks);
+    let pods = if let Some(standalone) = &kubelet.config.standalone {
+        tasks.spawn(node::standalone::run(kubelet.clone(), standalone.pod_cidrs.clone()));
+        None
+    } else {
+        let pods =
+            informers.scoped::<Pod>(Scope::fields(&format!("spec.nodeName={}", kubelet.config.node_name)));
+        follow_node(kubelet, informers, on_pod_cidr, node_changed.clone(), tasks);
+        tasks.spawn(node::lease::run(kubelet.clone()));
+        tasks.spawn(join_cluster(kubelet.clone(), pods.clone(), node_changed.clone()));
+        Some(pods)
+    };
     tasks.spawn(runtime_events::follow(kubelet.clone()));
-    tasks.spawn(node::lease::run(kubelet.clone()));
-    let (k, changed) = (kubelet.clone(), node_changed.clone());
-    let pods = informers.scoped::<Pod>(Scope::fields(&format!("spec.nodeName={}", kubelet.config.node_name)));
-    tasks.spawn(async move {
-        // Registered first: admission and mirrors need the node.
-        node::register::register(&k).await;
-        k.node_event(false, "Starting", "Starting kubelet.".to_owned());
-        crate::sandbox_config::check_resolv_conf(&k);
-        source::follow(&k, &pods);
-        let status = node::report::run(k.clone(), changed);
-        let clean = async {
-            pods.wait_synced().await;
-            k.pods.set_listed();
-            orphans::clean(&k).await;
-            csi::release_unused(&k.csi);
-        };
-        tokio::join!(status, clean, csi::ensure_node_info(&k.csi));
-    });
     tasks.spawn(plugins::follow(kubelet.config.data_dir.join("plugins_registry"), registrars(kubelet)));
-    let own = Scope::fields(&format!("spec.nodeName={}", kubelet.config.node_name));
-    let (k, pods, status) = (kubelet.clone(), informers.scoped::<Pod>(own), node_changed.clone());
-    tasks.spawn(async move { node::devices::run(&k.devices, &pods, &status).await });
+    let (k, status) = (kubelet.clone(), node_changed.clone());
+    tasks.spawn(async move { node::devices::run(&k.devices, pods, &status).await });
     tasks.spawn(shutdown::run(kubelet.clone(), node_changed.clone()));
     tasks.spawn(eviction::run(kubelet.clone(), node_changed));
     tasks.spawn(kubelet.cgroups.clone().update_units());
@@ -371,6 +377,23 @@ fn background(
             tokio::time::sleep(CLOSE_IDLE).await;
         }
     });
+}
+
+/// Registers the node, and then runs its pods and reports its status.
+async fn join_cluster(kubelet: Arc<Kubelet>, pods: Informer<Pod>, node_changed: Arc<Notify>) {
+    // Registered first: admission and mirrors need the node.
+    node::register::register(&kubelet).await;
+    kubelet.node_event(false, "Starting", "Starting kubelet.".to_owned());
+    crate::sandbox_config::check_resolv_conf(&kubelet);
+    source::follow(&kubelet, &pods);
+    let status = node::report::run(kubelet.clone(), node_changed);
+    let clean = async {
+        pods.wait_synced().await;
+        kubelet.pods.set_listed();
+        orphans::clean(&kubelet).await;
+        csi::release_unused(&kubelet.csi);
+    };
+    tokio::join!(status, clean, csi::ensure_node_info(&kubelet.csi));
 }
 
 /// Caches the Node, and passes its pod CIDRs to the network and the runtime.
@@ -417,12 +440,7 @@ fn follow_node(
         while told.changed().await.is_ok() {
             let ranges = told.borrow_and_update().clone();
             on_pod_cidr(ranges.clone());
-            let network_config = Some(v1::NetworkConfig { pod_cidr: ranges.join(",") });
-            let runtime_config = Some(v1::RuntimeConfig { network_config });
-            let request = v1::UpdateRuntimeConfigRequest { runtime_config };
-            if let Err(error) = k.runtime.update_runtime_config(request).await {
-                tracing::warn!(%error, "failed to update the pod CIDR in the container runtime");
-            }
+            k.update_pod_cidrs(&ranges).await;
             node_changed.notify_one();
         }
     });

@@ -4,7 +4,7 @@ use super::error::unusable;
 use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use isopod_client::{Component, Servers, read_kubeconfig};
+use isopod_client::{Clock, Component, Servers, SystemClock, read_kubeconfig};
 use isopod_pki::{Identity, Leaf};
 use kube::config::{AuthInfo, KubeConfigOptions};
 use std::path::Path;
@@ -13,19 +13,13 @@ use tokio_util::sync::CancellationToken;
 /// File name of the certificate and key.
 pub const FILE: &str = "kubelet-client-current.pem";
 
-/// Builds the kubelet's API client. Its certificate is renewed until `shutdown`.
-///
-/// # Errors
-/// The kubeconfig is unusable.
-pub async fn client(
+/// Builds an API client whose certificate is renewed until `shutdown`.
+pub(super) async fn rotating(
     kubeconfig: &Path,
     directory: &Path,
     shutdown: CancellationToken,
 ) -> Result<kube::Client, Error> {
-    let file = read_kubeconfig(kubeconfig)?;
-    let options = KubeConfigOptions::default();
-    let config = kube::Config::from_custom_kubeconfig(file, &options).await;
-    let config = config.map_err(|error| unusable("the kubeconfig")(&error))?;
+    let config = load(kubeconfig).await?;
     let Some(given) = given(&config)? else {
         // Without a certificate there is none to renew.
         return Ok(isopod_client::from_kubeconfig_as(kubeconfig, Component::Kubelet).await?);
@@ -46,13 +40,7 @@ pub fn connect(
     shutdown: CancellationToken,
 ) -> Result<Servers, Error> {
     let path = directory.join(FILE);
-    // Ignore a certificate that was issued to another node.
-    let own = |kept: &Certificate| {
-        given.as_ref().is_none_or(|given| given.identity.common_name == kept.identity.common_name)
-    };
-    let kept = Certificate::kept(&path, Purpose::Client).filter(own);
-    let current = newer(given, kept);
-    let current = current.ok_or_else(|| Error::Missing { path: path.clone() })?;
+    let current = current(given, &path).ok_or_else(|| Error::Missing { path: path.clone() })?;
     Component::Kubelet.identify(&mut config);
     let servers = Servers::new(config)?;
     let use_it = |servers: &Servers, leaf: &Leaf| -> Result<(), Error> {
@@ -70,28 +58,29 @@ pub fn connect(
     Ok(servers)
 }
 
-/// TLS bootstrapping: obtains a node's first certificate with the credentials of a bootstrap kubeconfig, usually a
-/// bootstrap token, and writes the kubeconfig that uses it. Does nothing if that already exists.
-///
-/// # Errors
-/// The bootstrap kubeconfig is unusable, or no certificate is issued.
-pub async fn bootstrap(kubeconfig: &Path, first: &Path, node: &str, directory: &Path) -> Result<(), Error> {
-    if kubeconfig.exists() {
-        return Ok(());
+/// Whether a kubeconfig can be loaded, and its certificate or the renewal of that has not expired.
+pub(super) async fn is_valid(kubeconfig: &Path, directory: &Path) -> bool {
+    match load(kubeconfig).await.and_then(|config| given(&config)) {
+        Ok(None) => true,
+        Ok(given) => current(given, &directory.join(FILE)).is_some_and(|it| it.not_after > SystemClock.now()),
+        Err(_) => false,
     }
-    let mut file = read_kubeconfig(first)?;
-    let client = isopod_client::from_kubeconfig_as(first, Component::Kubelet).await?;
-    let identity = Identity::client(&format!("system:node:{node}"), Some("system:nodes"));
-    let leaf = super::request(&client, Purpose::Client, &identity).await?;
-    let path = directory.join(FILE);
-    super::keep(&path, &leaf)?;
-    let path = Some(path.to_string_lossy().into_owned());
-    let own = AuthInfo { client_certificate: path.clone(), client_key: path, ..AuthInfo::default() };
-    for user in &mut file.auth_infos {
-        user.auth_info = Some(own.clone());
-    }
-    let file = isopod_api::object::value_of(&file);
-    Ok(isopod_pki::write_private(kubeconfig, isopod_api::yaml::to_string(&file).as_bytes())?)
+}
+
+async fn load(kubeconfig: &Path) -> Result<kube::Config, Error> {
+    let (file, options) = (read_kubeconfig(kubeconfig)?, KubeConfigOptions::default());
+    let config = kube::Config::from_custom_kubeconfig(file, &options).await;
+    config.map_err(|error| unusable("the kubeconfig")(&error))
+}
+
+/// The given certificate, or a newer one that is stored at `path`.
+fn current(given: Option<Certificate>, path: &Path) -> Option<Certificate> {
+    // Ignore a certificate that was issued to another node.
+    let own = |kept: &Certificate| {
+        given.as_ref().is_none_or(|given| given.identity.common_name == kept.identity.common_name)
+    };
+    let kept = Certificate::kept(path, Purpose::Client).filter(own);
+    newer(given, kept)
 }
 
 /// The certificate that a kubeconfig names.

@@ -2,16 +2,18 @@
 //! CertificateSigningRequests (CSRs), renewed well before they expire, and used without a restart. They are stored with
 //! the kubelet's data and take precedence over older ones given by flags.
 
+mod bootstrap;
 mod client;
 mod error;
 mod metrics;
 mod request;
 mod serving;
 
-pub use client::{FILE as CLIENT_FILE, bootstrap, client, connect};
+pub use bootstrap::{Kubeconfigs, no_client};
+pub use client::{FILE as CLIENT_FILE, connect};
 pub use error::Error;
 pub use request::{Purpose, request};
-pub use serving::{FILE as SERVING_FILE, Serving, keep_serving};
+pub use serving::{FILE as SERVING_FILE, Serving, keep_serving, self_signed};
 
 use error::unusable;
 use isopod_client::{Clock, SystemClock};
@@ -208,13 +210,29 @@ impl CertificateRotator {
     }
 }
 
-/// Writes a certificate and its key into one file, as upstream's kubelet does.
+/// Writes a certificate and its key into one file, as upstream's kubelet does. A symlink stays one.
 ///
 /// # Errors
 /// The file cannot be written.
 pub fn keep(path: &Path, leaf: &Leaf) -> Result<(), Error> {
     let text = format!("{}{}", leaf.certificate_pem, leaf.key_pem);
-    Ok(isopod_pki::write_private(path, text.as_bytes())?)
+    let file = std::fs::read_link(path).map_or_else(|_| path.to_owned(), |to| path.with_file_name(to));
+    Ok(isopod_pki::write_private(&file, text.as_bytes())?)
+}
+
+/// Makes the names of missing certificates symlinks, in a directory that upstream's kubelet may use later. That kubelet
+/// fails to rotate a certificate whose name is a regular file.
+///
+/// # Errors
+/// A symlink cannot be created.
+pub fn link_as_upstream(directory: &Path) -> std::io::Result<()> {
+    for name in [CLIENT_FILE, SERVING_FILE] {
+        let link = directory.join(name);
+        if link.symlink_metadata().is_err() {
+            std::os::unix::fs::symlink(name.replace("current", "isopod"), link)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -238,6 +256,19 @@ mod tests {
         let of = |hours| Some(make("system:node:a", hours));
         for (given, kept) in [(of(1), of(2)), (of(2), of(1)), (None, of(2)), (of(2), None)] {
             assert_eq!(newer(given, kept).expect("one of them").not_after, long);
+        }
+    }
+
+    #[test]
+    fn upstreams_symlinks_stay() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::os::unix::fs::symlink(dir.path().join("dated.pem"), dir.path().join(CLIENT_FILE))
+            .expect("a symlink");
+        link_as_upstream(dir.path()).expect("linked");
+        for path in [CLIENT_FILE, SERVING_FILE].map(|name| dir.path().join(name)) {
+            keep(&path, &Leaf { certificate_pem: "a".into(), key_pem: "b".into() }).expect("written");
+            assert!(path.is_symlink());
+            assert_eq!(std::fs::read_to_string(path).expect("read"), "ab");
         }
     }
 

@@ -1,15 +1,19 @@
 //! The kubelet's serving certificate.
 
 use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
+use isopod_client::{Clock, SystemClock};
 use isopod_pki::tls::ServingCertificate;
 use isopod_pki::{Identity, Leaf};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// File name of the certificate and key.
 pub const FILE: &str = "kubelet-server-current.pem";
+/// Lifetime of a self-signed certificate, as upstream.
+const SELF_SIGNED_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The node that a serving certificate is for.
 pub struct Serving<'a> {
@@ -23,8 +27,18 @@ pub struct Serving<'a> {
     pub signers: Signers,
 }
 
+/// A self-signed serving certificate, as upstream's kubelet creates when it has none and requests none.
+///
+/// # Errors
+/// No key can be generated.
+pub fn self_signed(node: &str, addresses: &[IpAddr]) -> Result<Leaf, Error> {
+    let identity = Identity::server(node, [node.to_owned()], addresses.iter().copied());
+    Ok(Leaf::self_signed(&identity, SELF_SIGNED_LIFE, SystemClock.now())?)
+}
+
 /// Returns the kubelet's serving certificate: the given one, or a newer one in the directory. It is renewed until
-/// `shutdown`. If there is none, one is requested at once and handshakes fail until it is issued, as upstream.
+/// `shutdown`. If there is none, one is requested at once. A self-signed one is served until that is issued,
+/// because upstream's control plane by default neither approves such requests nor verifies kubelets.
 ///
 /// # Errors
 /// The given certificate is unusable.
@@ -45,7 +59,7 @@ pub fn keep_serving(
     let current = newer(given, kept);
     let shown = match &current {
         Some(current) => ServingCertificate::new(&current.leaf)?,
-        None => ServingCertificate::awaited(),
+        None => ServingCertificate::new(&self_signed(node, addresses)?)?,
     };
     let keeper = CertificateRotator { purpose: Purpose::Serving, identity, path, client, signers };
     let renewed = shown.clone();

@@ -9,3 +9,4 @@ pub(crate) mod outer_cgroup;
 pub(crate) mod placement;
 pub(crate) mod register;
 pub(crate) mod report;
+pub(crate) mod standalone;

@@ -37,7 +37,7 @@ fn labels(kubelet: &Kubelet) -> BTreeMap<String, String> {
 
 /// Annotations that the kubelet owns.
 fn annotations(kubelet: &Kubelet) -> BTreeMap<String, String> {
-    let volumes = kubelet.config.local_volumes().display().to_string();
+    let volumes = kubelet.config.local_volume_dir.display().to_string();
     let mut out = BTreeMap::from([
         ("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned()),
         // For the provisioner of the class `local`.

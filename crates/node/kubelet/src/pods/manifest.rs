@@ -34,7 +34,10 @@ pub(super) enum ManifestError {
     TooLarge(u64),
     #[error("the Pod schema is not available")]
     NoSchema,
-    #[error("apiVersion and kind are {version:?} and {kind:?}, expected \"v1\" and \"Pod\"")]
+    #[error(
+        "apiVersion and kind are {version:?} and {kind:?}, expected \"v1\" and \"Pod\"; only static pods belong here, \
+         and `isopod server` applies other kinds from <data-dir>/addons"
+    )]
     NotAPod { version: String, kind: String },
     #[error("line {line}: {source}")]
     DecodeAt { line: usize, source: codec::DecodeError },

@@ -4,6 +4,7 @@
 //! and wakes the worker, which reconciles the whole pod. Wake-ups carry no data, so none can be lost or reordered.
 //! In-memory state such as back-off is simply reset by a restart.
 
+mod adoption;
 pub(crate) mod launch;
 pub(crate) mod manifest;
 pub(crate) mod mirror;
@@ -313,6 +314,11 @@ impl Pods {
         self.touch();
     }
 
+    /// Whether a pod that is not known here can be taken for an orphan.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.listed.load(Ordering::SeqCst)
+    }
+
     /// Whether a pod from the API server may be admitted now: the pods that already run are counted, and those that
     /// were bound to the node while the kubelet was down are admitted in the order of their creation.
     fn has_turn(&self, own: &PodShared) -> bool {
@@ -322,7 +328,7 @@ impl Pods {
             let queued = p.view.read().queued;
             queued && order(p) < order(own)
         };
-        self.listed.load(Ordering::SeqCst) && !self.list().iter().any(is_ahead)
+        self.is_listed() && !self.list().iter().any(is_ahead)
     }
 
     fn touch(&self) {
@@ -351,7 +357,7 @@ impl Pods {
         let shared = Arc::new(PodShared::new(pod, is_static));
         *shared.view.write() = View {
             admitted: started && !terminal,
-            queued: !started && !is_static && !self.listed.load(Ordering::SeqCst),
+            queued: !started && !is_static && !self.is_listed(),
             ..View::default()
         };
         self.by_uid.write().insert(uid, shared.clone());
@@ -372,7 +378,7 @@ impl Pods {
 
     /// Whether a pod needs its CPUs, memory and devices no more: it has stopped for good, or no longer exists.
     pub(crate) fn has_ended(&self, uid: &str) -> bool {
-        let Some(pod) = self.get(uid) else { return self.listed.load(Ordering::SeqCst) };
+        let Some(pod) = self.get(uid) else { return self.is_listed() };
         let view = pod.view.read();
         view.over && view.stopped
     }

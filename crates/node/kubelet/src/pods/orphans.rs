@@ -58,7 +58,8 @@ async fn pass(kubelet: &Arc<Kubelet>, left: &mut Option<BTreeSet<String>>) -> bo
 
 /// Stops and removes the sandboxes and containers of one pod, if it is unknown.
 pub(crate) async fn clean_pod(kubelet: &Kubelet, uid: &str) {
-    if kubelet.pods.get(uid).is_some() {
+    // containerd replays recent events to its first subscriber, which may be before the pods are known.
+    if !kubelet.pods.is_listed() || kubelet.pods.get(uid).is_some() {
         return;
     }
     if let Err(error) = runtime(kubelet, Some(uid)).await {

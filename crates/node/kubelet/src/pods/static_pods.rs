@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use nix::sys::inotify::AddWatchFlags;
 
 use crate::kubelet::Kubelet;
+use crate::pods::adoption::Adoption;
 use crate::pods::manifest::{self, ManifestError, ManifestReader, PodValidator};
 use crate::pods::{name_of, worker};
 use crate::watch_dir::DirWatch;
@@ -39,16 +40,53 @@ struct Manifests {
     faults: BTreeMap<PathBuf, String>,
 }
 
-/// Watches the directory or file until shutdown.
-pub(crate) async fn follow(kubelet: Arc<Kubelet>, path: PathBuf, validate: PodValidator) {
-    if !path.exists()
-        && let Err(error) = fs::create_dir_all(&path)
-    {
-        tracing::warn!(path = %path.display(), %error, "failed to create static pod directory");
+/// The source of static pods.
+pub(crate) struct StaticPods {
+    kubelet: Arc<Kubelet>,
+    path: PathBuf,
+    validate: PodValidator,
+    adoption: Adoption,
+    known: Manifests,
+}
+
+impl StaticPods {
+    /// Starts the pods of the manifests at `path`, which must happen before anything looks for orphans.
+    pub(crate) async fn start(kubelet: Arc<Kubelet>, path: PathBuf, validate: PodValidator) -> Self {
+        if !path.exists()
+            && let Err(error) = fs::create_dir_all(&path)
+        {
+            tracing::warn!(path = %path.display(), %error, "failed to create static pod directory");
+        }
+        let adoption = if kubelet.config.upstream_root_dirs.is_empty() {
+            Adoption::default()
+        } else {
+            Adoption::list(&*kubelet.runtime).await
+        };
+        let mut pods = Self { kubelet, path, validate, adoption, known: Manifests::default() };
+        pods.rescan();
+        pods
     }
-    let pods_dir = kubelet.config.data_dir.join("pods");
-    let reader = ManifestReader { node: &kubelet.config.node_name, pods_dir: &pods_dir, validate };
-    let mut known = Manifests::default();
+
+    fn rescan(&mut self) {
+        let config = &self.kubelet.config;
+        let pods_dir = config.data_dir.join("pods");
+        let reader = ManifestReader { node: &config.node_name, pods_dir: &pods_dir, validate: self.validate };
+        match manifests(&self.path) {
+            Ok(files) => {
+                let found = scan(files, reader, &mut self.adoption, &self.known);
+                self.known = sync(&self.kubelet, found, &self.known);
+            }
+            // The pods keep running.
+            Err(error) => {
+                tracing::warn!(path = %self.path.display(), %error, "failed to read static pod directory")
+            }
+        }
+    }
+}
+
+/// Watches the directory or file until shutdown.
+pub(crate) async fn follow(mut pods: StaticPods) {
+    let path = pods.path.clone();
     let mut watch: Option<DirWatch> = None;
     loop {
         // The path may lead to another inode by now.
@@ -63,13 +101,7 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>, path: PathBuf, validate: PodVa
                 tracing::warn!(path = %path.display(), %error, "failed to watch static pod directory")
             }
         }
-        match manifests(&path) {
-            Ok(files) => known = sync(&kubelet, scan(files, reader, &known), &known),
-            // The pods keep running.
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "failed to read static pod directory")
-            }
-        }
+        pods.rescan();
         let Some(changes) = &mut watch else {
             tokio::time::sleep(RESCAN).await;
             continue;
@@ -120,11 +152,19 @@ impl Manifests {
 }
 
 /// Reads the files, and keeps one pod of each name.
-fn scan(files: Vec<PathBuf>, reader: ManifestReader<'_>, known: &Manifests) -> Manifests {
+fn scan(
+    files: Vec<PathBuf>,
+    reader: ManifestReader<'_>,
+    adoption: &mut Adoption,
+    known: &Manifests,
+) -> Manifests {
     let mut found = Manifests::default();
     for path in files.into_iter().rev() {
         let entry = match manifest::read(&path, reader) {
-            Ok((pod, remarks)) => (Arc::new(pod), remarks),
+            Ok((mut pod, remarks)) => {
+                adoption.apply(&mut pod, &path);
+                (Arc::new(pod), remarks)
+            }
             Err(error) => {
                 found.faults.insert(path.clone(), error.to_string());
                 // An invalid edit must not stop the running pod.
@@ -170,7 +210,7 @@ mod tests {
 
     fn scan(dir: &Path, known: &Manifests) -> Manifests {
         let reader = ManifestReader { node: "n1", pods_dir: dir, validate: |_| Vec::new() };
-        super::scan(manifests(dir).unwrap(), reader, known)
+        super::scan(manifests(dir).unwrap(), reader, &mut Adoption::default(), known)
     }
 
     #[test]

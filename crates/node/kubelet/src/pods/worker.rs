@@ -464,7 +464,7 @@ impl Worker {
     }
 
     fn see_to_mirror(&mut self, plan: &Plan) {
-        if !self.shared.is_static || self.mirroring || plan.over {
+        if !self.shared.is_static || self.mirroring || plan.over || self.kubelet.config.standalone.is_some() {
             return;
         }
         let (kubelet, pod, have) = (self.kubelet.clone(), self.pod.clone(), self.shared.mirror());

@@ -246,7 +246,7 @@ fn introspect(kubelet: &Kubelet, path: &str, request: &Request<Incoming>) -> Res
 /// Removes the directory of a released PersistentVolume. The provisioner requests this, because the node may not decide
 /// it.
 async fn remove_volume(kubelet: &Kubelet, name: &str) -> Response<Body> {
-    let (root, name) = (kubelet.config.local_volumes(), name.to_owned());
+    let (root, name) = (kubelet.config.local_volume_dir.clone(), name.to_owned());
     let removed = tokio::task::spawn_blocking(move || local::remove(&root, &name)).await;
     match removed.map_err(io::Error::other).flatten() {
         Ok(()) => plain(StatusCode::OK, "ok"),

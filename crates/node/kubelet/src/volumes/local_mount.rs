@@ -87,7 +87,7 @@ impl LocalMount<'_> {
             false => self.mount(is_device, ending).await?,
         };
         // The controller manager expands the volumes of the built-in provisioner.
-        let is_static = !Path::new(&self.source.path).starts_with(self.cx.config.local_volumes());
+        let is_static = !Path::new(&self.source.path).starts_with(&self.cx.config.local_volume_dir);
         if is_static {
             self.expand(is_device).await.map_err(|e| SetupError::expansion(self.name(), self.again, e))?;
         }
@@ -127,7 +127,7 @@ impl LocalMount<'_> {
         let capacity = self.volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage"));
         let bytes = capacity.map_or(0, |q| resources::amount("storage", q)).unsigned_abs();
         let (root, path, is_block) =
-            (self.cx.config.local_volumes(), PathBuf::from(&self.source.path), self.is_block);
+            (self.cx.config.local_volume_dir.clone(), PathBuf::from(&self.source.path), self.is_block);
         blocking::run(move || {
             let has_quota = local::prepare(&root, &path, bytes).map_err(FsError::create(&path))?;
             match fs::metadata(&path).map(|found| found.file_type()) {

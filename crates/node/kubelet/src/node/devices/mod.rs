@@ -185,8 +185,9 @@ pub(crate) async fn release(cx: &Context, uid: &str) -> Result<(), Error> {
     cx.registry.unprepare_claims(uid).await
 }
 
-/// Serves device plugins, DRA drivers and the PodResources API until shutdown.
-pub(crate) async fn run(cx: &Arc<Context>, pods: &Informer<Pod>, status: &Notify) {
+/// Serves device plugins, DRA drivers and the PodResources API until shutdown. `pods` are those from the API server,
+/// if there is one.
+pub(crate) async fn run(cx: &Arc<Context>, pods: Option<Informer<Pod>>, status: &Notify) {
     let devices = &cx.registry;
     let told = async {
         loop {
@@ -195,13 +196,12 @@ pub(crate) async fn run(cx: &Arc<Context>, pods: &Informer<Pod>, status: &Notify
             health::tell_pods(cx);
         }
     };
-    tokio::join!(
-        plugins::serve(cx),
-        pod_resources::serve(cx),
-        drivers::remove_slices(cx, None),
-        release_gone(cx, pods),
-        told,
-    );
+    let slices = async {
+        if pods.is_some() {
+            drivers::remove_slices(cx, None).await;
+        }
+    };
+    tokio::join!(plugins::serve(cx), pod_resources::serve(cx), slices, release_gone(cx, pods.as_ref()), told);
 }
 
 /// Serves gRPC on a Unix socket, which is recreated after a failure.
@@ -219,9 +219,12 @@ async fn offer(path: &Path, answer: &UnaryHandler) {
 }
 
 /// Releases the devices of pods that were deleted while the kubelet was not running.
-async fn release_gone(cx: &Arc<Context>, pods: &Informer<Pod>) {
-    pods.wait_synced().await;
-    let known: Vec<String> = pods.store().list().iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+async fn release_gone(cx: &Arc<Context>, pods: Option<&Informer<Pod>>) {
+    let mut known = Vec::new();
+    if let Some(pods) = pods {
+        pods.wait_synced().await;
+        known.extend(pods.store().list().iter().filter_map(|pod| pod.metadata.uid.clone()));
+    }
     let gone = |uid: &String| !known.contains(uid) && cx.pods.get(uid).is_none();
     let devices = &cx.registry;
     let mut left: Vec<String> = devices.held.lock().pods.keys().cloned().collect();
