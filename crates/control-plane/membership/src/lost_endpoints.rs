@@ -1,9 +1,11 @@
 //! Deletes the EndpointSlices of lost servers.
 //!
-//! Each server publishes its own slices for `kube-dns` and the `ingress-*` Services. They have no pod behind them, so
-//! nothing else withdraws them when the server dies. A server counts as lost when its address has left the `kubernetes`
-//! Service, which follows its 15 s lease in the store, or when its Node is Unknown or gone. Neither test needs the lost
-//! server's cooperation, so both hold for servers of any version.
+//! Each server publishes its own slices for `kube-dns`, the `ingress-*` Services and those of dedicated Gateways. They
+//! have no pod behind them, so nothing else withdraws them when the server dies.
+//!
+//! A server counts as lost when its address has left the `kubernetes` Service, which follows its 15 s lease in the
+//! store, or when its Node is Unknown or gone. Neither test needs the lost server's cooperation, so both hold for
+//! servers of any version.
 //!
 //! Every server runs this without leader election, which would add its own failover time. A wrong deletion is
 //! harmless: a live server recreates its slice.
@@ -24,28 +26,31 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-const NAMESPACE: &str = "kube-system";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// Values of [`MANAGED_BY`] on the slices that servers publish for themselves.
 const MANAGERS: [&str; 2] = ["isopod-dns", "isopod-ingress"];
+/// The index in which those slices have the value [`SERVERS`].
+const BY_MANAGER: &str = "lost-endpoints";
+const SERVERS: &str = "servers";
 
 /// How long a server must look lost before its slices are deleted, and the pause before a deletion is retried. API
 /// servers rewrite the `kubernetes` endpoints at this interval, and can miss a server that has just started until then.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Runs until `stop`. `client` must be allowed to delete EndpointSlices in `kube-system`.
+/// Runs until `stop`. `client` must be allowed to delete EndpointSlices.
 pub fn expire_lost_endpoints(
     informers: Informers,
     client: kube::Client,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        stop.run_until_cancelled(run(informers, Api::namespaced(client, NAMESPACE))).await;
+        stop.run_until_cancelled(run(informers, client)).await;
     })
 }
 
-async fn run(informers: Informers, api: Api<EndpointSlice>) {
+async fn run(informers: Informers, client: kube::Client) {
     let (slices, nodes) = (informers.get::<EndpointSlice>(), informers.get::<Node>());
+    slices.add_index(BY_MANAGER, |slice| Vec::from_iter(publisher(slice).map(|_| SERVERS.to_owned())));
     let changed = Arc::new(Notify::new());
     let wake = changed.clone();
     slices.on_change(move |change| {
@@ -66,7 +71,7 @@ async fn run(informers: Informers, api: Api<EndpointSlice>) {
     loop {
         let lost = lost_slices(&slices.store(), &nodes.store());
         for uid in deadlines.update(lost.keys().cloned().collect(), Instant::now()) {
-            delete(&api, &lost[&uid]).await;
+            delete(&client, &lost[&uid]).await;
         }
         match deadlines.next() {
             Some(next) => drop(tokio::time::timeout_at(next, changed.notified()).await),
@@ -81,7 +86,7 @@ fn lost_slices(slices: &Store<EndpointSlice>, nodes: &Store<Node>) -> HashMap<St
     let endpoints = api_servers.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let api_servers: Vec<IpAddr> =
         endpoints.flat_map(|endpoint| &endpoint.addresses).filter_map(|ip| ip.parse().ok()).collect();
-    let lost = slices.list_namespace(NAMESPACE).into_iter().filter(|slice| {
+    let lost = slices.by_index(BY_MANAGER, SERVERS).into_iter().filter(|slice| {
         publisher(slice).is_some_and(|name| is_lost(nodes.find("", name).as_deref(), &api_servers))
     });
     lost.filter_map(|slice| Some((slice.metadata.uid.clone()?, slice))).collect()
@@ -114,7 +119,11 @@ fn addresses(node: &Node) -> Vec<IpAddr> {
     addresses.filter_map(|address| address.address.parse().ok()).collect()
 }
 
-async fn delete(api: &Api<EndpointSlice>, slice: &EndpointSlice) {
+async fn delete(client: &kube::Client, slice: &EndpointSlice) {
+    let api = Api::<EndpointSlice>::namespaced(
+        client.clone(),
+        slice.metadata.namespace.as_deref().unwrap_or_default(),
+    );
     let (name, node) = (slice.metadata.name.as_deref().unwrap_or_default(), publisher(slice));
     let (uid, resource_version) = (slice.metadata.uid.clone(), slice.metadata.resource_version.clone());
     let params = DeleteParams::default().preconditions(Preconditions { uid, resource_version });

@@ -23,8 +23,8 @@ pub(crate) enum RuleError {
     TooManyRegexes { max: usize },
     #[error("filter {0} is not supported")]
     Filter(String),
-    #[error("filter {0} of a backend is not supported")]
-    BackendFilter(String),
+    #[error("retry.attempts must be at most {max}")]
+    TooManyRetries { max: u32 },
     #[error("annotation {0} may restrict access and is not supported")]
     AccessAnnotation(String),
 }

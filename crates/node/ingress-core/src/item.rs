@@ -31,6 +31,24 @@ pub enum Kind {
     BackendTlsPolicy,
 }
 
+impl Kind {
+    /// Its name in the API.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "Ingress",
+            Self::GatewayClass => "GatewayClass",
+            Self::Gateway => "Gateway",
+            Self::HttpRoute => "HTTPRoute",
+            Self::GrpcRoute => "GRPCRoute",
+            Self::TlsRoute => "TLSRoute",
+            Self::TcpRoute => "TCPRoute",
+            Self::UdpRoute => "UDPRoute",
+            Self::ListenerSet => "ListenerSet",
+            Self::BackendTlsPolicy => "BackendTLSPolicy",
+        }
+    }
+}
+
 /// An object.
 #[derive(Debug, Clone, Copy)]
 pub struct Item<'a> {

@@ -6,10 +6,11 @@
 //! which [`Draft::change`] updates alone. The table refers to Services, not endpoints; the caller keeps each Service's
 //! [`endpoints`] current.
 //!
-//! Implements networking.k8s.io/v1 Ingress and gateway.networking.k8s.io/v1 GatewayClass, Gateway, HTTPRoute, GRPCRoute
-//! and ReferenceGrant. Where the specifications leave a choice:
-//! - All Ingresses and Gateways share the cluster's ports and addresses. Among conflicting rules, the oldest wins.
-//! - A request that matches no rule of the most specific host falls through to less specific hosts.
+//! Implements networking.k8s.io/v1 Ingress and the standard channel of the Gateway API. Where the specifications leave
+//! a choice:
+//! - Ingresses and Gateways share the cluster's ports and addresses, unless the class asks for a [`DedicatedGateway`].
+//!   Among conflicting rules, the oldest wins.
+//! - On a shared port, a request that matches no rule of the most specific host falls through to less specific hosts.
 //! - `ImplementationSpecific` paths are prefixes. Regular expressions must match the whole string.
 //! - A rule that uses an unsupported feature returns 500; it is never served without that feature.
 //! - An unsupported access restriction denies all requests, which do not fall through to a less specific rule.
@@ -44,6 +45,7 @@ pub use access::{Access, BasicAuth, Checks, SecretFormat, Verdict};
 pub use annotations::access_annotations;
 pub use classes::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, NAME, is_made_default};
 pub use draft::Draft;
+pub use gateway::{DedicatedGateway, ServiceType};
 pub use item::{Item, Kind};
 pub use matching::{Fields, Head};
 pub use ports::{Owner, Port, Socket, Transport};
@@ -136,6 +138,8 @@ pub struct Outcome {
     pub statuses: Vec<Status>,
     /// Warning events for Ingresses, whose status has no conditions.
     pub warnings: Vec<Warning>,
+    /// The Gateways that need a Service of their own.
+    pub dedicated: Vec<DedicatedGateway>,
 }
 
 /// Whether there is anything to serve. If not, Services, endpoints and Secrets need not be watched.
@@ -152,7 +156,8 @@ pub fn is_used(world: &ClusterObjects<'_>) -> bool {
 pub fn evaluate(world: &ClusterObjects<'_>, lookup: &dyn Lookup, now: Timestamp) -> Outcome {
     let mut table = table::Builder::default();
     let (counts, (mut statuses, warnings)) = ingress::evaluate(world, lookup, &mut table);
-    statuses.extend(gateway::evaluate(world, lookup, &mut table, now));
+    let (of_gateways, dedicated) = gateway::evaluate(world, lookup, &mut table, now);
+    statuses.extend(of_gateways);
     let draft = Draft::new(table, counts);
-    Outcome { table: draft.table(), draft, statuses, warnings }
+    Outcome { table: draft.table(), draft, statuses, warnings, dedicated }
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod draft;
+mod gateway;
 
 use crate::*;
 use http::{HeaderMap, Method};
@@ -378,6 +379,7 @@ fn filters_of_routes() {
             json!([
                 {"matches": at("/go"), "filters": [redirect]},
                 {"matches": at("/mirror"), "filters": [{"type": "RequestMirror"}], "backendRefs": to("s")},
+                {"matches": at("/retry"), "retry": {"attempts": 11}, "backendRefs": to("s")},
                 {"matches": at("/gone"), "backendRefs": to("missing")},
                 {"matches": at("/nowhere")},
             ]),
@@ -387,7 +389,8 @@ fn filters_of_routes() {
         &objects,
         &[
             ("GET a.com/go/1", "https://a.com/go/1"),
-            ("GET a.com/mirror", "500"),
+            ("GET a.com/mirror", "s"),
+            ("GET a.com/retry", "500"),
             ("GET a.com/gone", "500"),
             ("GET a.com/nowhere", "500"),
         ],
@@ -538,7 +541,7 @@ fn conditions_of_gateways_and_listeners() {
             "Accepted=Accepted !ResolvedRefs=InvalidCertificateRef !Conflicted=NoConflicts !Programmed=Invalid",
         ),
         (
-            json!({"protocol": "UDP"}),
+            json!({"protocol": "SCTP"}),
             "!Accepted=ListenersNotValid !Programmed=Invalid",
             "!Accepted=UnsupportedProtocol ResolvedRefs=ResolvedRefs !Conflicted=NoConflicts !Programmed=Invalid",
         ),
@@ -554,18 +557,14 @@ fn conditions_of_gateways_and_listeners() {
         ),
     ] {
         let objects = gateway(listener.clone());
-        assert_eq!(objects.conditions("gate", "/conditions"), gate, "{listener}");
+        let references = if conditions.contains("!ResolvedRefs") {
+            "!ResolvedRefs=ListenersNotResolved"
+        } else {
+            "ResolvedRefs=ResolvedRefs"
+        };
+        assert_eq!(objects.conditions("gate", "/conditions"), format!("{gate} {references}"), "{listener}");
         assert_eq!(objects.conditions("gate", "/listeners/0/conditions"), conditions, "{listener}");
     }
-}
-
-#[test]
-fn a_gateway_that_asks_for_a_check_of_clients_serves_nobody() {
-    let mut objects = gateway(json!({}));
-    objects.0[1].2["spec"]["tls"] = json!({"frontend": {"default": {}}});
-    objects.add("HTTPRoute", "one", route(&[], json!([{"backendRefs": to("s")}])));
-    check(&objects, &[("GET a.com/", "404")]);
-    assert_eq!(objects.conditions("gate", "/conditions"), "!Accepted=Invalid !Programmed=Invalid");
 }
 
 #[test]
@@ -576,7 +575,7 @@ fn a_status_that_is_right_is_not_written_again() {
     objects.add(
         "HTTPRoute",
         "two",
-        route(&[], json!([{"filters": [{"type": "CORS"}]}, {"backendRefs": to("s")}])),
+        route(&[], json!([{"filters": [{"type": "ExtensionRef"}]}, {"backendRefs": to("s")}])),
     );
     let (_, statuses) = objects.evaluate();
     assert_eq!(statuses.len(), 4);

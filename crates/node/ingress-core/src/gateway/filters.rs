@@ -1,10 +1,13 @@
 //! The filters of rules and of their backends.
 
+use super::backends::Backends;
 use crate::error::RuleError;
 use crate::item::{list, port, text};
-use crate::rule::{Action, HeaderEdits, NewPath, Redirect, Rule};
+use crate::policy::{Cors, CorsDialect, Mirror};
+use crate::rule::{Action, HeaderEdits, NewPath, Redirect, Rule, Split, Target};
 use http::{HeaderName, HeaderValue};
 use serde_json::Value;
+use std::sync::Arc;
 
 /// Reads `requestHeaderModifier` or `responseHeaderModifier`.
 fn edits(filter: &Value) -> Result<HeaderEdits, RuleError> {
@@ -30,32 +33,87 @@ fn path(filter: &Value) -> Option<NewPath> {
     }
 }
 
-/// Applies the filters to `rule`.
-pub(super) fn apply(filters: &[Value], rule: &mut Rule) -> Result<(), RuleError> {
-    for filter in filters {
-        match text(filter, "type").unwrap_or_default() {
-            "RequestHeaderModifier" => rule.request = edits(&filter["requestHeaderModifier"])?,
-            "ResponseHeaderModifier" => rule.response = edits(&filter["responseHeaderModifier"])?,
-            "URLRewrite" => {
-                let rewrite = &filter["urlRewrite"];
-                rule.host = text(rewrite, "hostname").and_then(|host| HeaderValue::from_str(host).ok());
-                rule.path = path(rewrite);
-            }
-            "RequestRedirect" => {
-                let redirect = &filter["requestRedirect"];
-                let status = redirect["statusCode"].as_u64().and_then(|status| u16::try_from(status).ok());
-                rule.action = Action::Redirect(Redirect {
-                    scheme: text(redirect, "scheme").map(str::to_ascii_lowercase),
-                    host: text(redirect, "hostname").map(str::to_owned),
-                    port: port(&redirect["port"]),
-                    path: path(redirect),
-                    status: status.unwrap_or(302),
-                });
-            }
-            other => return Err(RuleError::Filter(other.to_owned())),
-        }
+fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
+    value.as_u64()?.try_into().ok()
+}
+
+fn redirect(filter: &Value) -> Redirect {
+    Redirect {
+        scheme: text(filter, "scheme").map(str::to_ascii_lowercase),
+        host: text(filter, "hostname").map(str::to_owned),
+        port: port(&filter["port"]),
+        path: path(filter),
+        status: number(&filter["statusCode"]).unwrap_or(302),
+        ..Redirect::default()
     }
-    Ok(())
+}
+
+fn cors(filter: &Value) -> Cors {
+    let all = |field| Vec::from_iter(list(filter, field).iter().filter_map(Value::as_str).map(str::to_owned));
+    Cors {
+        dialect: CorsDialect::Gateway,
+        origins: all("allowOrigins"),
+        methods: all("allowMethods").join(", "),
+        headers: all("allowHeaders").join(", "),
+        expose: all("exposeHeaders").join(", "),
+        credentials: filter["allowCredentials"] == true,
+        max_age: number(&filter["maxAge"]).unwrap_or(5),
+    }
+}
+
+/// `None` if the backend is not resolved; requests are then served without the mirror.
+fn mirror(filter: &Value, backends: &mut Backends<'_, '_>) -> Option<Mirror> {
+    let fraction = &filter["fraction"];
+    let denominator = number(&fraction["denominator"]).unwrap_or(100);
+    let numerator =
+        number(&filter["percent"]).or_else(|| number(&fraction["numerator"])).unwrap_or(denominator);
+    Some(Mirror { backend: backends.resolve(&filter["backendRef"])?, numerator, denominator })
+}
+
+/// The filters of a rule or of a backendRef.
+#[derive(Default)]
+pub(super) struct Filters {
+    request: HeaderEdits,
+    response: HeaderEdits,
+    host: Option<HeaderValue>,
+    path: Option<NewPath>,
+    redirect: Option<Redirect>,
+    cors: Option<Arc<Cors>>,
+    mirrors: Vec<Mirror>,
+}
+
+impl Filters {
+    /// Parses the field `filters` of `holder`.
+    pub(super) fn parse(holder: &Value, backends: &mut Backends<'_, '_>) -> Result<Self, RuleError> {
+        let mut parsed = Self::default();
+        for filter in list(holder, "filters") {
+            match text(filter, "type").unwrap_or_default() {
+                "RequestHeaderModifier" => parsed.request = edits(&filter["requestHeaderModifier"])?,
+                "ResponseHeaderModifier" => parsed.response = edits(&filter["responseHeaderModifier"])?,
+                "URLRewrite" => {
+                    let rewrite = &filter["urlRewrite"];
+                    parsed.host = text(rewrite, "hostname").and_then(|host| HeaderValue::from_str(host).ok());
+                    parsed.path = path(rewrite);
+                }
+                "RequestRedirect" => parsed.redirect = Some(redirect(&filter["requestRedirect"])),
+                "RequestMirror" => parsed.mirrors.extend(mirror(&filter["requestMirror"], backends)),
+                "CORS" => parsed.cors = Some(Arc::new(cors(&filter["cors"]))),
+                other => return Err(RuleError::Filter(other.to_owned())),
+            }
+        }
+        Ok(parsed)
+    }
+
+    pub(super) fn into_rule(self, split: Split) -> Rule {
+        let Self { request, response, host, path, redirect, cors, mirrors } = self;
+        let action = redirect.map_or(Action::Forward(split), Action::Redirect);
+        Rule { request, response, host, path, cors, mirrors, ..Rule::new(action) }
+    }
+
+    pub(super) fn into_target(self, backend: Option<usize>) -> Target {
+        let Self { request, response, host, path, redirect, cors, mirrors } = self;
+        Target { backend, request, response, host, path, redirect: redirect.map(Box::new), cors, mirrors }
+    }
 }
 
 /// Whether a rule or one of its backends has a filter that may restrict access: `ExternalAuth`, `ExtensionRef`, or one
@@ -72,18 +130,4 @@ pub(super) fn may_restrict(rule: &Value) -> bool {
     let holders = std::iter::once(rule).chain(list(rule, "backendRefs"));
     let mut filters = holders.flat_map(|holder| list(holder, "filters"));
     filters.any(|filter| !HARMLESS.contains(&text(filter, "type").unwrap_or_default()))
-}
-
-/// Parses the filters of a backendRef into request and response header modifications.
-pub(super) fn of_backend(filters: &[Value]) -> Result<(HeaderEdits, HeaderEdits), RuleError> {
-    let mut rule = Rule::new(Action::Fail);
-    let plain = |filter: &&Value| {
-        matches!(text(filter, "type"), Some("RequestHeaderModifier" | "ResponseHeaderModifier"))
-    };
-    if let Some(other) = filters.iter().find(|filter| !plain(filter)) {
-        let kind = text(other, "type").unwrap_or_default();
-        return Err(RuleError::BackendFilter(kind.to_owned()));
-    }
-    apply(filters, &mut rule)?;
-    Ok((rule.request, rule.response))
 }

@@ -1,227 +1,275 @@
-//! Gateway listeners: what they accept, and the reasons for which they are rejected.
+//! The listeners of Gateways and ListenerSets: what they accept, and the reasons for which they are rejected.
 
 use super::conditions::{Condition, merged};
-use super::grants::permits;
-use super::{GROUP, no_address};
+use super::references::{GROUP, Referrer, resolved, selects, unresolved};
+use crate::Lookup;
 use crate::access::Access;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
-use crate::item::{Item, Kind, Precedence, list, port, text};
+use crate::item::{Kind, Precedence, list, port, text};
+use crate::ports::{Owner, Port, Socket, Transport};
 use crate::routes::Routes;
 use crate::table::Builder;
-use crate::tls::{Certificate, Secret};
-use crate::{ClusterObjects, Lookup};
+use crate::tls::{Certificate, ClientValidation, Secret, TlsMode};
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-const KINDS: [&str; 2] = ["HTTPRoute", "GRPCRoute"];
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Http,
+    Https,
+    Tls(TlsMode),
+    Tcp,
+    Udp,
+}
+
+impl Protocol {
+    fn parse(listener: &Value) -> Result<Self, &'static str> {
+        let is_passthrough = text(&listener["tls"], "mode") == Some("Passthrough");
+        match text(listener, "protocol").unwrap_or_default() {
+            _ if has_legacy_validation(listener) => {
+                Err("frontendValidation is not supported; use the Gateway's tls.frontend")
+            }
+            "HTTP" => Ok(Self::Http),
+            "HTTPS" if is_passthrough => Err("TLS passthrough needs the protocol TLS"),
+            "HTTPS" => Ok(Self::Https),
+            "TLS" if is_passthrough => Ok(Self::Tls(TlsMode::Passthrough)),
+            "TLS" => Ok(Self::Tls(TlsMode::Terminate)),
+            "TCP" => Ok(Self::Tcp),
+            "UDP" => Ok(Self::Udp),
+            _ => Err("the supported protocols are HTTP, HTTPS, TLS, TCP and UDP"),
+        }
+    }
+
+    fn route_kinds(self) -> &'static [Kind] {
+        match self {
+            Self::Http | Self::Https => &[Kind::HttpRoute, Kind::GrpcRoute],
+            Self::Tls(_) => &[Kind::TlsRoute],
+            Self::Tcp => &[Kind::TcpRoute],
+            Self::Udp => &[Kind::UdpRoute],
+        }
+    }
+}
+
+/// Whether a listener has the field for client certificates of earlier experimental releases.
+fn has_legacy_validation(listener: &Value) -> bool {
+    listener["tls"].get("frontendValidation").is_some()
+}
+
+/// The field `validation` of a Gateway's `tls.frontend` that applies to a port.
+fn frontend_validation(gateway: &Value, number: u16) -> Option<&Value> {
+    let frontend = &gateway["tls"]["frontend"];
+    let own = list(frontend, "perPort").iter().find(|entry| port(&entry["port"]) == Some(number));
+    own.map_or(&frontend["default"], |entry| &entry["tls"]).get("validation")
+}
 
 pub(super) struct Listener<'a> {
     pub(super) name: &'a str,
-    pub(super) port: u16,
-    protocol: &'a str,
+    pub(super) socket: Socket,
+    /// `None` if it is not supported.
+    pub(super) protocol: Option<Protocol>,
     pub(super) host: Pattern,
+    /// The index of its ListenerSet among the Gateway's; `None` for the Gateway's own listeners.
+    pub(super) set: Option<usize>,
     /// The route kinds that it accepts.
-    kinds: Vec<&'static str>,
-    from: &'a Value,
+    kinds: Vec<Kind>,
+    route_namespaces: &'a Value,
     namespace: &'a str,
     certificates: Vec<Secret>,
-    /// Whether it asks for client certificates, which is not supported.
+    /// Whether it asks for client certificates, even if it cannot validate them.
     checks_clients: bool,
+    pub(super) client_validation: Option<ClientValidation>,
     accepted: Condition,
-    resolved: Condition,
-    conflicted: Option<&'static str>,
+    pub(super) resolved: Condition,
+    pub(super) conflict: Option<&'static str>,
     pub(super) served: bool,
     pub(super) attached_routes: usize,
 }
 
-/// Resolves `tls.certificateRefs`.
-fn certificates(
-    gateway: &Item<'_>,
-    tls: &Value,
-    world: &ClusterObjects<'_>,
-    lookup: &dyn Lookup,
-) -> Result<Vec<Secret>, Condition> {
-    let refuse = |reason, text: &str| Err(Condition::no("ResolvedRefs", reason, text));
-    let mut found = Vec::new();
-    for reference in list(tls, "certificateRefs") {
-        let name = text(reference, "name").unwrap_or_default();
-        let namespace = text(reference, "namespace").unwrap_or(gateway.namespace());
-        if text(reference, "group").is_some() || text(reference, "kind").is_some_and(|kind| kind != "Secret")
-        {
-            return refuse("InvalidCertificateRef", "a certificate must be in a Secret");
-        }
-        if !permits(&world.grants, ("Gateway", gateway.namespace()), ("Secret", namespace, name)) {
-            let text = format!("no ReferenceGrant in namespace {namespace} allows Secret {name}");
-            return refuse("RefNotPermitted", &text);
-        }
-        if !lookup.has_certificate(namespace, name) {
-            let text = format!(
-                "Secret {namespace}/{name} of type kubernetes.io/tls with a certificate and its key is missing"
-            );
-            return refuse("InvalidCertificateRef", &text);
-        }
-        found.push((namespace.to_owned(), name.to_owned()));
-    }
-    if found.is_empty() { refuse("InvalidCertificateRef", "certificateRefs is empty") } else { Ok(found) }
-}
-
 impl<'a> Listener<'a> {
+    /// `parent` is the Gateway or ListenerSet that has `spec`; `gateway` is the Gateway, with its spec.
     pub(super) fn new(
-        gateway: &Item<'a>,
         spec: &'a Value,
-        world: &ClusterObjects<'_>,
-        lookup: &dyn Lookup,
+        owner: Owner,
+        parent: Referrer<'a>,
+        gateway: (Referrer<'_>, &Value),
     ) -> Self {
-        let protocol = text(spec, "protocol").unwrap_or_default();
-        let tls = &spec["tls"];
-        let accepted = match protocol {
-            "HTTP" => Ok(()),
-            "HTTPS" if text(tls, "mode") == Some("Passthrough") => Err("TLS passthrough is not supported"),
-            // An older field for client certificate validation.
-            "HTTPS" if tls.get("frontendValidation").is_some() => Err("frontendValidation is not supported"),
-            "HTTPS" => Ok(()),
-            _ => Err("only HTTP and HTTPS are supported"),
-        };
-        let allowed = &spec["allowedRoutes"];
-        let is_known = |kind: &Value, known: &str| {
-            text(kind, "group").is_none_or(|group| group == GROUP) && text(kind, "kind") == Some(known)
-        };
-        let asked = list(allowed, "kinds");
-        let taken = |known: &&str| asked.is_empty() || asked.iter().any(|kind| is_known(kind, known));
-        let kinds: Vec<_> = KINDS.into_iter().filter(taken).collect();
-        let mut resolved = Condition::yes("ResolvedRefs", "ResolvedRefs", "all references are resolved");
-        let mut found = Vec::new();
-        if protocol == "HTTPS" && accepted.is_ok() {
-            match certificates(gateway, tls, world, lookup) {
-                Ok(secrets) => found = secrets,
-                Err(condition) => resolved = condition,
-            }
-        }
-        let served = accepted.is_ok() && resolved.holds && !kinds.is_empty();
-        if resolved.holds && asked.iter().any(|kind| !KINDS.iter().any(|known| is_known(kind, known))) {
-            resolved = Condition::no("ResolvedRefs", "InvalidRouteKinds", "a route kind is not supported");
-        }
-        Self {
+        let parsed = Protocol::parse(spec);
+        let protocol = parsed.ok();
+        let transport = if protocol == Some(Protocol::Udp) { Transport::Udp } else { Transport::Tcp };
+        let mut listener = Self {
             name: text(spec, "name").unwrap_or_default(),
-            port: port(&spec["port"]).unwrap_or_default(),
+            socket: Socket {
+                port: Port { owner, number: port(&spec["port"]).unwrap_or_default() },
+                transport,
+            },
             protocol,
             host: Pattern::parse(text(spec, "hostname")),
-            kinds: if accepted.is_ok() { kinds } else { Vec::new() },
-            from: &allowed["namespaces"],
-            namespace: gateway.namespace(),
-            certificates: found,
-            checks_clients: tls
-                .get("frontendValidation")
-                .or(gateway.spec().pointer("/tls/frontend"))
-                .is_some(),
-            accepted: match accepted {
-                Ok(()) => Condition::yes("Accepted", "Accepted", "the listener is valid"),
-                Err(why) => Condition::no("Accepted", "UnsupportedProtocol", why),
-            },
-            resolved,
-            conflicted: None,
-            served,
+            set: None,
+            kinds: Vec::new(),
+            route_namespaces: &spec["allowedRoutes"]["namespaces"],
+            namespace: parent.namespace,
+            certificates: Vec::new(),
+            checks_clients: has_legacy_validation(spec),
+            client_validation: None,
+            accepted: Condition::yes("Accepted", "Accepted", "the listener is valid"),
+            resolved: resolved(),
+            conflict: None,
+            served: true,
             attached_routes: 0,
+        };
+        match parsed {
+            Ok(protocol) => {
+                if matches!(protocol, Protocol::Https | Protocol::Tls(TlsMode::Terminate)) {
+                    listener.resolve_certificates(&spec["tls"], parent);
+                }
+                let validation = frontend_validation(gateway.1, listener.socket.port.number);
+                if let Some(validation) = validation.filter(|_| protocol == Protocol::Https) {
+                    listener.resolve_validation(validation, gateway.0);
+                }
+                listener.choose_kinds(protocol, list(&spec["allowedRoutes"], "kinds"));
+            }
+            Err(why) => listener.reject("UnsupportedProtocol", why),
+        }
+        listener
+    }
+
+    pub(super) fn reject(&mut self, reason: &'static str, text: &str) {
+        (self.accepted, self.served) = (Condition::no("Accepted", reason, text), false);
+    }
+
+    /// Keeps the first reference that is not resolved.
+    fn report(&mut self, unresolved: Option<Condition>) {
+        if let Some(condition) = unresolved.filter(|_| self.resolved.holds) {
+            self.resolved = condition;
         }
     }
 
-    pub(super) fn is_secure(&self) -> bool {
-        self.protocol == "HTTPS"
+    fn resolve_certificates(&mut self, tls: &Value, parent: Referrer<'_>) {
+        const INVALID: &str = "InvalidCertificateRef";
+        let found = match list(tls, "certificateRefs") {
+            [] => Err(unresolved(INVALID, "certificateRefs is empty")),
+            references => references.iter().map(|reference| parent.certificate(reference, INVALID)).collect(),
+        };
+        match found {
+            Ok(secrets) => self.certificates = secrets,
+            Err(condition) => (self.resolved, self.served) = (condition, false),
+        }
+    }
+
+    fn resolve_validation(&mut self, validation: &Value, gateway: Referrer<'_>) {
+        let cas = gateway.cas(validation, "InvalidCACertificateKind");
+        self.checks_clients = true;
+        self.report(cas.unresolved);
+        let required = text(validation, "mode") != Some("AllowInsecureFallback");
+        match cas.bundle {
+            Some(ca) => self.client_validation = Some(ClientValidation { ca, required }),
+            None => {
+                self.reject("NoValidCACertificate", "there is no CA to validate client certificates with")
+            }
+        }
+    }
+
+    fn choose_kinds(&mut self, protocol: Protocol, asked: &[Value]) {
+        let names = |asked: &Value, kind: Kind| {
+            text(asked, "group").is_none_or(|group| group == GROUP)
+                && text(asked, "kind") == Some(kind.name())
+        };
+        let possible = protocol.route_kinds().iter().copied();
+        self.kinds =
+            possible.filter(|kind| asked.is_empty() || asked.iter().any(|one| names(one, *kind))).collect();
+        self.served &= !self.kinds.is_empty();
+        let is_invalid = asked.iter().any(|one| !self.kinds.iter().any(|kind| names(one, *kind)));
+        self.report(
+            is_invalid.then(|| unresolved("InvalidRouteKinds", "a route kind does not fit the protocol")),
+        );
     }
 
     /// Whether routes of that kind and namespace may attach.
     pub(super) fn allows(&self, kind: Kind, namespace: &str, lookup: &dyn Lookup) -> bool {
-        let kind = if kind == Kind::GrpcRoute { "GRPCRoute" } else { "HTTPRoute" };
         self.kinds.contains(&kind)
-            && match text(self.from, "from").unwrap_or("Same") {
-                "All" => true,
-                "Selector" => {
-                    let selector: Option<LabelSelector> =
-                        serde_json::from_value(self.from["selector"].clone()).ok();
-                    selector.is_some_and(|selector| {
-                        isopod_controller_manager_core::labels::matches(
-                            &selector,
-                            &lookup.namespace_labels(namespace),
-                        )
-                    })
-                }
-                _ => namespace == self.namespace,
-            }
+            && selects(self.route_namespaces, "Same", self.namespace, namespace, lookup)
     }
 
-    /// Where its routes go.
+    /// Where the routes of an HTTP or HTTPS listener go. On a shared port, requests fall through to other listeners.
     pub(super) fn routes<'t>(&self, table: &'t mut Builder) -> &'t mut Routes {
-        if self.is_secure() { &mut table.secure(self.port).routes } else { table.plain(self.port) }
+        let port = self.socket.port;
+        let is_secure = self.protocol == Some(Protocol::Https);
+        let routes = if is_secure { &mut table.secure(port).routes } else { table.plain(port) };
+        if port.owner == Owner::Shared { routes } else { routes.isolate(&self.host) }
     }
 
     /// Opens the port, even if no route is attached.
     pub(super) fn open(&self, age: &Precedence, table: &mut Builder) {
-        if self.served {
-            self.routes(table);
-            for secret in &self.certificates {
-                let (age, secret) = (age.clone(), secret.clone());
-                table.certificate(self.port, &self.host, Certificate { age, of_ingress: false, secret });
+        let port = self.socket.port;
+        let certificate =
+            |secret: &Secret| Certificate { age: age.clone(), of_ingress: false, secret: secret.clone() };
+        let certificates = self.certificates.iter().map(certificate);
+        match self.protocol {
+            Some(Protocol::Http) => {
+                self.routes(table);
             }
+            Some(Protocol::Https) => {
+                self.routes(table);
+                table.secure(port).client_validation.clone_from(&self.client_validation);
+                certificates.for_each(|certificate| table.certificate(port, &self.host, certificate));
+            }
+            Some(Protocol::Tls(_)) => {
+                let tls = table.tls(port);
+                certificates.for_each(|certificate| tls.add_stream_certificate(&self.host, certificate));
+            }
+            Some(Protocol::Tcp) => drop(table.table.tcp.insert(port, Arc::default())),
+            Some(Protocol::Udp) => drop(table.table.udp.insert(port, Arc::default())),
+            None => {}
         }
     }
 
-    /// Keeps the less specific listeners of an open port from serving a hostname that asks for client certificates.
+    /// If it asks for client certificates and is not served, keeps less specific listeners from serving its hostname.
     pub(super) fn guard(&self, owner: Precedence, table: &mut Builder) {
-        let is_restricted = self.checks_clients && self.is_secure() && self.host != Pattern::Any;
-        if let Some(secure) = table.table.secure.get_mut(&self.port.into()).filter(|_| is_restricted) {
-            let (coverage, access) = (Coverage::all(Rank::Host), Arc::new(Access::Denied));
-            let guard = Guard { coverage, conditions: Arc::default(), owner, of_ingress: false, access };
-            secure.routes.add_guard(&self.host, guard);
-        }
+        let is_restricted = self.checks_clients && !self.served && self.host != Pattern::Any;
+        let port = self.socket.port;
+        let Some(secure) = table.table.secure.get_mut(&port).filter(|_| is_restricted) else { return };
+        let routes =
+            if port.owner == Owner::Shared { &mut secure.routes } else { secure.routes.isolate(&self.host) };
+        let (coverage, access) = (Coverage::all(Rank::Host), Arc::new(Access::Denied));
+        routes.add_guard(
+            &self.host,
+            Guard { coverage, conditions: Arc::default(), owner, of_ingress: false, access },
+        );
     }
 
+    /// Its entry in `status.listeners`, of which `known` are the present ones. `pending` says why it has no address.
     pub(super) fn status(
         &self,
-        before: Option<&Value>,
-        has_address: bool,
+        known: &[Value],
+        pending: Option<&str>,
         generation: i64,
         now: Timestamp,
     ) -> Value {
-        let conflicted = match self.conflicted {
+        let conflicted = match self.conflict {
             Some(reason) => {
                 Condition::yes("Conflicted", reason, "another listener of the Gateway has the same port")
             }
             None => Condition::no("Conflicted", "NoConflicts", "no conflicts with other listeners"),
         };
-        let programmed = match (self.served, has_address) {
-            (false, _) => Condition::no("Programmed", "Invalid", "the listener is not served"),
-            (true, false) => Condition::no("Programmed", "Pending", &no_address(self.port)),
-            (true, true) => Condition::yes("Programmed", "Programmed", "the listener is served"),
+        let programmed = match (self.served, pending) {
+            (false, _) => {
+                Condition::no("Programmed", self.conflict.unwrap_or("Invalid"), "the listener is not served")
+            }
+            (true, Some(why)) => Condition::no("Programmed", "Pending", why),
+            (true, None) => Condition::yes("Programmed", "Programmed", "the listener is served"),
         };
         let wanted = [self.accepted.clone(), self.resolved.clone(), conflicted, programmed];
+        let before = known.iter().find(|known| known["name"] == self.name);
         let before = before.map_or(&Value::Null, |before| &before["conditions"]);
-        let kinds: Vec<_> = self.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
+        let kinds: Vec<_> =
+            self.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()})).collect();
         json!({
             "name": self.name,
             "supportedKinds": kinds,
             "attachedRoutes": self.attached_routes,
             "conditions": merged(before, &wanted, &[], generation, now),
         })
-    }
-}
-
-/// Marks the listeners of one Gateway that cannot be served side by side.
-pub(super) fn find_conflicts(listeners: &mut [Listener<'_>]) {
-    for one in 0..listeners.len() {
-        for other in 0..listeners.len() {
-            let (a, b) = (&listeners[one], &listeners[other]);
-            if one == other || a.port != b.port {
-                continue;
-            }
-            let reason = match () {
-                () if a.protocol != b.protocol => "ProtocolConflict",
-                () if a.host == b.host => "HostnameConflict",
-                () => continue,
-            };
-            (listeners[one].conflicted, listeners[one].served) = (Some(reason), false);
-        }
     }
 }

@@ -1,0 +1,113 @@
+//! Resolves the backendRefs of a route.
+
+use super::backend_tls::{InvalidPolicy, Policies};
+use super::conditions::Condition;
+use super::gateways::Gateway;
+use super::references::{Referrer, is_core, resolved, unresolved};
+use crate::annotations::access_annotations;
+use crate::item::{Item, Kind, list, port, text};
+use crate::ports::Transport;
+use crate::rule::{Split, Target};
+use crate::table::{Backend, Builder, PortName};
+use crate::tls::BackendTls;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Resolves the backends of one route, as one Gateway reaches them.
+pub(super) struct Backends<'w, 'a> {
+    pub(super) kind: Kind,
+    pub(super) route: Item<'a>,
+    pub(super) referrer: Referrer<'a>,
+    /// The Gateway, if it accepts the route and may start TLS to the backends.
+    pub(super) gateway: Option<&'w Gateway<'a>>,
+    pub(super) policies: &'w mut Policies<'a>,
+    pub(super) table: &'w mut Builder,
+    /// The first reference that is not resolved.
+    pub(super) unresolved: Option<Condition>,
+}
+
+pub(super) fn weight(reference: &Value) -> u32 {
+    reference["weight"].as_u64().map_or(1, |weight| u32::try_from(weight).unwrap_or(u32::MAX))
+}
+
+impl Backends<'_, '_> {
+    /// The route's condition ResolvedRefs.
+    pub(super) fn condition(self) -> Condition {
+        self.unresolved.unwrap_or_else(resolved)
+    }
+
+    /// The index of a backend in the table; `None` if it must not be used.
+    pub(super) fn resolve(&mut self, reference: &Value) -> Option<usize> {
+        match self.backend(reference) {
+            Ok(backend) => backend.map(|backend| self.table.backend(backend)),
+            Err(condition) => {
+                self.unresolved.get_or_insert(condition);
+                None
+            }
+        }
+    }
+
+    /// `Ok(None)` if the fault is in the policy or the Gateway, whose status reports it.
+    fn backend(&mut self, reference: &Value) -> Result<Option<Backend>, Condition> {
+        if !is_core(reference, "Service") {
+            return Err(unresolved("InvalidKind", "a backend must be a Service"));
+        }
+        let (namespace, name) = self.referrer.permitted("Service", reference)?;
+        let transport = if self.kind == Kind::UdpRoute { Transport::Udp } else { Transport::Tcp };
+        let number = port(&reference["port"]).unwrap_or_default();
+        let service = self.referrer.lookup.service(namespace, name);
+        let spec = service.as_ref().and_then(|service| service.spec.as_ref());
+        // Whoever can write a Service could point an ExternalName at a Service that no ReferenceGrant allows.
+        if spec.is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName")) {
+            let text =
+                format!("Service {namespace}/{name} has the type ExternalName, which routes cannot use");
+            return Err(unresolved("BackendNotFound", &text));
+        }
+        let found = spec.into_iter().flat_map(|spec| spec.ports.iter().flatten()).find(|port| {
+            port.port == i32::from(number)
+                && port.protocol.as_deref().unwrap_or("TCP") == transport.to_string()
+        });
+        let Some(found) = found else {
+            return Err(unresolved(
+                "BackendNotFound",
+                &format!("Service {namespace}/{name} has no such port"),
+            ));
+        };
+        let mut backend = Backend::new(namespace, name, PortName::Number(number));
+        (backend.transport, backend.http2) = (transport, self.kind == Kind::GrpcRoute);
+        let Some(gateway) = self.gateway else { return Ok(Some(backend)) };
+        let policy = self.policies.find((namespace, name, found.name.as_deref()), &gateway.item);
+        match (policy, &gateway.client_certificate, found.app_protocol.as_deref()) {
+            (Err(InvalidPolicy), ..) | (Ok(Some(_)), Err(_), _) => return Ok(None),
+            (Ok(Some(tls)), Ok(certificate), _) => {
+                backend.tls = Some(Arc::new(BackendTls { client_certificate: certificate.clone(), ..tls }));
+            }
+            (Ok(None), _, Some(protocol @ ("https" | "kubernetes.io/wss"))) => {
+                let text = format!("{protocol} to Service {namespace}/{name} needs a BackendTLSPolicy");
+                return Err(unresolved("UnsupportedProtocol", &text));
+            }
+            (Ok(None), ..) => {}
+        }
+        Ok(Some(backend))
+    }
+
+    /// An access annotation on the route, or on a Service that one of its rules leads to.
+    pub(super) fn access_annotation(&self, rule: &Value) -> Option<String> {
+        let of_service = |reference: &Value| {
+            let namespace = text(reference, "namespace").unwrap_or(self.route.namespace());
+            let service = self.referrer.lookup.service(namespace, text(reference, "name")?)?;
+            access_annotations(&service.metadata).next().map(str::to_owned)
+        };
+        let own = access_annotations(self.route.meta).next().map(str::to_owned);
+        own.or_else(|| list(rule, "backendRefs").iter().find_map(of_service))
+    }
+
+    /// The backends of all rules of a TLSRoute, TCPRoute or UDPRoute.
+    pub(super) fn of_stream(&mut self) -> Split {
+        let mut split = Split::default();
+        for reference in list(self.route.spec(), "rules").iter().flat_map(|rule| list(rule, "backendRefs")) {
+            split.add(weight(reference), Target { backend: self.resolve(reference), ..Target::default() });
+        }
+        split
+    }
+}

@@ -1,0 +1,63 @@
+//! GatewayClasses: where their Gateways are served, and which features they have.
+
+use super::conditions::{Condition, changed, merged};
+use super::dedicated::ServiceType;
+use crate::Status;
+use crate::item::{Item, Kind};
+use jiff::Timestamp;
+use serde_json::json;
+
+/// The annotation that gives each Gateway of a class a Service of this type.
+pub(super) const SERVICE_TYPE: &str = "isopod.io/service-type";
+
+/// The features of all classes, by the names of the conformance suite.
+const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule \
+    GRPCRouteRequestHeaderModifier Gateway GatewayAddressEmpty GatewayBackendClientCertificate \
+    GatewayFrontendClientCertificateValidation GatewayFrontendClientCertificateValidationInsecureFallback \
+    GatewayPort8080 HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode \
+    HTTPRoute308RedirectStatusCode HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket \
+    HTTPRouteBackendRequestHeaderModification HTTPRouteBackendRequestRedirect HTTPRouteBackendTimeout \
+    HTTPRouteBackendURLRewrite HTTPRouteCORS HTTPRouteDestinationPortMatching HTTPRouteHostRewrite \
+    HTTPRouteMethodMatching HTTPRouteNamedRouteRule HTTPRouteParentRefPort HTTPRoutePathRedirect HTTPRoutePathRewrite \
+    HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror HTTPRouteRequestMultipleMirrors \
+    HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification HTTPRouteRetry \
+    HTTPRouteRetryBackendTimeout HTTPRouteRetryConnectionError HTTPRouteSchemeRedirect ListenerSet ReferenceGrant \
+    TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
+
+/// The features that need addresses of a Gateway's own.
+const DEDICATED_FEATURES: &str = "GatewayHTTPListenerIsolation GatewayHTTPSListenerDetectMisdirectedRequests \
+    GatewayInfrastructurePropagation GatewayStaticAddresses";
+
+/// The type of the Service that each Gateway of a class gets; `None` if they use the shared ports.
+pub(super) fn service_type(class: &Item<'_>) -> Result<Option<ServiceType>, Condition> {
+    match class.annotation(SERVICE_TYPE) {
+        None => Ok(None),
+        Some("ClusterIP") => Ok(Some(ServiceType::ClusterIp)),
+        Some("LoadBalancer") => Ok(Some(ServiceType::LoadBalancer)),
+        Some(other) => {
+            let text =
+                format!("the class's annotation {SERVICE_TYPE} is {other:?}, not ClusterIP or LoadBalancer");
+            Err(Condition::no("Accepted", "InvalidParameters", &text))
+        }
+    }
+}
+
+pub(super) fn status(class: &Item<'_>, now: Timestamp) -> Option<Status> {
+    let service_type = service_type(class);
+    let mut features: Vec<_> = FEATURES.split(' ').collect();
+    if matches!(service_type, Ok(Some(_))) {
+        features.extend(DEDICATED_FEATURES.split(' '));
+    }
+    features.sort_unstable();
+    let accepted = match service_type {
+        _ if class.spec()["parametersRef"].is_object() => {
+            Condition::no("Accepted", "InvalidParameters", "parametersRef is not supported")
+        }
+        Err(invalid) => invalid,
+        Ok(_) => Condition::yes("Accepted", "Accepted", "served by isopod"),
+    };
+    let mut status = class.data["status"].clone();
+    status["conditions"] = merged(&status["conditions"], &[accepted], &[], class.generation(), now);
+    status["supportedFeatures"] = features.iter().map(|name| json!({"name": name})).collect();
+    changed(Kind::GatewayClass, class, status)
+}

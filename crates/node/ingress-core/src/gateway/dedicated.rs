@@ -1,0 +1,139 @@
+//! Dedicated Gateways, which have a Service and addresses of their own.
+
+use crate::Lookup;
+use crate::item::Item;
+use crate::ports::{Owner, Socket};
+use k8s_openapi::api::core::v1::Service;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+
+/// The longest name of a Service, and the longest label value.
+const NAME_MAX: usize = 63;
+const SUFFIX: &str = "-isopod";
+
+/// The type of a dedicated Gateway's Service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceType {
+    /// Reachable from inside the cluster.
+    ClusterIp,
+    /// Reachable at the addresses that a load balancer assigns.
+    LoadBalancer,
+}
+
+/// A dedicated Gateway and the Service that it needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DedicatedGateway {
+    /// The owner of its ports in the table.
+    pub owner: Owner,
+    /// The namespace of the Gateway and the Service.
+    pub namespace: String,
+    /// The Gateway's name.
+    pub name: String,
+    /// The Gateway's UID.
+    pub uid: String,
+    /// The Service's name.
+    pub service: String,
+    /// The Service's type.
+    pub service_type: ServiceType,
+    /// The Service's labels.
+    pub labels: BTreeMap<String, String>,
+    /// The Service's annotations.
+    pub annotations: BTreeMap<String, String>,
+    /// The address to ask for.
+    pub address: Option<IpAddr>,
+    /// The Service's ports. Without any, there is no Service.
+    pub sockets: BTreeSet<Socket>,
+}
+
+/// `NAME-isopod`, or a shortened name with a part of the UID if that is not a valid name of a Service.
+fn service_name(gateway: &str, uid: &str) -> String {
+    let is_valid = gateway.len() + SUFFIX.len() <= NAME_MAX
+        && gateway.starts_with(|c: char| c.is_ascii_lowercase())
+        && !gateway.contains('.');
+    if is_valid {
+        return format!("{gateway}{SUFFIX}");
+    }
+    let start: String = gateway.replace('.', "-").chars().take(32).collect();
+    format!("gateway-{start}-{}{SUFFIX}", uid.get(..8).unwrap_or(uid))
+}
+
+fn strings(map: &Value) -> BTreeMap<String, String> {
+    let entries = map.as_object().into_iter().flatten();
+    entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+}
+
+impl DedicatedGateway {
+    pub(super) fn new(gateway: &Item<'_>, service_type: ServiceType, address: Option<IpAddr>) -> Self {
+        let uid = gateway.meta.uid.clone().unwrap_or_default();
+        let mut hasher = DefaultHasher::new();
+        (gateway.namespace(), gateway.name(), &uid).hash(&mut hasher);
+        let infrastructure = &gateway.spec()["infrastructure"];
+        let mut labels = strings(&infrastructure["labels"]);
+        let class = gateway.spec()["gatewayClassName"].as_str().unwrap_or_default();
+        for (label, value) in [("gateway-name", gateway.name()), ("gateway-class-name", class)] {
+            if value.len() <= NAME_MAX {
+                labels.insert(format!("gateway.networking.k8s.io/{label}"), value.to_owned());
+            }
+        }
+        Self {
+            owner: Owner::Gateway(hasher.finish()),
+            namespace: gateway.namespace().to_owned(),
+            name: gateway.name().to_owned(),
+            service: service_name(gateway.name(), &uid),
+            uid,
+            service_type,
+            labels,
+            annotations: strings(&infrastructure["annotations"]),
+            address,
+            sockets: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a Service was created for this Gateway. Another one of the same name is left alone.
+    #[must_use]
+    pub fn owns(&self, service: &Service) -> bool {
+        service.metadata.owner_references.iter().flatten().any(|owner| owner.uid == self.uid)
+    }
+
+    /// The addresses at which the Service has a socket.
+    pub(super) fn addresses(&self, socket: Socket, lookup: &dyn Lookup) -> Vec<String> {
+        let service = lookup.service(&self.namespace, &self.service).filter(|service| self.owns(service));
+        let Some((spec, status)) = service.as_ref().and_then(|s| Some((s.spec.as_ref()?, s.status.as_ref())))
+        else {
+            return Vec::new();
+        };
+        let has_port = spec.ports.iter().flatten().any(|port| {
+            port.port == i32::from(socket.port.number)
+                && port.protocol.as_deref().unwrap_or("TCP") == socket.transport.to_string()
+        });
+        match self.service_type {
+            _ if !has_port => Vec::new(),
+            ServiceType::ClusterIp => spec.cluster_ips.clone().unwrap_or_default(),
+            ServiceType::LoadBalancer => {
+                let points = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+                points
+                    .into_iter()
+                    .flatten()
+                    .filter_map(|at| at.ip.clone().or_else(|| at.hostname.clone()))
+                    .collect()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_names_are_dns_labels() {
+        let name = |gateway: &str| service_name(gateway, "0a1b2c3d-4e5f");
+        assert_eq!(name("web"), "web-isopod");
+        assert_eq!(name("example.com"), "gateway-example-com-0a1b2c3d-isopod");
+        assert_eq!(name("1st"), "gateway-1st-0a1b2c3d-isopod");
+        assert_eq!(name(&"a".repeat(56)).len(), NAME_MAX);
+        assert!(name(&"a".repeat(253)).len() <= NAME_MAX);
+    }
+}

@@ -1,0 +1,79 @@
+//! ListenerSets, which add listeners to a Gateway that allows them.
+
+use super::conditions::{Condition, changed, merged};
+use super::gateways::Gateway;
+use super::references::{GROUP, selects};
+use crate::item::{Item, Kind, text};
+use crate::{ClusterObjects, Lookup, Status};
+use jiff::Timestamp;
+use serde_json::Value;
+
+/// Whether a parentRef in `namespace` names an object of the Gateway API.
+pub(super) fn names(parent: &Value, namespace: &str, kind: Kind, item: &Item<'_>) -> bool {
+    text(parent, "name") == Some(item.name())
+        && text(parent, "namespace").unwrap_or(namespace) == item.namespace()
+        && text(parent, "kind").unwrap_or("Gateway") == kind.name()
+        && text(parent, "group").is_none_or(|group| group == GROUP)
+}
+
+fn both_false(reason: &'static str, text: &str) -> [Condition; 2] {
+    ["Accepted", "Programmed"].map(|kind| Condition::no(kind, reason, text))
+}
+
+/// Adds the listeners of a set to its Gateway, if that is ours. Returns the status of a set that is not allowed.
+pub(super) fn attach<'a>(
+    set: Item<'a>,
+    gateways: &mut [Gateway<'a>],
+    world: &'a ClusterObjects<'a>,
+    lookup: &'a dyn Lookup,
+    now: Timestamp,
+) -> Option<Status> {
+    let parent = &set.spec()["parentRef"];
+    let gateway = gateways.iter_mut().find(|one| names(parent, set.namespace(), Kind::Gateway, &one.item))?;
+    let allowed = &gateway.item.spec()["allowedListeners"]["namespaces"];
+    if selects(allowed, "None", gateway.item.namespace(), set.namespace(), lookup) {
+        gateway.sets.push(set);
+        gateway.add_listeners(Some(gateway.sets.len() - 1), world, lookup);
+        return None;
+    }
+    let conditions = both_false("NotAllowed", "the Gateway's allowedListeners excludes this ListenerSet");
+    status(&set, &conditions, Value::Array(Vec::new()), now)
+}
+
+fn status(set: &Item<'_>, conditions: &[Condition], listeners: Value, now: Timestamp) -> Option<Status> {
+    let mut status = set.data["status"].clone();
+    status["conditions"] = merged(&status["conditions"], conditions, &[], set.generation(), now);
+    status["listeners"] = listeners;
+    changed(Kind::ListenerSet, set, status)
+}
+
+fn conditions(gateway: &Gateway<'_>, set: usize) -> [Condition; 2] {
+    let listeners = || gateway.listeners_of(Some(set));
+    if gateway.refused.is_some() {
+        return both_false("ParentNotAccepted", "the Gateway is not accepted");
+    }
+    if !listeners().any(|listener| listener.served) {
+        return both_false("ListenersNotValid", "no listener can be served");
+    }
+    let accepted = if listeners().all(|listener| listener.served) {
+        Condition::yes("Accepted", "Accepted", "the ListenerSet is attached")
+    } else {
+        Condition::yes("Accepted", "ListenersNotValid", "some listeners cannot be served")
+    };
+    let programmed = match listeners().find_map(|listener| gateway.pending(listener)) {
+        _ if gateway.missing_address().is_some() => Condition::no(
+            "Programmed",
+            "ParentNotProgrammed",
+            "the Gateway lacks an address that it requests",
+        ),
+        Some(why) => Condition::no("Programmed", "Pending", &why),
+        None => Condition::yes("Programmed", "Programmed", "the ListenerSet is served"),
+    };
+    [accepted, programmed]
+}
+
+/// The statuses of the sets that a Gateway allows.
+pub(super) fn statuses(gateway: &Gateway<'_>, now: Timestamp) -> Vec<Status> {
+    let of = |(at, set)| status(set, &conditions(gateway, at), gateway.listener_statuses(Some(at), now), now);
+    gateway.sets.iter().enumerate().filter_map(of).collect()
+}
