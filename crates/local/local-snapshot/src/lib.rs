@@ -23,7 +23,7 @@ pub use error::Error;
 pub use manifest::Manifest;
 pub use overlay::mount_volumes;
 pub use store::{Draft, Snapshot, Snapshots};
-pub use tree::{Totals, link_tree};
+pub use tree::{Totals, copy_tree, link_tree, measure_tree};
 
 /// Receives the bytes that are done and their total. An error ends the operation.
 pub type Progress<'a> = dyn FnMut(u64, u64) -> std::io::Result<()> + 'a;

@@ -132,7 +132,7 @@ fn layer(name: &str) -> u8 {
         // For shells too, and stands on clients and certificates.
         "isopod-component-server" | "isopod-traces" => 3,
         // They stand on shells: the store, and a kubelet's certificates.
-        "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 5,
+        "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 5,
         "isopod" => 6,
         _ => 4,
     }

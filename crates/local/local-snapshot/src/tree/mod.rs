@@ -121,3 +121,30 @@ pub fn link_tree(from: &Path, to: &Path) -> Result<(), Error> {
     })?;
     writer.finish().context("write", to)
 }
+
+/// Copies the tree `from` to the new directory `to`. Files share their blocks if the filesystem can do that.
+///
+/// # Errors
+/// `to` exists, or a file cannot be read or created.
+pub fn copy_tree(from: &Path, to: &Path) -> Result<(), Error> {
+    let mut writer = Writer::create(to).context("create", to)?;
+    walk(&Source::plain(from), &mut |entry, file| {
+        writer
+            .add(entry, &mut |to| file.map_or(Ok(()), |from| content::copy(&from.file, to, &mut |_| Ok(()))))
+    })?;
+    writer.finish().context("write", to)
+}
+
+/// About how much disk space [`copy_tree`] takes if it cannot share blocks.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn measure_tree(root: &Path) -> Result<u64, Error> {
+    let (mut totals, mut data_bytes) = (Totals::default(), 0);
+    walk(&Source::plain(root), &mut |entry, file| {
+        totals.add(entry);
+        data_bytes += file.map_or(0, |file| file.data_bytes);
+        Ok(())
+    })?;
+    Ok(totals.disk_bytes(data_bytes))
+}
