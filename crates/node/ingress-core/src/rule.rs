@@ -166,9 +166,14 @@ impl Split {
         self.targets.push((weight, target));
     }
 
+    /// The targets that can be picked.
+    pub fn targets(&self) -> impl Iterator<Item = &Target> {
+        self.targets.iter().filter(|(weight, _)| *weight > 0).map(|(_, target)| target)
+    }
+
     /// The backends that can be picked.
     pub fn backends(&self) -> impl Iterator<Item = usize> {
-        self.targets.iter().filter(|(weight, _)| *weight > 0).filter_map(|(_, target)| target.backend)
+        self.targets().filter_map(|target| target.backend)
     }
 
     /// Picks a backend at random by weight. `None` if all weights are zero.

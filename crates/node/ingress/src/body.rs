@@ -1,92 +1,48 @@
-//! Streams request bodies to backends and response bodies to clients.
+//! Streams response bodies to clients.
 
 use crate::connection::Connection;
 use crate::places::RequestPermit;
-use crate::upstream::Server;
+use crate::upload::Error;
+use crate::upstream::server::Server;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::time::{Instant, Sleep};
-
-pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
-
-/// Tracks the progress of a request body, and which side is stalling it.
-pub(crate) struct Progress {
-    frames: AtomicU64,
-    awaits_client: AtomicBool,
-    is_broken: AtomicBool,
-    /// Held because a backend may respond without reading the rest of the body.
-    _place: Arc<RequestPermit>,
-}
-
-impl Progress {
-    pub(crate) fn new(place: &Arc<RequestPermit>) -> Arc<Self> {
-        let (frames, awaits_client, is_broken) = Default::default();
-        Arc::new(Self { frames, awaits_client, is_broken, _place: place.clone() })
-    }
-
-    pub(crate) fn frames(&self) -> u64 {
-        self.frames.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn awaits_client(&self) -> bool {
-        self.awaits_client.load(Ordering::Relaxed)
-    }
-
-    /// Whether the client disconnected or sent a malformed body.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.is_broken.load(Ordering::Relaxed)
-    }
-}
-
-/// The body of a request.
-pub(crate) enum Upload {
-    Empty,
-    BackendBody(Incoming, Arc<Progress>),
-}
-
-impl Body for Upload {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let Self::BackendBody(body, progress) = self.get_mut() else { return Poll::Ready(None) };
-        let frame = Pin::new(body).poll_frame(context);
-        progress.awaits_client.store(frame.is_pending(), Ordering::Relaxed);
-        if let Poll::Ready(frame) = &frame {
-            progress.frames.fetch_add(1, Ordering::Relaxed);
-            progress.is_broken.store(matches!(frame, Some(Err(_))), Ordering::Relaxed);
-        }
-        frame
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match self {
-            Self::Empty => true,
-            Self::BackendBody(body, _) => body.is_end_stream(),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self {
-            Self::Empty => SizeHint::with_exact(0),
-            Self::BackendBody(body, _) => body.size_hint(),
-        }
-    }
-}
 
 /// A response body.
 pub(crate) struct ResponseBody {
     source: Source,
     /// Deadline for the complete body.
     deadline: Option<Pin<Box<Sleep>>>,
+    silence: Option<Silence>,
     _place: Option<Arc<RequestPermit>>,
+}
+
+/// The timeout between two parts of a body. It runs only while the next is awaited, so a slow client does not count.
+struct Silence {
+    limit: Duration,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Silence {
+    fn is_over(&mut self, is_waiting: bool, context: &mut Context<'_>) -> bool {
+        if !is_waiting {
+            self.timer = None;
+            return false;
+        }
+        self.timer
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.limit)))
+            .as_mut()
+            .poll(context)
+            .is_ready()
+    }
+}
+
+fn timed_out() -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    Poll::Ready(Some(Err("timed out reading the backend's response".into())))
 }
 
 enum Source {
@@ -129,7 +85,7 @@ impl BackendBody {
 
 impl ResponseBody {
     fn of(source: Source) -> Self {
-        Self { source, deadline: None, _place: None }
+        Self { source, deadline: None, silence: None, _place: None }
     }
 
     pub(crate) fn text(text: &'static str) -> Self {
@@ -152,6 +108,10 @@ impl ResponseBody {
 
     pub(crate) fn end_at(&mut self, deadline: Instant) {
         self.deadline = Some(Box::pin(tokio::time::sleep_until(deadline)));
+    }
+
+    pub(crate) fn end_after_silence(&mut self, limit: Duration) {
+        self.silence = Some(Silence { limit, timer: None });
     }
 
     /// Returns the connection to the pool if no more body is expected.
@@ -184,15 +144,18 @@ impl Body for ResponseBody {
         if let Some(deadline) = &mut this.deadline
             && deadline.as_mut().poll(context).is_ready()
         {
-            return Poll::Ready(Some(Err("timed out reading the backend's response".into())));
+            return timed_out();
         }
-        match &mut this.source {
+        let frame = match &mut this.source {
             Source::Text(text) => {
                 Poll::Ready(text.take().map(|text| Ok(Frame::data(Bytes::from_static(text.as_bytes())))))
             }
             Source::Http1(streamed) => streamed.poll_frame(context).map_err(Into::into),
             Source::Http2(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
-        }
+        };
+        let is_late =
+            this.silence.as_mut().is_some_and(|silence| silence.is_over(frame.is_pending(), context));
+        if is_late { timed_out() } else { frame }
     }
 
     fn is_end_stream(&self) -> bool {

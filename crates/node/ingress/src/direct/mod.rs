@@ -1,4 +1,5 @@
-//! The fast path for the most common requests: an HTTP/1.1 GET or HEAD that a rule forwards unchanged.
+//! The fast path for the most common requests: an HTTP/1.1 GET or HEAD that a rule forwards unchanged. A body size
+//! limit, a connect or send timeout, and a read timeout of a minute or more keep a rule on it.
 //!
 //! hyper parses headers into maps and passes them through queues on both the client and the backend side, which costs
 //! several times the kernel's work per request. The fast path copies the head from one buffer to the other. At the
@@ -16,9 +17,12 @@ mod request;
 mod watch;
 
 use crate::places::ConnectionPermit;
-use crate::proxy::{BROKEN, ErrorResponse, NO_SERVER, Proxy, SERVERS_MAX, TOO_LATE, UNREACHABLE};
+use crate::proxy::Proxy;
+use crate::proxy::errors::{BROKEN, ErrorResponse, NO_SERVER, TOO_LATE, UNREACHABLE};
+use crate::proxy::timeouts::SILENCE_MAX;
 use crate::stream::Stream;
-use crate::upstream::{KEPT_TIME_MAX, Server};
+use crate::upstream::server::{KEPT_TIME_MAX, Protocol, Server};
+use crate::upstream::stream::BackendStream;
 use answer::{ParsedResponse, ResponseHead};
 use body::Body;
 use buffer::Buffer;
@@ -29,8 +33,8 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use std::time::Duration;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 use watch::Watch;
 
@@ -68,14 +72,13 @@ struct BackendResponse {
     head: Buffer,
     /// What was read after it.
     input: Buffer,
-    stream: TcpStream,
+    stream: BackendStream,
 }
 
 /// A client's connection.
 struct Session<'a> {
     proxy: &'a Proxy,
-    to_port: u16,
-    secure: bool,
+    client: &'a Client,
     announcement: Vec<u8>,
     guest: &'a Arc<ConnectionPermit>,
     stream: Stream,
@@ -93,8 +96,7 @@ pub(crate) async fn serve(
 ) -> Option<Stream> {
     let mut session = Session {
         proxy,
-        to_port: client.to_port,
-        secure: client.secure,
+        client,
         announcement: client.announcement(),
         guest,
         stream,
@@ -110,6 +112,12 @@ pub(crate) async fn serve(
     }
 }
 
+async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    // TLS may still buffer what was written.
+    stream.flush().await
+}
+
 impl Session<'_> {
     /// Reads a request and responds to it. Returns false if it does not qualify for the fast path.
     async fn next(&mut self) -> Result<bool, ClientGone> {
@@ -120,13 +128,7 @@ impl Session<'_> {
         let plain = loop {
             let judged = {
                 let routing = self.proxy.routing.load();
-                let table = &routing.table;
-                let routes = match self.secure {
-                    true => table.secure.get(&self.to_port.into()).map(|secure| &secure.routes),
-                    false => table.plain.get(&self.to_port.into()),
-                };
-                let Some(routes) = routes else { return Ok(false) };
-                parse_request(&self.input.0, &routing, routes, &self.announcement, &mut output.0)
+                parse_request(&self.input.0, &routing, self.client, &self.announcement, &mut output.0)
             };
             match judged {
                 ParsedRequest::Simple(plain) => break plain,
@@ -149,7 +151,8 @@ impl Session<'_> {
         let read = poll_fn(|context| {
             let read = self.input.poll_read(&mut self.stream, HEAD_BYTES_MAX, context);
             let is_left = read.is_pending()
-                && (self.watch.is_silent(context) || self.input.0.is_empty() && self.watch.is_stopped());
+                && (self.watch.is_silent(SILENCE_MAX, context)
+                    || self.input.0.is_empty() && self.watch.is_stopped());
             if is_left { Poll::Ready(Ok(0)) } else { read }
         });
         if read.await? == 0 {
@@ -161,18 +164,16 @@ impl Session<'_> {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), ClientGone> {
-        self.stream.write_all(bytes).await?;
-        // TLS may still buffer what was written.
-        self.stream.flush().await?;
-        Ok(())
+        Ok(send(&mut self.stream, bytes).await?)
     }
 
     /// Tries backends in turn, and relays the response to the client.
     async fn answer(&mut self, plain: &SimpleRequest, request: &mut Buffer) -> Result<(), ClientGone> {
+        plain.balancer.resolve().await;
         let mut tried = Vec::new();
         let mut broke_off = 0;
         let (status, text): ErrorResponse = loop {
-            let next = plain.balancer.next(&tried).filter(|_| tried.len() < SERVERS_MAX && broke_off < 2);
+            let next = plain.balancer.next(&tried).filter(|_| broke_off < 2);
             let Some(server) = next else {
                 break match (broke_off, tried.is_empty()) {
                     (0, true) => NO_SERVER,
@@ -185,7 +186,7 @@ impl Session<'_> {
                     plain.tell(StatusCode::from_u16(answered.answer.status).unwrap_or_default());
                     // Free the buffer, since the response may stream for a long time.
                     *request = Buffer::default();
-                    return self.pass(answered, &server).await;
+                    return self.pass(answered, &server, plain.timeouts.read).await;
                 }
                 Err(AttemptError::ClientGone) => return Err(ClientGone),
                 Err(AttemptError::Late) => break TOO_LATE,
@@ -215,9 +216,15 @@ impl Session<'_> {
         let (mut stream, is_kept) = loop {
             let (mut stream, is_kept) = match server.take(KEPT_TIME_MAX) {
                 Some(stream) => (stream, true),
-                None => (server.connect().await.ok_or(AttemptError::Unsent)?, false),
+                None => (
+                    server
+                        .connect(Protocol::Http1, plain.timeouts.connect)
+                        .await
+                        .ok_or(AttemptError::Unsent)?,
+                    false,
+                ),
             };
-            match stream.write_all(request).await {
+            match send(&mut stream, request).await {
                 Ok(()) => break (stream, is_kept),
                 // The backend closed the pooled connection.
                 Err(_) if is_kept => {}
@@ -226,7 +233,7 @@ impl Session<'_> {
         };
         let mut input = Buffer::default();
         loop {
-            let read = self.read_answer(&mut stream, &mut input, ANSWER_BYTES_MAX, true).await?;
+            let read = self.read_answer(&mut stream, &mut input, true, plain.timeouts.read).await?;
             if read == 0 {
                 return Err(AttemptError::Broken { is_kept: is_kept && input.0.is_empty() });
             }
@@ -251,11 +258,15 @@ impl Session<'_> {
     /// Reads more of a response; 0 at EOF. Meanwhile notices a client disconnect and buffers pipelined requests.
     async fn read_answer(
         &mut self,
-        server: &mut TcpStream,
+        server: &mut BackendStream,
         answer: &mut Buffer,
-        max: usize,
         is_awaited: bool,
+        read_timeout: Option<Duration>,
     ) -> Result<usize, AttemptError> {
+        // By default, only the head is awaited with a timeout.
+        let (max, default) =
+            if is_awaited { (ANSWER_BYTES_MAX, SILENCE_MAX) } else { (buffer::BYTES, Duration::MAX) };
+        let limit = read_timeout.unwrap_or(default);
         let read = poll_fn(|context: &mut Context<'_>| {
             if let Poll::Ready(read) = answer.poll_read(server, max, context) {
                 // Within a body, a read error must not pass for EOF.
@@ -272,7 +283,7 @@ impl Session<'_> {
                     Poll::Ready(_) => return Poll::Ready(Err(AttemptError::ClientGone)),
                 }
             }
-            if self.watch.is_silent(context) && is_awaited {
+            if self.watch.is_silent(limit, context) {
                 return Poll::Ready(Err(AttemptError::Late));
             }
             Poll::Pending
@@ -283,7 +294,12 @@ impl Session<'_> {
     }
 
     /// Relays a response: first the head with the body bytes already read, then the rest as it arrives.
-    async fn pass(&mut self, answered: BackendResponse, server: &Server) -> Result<(), ClientGone> {
+    async fn pass(
+        &mut self,
+        answered: BackendResponse,
+        server: &Server,
+        read_timeout: Option<Duration>,
+    ) -> Result<(), ClientGone> {
         let BackendResponse { answer, head: mut output, mut input, mut stream } = answered;
         let mut body = Body::new(answer.body);
         loop {
@@ -296,7 +312,7 @@ impl Session<'_> {
             if body.is_done() {
                 break;
             }
-            let read = self.read_answer(&mut stream, &mut input, buffer::BYTES, false).await;
+            let read = self.read_answer(&mut stream, &mut input, false, read_timeout).await;
             output = Buffer::new();
             match read {
                 Ok(0) if !body.end(&mut output.0) => return Err(ClientGone),

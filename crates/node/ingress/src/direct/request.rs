@@ -4,11 +4,13 @@
 //! hyper would not serve identically.
 
 use crate::metrics::{self, AccessLogEntry};
-use crate::proxy::Routing;
+use crate::proxy::timeouts::SILENCE_MAX;
+use crate::proxy::{Routing, route};
 use crate::upstream::Balancer;
 use http::{HeaderName, Method, StatusCode};
-use isopod_ingress_core::forwarding::{climbs, host_name};
-use isopod_ingress_core::{Fields, Head, Routes};
+use isopod_ingress_core::forwarding::{Client, climbs, host_name};
+use isopod_ingress_core::policy::IdleTimeouts;
+use isopod_ingress_core::{Fields, Head, Target};
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
@@ -29,6 +31,7 @@ pub(super) struct SimpleRequest {
     /// Length of the head in the input.
     pub(super) bytes: usize,
     pub(super) balancer: Arc<Balancer>,
+    pub(super) timeouts: IdleTimeouts,
     /// Whether it is a HEAD request, whose response has no body regardless of its headers.
     pub(super) is_head: bool,
     /// Whether the client sent `Connection: close`.
@@ -98,6 +101,11 @@ impl Fields for RawHeaders<'_> {
         let mut named = self.0.iter().filter(|field| field.name.eq_ignore_ascii_case(name.as_str()));
         named.any(|field| text(field.value).is_some_and(fits))
     }
+
+    fn each(&self, name: &HeaderName, visit: &mut dyn FnMut(&[u8])) {
+        let named = self.0.iter().filter(|field| field.name.eq_ignore_ascii_case(name.as_str()));
+        named.for_each(|field| visit(field.value));
+    }
 }
 
 fn text(value: &[u8]) -> Option<&str> {
@@ -112,11 +120,11 @@ fn is_path(target: &str) -> bool {
 }
 
 /// Parses and routes a request. Writes the request for the backend to `output`, with the `X-Forwarded-*` headers in
-/// `announcement`.
+/// `announcement` unless the client is a trusted proxy.
 pub(super) fn parse_request(
     input: &[u8],
     routing: &Routing,
-    routes: &Routes,
+    client: &Client,
     announcement: &[u8],
     output: &mut Vec<u8>,
 ) -> ParsedRequest {
@@ -127,7 +135,7 @@ pub(super) fn parse_request(
         Ok(httparse::Status::Partial) => return ParsedRequest::Partial,
         Err(_) => return ParsedRequest::Other,
     };
-    match plain(&request, routing, routes, announcement, output) {
+    match plain(&request, routing, client, announcement, output) {
         Some(plain) => ParsedRequest::Simple(SimpleRequest { bytes, ..plain }),
         None => ParsedRequest::Other,
     }
@@ -136,7 +144,7 @@ pub(super) fn parse_request(
 fn plain(
     request: &httparse::Request<'_, '_>,
     routing: &Routing,
-    routes: &Routes,
+    client: &Client,
     announcement: &[u8],
     output: &mut Vec<u8>,
 ) -> Option<SimpleRequest> {
@@ -170,15 +178,28 @@ fn plain(
     let authority = host?;
     let host = host_name(authority).filter(|_| !climbs(path))?;
     let head = Head { host: &host, path, query, method: &method, headers: &RawHeaders(request.headers) };
-    let found = routes.find(&head);
-    let target =
-        found.route.filter(|_| found.restrictions.is_empty())?.rule.hands_on()?.pick(rand::random)?;
-    let is_unchanged = target.request.is_empty() && target.response.is_empty();
-    let balancer = routing.balancers.get(target.backend.filter(|_| is_unchanged)?)?;
-    if balancer.is_http2() {
+    let forwarded = client.forwarded(head.headers);
+    let found = route::find(&routing.table, &head, forwarded.as_ref().unwrap_or(client)).ok()?;
+    let rule = &found.route.filter(|_| found.restrictions.is_empty())?.rule;
+    let split = rule.hands_on()?;
+    // The timer of the fast path is too coarse for short timeouts.
+    let timeouts = rule.timeouts;
+    if timeouts.read.is_some_and(|read| read < SILENCE_MAX)
+        || timeouts.connect.is_some_and(|connect| connect.is_zero())
+    {
         return None;
     }
-    output.extend_from_slice(announcement);
+    // Decided before the pick: hyper would pick again, which would skew the weights.
+    let usable =
+        |target: &Target| routing.balancers.get(target.hands_on()?).filter(|balancer| !balancer.is_http2());
+    if !split.targets().all(|target| usable(target).is_some()) {
+        return None;
+    }
+    let balancer = routing.balancers.get(split.pick(rand::random)?.backend?)?;
+    match forwarded {
+        Some(client) => output.extend(client.announcement()),
+        None => output.extend_from_slice(announcement),
+    }
     for part in ["x-forwarded-host: ", authority, "\r\n\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
@@ -186,6 +207,7 @@ fn plain(
     Some(SimpleRequest {
         bytes: 0,
         balancer: balancer.clone(),
+        timeouts,
         is_head: method == Method::HEAD,
         is_last,
         asked,

@@ -8,8 +8,6 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// How often activity is checked. A timer per request would cost more than parsing the request.
 const TICK: Duration = Duration::from_secs(15);
-/// Ticks without activity that make an idle timeout: at least 60 s.
-const TICKS_MAX: u32 = 5;
 
 pub(super) struct Watch {
     stop: CancellationToken,
@@ -39,9 +37,10 @@ impl Watch {
         self.stop.is_cancelled()
     }
 
-    /// Whether the connection has been idle for too long. Call before each wait: it makes the task wake at the next
-    /// tick and at shutdown. All calls must come from one task, whose waker the timer and the token keep.
-    pub(super) fn is_silent(&mut self, context: &mut Context<'_>) -> bool {
+    /// Whether the connection has been idle for `limit`, noticed up to one tick late. Call before each wait: it makes the
+    /// task wake at the next tick and at shutdown. All calls must come from one task, whose waker the timer and the token
+    /// keep.
+    pub(super) fn is_silent(&mut self, limit: Duration, context: &mut Context<'_>) -> bool {
         if !self.has_begun {
             self.has_begun = true;
             let _ = self.stopped.as_mut().poll(context);
@@ -52,6 +51,27 @@ impl Watch {
             self.tick.as_mut().reset(Instant::now() + TICK);
             let _ = self.tick.as_mut().poll(context);
         }
-        self.silent >= TICKS_MAX
+        // The first tick may come right after the last activity.
+        TICK * self.silent.saturating_sub(1) >= limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::poll_fn;
+    use std::task::Poll;
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_is_never_noticed_early_and_at_most_a_tick_late() {
+        for limit in [60, 100, 3600].map(Duration::from_secs) {
+            let mut watch = Watch::new(&CancellationToken::new());
+            sleep(TICK - Duration::from_secs(1)).await;
+            watch.moved();
+            let moved = Instant::now();
+            poll_fn(|context| if watch.is_silent(limit, context) { Poll::Ready(()) } else { Poll::Pending })
+                .await;
+            assert!((limit..=limit + TICK).contains(&moved.elapsed()), "{limit:?}: {:?}", moved.elapsed());
+        }
     }
 }

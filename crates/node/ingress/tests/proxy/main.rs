@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 
+mod annotations;
 mod direct;
+mod filters;
+mod site;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_ingress::{Limits, StandaloneProxy, StubLookup, bare};

@@ -1,0 +1,271 @@
+//! Handles one request, from its head to the response.
+//!
+//! The steps are in nginx's order: the [`route`] and the client's address, CORS preflight, redirects, the body size,
+//! [`rates`], passwords and [`auth`] services; then the request is rewritten, copied to [`mirrors`], and sent in an
+//! [`exchange`]. [`errors`] lists the responses of the proxy itself.
+
+mod auth;
+pub(crate) mod errors;
+mod exchange;
+mod mirrors;
+mod rates;
+pub(crate) mod route;
+pub(crate) mod timeouts;
+mod upgrade;
+
+use crate::body::ResponseBody;
+use crate::certificates::Keys;
+use crate::metrics::{self, AccessLogEntry};
+use crate::neighbours::Neighbours;
+use crate::passwords::Passwords;
+use crate::places::{ConnectionPermit, Limits, Permits, RequestPermit};
+use crate::upload::{Upload, linger};
+use crate::upstream::{Balancer, Upstreams};
+use crate::workers::Workers;
+use arc_swap::ArcSwap;
+use auth::AuthCookies;
+use errors::{ErrorResponse, TOO_FAST, TOO_LARGE, TOO_MUCH, challenge, own, redirect};
+use exchange::{Exchange, Pinned};
+use http::Version;
+use http::header::{AUTHORIZATION, EXPECT, HOST, SET_COOKIE};
+use http::request::Parts;
+use hyper::body::{Body, Incoming};
+use hyper::{Request, Response, StatusCode};
+use isopod_client::{Clock, SystemClock};
+use isopod_ingress_core::forwarding::{self, Client};
+use isopod_ingress_core::policy::{CorsAnswer, Session};
+use isopod_ingress_core::{Pages, Table};
+use mirrors::Mirrors;
+use rates::Rates;
+use route::RouteMatch;
+use std::sync::{Arc, OnceLock};
+use timeouts::Timeouts;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use upgrade::Upgrade;
+
+/// The current routing state.
+#[derive(Default)]
+pub(crate) struct Routing {
+    pub(crate) table: Table,
+    /// Indexed like the table's backends.
+    pub(crate) balancers: Pages<Arc<Balancer>>,
+    pub(crate) keys: Option<Arc<Keys>>,
+}
+
+/// The proxy. All its ports share it.
+pub(crate) struct Proxy {
+    pub(crate) routing: ArcSwap<Routing>,
+    pub(crate) places: Arc<Permits>,
+    /// Tasks of client connections.
+    pub(crate) tasks: TaskTracker,
+    pub(crate) stop: CancellationToken,
+    pub(crate) neighbours: Option<Neighbours>,
+    /// Whether HTTP/1 connections start on the [fast path](crate::direct). Only the benchmark turns it off.
+    pub(crate) fast_path: bool,
+    pub(crate) passwords: Arc<Passwords>,
+    pub(crate) upstreams: Arc<Upstreams>,
+    mirrors: Mirrors,
+    rates: Rates,
+    workers: OnceLock<Workers>,
+}
+
+impl Proxy {
+    pub(crate) fn new(
+        stop: CancellationToken,
+        limits: Limits,
+        neighbours: Option<Neighbours>,
+        fast_path: bool,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            routing: ArcSwap::default(),
+            places: Permits::new(limits),
+            tasks: TaskTracker::new(),
+            stop,
+            neighbours,
+            fast_path,
+            passwords: Arc::default(),
+            upstreams: Arc::default(),
+            mirrors: Mirrors::default(),
+            rates: Rates::default(),
+            workers: OnceLock::new(),
+        })
+    }
+
+    /// The threads that serve connections.
+    pub(crate) fn workers(&self) -> std::io::Result<&Workers> {
+        if self.workers.get().is_none() {
+            // If two callers race, the loser's threads are dropped at once.
+            let _ = self.workers.set(Workers::start()?);
+        }
+        self.workers.get().ok_or_else(|| std::io::Error::other("no worker threads"))
+    }
+
+    /// Replaces the routing state. In-flight requests keep the old one.
+    pub(crate) fn serve(&self, routing: Routing) {
+        self.routing.store(Arc::new(routing));
+    }
+
+    pub(crate) fn routing(&self) -> Arc<Routing> {
+        self.routing.load_full()
+    }
+
+    /// Handles a request.
+    pub(crate) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        client: &Client,
+        guest: &Arc<ConnectionPermit>,
+    ) -> Response<ResponseBody> {
+        let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+        let asked = AccessLogEntry::new(request.method(), host, request.uri().path());
+        let response = match guest.begin(&request) {
+            Some(place) => {
+                let (routing, forwarded) = (self.routing(), client.forwarded(request.headers()));
+                let client = forwarded.as_ref().unwrap_or(client);
+                let mut handler = Handler {
+                    proxy: self,
+                    routing: &routing,
+                    client,
+                    place: &place,
+                    cors: None,
+                    cookies: AuthCookies::default(),
+                };
+                let mut response = handler.handle(request).await.unwrap_or_else(own);
+                // Also on the proxy's own errors, or a script could not read their status.
+                if let Some(cors) = handler.cors {
+                    cors.apply(response.headers_mut());
+                }
+                handler.cookies.apply(&mut response);
+                response.body_mut().hold(place);
+                response
+            }
+            // Over HTTP/2, a body would stay in memory until the client reads it.
+            None if request.version() == Version::HTTP_2 => own((TOO_MUCH.0, "")),
+            None => own(TOO_MUCH),
+        };
+        metrics::count(response.status());
+        if let Some(asked) = asked {
+            asked.log(response.status());
+        }
+        response
+    }
+}
+
+/// The state of one request.
+struct Handler<'a> {
+    proxy: &'a Proxy,
+    routing: &'a Routing,
+    client: &'a Client,
+    place: &'a Arc<RequestPermit>,
+    cors: Option<CorsAnswer>,
+    cookies: AuthCookies,
+}
+
+impl Handler<'_> {
+    async fn handle(&mut self, request: Request<Incoming>) -> Result<Response<ResponseBody>, ErrorResponse> {
+        let (mut head, body) = request.into_parts();
+        let mut chosen = route::choose(&self.routing.table, &mut head, self.client)?;
+        self.cors = chosen.cors().map(|cors| cors.answer(&head.method, &head.headers));
+        if self.cors.as_ref().is_some_and(|cors| cors.is_preflight) {
+            return Ok(own((StatusCode::NO_CONTENT, "")));
+        }
+        if let Some((status, location)) = chosen.redirect.take() {
+            let mut response = redirect(status, location)?;
+            chosen.edit_response(response.headers_mut());
+            return Ok(response);
+        }
+        if chosen.rule.body_limit.is_some_and(|limit| body.size_hint().lower() > limit) {
+            // HTTP/2 can end a stream cleanly, and a client that expects `100 Continue` has not begun to send.
+            if head.version != Version::HTTP_2 && !head.headers.contains_key(EXPECT) {
+                linger(body, self.place.clone());
+            }
+            return Err(TOO_LARGE);
+        }
+        if !self.proxy.rates.admit(&chosen.rule.rate_limits, self.client) {
+            return Err(TOO_FAST);
+        }
+        let upgrade = Upgrade::of(&mut head).filter(|_| body.is_end_stream());
+        // Before authentication, so that the client's Connection header cannot remove what an auth service adds.
+        forwarding::prepare(&mut head.headers);
+        self.client.announce(&mut head.headers);
+        if let Some(refusal) = self.authenticate(&chosen, &mut head).await? {
+            return Ok(refusal);
+        }
+        let body = Upload::new(body, chosen.rule.body_limit, self.place);
+        self.forward(&chosen, head, body, upgrade).await
+    }
+
+    /// Returns the response for a client that has to sign in first.
+    async fn authenticate(
+        &mut self,
+        chosen: &RouteMatch<'_>,
+        head: &mut Parts,
+    ) -> Result<Option<Response<ResponseBody>>, ErrorResponse> {
+        for login in &chosen.logins {
+            if !self.proxy.passwords.accept(login, &head.headers).await {
+                return challenge(login).map(Some);
+            }
+        }
+        let password = head.headers.get(AUTHORIZATION).filter(|_| !chosen.logins.is_empty()).cloned();
+        for service in &chosen.auth_services {
+            let check =
+                auth::check(service, head, self.client.is_https(), &self.proxy.upstreams, &mut self.cookies);
+            if let Some(refusal) = Box::pin(check).await? {
+                return Ok(Some(refusal));
+            }
+        }
+        // As in ingress-nginx, the backend does not get the password.
+        if password.is_some() && head.headers.get(AUTHORIZATION) == password.as_ref() {
+            head.headers.remove(AUTHORIZATION);
+        }
+        Ok(None)
+    }
+
+    async fn forward(
+        &self,
+        chosen: &RouteMatch<'_>,
+        mut head: Parts,
+        body: Upload,
+        upgrade: Option<Upgrade>,
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
+        let (rule, balancers) = (chosen.rule, &self.routing.balancers);
+        let (balancer, affinity) = chosen.backend(balancers, &head.headers)?;
+        let session = affinity.and_then(|affinity| affinity.session(&head.headers));
+        chosen.rewrite(&mut head)?;
+        let mut request = Request::new(body);
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
+            (head.method, head.uri, head.headers);
+        for mirror in rule.mirrors.iter().chain(chosen.target.iter().flat_map(|target| &target.mirrors)) {
+            if let Some(balancer) = balancers.get(mirror.backend).filter(|_| mirror.takes(rand::random())) {
+                self.proxy.mirrors.copy(&mut request, balancer);
+            }
+        }
+
+        let timeouts = Timeouts::new(rule);
+        let mut exchange = Exchange::new(balancer, &timeouts).await;
+        exchange.pinned = affinity.zip(session).and_then(|(affinity, session)| {
+            Some(Pinned { server: balancer.by_id(session.endpoint)?, may_move: affinity.change_on_failure })
+        });
+        // HTTP/2 has no upgrades.
+        let upgrade = upgrade.filter(|_| !exchange.http2);
+        if let Some(upgrade) = &upgrade {
+            upgrade.ask(request.headers_mut());
+        }
+        let (mut response, server) = exchange.send(request, rule.retry.as_deref()).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            response = upgrade::switch(upgrade, response, self.place, &self.proxy.tasks, &self.proxy.stop)?;
+        } else {
+            forwarding::end_hop(response.headers_mut());
+            chosen.edit_response(response.headers_mut());
+            timeouts.limit(response.body_mut());
+        }
+        let served = Session { endpoint: server.id, backend: balancer.id };
+        if let Some(affinity) = affinity.filter(|_| session != Some(served))
+            && let Some(cookie) = affinity.set_cookie(served, self.client.is_https(), SystemClock.now())
+        {
+            response.headers_mut().append(SET_COOKIE, cookie);
+        }
+        Ok(response)
+    }
+}

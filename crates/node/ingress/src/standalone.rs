@@ -1,0 +1,115 @@
+//! The proxy without a cluster, for tests and benchmarks.
+
+use crate::places::Limits;
+use crate::upstream::Cluster;
+use crate::{listener, proxy};
+use isopod_client::ObjectKey;
+use isopod_ingress_core::{Lookup, Table};
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// A proxy that runs without a cluster, for tests and benchmarks.
+pub struct StandaloneProxy {
+    /// Where it listens.
+    pub at: SocketAddr,
+    stop: CancellationToken,
+}
+
+impl Drop for StandaloneProxy {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+/// Serves `table` on a free port of `at`, routing as for port 80. Every Service resolves to `servers`.
+///
+/// # Errors
+/// If no port can be bound.
+pub async fn bare(
+    table: Table,
+    at: IpAddr,
+    servers: &[SocketAddr],
+    limits: Limits,
+) -> std::io::Result<StandaloneProxy> {
+    standalone(table, at, servers, limits, true).await
+}
+
+/// Like [`bare`], but hyper serves every request. The benchmark measures the fast path against it.
+///
+/// # Errors
+/// If no port can be bound.
+pub async fn bare_without_fast_path(
+    table: Table,
+    at: IpAddr,
+    servers: &[SocketAddr],
+    limits: Limits,
+) -> std::io::Result<StandaloneProxy> {
+    standalone(table, at, servers, limits, false).await
+}
+
+async fn standalone(
+    table: Table,
+    at: IpAddr,
+    servers: &[SocketAddr],
+    limits: Limits,
+    fast_path: bool,
+) -> std::io::Result<StandaloneProxy> {
+    let proxy = proxy::Proxy::new(CancellationToken::new(), limits, None, fast_path);
+    let balancers = table.backends.from(0).map(|backend| proxy.upstreams.fixed(backend, servers)).collect();
+    start(proxy, proxy::Routing { table, balancers, ..proxy::Routing::default() }, at).await
+}
+
+/// Like [`bare`], with these Services and their endpoints, in the domain `cluster.local`.
+///
+/// # Errors
+/// If no port can be bound.
+pub async fn bare_with_services(
+    table: Table,
+    at: IpAddr,
+    services: Vec<(Arc<Service>, Arc<EndpointSlice>)>,
+) -> std::io::Result<StandaloneProxy> {
+    let proxy = proxy::Proxy::new(CancellationToken::new(), Limits::default(), None, true);
+    let read = move |key: &ObjectKey| {
+        let found = services.iter().find(|(service, _)| {
+            let (namespace, name) = (service.metadata.namespace.as_deref(), service.metadata.name.as_deref());
+            ObjectKey::new(namespace.unwrap_or_default(), name.unwrap_or_default()) == *key
+        });
+        found.map(|(service, slice)| (Some(service.clone()), vec![slice.clone()])).unwrap_or_default()
+    };
+    let balancers = proxy.upstreams.set(table.backends.from(0), &read);
+    let (service, certificate) = (Box::new(read), Box::new(|_: &_| None));
+    proxy.upstreams.attach(Some(Cluster { domain: "cluster.local".to_owned(), service, certificate }));
+    start(proxy, proxy::Routing { table, balancers, ..proxy::Routing::default() }, at).await
+}
+
+async fn start(
+    proxy: Arc<proxy::Proxy>,
+    routing: proxy::Routing,
+    at: IpAddr,
+) -> std::io::Result<StandaloneProxy> {
+    let stop = proxy.stop.clone();
+    proxy.serve(routing);
+    let at =
+        listener::Listener::new(&proxy, 80.into(), crate::TrustedProxies::default(), &stop).open(at).await?;
+    Ok(StandaloneProxy { at, stop })
+}
+
+/// A [`Lookup`] that knows every Service, with port 80, and no certificate.
+pub struct StubLookup;
+
+impl Lookup for StubLookup {
+    fn service(&self, _: &str, _: &str) -> Option<Arc<Service>> {
+        let ports = Some(vec![ServicePort { port: 80, ..ServicePort::default() }]);
+        let spec = Some(ServiceSpec { ports, ..ServiceSpec::default() });
+        Some(Arc::new(Service { spec, ..Service::default() }))
+    }
+    fn has_certificate(&self, _: &str, _: &str) -> bool {
+        false
+    }
+    fn namespace_labels(&self, _: &str) -> std::collections::BTreeMap<String, String> {
+        std::collections::BTreeMap::new()
+    }
+}

@@ -1,0 +1,138 @@
+//! The backends that rules name: their endpoints, load balancing, connection pools and TLS.
+
+mod balancer;
+mod cluster;
+pub(crate) mod server;
+pub(crate) mod stream;
+mod tls;
+
+pub(crate) use balancer::Balancer;
+pub(crate) use cluster::{Cluster, ServiceEndpoints};
+
+use cluster::SharedCluster;
+use isopod_client::ObjectKey;
+use isopod_ingress_core::endpoints::{Endpoints, endpoints};
+use isopod_ingress_core::{Backend, BackendTls, Pages, PortName, Trust};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Auth services whose connections are kept; all are dropped when there are more.
+const AUTH_SERVICES_MAX: usize = 4096;
+
+/// The balancers of one Service, one per port.
+type Ports = Vec<(Backend, Arc<Balancer>)>;
+
+/// The balancers of all backends.
+#[derive(Default)]
+pub(crate) struct Upstreams {
+    services: Mutex<HashMap<ObjectKey, Ports>>,
+    /// By host, port and whether they use TLS.
+    auth_services: Mutex<HashMap<(String, u16, bool), Arc<Balancer>>>,
+    cluster: SharedCluster,
+}
+
+impl Upstreams {
+    /// Sets where the names of Services and client certificates are looked up.
+    pub(crate) fn attach(&self, cluster: Option<Cluster>) {
+        self.cluster.store(cluster.map(Arc::new));
+    }
+
+    /// Replaces the set of balancers. Existing ones keep their connections.
+    pub(crate) fn set<'b>(
+        &self,
+        backends: impl Iterator<Item = &'b Backend>,
+        read: impl Fn(&ObjectKey) -> ServiceEndpoints,
+    ) -> Pages<Arc<Balancer>> {
+        let mut known = self.services.lock();
+        let before = std::mem::take(&mut *known);
+        let balancers = backends.map(|backend| self.add(&mut known, Some(&before), backend)).collect();
+        known.iter().for_each(|(key, balancers)| refresh(balancers, &read(key)));
+        balancers
+    }
+
+    /// Adds balancers.
+    pub(crate) fn extend<'b>(
+        &self,
+        backends: impl Iterator<Item = &'b Backend>,
+        read: impl Fn(&ObjectKey) -> ServiceEndpoints,
+    ) -> Vec<Arc<Balancer>> {
+        let mut known = self.services.lock();
+        let mut added = |backend: &Backend| {
+            let balancer = self.add(&mut known, None, backend);
+            let service = read(&ObjectKey::new(&backend.namespace, &backend.service));
+            refresh(&[(backend.clone(), balancer.clone())], &service);
+            balancer
+        };
+        backends.map(&mut added).collect()
+    }
+
+    /// Reloads the endpoints of a Service, if a rule references it. `read` is called under the lock, so that the last
+    /// of two concurrent callers has the newest data.
+    pub(crate) fn refresh(&self, key: &ObjectKey, read: impl FnOnce(&ObjectKey) -> ServiceEndpoints) {
+        if let Some(balancers) = self.services.lock().get(key) {
+            refresh(balancers, &read(key));
+        }
+    }
+
+    /// A balancer with fixed endpoints.
+    pub(crate) fn fixed(&self, backend: &Backend, addresses: &[SocketAddr]) -> Arc<Balancer> {
+        let balancer = Balancer::new(backend, &self.cluster);
+        balancer.set(Endpoints { addresses: addresses.to_vec(), http2: backend.http2, external: None });
+        balancer
+    }
+
+    /// The balancer of an auth service. As in ingress-nginx, its certificate is not verified.
+    pub(crate) fn auth_service(&self, host: &str, port: u16, https: bool) -> Arc<Balancer> {
+        let mut known = self.auth_services.lock();
+        if known.len() > AUTH_SERVICES_MAX {
+            known.clear();
+        }
+        let new = || {
+            let (trust, subject_alt_names) = (Trust::Unverified, Vec::new());
+            let tls = BackendTls { server_name: None, trust, subject_alt_names, client_certificate: None };
+            let backend = Backend {
+                tls: https.then(|| Arc::new(tls)),
+                ..Backend::new("", host, PortName::Number(port))
+            };
+            let balancer = Balancer::new(&backend, &self.cluster);
+            balancer.set(Endpoints { external: Some((host.to_owned(), port)), ..Endpoints::default() });
+            balancer
+        };
+        known.entry((host.to_owned(), port, https)).or_insert_with(new).clone()
+    }
+
+    /// Closes connections that have been idle for too long.
+    pub(crate) fn tidy(&self) {
+        self.services.lock().values().flatten().for_each(|(_, balancer)| balancer.tidy());
+        self.auth_services.lock().retain(|_, balancer| {
+            balancer.tidy();
+            !balancer.is_unused()
+        });
+    }
+
+    /// Adds a balancer, reusing the existing one if there is one.
+    fn add(
+        &self,
+        all: &mut HashMap<ObjectKey, Ports>,
+        before: Option<&HashMap<ObjectKey, Ports>>,
+        backend: &Backend,
+    ) -> Arc<Balancer> {
+        let key = ObjectKey::new(&backend.namespace, &backend.service);
+        let same = before.and_then(|before| before.get(&key)?.iter().find(|(known, _)| known == backend));
+        let balancer =
+            same.map_or_else(|| Balancer::new(backend, &self.cluster), |(_, balancer)| balancer.clone());
+        all.entry(key).or_default().push((backend.clone(), balancer.clone()));
+        balancer
+    }
+}
+
+fn refresh(balancers: &[(Backend, Arc<Balancer>)], (service, slices): &ServiceEndpoints) {
+    for (backend, balancer) in balancers {
+        let mut found =
+            service.as_ref().map(|service| endpoints(service, slices, backend)).unwrap_or_default();
+        found.http2 |= backend.http2;
+        balancer.set(found);
+    }
+}

@@ -1,0 +1,292 @@
+//! TLS to backends: SNI, verification and client certificates.
+//!
+//! As in Go, and unlike plain rustls, a server certificate that is itself in the CA bundle is trusted even if it is a CA
+//! certificate, as self-signed certificates often are.
+
+use super::cluster::SharedCluster;
+use super::stream::BackendStream;
+use isopod_ingress_core::{BackendTls, Secret, SubjectAltName, Trust};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{
+    ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
+};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use std::io;
+use std::sync::{Arc, LazyLock};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::time::ASN1Time;
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+/// Read once, when the first backend needs them.
+static SYSTEM_ROOTS: LazyLock<Arc<Roots>> =
+    LazyLock::new(|| Roots::new(rustls_native_certs::load_native_certs().certs));
+
+/// The TLS client of one backend.
+#[derive(Clone)]
+pub(super) struct TlsClient {
+    config: Arc<ClientConfig>,
+    server_name: Option<String>,
+}
+
+impl TlsClient {
+    pub(super) fn new(tls: &BackendTls, cluster: &SharedCluster) -> Self {
+        let roots = match &tls.trust {
+            Trust::Unverified => None,
+            Trust::System => Some(SYSTEM_ROOTS.clone()),
+            Trust::Bundle(pem) => {
+                Some(Roots::new(CertificateDer::pem_slice_iter(pem.0.as_bytes()).flatten().collect()))
+            }
+        };
+        let verifier = Arc::new(Verifier { roots, names: tls.subject_alt_names.clone() });
+        let certificate =
+            ClientCertificate { secret: tls.client_certificate.clone(), cluster: cluster.clone() };
+        let mut config = ClientConfig::builder_with_provider(PROVIDER.clone())
+            .with_safe_default_protocol_versions()
+            .expect("the provider has what the default versions need")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_client_cert_resolver(Arc::new(certificate));
+        // A resumed session would keep a client certificate that has been replaced.
+        config.resumption = Resumption::disabled();
+        Self { config: Arc::new(config), server_name: tls.server_name.clone() }
+    }
+
+    /// The same client for a backend that is reached by a name, which is the default for SNI.
+    pub(super) fn or_named(&self, name: Option<&str>) -> Self {
+        let name = name.map(|name| name.trim_end_matches('.').to_owned());
+        Self { config: self.config.clone(), server_name: self.server_name.clone().or(name) }
+    }
+
+    /// Does the handshake, and offers a protocol by ALPN.
+    pub(super) async fn connect(&self, socket: TcpStream, alpn: Option<&[u8]>) -> io::Result<BackendStream> {
+        let name = match &self.server_name {
+            Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
+            None => socket.peer_addr()?.ip().into(),
+        };
+        let mut config = ClientConfig::clone(&self.config);
+        config.alpn_protocols.extend(alpn.map(<[u8]>::to_vec));
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await?;
+        Ok(BackendStream::Secure(Box::new(stream)))
+    }
+}
+
+/// Looks the Secret up at each handshake, so that a renewed certificate applies to the next connection.
+struct ClientCertificate {
+    secret: Option<Secret>,
+    cluster: SharedCluster,
+}
+
+impl std::fmt::Debug for ClientCertificate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClientCertificate").field("secret", &self.secret).finish_non_exhaustive()
+    }
+}
+
+impl ResolvesClientCert for ClientCertificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        (self.cluster.load_full()?.certificate)(self.secret.as_ref()?)
+    }
+
+    fn has_certs(&self) -> bool {
+        self.secret.is_some()
+    }
+}
+
+#[derive(Debug)]
+struct Roots {
+    certificates: Vec<CertificateDer<'static>>,
+    store: RootCertStore,
+}
+
+impl Roots {
+    fn new(certificates: Vec<CertificateDer<'static>>) -> Arc<Self> {
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(certificates.iter().cloned());
+        Arc::new(Self { certificates, store })
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    /// `None` checks nothing, not even the handshake's signature, for which rustls would reject X.509 v1 certificates.
+    roots: Option<Arc<Roots>>,
+    /// If there are any, they replace the server name.
+    names: Vec<SubjectAltName>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
+        let parsed = ParsedCertificate::try_from(own)?;
+        let (_, fields) = X509Certificate::from_der(own).map_err(|_| CertificateError::BadEncoding)?;
+        if roots.certificates.contains(own) {
+            let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
+            now.filter(|now| fields.validity().is_valid_at(*now)).ok_or(CertificateError::Expired)?;
+        } else {
+            let algorithms = PROVIDER.signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&parsed, &roots.store, intermediates, now, algorithms)?;
+        }
+        let extension = fields.subject_alternative_name().ok().flatten();
+        let lists =
+            |name: GeneralName<'_>| extension.iter().any(|all| all.value.general_names.contains(&name));
+        let has = |wanted: &SubjectAltName| match wanted {
+            SubjectAltName::Uri(uri) => lists(GeneralName::URI(uri)),
+            SubjectAltName::Dns(name) => match ServerName::try_from(name.as_str()) {
+                Ok(name) => verify_server_name(&parsed, &name).is_ok(),
+                // A wildcard.
+                Err(_) => lists(GeneralName::DNSName(name)),
+            },
+        };
+        if self.names.is_empty() {
+            verify_server_name(&parsed, server_name)?;
+        } else if !self.names.iter().any(has) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.roots.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.roots.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::upstream::cluster::Cluster;
+    use isopod_ingress_core::CaBundle;
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
+    use rustls::ServerConfig;
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::server::WebPkiClientVerifier;
+    use rustls::sign::SingleCertAndKey;
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
+    type Ca = CertifiedIssuer<'static, KeyPair>;
+
+    fn ca() -> Ca {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    }
+
+    fn leaf(ca: &Ca) -> Arc<CertifiedKey> {
+        let mut params = CertificateParams::new(["a.com".to_owned(), "*.b.com".to_owned()]).unwrap();
+        params.subject_alt_names.push(SanType::URI("spiffe://a/b".try_into().unwrap()));
+        let key = KeyPair::generate().unwrap();
+        let chain = vec![params.signed_by(&key, ca).unwrap().der().clone()];
+        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
+        Arc::new(CertifiedKey::from_der(chain, key, &PROVIDER).unwrap())
+    }
+
+    /// The SNI that a server with a certificate of `ca` sees, and whether it gets a client certificate.
+    async fn handshake(ca: &Ca, tls: &BackendTls) -> Option<(Option<String>, bool)> {
+        let roots = Arc::new(Roots::new(vec![ca.der().clone()]).store.clone());
+        let clients =
+            WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone()).allow_unauthenticated();
+        let config = ServerConfig::builder_with_provider(PROVIDER.clone())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(clients.build().unwrap())
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(leaf(ca))));
+        let own = leaf(ca);
+        let cluster = SharedCluster::default();
+        cluster.store(Some(Arc::new(Cluster {
+            domain: String::new(),
+            service: Box::new(|_| (None, Vec::new())),
+            certificate: Box::new(move |_| Some(own.clone())),
+        })));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = TlsAcceptor::from(Arc::new(config)).accept(listener.accept().await.unwrap().0);
+        let client = TlsClient::new(tls, &cluster);
+        let (_connected, accepted) = tokio::join!(client.connect(socket, None), accepted);
+        let accepted = accepted.ok()?;
+        let seen = accepted.get_ref().1;
+        Some((seen.server_name().map(str::to_owned), seen.peer_certificates().is_some()))
+    }
+
+    #[tokio::test]
+    async fn verification() {
+        let ca = ca();
+        let bundle = |ca: &Ca| Trust::Bundle(CaBundle(ca.pem().into()));
+        let (dns, uri) =
+            (|name: &str| SubjectAltName::Dns(name.into()), |uri: &str| SubjectAltName::Uri(uri.into()));
+        for (trust, name, subject_alt_names, is_accepted) in [
+            (bundle(&ca), "a.com", vec![], true),
+            (bundle(&ca), "c.com", vec![], false),
+            (bundle(&self::ca()), "a.com", vec![], false),
+            (bundle(&self::ca()), "a.com", vec![uri("spiffe://a/b")], false),
+            (Trust::System, "a.com", vec![], false),
+            (Trust::Unverified, "c.com", vec![], true),
+            (bundle(&ca), "c.com", vec![dns("d.com"), uri("spiffe://a/b")], true),
+            (bundle(&ca), "c.com", vec![dns("x.b.com")], true),
+            (bundle(&ca), "c.com", vec![dns("*.b.com")], true),
+            (bundle(&ca), "a.com", vec![dns("d.com"), uri("spiffe://a/c")], false),
+        ] {
+            let tls = BackendTls {
+                server_name: Some(name.into()),
+                trust,
+                subject_alt_names,
+                client_certificate: None,
+            };
+            assert_eq!(
+                handshake(&ca, &tls).await,
+                is_accepted.then(|| (Some(name.to_owned()), false)),
+                "{tls:?}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_certificate_and_no_server_name() {
+        let client_certificate = Some(("d".into(), "s".into()));
+        let tls = BackendTls {
+            server_name: None,
+            trust: Trust::Unverified,
+            subject_alt_names: vec![],
+            client_certificate,
+        };
+        assert_eq!(handshake(&ca(), &tls).await, Some((None, true)));
+    }
+}
