@@ -1,45 +1,45 @@
 //! Access control for Ingresses.
 //!
-//! ingress-nginx's source ranges and basic authentication are implemented, also under its legacy prefix. Any other
-//! [access annotation](crate::annotations), and any invalid value, denies every request.
+//! ingress-nginx's source ranges, basic authentication and external authentication are implemented, also under its
+//! legacy prefix. Any other [access annotation](crate::annotations), and any invalid value, denies every request.
 
-use crate::annotations::{Effect, effect};
-use crate::item::Item;
+use crate::item::{Item, list, text};
+use crate::nginx::{Annotations, RANGES, boolean, items, made_of, ranges};
+use crate::policy::{AuthUrl, ExternalAuth, Template};
 use crate::tls::Secret;
 use crate::warning::Problem;
+use http::Method;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
-const PREFIXES: [&str; 2] = ["nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
-/// Names under [`PREFIXES`] that are implemented here.
-const IMPLEMENTED: [&str; 8] = [
-    "allowlist-source-range",
-    "whitelist-source-range",
-    "denylist-source-range",
-    "auth-type",
-    "auth-secret",
-    "auth-secret-type",
-    "auth-realm",
-    "satisfy",
+/// These only save requests or connections to the auth service.
+const AUTH_TUNING: [&str; 6] = [
+    "auth-cache-duration",
+    "auth-cache-key",
+    "auth-keepalive",
+    "auth-keepalive-requests",
+    "auth-keepalive-share-vars",
+    "auth-keepalive-timeout",
 ];
 
 /// A restriction on the clients of a rule.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub enum Access {
     /// The restriction that was asked for cannot be enforced, so nobody is served.
     Denied,
     /// Clients are checked.
-    Checked(Checks),
+    Checked(Box<Checks>),
 }
 
 /// The checks of one Ingress.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Checks {
     /// Empty: no allowlist.
     allow: Vec<IpNet>,
     deny: Vec<IpNet>,
     basic: Option<BasicAuth>,
-    /// `satisfy: any`: an allowed address or a password is enough.
+    external: Option<ExternalAuth>,
+    /// `satisfy: any`: an allowed address or authentication is enough.
     any: bool,
 }
 
@@ -66,7 +66,7 @@ pub enum SecretFormat {
 /// The result of checking one client against an [`Access`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict<'a> {
-    /// It is served.
+    /// It is served if it passes [`Access::external_auth`].
     Allowed,
     /// It is served if it has a valid password.
     Authenticate(&'a BasicAuth),
@@ -82,19 +82,22 @@ impl Access {
     /// Checks a client at `source`, which is `None` if NAT or a proxy in the cluster may have replaced the address.
     #[must_use]
     pub fn check(&self, source: Option<IpAddr>) -> Verdict<'_> {
-        let Self::Checked(Checks { allow, deny, basic, any }) = self else { return Verdict::Denied };
-        let within = |ranges: &[IpNet], ip: IpAddr| ranges.iter().any(|range| range.contains(&ip));
-        let by_address = match source {
-            _ if allow.is_empty() && deny.is_empty() => Verdict::Allowed,
-            None => Verdict::UnknownSource,
-            Some(ip) if !within(deny, ip) && (allow.is_empty() || within(allow, ip)) => Verdict::Allowed,
-            Some(_) => Verdict::Forbidden,
-        };
-        match (basic, by_address) {
-            (Some(_), Verdict::Allowed) if *any && !allow.is_empty() => Verdict::Allowed,
-            (Some(basic), verdict) if *any || verdict == Verdict::Allowed => Verdict::Authenticate(basic),
-            (_, verdict) => verdict,
+        let Self::Checked(checks) = self else { return Verdict::Denied };
+        let by_address = checks.by_address(source);
+        let may_authenticate = checks.any && checks.authenticates() || by_address == Verdict::Allowed;
+        match &checks.basic {
+            _ if checks.is_exempt(source) => Verdict::Allowed,
+            _ if !may_authenticate => by_address,
+            Some(basic) => Verdict::Authenticate(basic),
+            None => Verdict::Allowed,
         }
+    }
+
+    /// The auth service that has to approve the request, in addition to [`check`](Self::check).
+    #[must_use]
+    pub fn external_auth(&self, source: Option<IpAddr>) -> Option<&ExternalAuth> {
+        let Self::Checked(checks) = self else { return None };
+        checks.external.as_ref().filter(|_| !checks.is_exempt(source))
     }
 
     pub(crate) fn basic_auth(&self) -> Option<&BasicAuth> {
@@ -102,56 +105,46 @@ impl Access {
     }
 }
 
-/// What the annotations of an Ingress ask for.
-#[derive(Debug, Default)]
-pub(crate) struct Policy {
-    pub(crate) access: Option<Access>,
-    /// Whether it covers every path of the Ingress's hosts.
-    pub(crate) whole_hosts: bool,
-    pub(crate) problems: Vec<Problem>,
-}
+impl Checks {
+    pub(crate) fn authenticates(&self) -> bool {
+        self.basic.is_some() || self.external.is_some()
+    }
 
-impl Policy {
-    pub(crate) fn of(ingress: &Item<'_>) -> Self {
-        let mut policy = Self::default();
-        let (mut restricting, mut ignored) = (Vec::new(), Vec::new());
-        let is_basic = nginx(ingress, "auth-type").is_some();
-        for (key, value) in ingress.meta.annotations.iter().flatten() {
-            let name = PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix));
-            if name.is_some_and(|name| IMPLEMENTED.contains(&name) || is_basic && name == "ssl-redirect") {
-                continue;
-            }
-            match effect(key, value) {
-                None => {}
-                Some(Effect::Other) => ignored.push(key.clone()),
-                Some(effect) => {
-                    policy.whole_hosts |= effect == Effect::RestrictsHosts;
-                    restricting.push(key.clone());
-                }
-            }
+    fn by_address(&self, source: Option<IpAddr>) -> Verdict<'static> {
+        let Self { allow, deny, .. } = self;
+        let within = |ranges: &[IpNet], ip: IpAddr| ranges.iter().any(|range| range.contains(&ip));
+        match source {
+            _ if allow.is_empty() && deny.is_empty() => Verdict::Allowed,
+            None => Verdict::UnknownSource,
+            Some(ip) if !within(deny, ip) && (allow.is_empty() || within(allow, ip)) => Verdict::Allowed,
+            Some(_) => Verdict::Forbidden,
         }
-        let checks =
-            if restricting.is_empty() { checks(ingress) } else { Err(Problem::Unenforceable(restricting)) };
-        match checks {
-            Ok(checks) => policy.access = checks.map(Access::Checked),
-            Err(problem) => {
-                policy.access = Some(Access::Denied);
-                policy.problems.push(problem);
-            }
-        }
-        policy.problems.extend((!ignored.is_empty()).then_some(Problem::Ignored(ignored)));
-        policy
+    }
+
+    /// Whether its address spares a client authentication.
+    fn is_exempt(&self, source: Option<IpAddr>) -> bool {
+        self.any && !self.allow.is_empty() && self.by_address(source) == Verdict::Allowed
     }
 }
 
-/// The value of one of ingress-nginx's annotations.
-pub(crate) fn nginx<'a>(ingress: &Item<'a>, name: &str) -> Option<&'a str> {
-    values(ingress, name).next()
-}
-
-fn values<'a>(ingress: &Item<'a>, name: &str) -> impl Iterator<Item = &'a str> {
-    let annotations = ingress.meta.annotations.as_ref();
-    PREFIXES.iter().filter_map(move |prefix| Some(annotations?.get(&format!("{prefix}{name}"))?.trim()))
+/// The checks that the annotations of an Ingress ask for.
+pub(crate) fn checks(
+    ingress: &Item<'_>,
+    annotations: &mut Annotations<'_>,
+) -> Result<Option<Checks>, Problem> {
+    let satisfy = setting(annotations, &["satisfy"]);
+    let allow = source_ranges(annotations, &["allowlist-source-range", "whitelist-source-range"])?;
+    let deny = source_ranges(annotations, &["denylist-source-range"])?;
+    let (basic, external) = (basic_auth(ingress, annotations)?, external_auth(ingress, annotations)?);
+    if allow.is_empty() && deny.is_empty() && basic.is_none() && external.is_none() {
+        return Ok(None);
+    }
+    let any = match satisfy? {
+        None | Some("all") => false,
+        Some("any") => true,
+        Some(_) => return Err(invalid("satisfy", "all or any")),
+    };
+    Ok(Some(Checks { allow, deny, basic, external, any }))
 }
 
 fn invalid(annotation: &'static str, expected: &'static str) -> Problem {
@@ -159,8 +152,11 @@ fn invalid(annotation: &'static str, expected: &'static str) -> Problem {
 }
 
 /// The value of an annotation that has several spellings, which must agree.
-fn setting<'a>(ingress: &Item<'a>, names: &[&'static str]) -> Result<Option<&'a str>, Problem> {
-    let mut all = names.iter().flat_map(|name| values(ingress, name));
+fn setting<'a>(
+    annotations: &mut Annotations<'a>,
+    names: &[&'static str],
+) -> Result<Option<&'a str>, Problem> {
+    let mut all = names.iter().flat_map(|name| annotations.both(name));
     let first = all.next();
     if all.all(|other| Some(other) == first) {
         Ok(first)
@@ -169,33 +165,80 @@ fn setting<'a>(ingress: &Item<'a>, names: &[&'static str]) -> Result<Option<&'a 
     }
 }
 
-fn checks(ingress: &Item<'_>) -> Result<Option<Checks>, Problem> {
-    let allow = ranges(ingress, &["allowlist-source-range", "whitelist-source-range"])?;
-    let deny = ranges(ingress, &["denylist-source-range"])?;
-    let basic = basic_auth(ingress)?;
-    if allow.is_empty() && deny.is_empty() && basic.is_none() {
-        return Ok(None);
+fn parsed<T>(
+    annotations: &mut Annotations<'_>,
+    name: &'static str,
+    expected: &'static str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, Problem> {
+    setting(annotations, &[name])?.map(|text| parse(text).ok_or_else(|| invalid(name, expected))).transpose()
+}
+
+fn source_ranges(annotations: &mut Annotations<'_>, names: &[&'static str]) -> Result<Vec<IpNet>, Problem> {
+    let Some(list) = setting(annotations, names)? else { return Ok(Vec::new()) };
+    let name = names.iter().find(|name| annotations.both(name).next().is_some()).unwrap_or(&names[0]);
+    ranges(list).ok_or_else(|| invalid(name, RANGES))
+}
+
+fn external_auth(
+    ingress: &Item<'_>,
+    annotations: &mut Annotations<'_>,
+) -> Result<Option<ExternalAuth>, Problem> {
+    const URL: &str = "a URL with supported variables";
+    let Some(url) = parsed(annotations, "auth-url", URL, AuthUrl::parse)? else { return Ok(None) };
+    // The client could otherwise name an auth service of its own.
+    if url.host.is_none() && !has_only_exact_hosts(ingress) {
+        return Err(invalid(
+            "auth-url",
+            "without $host if the Ingress can match hosts that it does not name",
+        ));
     }
-    let any = match setting(ingress, &["satisfy"])? {
-        None | Some("all") => false,
-        Some("any") => true,
-        Some(_) => return Err(invalid("satisfy", "all or any")),
+    for name in AUTH_TUNING {
+        annotations.excuse(name);
+    }
+    let parameter =
+        parsed(annotations, "auth-signin-redirect-param", "a parameter name", |name| made_of(name, "-._"))?;
+    let parameter = parameter.as_deref().filter(|name| !name.is_empty()).unwrap_or("rd");
+    let method = |name: &str| {
+        let methods = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE"];
+        name.parse::<Method>().ok().filter(|_| methods.contains(&name))
     };
-    Ok(Some(Checks { allow, deny, basic, any }))
+    let headers = |list: &str| items(list).map(|name| name.parse().ok()).collect::<Option<Vec<_>>>();
+    Ok(Some(ExternalAuth {
+        url,
+        method: parsed(annotations, "auth-method", "an HTTP method", method)?,
+        signin: parsed(annotations, "auth-signin", URL, |url| signin(url, parameter))?,
+        request_redirect: parsed(annotations, "auth-request-redirect", URL, Template::parse)?,
+        response_headers: parsed(annotations, "auth-response-headers", "a list of header names", headers)?
+            .unwrap_or_default(),
+        always_set_cookie: parsed(annotations, "auth-always-set-cookie", "true or false", boolean)?
+            .unwrap_or_default(),
+    }))
 }
 
-fn ranges(ingress: &Item<'_>, names: &[&'static str]) -> Result<Vec<IpNet>, Problem> {
-    let Some(list) = setting(ingress, names)? else { return Ok(Vec::new()) };
-    let name = names.iter().find(|name| nginx(ingress, name).is_some()).unwrap_or(&names[0]);
-    let parse = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-    let ranges: Option<Vec<IpNet>> = list.split(',').map(|text| parse(text.trim())).collect();
-    ranges.ok_or_else(|| invalid(name, "a comma-separated list of IP addresses and CIDRs"))
+fn has_only_exact_hosts(ingress: &Item<'_>) -> bool {
+    let mut rules = list(ingress.spec(), "rules").iter();
+    !ingress.spec()["defaultBackend"].is_object()
+        && rules.all(|rule| text(rule, "host").is_some_and(|host| !host.starts_with('*')))
 }
 
-fn basic_auth(ingress: &Item<'_>) -> Result<Option<BasicAuth>, Problem> {
-    let (secret, realm) = (setting(ingress, &["auth-secret"])?, setting(ingress, &["auth-realm"])?);
-    let format = setting(ingress, &["auth-secret-type"])?;
-    match setting(ingress, &["auth-type"])? {
+/// The sign-in URL, with a `parameter` that says where to return to.
+fn signin(url: &str, parameter: &str) -> Option<Template> {
+    let names_it =
+        |pair: &str| pair.split_once('=').is_some_and(|(name, value)| name == parameter && !value.is_empty());
+    let separator = match url.split_once('?') {
+        _ if url.is_empty() => return None,
+        Some((_, query)) if query.split('&').any(names_it) => return Template::parse(url),
+        Some(_) => '&',
+        None => '?',
+    };
+    Template::parse(&format!("{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
+}
+
+fn basic_auth(ingress: &Item<'_>, annotations: &mut Annotations<'_>) -> Result<Option<BasicAuth>, Problem> {
+    let (secret, realm) = (setting(annotations, &["auth-secret"])?, setting(annotations, &["auth-realm"])?);
+    let format = setting(annotations, &["auth-secret-type"])?;
+    match setting(annotations, &["auth-type"])? {
         Some("basic") => {}
         None if secret.or(realm).or(format).is_none() => return Ok(None),
         _ => return Err(invalid("auth-type", "basic")),

@@ -1,6 +1,6 @@
 //! A routing table that is updated incrementally, one Ingress at a time.
 
-use crate::ingress::{self, Counts};
+use crate::ingress::{self, Summary};
 use crate::item::Item;
 use crate::table::{Builder, Table};
 use crate::{ClusterObjects, Lookup, Status, Warning};
@@ -11,20 +11,20 @@ const LEFT_MAX: usize = 1024;
 /// A routing table that can be updated incrementally.
 pub struct Draft {
     builder: Builder,
-    counts: Counts,
+    summary: Summary,
     backends_max: usize,
 }
 
 impl std::fmt::Debug for Draft {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Draft").field("counts", &self.counts).finish_non_exhaustive()
+        f.debug_struct("Draft").finish_non_exhaustive()
     }
 }
 
 impl Draft {
-    pub(crate) fn new(builder: Builder, counts: Counts) -> Self {
+    pub(crate) fn new(builder: Builder, summary: Summary) -> Self {
         let backends_max = builder.table.backends.len() * 2 + LEFT_MAX;
-        Self { builder, counts, backends_max }
+        Self { builder, summary, backends_max }
     }
 
     /// The table as it is now.
@@ -46,6 +46,6 @@ impl Draft {
         if self.builder.table.backends.len() > self.backends_max {
             return None;
         }
-        ingress::change((old, new), world, lookup, &mut self.builder, &mut self.counts)
+        ingress::change((old, new), world, lookup, &mut self.builder, &mut self.summary)
     }
 }

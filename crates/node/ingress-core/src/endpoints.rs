@@ -1,8 +1,10 @@
 //! Resolves a Service port to its endpoint addresses.
 
-use crate::table::PortName;
+use crate::ports::Transport;
+use crate::table::{Backend, PortName};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::borrow::Borrow;
 use std::net::SocketAddr;
 
@@ -11,27 +13,49 @@ use std::net::SocketAddr;
 pub struct Endpoints {
     /// The addresses that accept requests, in order.
     pub addresses: Vec<SocketAddr>,
-    /// Whether they use cleartext HTTP/2 (h2c).
+    /// The name and port that an ExternalName Service has instead.
+    pub external: Option<(String, u16)>,
+    /// Whether they use HTTP/2.
     pub http2: bool,
 }
 
-/// The Service's port of that name or number.
-pub(crate) fn find_port<'s>(service: &'s Service, port: &PortName) -> Option<&'s ServicePort> {
-    let spec = service.spec.as_ref()?;
-    // ExternalName Services have no endpoints: anyone who can write a Service could otherwise point the proxy at any
-    // host.
-    if spec.type_.as_deref() == Some("ExternalName") {
-        return None;
-    }
-    spec.ports.iter().flatten().find(|known| match port {
+fn external_name(service: &Service) -> Option<&str> {
+    let spec = service.spec.as_ref().filter(|spec| spec.type_.as_deref() == Some("ExternalName"))?;
+    Some(spec.external_name.as_deref().unwrap_or_default())
+}
+
+fn find_port<'s>(service: &'s Service, port: &PortName, transport: Transport) -> Option<&'s ServicePort> {
+    let protocol = transport.to_string();
+    let ports = service.spec.as_ref()?.ports.iter().flatten();
+    ports.filter(|known| known.protocol.as_deref().unwrap_or("TCP") == protocol).find(|known| match port {
         PortName::Number(number) => known.port == i32::from(*number),
         PortName::Name(name) => known.name.as_ref() == Some(name),
     })
 }
 
-/// The ready endpoints of a port or, if there are none, those that are terminating but still serving.
-pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], port: &PortName) -> Endpoints {
-    let Some(port) = find_port(service, port) else { return Endpoints::default() };
+/// The port at an external name. As in ingress-nginx, it is the target port, and the Service need not declare it.
+fn external_port(declared: Option<&ServicePort>, wanted: &PortName) -> Option<u16> {
+    match (declared, wanted) {
+        (
+            Some(ServicePort { target_port: Some(IntOrString::Int(port @ 1..)), .. })
+            | Some(ServicePort { port, .. }),
+            _,
+        ) => u16::try_from(*port).ok(),
+        (None, PortName::Number(number)) => Some(*number),
+        (None, PortName::Name(_)) => None,
+    }
+}
+
+/// The ready endpoints of a backend or, if there are none, those that are terminating but still serving.
+pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], backend: &Backend) -> Endpoints {
+    let port = find_port(service, &backend.port, backend.transport);
+    let is_h2c = port.is_some_and(|port| port.app_protocol.as_deref() == Some("kubernetes.io/h2c"));
+    let none = Endpoints { http2: backend.http2 || is_h2c, ..Endpoints::default() };
+    if let Some(name) = external_name(service) {
+        let external = external_port(port, &backend.port).map(|port| (name.to_owned(), port));
+        return Endpoints { external, ..none };
+    }
+    let Some(port) = port else { return none };
     let of = |takes: &dyn Fn(&Endpoint) -> bool| {
         let mut addresses: Vec<SocketAddr> = Vec::new();
         for slice in slices {
@@ -56,7 +80,7 @@ pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], port
             conditions(endpoint).serving == Some(true) && conditions(endpoint).terminating == Some(true)
         });
     }
-    Endpoints { addresses, http2: port.app_protocol.as_deref() == Some("kubernetes.io/h2c") }
+    Endpoints { addresses, ..none }
 }
 
 #[cfg(test)]
@@ -85,7 +109,7 @@ mod tests {
         };
         let number = PortName::Number;
         let found = |service: &Service, slices: &[EndpointSlice], port: PortName| {
-            let found = endpoints(service, slices, &port);
+            let found = endpoints(service, slices, &Backend::new("d", "s", port));
             (found.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "), found.http2)
         };
         let plain = service("ClusterIP");
@@ -98,5 +122,30 @@ mod tests {
         assert_eq!(found(&plain, &[slice(&[(2, ""), (4, "st"), (5, "t")])], number(80)).0, "10.0.0.4:8080");
         assert_eq!(found(&plain, &two, number(82)).0, "");
         assert_eq!(found(&service("ExternalName"), &two, number(80)).0, "");
+    }
+
+    #[test]
+    fn ports_by_protocol() {
+        let ports = json!([{"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "tcp", "port": 53}]);
+        let service = serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap();
+        let name = |transport| find_port(&service, &PortName::Number(53), transport)?.name.as_deref();
+        assert_eq!([Transport::Tcp, Transport::Udp].map(name), [Some("tcp"), Some("udp")]);
+    }
+
+    #[test]
+    fn ports_of_an_external_name() {
+        let ports = json!([{"name": "web", "port": 80, "targetPort": 8080}, {"name": "tls", "port": 443}]);
+        let spec = json!({"type": "ExternalName", "externalName": "example.com", "ports": ports});
+        let service = serde_json::from_value(json!({"spec": spec})).unwrap();
+        let name = |name: &str| PortName::Name(name.to_owned());
+        for (port, want) in [
+            (PortName::Number(80), Some(8080)),
+            (PortName::Number(81), Some(81)),
+            (name("tls"), Some(443)),
+            (name("other"), None),
+        ] {
+            let found = endpoints::<EndpointSlice>(&service, &[], &Backend::new("d", "s", port));
+            assert_eq!(found.external, want.map(|port| ("example.com".to_owned(), port)));
+        }
     }
 }

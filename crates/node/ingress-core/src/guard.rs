@@ -1,20 +1,18 @@
 //! Guards keep requests for a restricted path from being served by a less specific, unrestricted rule.
 //!
 //! Rules match paths literally. With `/admin` restricted and `/` open, `/%61dmin` and `//admin` would take the open rule,
-//! and the backend would read them as `/admin`. So would everything that a regular expression in an Ingress path was
-//! meant to match. A guard matches the way nginx and backends do, erring towards too much, and adds its restriction to
-//! whichever rule takes the request. It never changes which rule that is.
+//! and the backend would read them as `/admin`. An open regular expression such as `/(.*)/?` would take `/admin`
+//! itself, because it is longer. A guard matches the way nginx and backends do, erring towards too much, and adds its
+//! restriction to whichever rule takes the request. It never changes which rule that is.
 
 use crate::access::Access;
 use crate::item::Precedence;
 use crate::matching::{Conditions, Head, Weight};
+use crate::path_regex::{META, PathRegex, literal_prefix, prefix_length};
 use crate::routes::Path;
 use regex_automata::meta::Regex;
 use std::cmp::Reverse;
 use std::sync::Arc;
-
-/// Characters that make an Ingress path a regular expression or a glob. A dot alone does not.
-const META: [char; 13] = ['\\', '^', '$', '*', '+', '?', '(', ')', '[', ']', '{', '}', '|'];
 
 /// How specific a match is, in the order that the table prefers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,52 +39,72 @@ enum Pattern {
 pub(crate) struct Coverage {
     pattern: Pattern,
     rank: Rank,
+    /// The length of the prefix that all those paths share.
+    literal_length: usize,
+}
+
+/// How a rule matched a request.
+#[derive(Clone, Copy)]
+pub(crate) enum Matched<'a> {
+    /// With that rank.
+    Plain(Rank),
+    /// By the regular expression of an Ingress.
+    Regex(&'a PathRegex),
 }
 
 impl Coverage {
     /// Every path, unless a rule above `rank` takes it.
     pub(crate) fn all(rank: Rank) -> Self {
-        Self { pattern: Pattern::Start(String::new()), rank }
+        Self { pattern: Pattern::Start(String::new()), rank, literal_length: 0 }
     }
 
     /// What a rule for `path` matches.
     pub(crate) fn of(path: &Path) -> Self {
-        match path {
-            Path::Exact(path) => Self { pattern: Pattern::Exact(normalize(path)), rank: Rank::Exact },
-            Path::Like(regex) => Self { pattern: Pattern::Regex(regex.clone()), rank: Rank::Regex },
-            Path::Prefix(path) => Self {
-                pattern: Pattern::Segments(normalize(path).trim_end_matches('/').to_owned()),
-                rank: Rank::Prefix(path.trim_end_matches('/').len()),
-            },
-        }
+        let (pattern, rank, literal) = match path {
+            Path::Exact(path) => (Pattern::Exact(normalize(path)), Rank::Exact, path.as_str()),
+            Path::Like(regex) => (Pattern::Regex(regex.clone()), Rank::Regex, ""),
+            Path::Prefix(path) => {
+                let segments = Pattern::Segments(normalize(path).trim_end_matches('/').to_owned());
+                (segments, Rank::Prefix(prefix_length(path)), path.as_str())
+            }
+        };
+        Self { pattern, rank, literal_length: prefix_length(literal) }
     }
 
-    /// What ingress-nginx matches for an Ingress path: a regular expression is case-insensitive and open at its end, and
-    /// an `ImplementationSpecific` path need not end at a slash. Like there, the longer path wins.
-    pub(crate) fn of_ingress(path: &str, path_type: Option<&str>, use_regex: bool) -> Self {
-        let rank = Rank::Prefix(path.trim_end_matches('/').len());
+    /// What the regular expression of an Ingress matches.
+    pub(crate) fn of_regex(path: &PathRegex) -> Self {
+        let (pattern, rank) = (Pattern::Regex(path.regex.clone()), Rank::Prefix(path.length));
+        Self { pattern, rank, literal_length: path.literal_length }
+    }
+
+    /// What ingress-nginx may match for any other Ingress path: for a regular expression that is not routed, all that
+    /// starts with its literal prefix. An `ImplementationSpecific` path need not end at a slash.
+    pub(crate) fn of_ingress(path: &str, path_type: Option<&str>, is_regex: bool) -> Self {
+        let plain = Self::of(&Path::Prefix(path.to_owned()));
         match path_type {
-            _ if use_regex || path.contains(META) => {
-                Self { pattern: Pattern::StartIgnoringCase(normalize(literal_prefix(path))), rank }
+            _ if is_regex || path.contains(META) => {
+                Self { pattern: Pattern::StartIgnoringCase(normalize(literal_prefix(path))), ..plain }
             }
             Some("Exact") => Self::of(&Path::Exact(path.to_owned())),
             Some("ImplementationSpecific") if !path.ends_with('/') => {
-                Self { pattern: Pattern::Start(normalize(path)), rank }
+                Self { pattern: Pattern::Start(normalize(path)), ..plain }
             }
-            _ => Self::of(&Path::Prefix(path.to_owned())),
+            _ => plain,
         }
     }
 
-    fn covers(&self, path: &str) -> bool {
+    fn covers(&self, path: &str, ignore_case: bool) -> bool {
+        let after = |prefix: &str, ignore_case: bool| {
+            let (start, rest) = path.split_at_checked(prefix.len())?;
+            (start == prefix || ignore_case && start.eq_ignore_ascii_case(prefix)).then_some(rest)
+        };
         match &self.pattern {
-            Pattern::Exact(exact) => path == exact,
+            Pattern::Exact(exact) => after(exact, ignore_case).is_some_and(str::is_empty),
             Pattern::Segments(prefix) => {
-                path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+                after(prefix, ignore_case).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
-            Pattern::Start(prefix) => path.starts_with(prefix),
-            Pattern::StartIgnoringCase(prefix) => {
-                path.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
-            }
+            Pattern::Start(prefix) => after(prefix, ignore_case).is_some(),
+            Pattern::StartIgnoringCase(prefix) => after(prefix, true).is_some(),
             Pattern::Regex(regex) => regex.is_match(path),
         }
     }
@@ -104,17 +122,23 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Whether it covers a request, whose path is `normalized` after [`normalize`].
-    pub(crate) fn covers(&self, head: &Head<'_>, normalized: &str) -> bool {
-        let covers = |path: &str| self.coverage.covers(path);
+    /// Whether it covers a request, whose path is `normalized` after [`normalize`]. A rule that ignores case could
+    /// rewrite `/APP/admin` to what the backend knows as `/admin`, so its guards have to `ignore_case` too.
+    pub(crate) fn covers(&self, head: &Head<'_>, normalized: &str, ignore_case: bool) -> bool {
+        let covers = |path: &str| self.coverage.covers(path, ignore_case);
         let as_servlet = || normalized.contains(';') && covers(&without_parameters(normalized));
         (covers(normalized) || covers(head.path) || as_servlet()) && self.conditions.hold(head)
     }
 
     /// Whether it applies to a request that a rule of the same host takes. A more specific rule is a deliberate
     /// exception. An equally specific one is not, unless it is older and in another namespace: nobody can take over or
-    /// shut down a rule by repeating it.
-    pub(crate) fn overrides(&self, rank: Rank, weight: Weight, owner: &Precedence) -> bool {
+    /// shut down a rule by repeating it. Nor is a regular expression that is longer but spells out less of the path.
+    pub(crate) fn overrides(&self, matched: Matched<'_>, weight: Weight, owner: &Precedence) -> bool {
+        let rank = match matched {
+            Matched::Plain(rank) => rank,
+            Matched::Regex(path) if path.literal_length < self.coverage.literal_length => return true,
+            Matched::Regex(path) => Rank::Prefix(path.length),
+        };
         let is_senior = *owner < self.owner && namespace(owner) != namespace(&self.owner);
         let (ours, theirs) =
             ((self.coverage.rank, Reverse(self.conditions.weight())), (rank, Reverse(weight)));
@@ -139,55 +163,4 @@ fn without_parameters(path: &str) -> String {
     let mut characters: Vec<char> = segments.join("/").chars().collect();
     characters.dedup_by(|this, before| (*this, *before) == ('/', '/'));
     characters.into_iter().collect()
-}
-
-/// A text that every match of the regular expression begins with.
-fn literal_prefix(regex: &str) -> &str {
-    let end = regex.find(|c| c == '.' || META.contains(&c)).unwrap_or(regex.len());
-    let (literal, rest) = regex.split_at(end);
-    if may_have_top_level_alternative(rest) {
-        return "";
-    }
-    let mut chars = literal.chars();
-    // These quantifiers make the character before them optional.
-    if rest.starts_with(['?', '*', '{']) {
-        chars.next_back();
-    }
-    chars.as_str()
-}
-
-fn may_have_top_level_alternative(regex: &str) -> bool {
-    let (mut depth, mut is_certain) = (0_usize, true);
-    regex.chars().any(|c| {
-        match c {
-            '(' => depth += 1,
-            ')' => depth = depth.saturating_sub(1),
-            // An escape or a character class may hide a parenthesis.
-            '\\' | '[' => is_certain = false,
-            _ => {}
-        }
-        c == '|' && (depth == 0 || !is_certain)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn literal_prefixes() {
-        for (regex, prefix) in [
-            ("/admin(/|$)(.*)", "/admin"),
-            ("/admin/*", "/admin"),
-            ("/admins?", "/admin"),
-            ("/v[0-9]+/admin", "/v"),
-            ("/a.b", "/a"),
-            ("/(a|b)", "/"),
-            ("/a|/b", ""),
-            (r"/a\(|/b", ""),
-            ("/plain", "/plain"),
-        ] {
-            assert_eq!(literal_prefix(regex), prefix, "{regex}");
-        }
-    }
 }

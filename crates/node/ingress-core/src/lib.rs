@@ -11,7 +11,7 @@
 //! - Ingresses and Gateways share the cluster's ports and addresses, unless the class asks for a [`DedicatedGateway`].
 //!   Among conflicting rules, the oldest wins.
 //! - On a shared port, a request that matches no rule of the most specific host falls through to less specific hosts.
-//! - `ImplementationSpecific` paths are prefixes. Regular expressions must match the whole string.
+//! - `ImplementationSpecific` paths are prefixes. The regular expressions of routes must match the whole string.
 //! - A rule that uses an unsupported feature returns 500; it is never served without that feature.
 //! - An unsupported access restriction denies all requests, which do not fall through to a less specific rule.
 #![warn(missing_docs)]
@@ -30,6 +30,8 @@ mod hosts;
 mod ingress;
 mod item;
 mod matching;
+mod nginx;
+mod path_regex;
 pub mod policy;
 mod ports;
 mod routes;
@@ -155,9 +157,9 @@ pub fn is_used(world: &ClusterObjects<'_>) -> bool {
 #[must_use]
 pub fn evaluate(world: &ClusterObjects<'_>, lookup: &dyn Lookup, now: Timestamp) -> Outcome {
     let mut table = table::Builder::default();
-    let (counts, (mut statuses, warnings)) = ingress::evaluate(world, lookup, &mut table);
+    let (summary, (mut statuses, warnings)) = ingress::evaluate(world, lookup, &mut table);
     let (of_gateways, dedicated) = gateway::evaluate(world, lookup, &mut table, now);
     statuses.extend(of_gateways);
-    let draft = Draft::new(table, counts);
+    let draft = Draft::new(table, summary);
     Outcome { table: draft.table(), draft, statuses, warnings, dedicated }
 }

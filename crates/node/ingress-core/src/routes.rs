@@ -1,14 +1,17 @@
 //! The HTTP routes of one port, by host, path and match conditions.
 //!
-//! Routing takes one lookup for the host and one per matched path segment, regardless of the number of rules.
+//! Routing takes one lookup for the host and one per matched path segment, regardless of the number of rules. Only the
+//! regular expressions of a host are tried one by one.
 
 use crate::access::Access;
-use crate::guard::{Guard, Rank, normalize};
+use crate::guard::{Guard, Matched, Rank, normalize};
 use crate::hosts::{HostMap, Pattern};
 use crate::item::Precedence;
 use crate::matching::{Conditions, Head, Weight};
+use crate::path_regex::PathRegex;
 use crate::rule::{Action, Rule};
 use regex_automata::meta::Regex;
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -32,6 +35,8 @@ pub struct Route {
     order: Order,
     /// Whether a wildcard matches exactly one label, as in Ingresses.
     one_label: bool,
+    /// Whether it is a redirect to HTTPS.
+    unless_offloaded: bool,
     /// Length of the matched path prefix, for a prefix match.
     pub matched: usize,
     /// What to do with a matching request.
@@ -42,11 +47,16 @@ impl Route {
     /// `number` tells the rules of one object apart.
     pub(crate) fn new(conditions: Arc<Conditions>, age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
         let order = Order(conditions.weight(), age, number);
-        Self { conditions, order, one_label: false, matched: 0, rule }
+        Self { conditions, order, one_label: false, unless_offloaded: false, matched: 0, rule }
     }
 
     pub(crate) fn of_ingress(age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
         Self { one_label: true, ..Self::new(Arc::default(), age, number, rule) }
+    }
+
+    /// Makes [`Routes::find_offloaded`] skip it.
+    pub(crate) fn unless_offloaded(self) -> Self {
+        Self { unless_offloaded: true, ..self }
     }
 
     fn is_of_ingress(&self, age: &Precedence) -> bool {
@@ -65,6 +75,8 @@ struct PathRoutes {
 struct Paths {
     known: HashMap<Box<str>, PathRoutes>,
     like: Vec<(Arc<Regex>, Route)>,
+    /// The regular expressions of Ingresses, in the order in which they are tried.
+    regexes: Vec<(Arc<PathRegex>, Route)>,
     guards: Vec<Guard>,
     /// The most segments of any path here. Lookups ignore segments beyond that.
     segments_max: usize,
@@ -103,24 +115,44 @@ impl Paths {
             at.below.retain(|route| !route.is_of_ingress(age));
             !at.exact.is_empty() || !at.below.is_empty()
         });
+        self.regexes.retain(|(_, route)| !route.is_of_ingress(age));
         self.guards.retain(|guard| !(guard.of_ingress && guard.owner == *age));
-        self.known.is_empty() && self.like.is_empty() && self.guards.is_empty()
+        self.known.is_empty() && self.like.is_empty() && self.regexes.is_empty() && self.guards.is_empty()
     }
 
-    fn find(&self, head: &Head<'_>, several_labels: bool) -> Option<(&Route, Rank)> {
-        let fits = |route: &&Route| !(route.one_label && several_labels) && route.conditions.hold(head);
+    fn find(&self, head: &Head<'_>, several_labels: bool, offloaded: bool) -> Option<(&Route, Matched<'_>)> {
+        let fits = |route: &&Route| {
+            let is_excluded = route.one_label && several_labels || route.unless_offloaded && offloaded;
+            !is_excluded && route.conditions.hold(head)
+        };
         if let Some(route) = self.known.get(head.path).and_then(|at| at.exact.iter().find(fits)) {
-            return Some((route, Rank::Exact));
+            return Some((route, Matched::Plain(Rank::Exact)));
         }
         let like = self.like.iter().filter(|(regex, _)| regex.is_match(head.path)).map(|(_, route)| route);
         if let Some(route) = like.into_iter().find(fits) {
-            return Some((route, Rank::Regex));
+            return Some((route, Matched::Plain(Rank::Regex)));
         }
+        let plain = self.longest_prefix(head, fits);
+        let regex = self.regexes.iter().find(|(path, route)| fits(&route) && path.regex.is_match(head.path));
+        let beats = |(path, route): &&(Arc<PathRegex>, Route)| {
+            plain.is_none_or(|plain| match path.length.cmp(&plain.matched) {
+                // The same path twice.
+                Ordering::Equal if path.is_literal => route.order < plain.order,
+                order => order.is_ge(),
+            })
+        };
+        match regex.filter(beats) {
+            Some((path, route)) => Some((route, Matched::Regex(path))),
+            None => plain.map(|route| (route, Matched::Plain(Rank::Prefix(route.matched)))),
+        }
+    }
+
+    fn longest_prefix(&self, head: &Head<'_>, fits: impl Fn(&&Route) -> bool) -> Option<&Route> {
         let end = head.path.match_indices('/').nth(self.segments_max).map_or(head.path.len(), |(at, _)| at);
         let mut path = head.path[..end].trim_end_matches('/');
         loop {
-            if let Some(route) = self.known.get(path).and_then(|at| at.below.iter().find(fits)) {
-                return Some((route, Rank::Prefix(route.matched)));
+            if let Some(route) = self.known.get(path).and_then(|at| at.below.iter().find(&fits)) {
+                return Some(route);
             }
             path = &path[..path.rfind('/')?];
         }
@@ -131,7 +163,7 @@ impl Paths {
         &self,
         head: &Head<'_>,
         several_labels: bool,
-        taken: Option<(&Route, Rank)>,
+        taken: Option<(&Route, Matched<'_>)>,
     ) -> Vec<&Arc<Access>> {
         if self.guards.is_empty() {
             return Vec::new();
@@ -139,8 +171,9 @@ impl Paths {
         let normalized = normalize(head.path);
         let applies = |guard: &&Guard| {
             !(guard.of_ingress && several_labels)
-                && taken.is_none_or(|(route, rank)| guard.overrides(rank, route.order.0, &route.order.1))
-                && guard.covers(head, &normalized)
+                && taken
+                    .is_none_or(|(route, matched)| guard.overrides(matched, route.order.0, &route.order.1))
+                && guard.covers(head, &normalized, matches!(taken, Some((_, Matched::Regex(_)))))
         };
         self.guards.iter().filter(applies).map(|guard| &guard.access).collect()
     }
@@ -169,12 +202,22 @@ impl Routes {
     /// The route that a request takes, and the restrictions on it.
     #[must_use]
     pub fn find(&self, head: &Head<'_>) -> RouteLookup<'_> {
+        self.lookup(head, false)
+    }
+
+    /// The same for a request that a trusted proxy received over HTTPS, and that is therefore not redirected there.
+    #[must_use]
+    pub fn find_offloaded(&self, head: &Head<'_>) -> RouteLookup<'_> {
+        self.lookup(head, true)
+    }
+
+    fn lookup(&self, head: &Head<'_>, offloaded: bool) -> RouteLookup<'_> {
         if let Some(listener) = self.listener(head.host) {
-            return listener.find(head);
+            return listener.lookup(head, offloaded);
         }
         let mut found = RouteLookup::default();
         for (paths, several_labels) in self.hosts.of(head.host).chain(self.rest.of(head.host)) {
-            let taken = paths.find(head, several_labels);
+            let taken = paths.find(head, several_labels, offloaded);
             found.restrictions.extend(paths.guarding(head, several_labels, taken));
             let Some((route, _)) = taken else { continue };
             found.route = Some(route);
@@ -216,6 +259,13 @@ impl Routes {
 
     pub(crate) fn add(&mut self, host: &Pattern, path: Path, route: Route) {
         self.hosts.entry(host, Paths::default).add(path, route);
+    }
+
+    pub(crate) fn add_regex(&mut self, host: &Pattern, path: Arc<PathRegex>, route: Route) {
+        let known = &mut self.hosts.entry(host, Paths::default).regexes;
+        let at =
+            known.partition_point(|(other, its)| (other.order(), &its.order) <= (path.order(), &route.order));
+        known.insert(at, (path, route));
     }
 
     pub(crate) fn add_default(&mut self, host: &Pattern, route: Route) {

@@ -1,6 +1,8 @@
 //! Table-driven tests of objects and requests.
 
 mod access;
+mod annotations;
+mod canary;
 mod draft;
 mod gateway;
 
@@ -97,6 +99,7 @@ impl Objects {
 }
 
 /// Where `METHOD host/path?query name=value…` goes, asked at port 80. The header `from` stands for the client's address.
+/// `ask` means that an auth service decides.
 fn went(table: &Table, request: &str) -> String {
     let mut words = request.split(' ');
     let method: Method = words.next().unwrap().parse().unwrap();
@@ -118,12 +121,16 @@ fn went(table: &Table, request: &str) -> String {
             Verdict::Forbidden | Verdict::UnknownSource | Verdict::Denied => return "403".into(),
         }
     }
+    if found.restrictions.iter().any(|access| access.external_auth(source).is_some()) {
+        return "ask".into();
+    }
     let Some(route) = found.route else { return "404".into() };
     match &route.rule.action {
-        Action::Forward(split) => match split.pick(|| 0).and_then(|target| target.backend) {
-            Some(backend) => table.backends[backend].service.clone(),
-            None => "500".into(),
-        },
+        Action::Forward(split) => {
+            let canary = route.rule.canary.as_ref().filter(|canary| canary.takes(&headers, 50));
+            let backend = canary.map(|canary| canary.backend).or_else(|| split.pick(|| 0)?.backend);
+            backend.map_or_else(|| "500".into(), |backend| table.backends[backend].service.clone())
+        }
         Action::Redirect(redirect) => redirect.location(&head, false, 80, route.matched),
         Action::Fail => "500".into(),
     }

@@ -28,6 +28,15 @@ pub enum PasswordProblem {
     UnsupportedHash,
 }
 
+/// Why a path of a canary gets no requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CanaryProblem {
+    NoService,
+    NoMain,
+    OlderCanary,
+    OtherRestrictions,
+}
+
 /// What is wrong with an Ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Problem {
@@ -43,13 +52,25 @@ pub(crate) enum Problem {
     Passwords(String, PasswordProblem),
     /// These annotations are not implemented, and restrict nobody.
     Ignored(Vec<String>),
-    /// It is an ingress-nginx canary.
-    Canary,
+    /// An annotation has an invalid value, which is ignored.
+    Malformed { annotation: &'static str, expected: &'static str },
+    /// An annotation has a value that is not implemented, and that requests cannot be served without.
+    Unservable { annotation: &'static str, expected: &'static str },
+    /// This path does not compile.
+    Regex(String),
+    /// More than this many paths are regular expressions.
+    TooManyRegexes(usize),
+    /// TLS is not passed through for this host.
+    Passthrough(String),
+    /// This host and path of a canary get no requests.
+    Canary(String, CanaryProblem),
 }
 
 impl Problem {
     pub(crate) fn warning(&self, ingress: &Item<'_>) -> Warning {
         const DENIED: &str = "AccessDenied";
+        const INVALID: &str = "InvalidAnnotation";
+        const PATH: &str = "InvalidPath";
         let (reason, text) = match self {
             Self::CertificateMissing(secret) => (
                 "CertificateMissing",
@@ -89,11 +110,41 @@ impl Problem {
             Self::Ignored(keys) => {
                 ("UnsupportedAnnotation", format!("Unsupported annotations are ignored: {}", keys.join(", ")))
             }
-            Self::Canary => (
-                "UnsupportedAnnotation",
-                "Canary Ingresses are not supported and get no traffic; use the weights of an HTTPRoute"
-                    .to_owned(),
+            Self::Malformed { annotation, expected } => {
+                (INVALID, format!("An invalid value is ignored: annotation {annotation} must be {expected}"))
+            }
+            Self::Unservable { annotation, expected } => {
+                (INVALID, format!("All requests get status 500: annotation {annotation} must be {expected}"))
+            }
+            Self::Regex(path) => (
+                PATH,
+                format!(
+                    "Path {path} is not routed: the regular expression is invalid or too large, or uses lookaround or \
+                     backreferences"
+                ),
             ),
+            Self::TooManyRegexes(max) => {
+                (PATH, format!("Only the first {max} regular expressions are routed"))
+            }
+            Self::Passthrough(host) => (
+                INVALID,
+                format!(
+                    "TLS is not passed through for host {host}: ssl-passthrough needs an exact host with the path /"
+                ),
+            ),
+            Self::Canary(path, problem) => {
+                let problem = match problem {
+                    CanaryProblem::NoService => "its backend is not a Service",
+                    CanaryProblem::NoMain => {
+                        "no other Ingress in the namespace has that host, path and path type"
+                    }
+                    CanaryProblem::OlderCanary => "an older canary has the same path",
+                    CanaryProblem::OtherRestrictions => {
+                        "its access annotations differ from the main Ingress's"
+                    }
+                };
+                ("CanaryIgnored", format!("The canary gets no requests for {path}: {problem}"))
+            }
         };
         let (namespace, name) = (ingress.namespace().to_owned(), ingress.name().to_owned());
         Warning { namespace, name, uid: ingress.meta.uid.clone().unwrap_or_default(), reason, text }

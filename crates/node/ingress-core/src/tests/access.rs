@@ -6,34 +6,35 @@ const NGINX: &str = "nginx.ingress.kubernetes.io/";
 
 impl Objects {
     /// Annotates the object that was added last; a key without a domain is ingress-nginx's.
-    fn annotate(&mut self, annotations: &[(&str, &str)]) -> &mut Self {
+    pub(super) fn annotate(&mut self, annotations: &[(&str, &str)]) -> &mut Self {
         let key = |key: &str| if key.contains('/') { key.to_owned() } else { format!("{NGINX}{key}") };
         let annotations = annotations.iter().map(|(name, value)| (key(name), (*value).to_owned()));
         self.0.last_mut().unwrap().1.annotations = Some(annotations.collect());
         self
     }
 
-    fn ingress(&mut self, name: &str, lines: &[&str]) -> &mut Self {
+    pub(super) fn ingress(&mut self, name: &str, lines: &[&str]) -> &mut Self {
         self.add("Ingress", name, json!({"rules": rules(lines)}))
     }
 
-    fn outcome(&self) -> Outcome {
+    pub(super) fn outcome(&self) -> Outcome {
         evaluate(&self.world(), &FakeLookup, "2026-02-01T00:00:00Z".parse().unwrap())
     }
 
-    fn check(&self, requests: &[(&str, &str)]) {
+    pub(super) fn check(&self, requests: &[(&str, &str)]) {
         let table = self.outcome().table;
         for (request, want) in requests {
             assert_eq!(went(&table, &format!("GET {request}")), *want, "{request}");
         }
     }
 
-    fn events(&self) -> Vec<String> {
+    pub(super) fn events(&self) -> Vec<String> {
         self.outcome().warnings.iter().map(|event| format!("{}: {}", event.reason, event.text)).collect()
     }
 }
 
 const AUTH_URL: (&str, &str) = ("auth-url", "http://login.d.svc/");
+const SNIPPET: (&str, &str) = ("configuration-snippet", "deny all;");
 
 #[test]
 fn unsupported_access_annotations_deny_and_others_warn() {
@@ -43,18 +44,18 @@ fn unsupported_access_annotations_deny_and_others_warn() {
         "admin",
         json!({"rules": rules(&["Prefix a.com/ web"]), "defaultBackend": backend("web")}),
     );
-    objects.annotate(&[AUTH_URL, ("proxy-body-size", "1m"), ("cert-manager.io/issuer", "x")]);
+    objects.annotate(&[SNIPPET, ("proxy-buffer-size", "8k"), ("cert-manager.io/issuer", "x")]);
     objects.check(&[("a.com/", "403"), ("b.com/", "403")]);
     assert_eq!(
         objects.events(),
         [
             format!(
-                "AccessDenied: All requests are denied: unsupported annotations that may restrict access: {NGINX}auth-url"
+                "AccessDenied: All requests are denied: unsupported annotations that may restrict access: {NGINX}configuration-snippet"
             ),
-            format!("UnsupportedAnnotation: Unsupported annotations are ignored: {NGINX}proxy-body-size"),
+            format!("UnsupportedAnnotation: Unsupported annotations are ignored: {NGINX}proxy-buffer-size"),
         ]
     );
-    objects.annotate(&[("proxy-body-size", "1m")]).check(&[("a.com/", "web"), ("b.com/", "web")]);
+    objects.annotate(&[("proxy-buffer-size", "8k")]).check(&[("a.com/", "web"), ("b.com/", "web")]);
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn a_denied_request_does_not_fall_through() {
         "Prefix b.com/admin web",
         "Prefix c.org/secret web",
     ];
-    objects.ingress("restricted", &restricted).annotate(&[AUTH_URL]);
+    objects.ingress("restricted", &restricted).annotate(&[SNIPPET]);
     let denied =
         "a.com/admin a.com/admin/x a.com/%61dmin a.com//admin a.com/admin%2Fx a.com/same a.com/%6detrics
         a.com/admin;x a.com/;x/admin a.com/metrics;x a.com/debug.php a.com/api/x a.com/API b.com//admin c.org/secret c.org/%73ecret";
@@ -104,9 +105,9 @@ fn host_wide_annotations_cover_the_other_ingresses_of_the_host() {
 fn a_canary_does_not_replace_its_restricted_main_ingress() {
     let mut objects = class();
     objects.ingress("other/canary", &["Prefix a.com/ next"]).annotate(&[("canary", "true")]);
-    objects.ingress("main", &["Prefix a.com/ web"]).annotate(&[AUTH_URL]).check(&[("a.com/", "403")]);
+    objects.ingress("main", &["Prefix a.com/ web"]).annotate(&[SNIPPET]).check(&[("a.com/", "403")]);
     objects.annotate(&[]).check(&[("a.com/", "web")]);
-    assert!(objects.events().iter().any(|event| event.contains("Canary Ingresses are not supported")));
+    assert!(objects.events().iter().any(|event| event.starts_with("CanaryIgnored")));
 }
 
 #[test]
@@ -148,6 +149,70 @@ fn source_ranges_and_passwords() {
 }
 
 #[test]
+fn source_ranges_and_an_auth_service() {
+    let (allow, any) = (("allowlist-source-range", "10.0.0.0/8"), ("satisfy", "any"));
+    // For clients in the allowlist, outside it, and with an unknown address.
+    for (annotations, want) in [
+        (&[AUTH_URL][..], "ask ask ask"),
+        (&[AUTH_URL, ("auth-cache-key", "$http_authorization")], "ask ask ask"),
+        (&[AUTH_URL, any], "ask ask ask"),
+        (&[AUTH_URL, allow], "ask 403 403"),
+        (&[AUTH_URL, allow, any], "web ask ask"),
+    ] {
+        let mut objects = class();
+        let table = objects.ingress("web", &["Prefix a.com/ web"]).annotate(annotations).outcome().table;
+        let ask = |from| went(&table, &format!("GET a.com/ from={from}"));
+        assert_eq!(["10.0.0.1", "192.0.2.1", "unknown"].map(ask).join(" "), want, "{annotations:?}");
+    }
+}
+
+#[test]
+fn a_client_cannot_choose_the_auth_service() {
+    let url = [("auth-url", "https://$host/oauth2/auth")];
+    for (rule, want) in [("Prefix a.com/ web", "ask"), ("Prefix *.com/ web", "403"), ("Prefix / web", "403")]
+    {
+        class().ingress("web", &[rule]).annotate(&url).check(&[("a.com/", want)]);
+    }
+    let spec = json!({"rules": rules(&["Prefix a.com/ web"]), "defaultBackend": backend("web")});
+    class().add("Ingress", "web", spec).annotate(&url).check(&[("b.com/", "403")]);
+}
+
+#[test]
+fn an_open_regular_expression_does_not_bypass_a_restriction() {
+    let mut objects = class();
+    let open = [
+        "Prefix a.com/(.*)(/?)(/?) web",
+        "Prefix a.com/admin/public/(.*) web",
+        "Prefix b.com/app(/|$)(.*) web",
+    ];
+    objects.ingress("open", &open).annotate(&[("rewrite-target", "/$1")]);
+    objects.ingress("admin", &["Prefix a.com/admin web", "Exact b.com/app/admin web"]).annotate(&[AUTH_URL]);
+    for request in "a.com/admin a.com/ADMIN/x a.com//admin b.com/APP/admin b.com/app//admin".split(' ') {
+        objects.check(&[(request, "ask")]);
+    }
+    objects.check(&[("a.com/x", "web"), ("a.com/admin/public/x", "web"), ("b.com/app/x", "web")]);
+}
+
+#[test]
+fn a_restricted_regular_expression_covers_what_it_matches() {
+    let mut objects = class();
+    objects.ingress("open", &["Prefix a.com/ web", "Prefix a.com/api web", "Prefix b.com/api web"]);
+    let restricted = [
+        "Prefix a.com/(admin|metrics) web",
+        "Prefix a.com/.*/keys web",
+        "Prefix a.com/x(?!/y) web",
+        "Prefix b.com/(.*) web",
+    ];
+    objects.ingress("restricted", &restricted).annotate(&[AUTH_URL, ("use-regex", "true")]);
+    for request in
+        "a.com/Metrics a.com/%61dmin a.com//admin a.com/api/keys a.com/api/%6beys a.com/x/z b.com/".split(' ')
+    {
+        objects.check(&[(request, "ask")]);
+    }
+    objects.check(&[("a.com/", "web"), ("a.com/api/v1", "web"), ("b.com/api/v1", "web")]);
+}
+
+#[test]
 fn invalid_values_deny() {
     let (basic, secret) = (("auth-type", "basic"), ("auth-secret", "users"));
     for annotations in [
@@ -161,6 +226,16 @@ fn invalid_values_deny() {
         &[basic, ("auth-secret", "kube-system/users")],
         &[basic, secret, ("auth-secret-type", "ldap")],
         &[basic, secret, ("satisfy", "some")],
+        &[basic, secret, ("ssl-passthrough", "true")],
+        &[("auth-url", "")],
+        &[("auth-url", "login.d.svc/")],
+        &[("auth-url", "http://$http_x_login/")],
+        &[("auth-signin", "https://login.com/")],
+        &[AUTH_URL, ("auth-signin", "https://login.com/$cookie_x")],
+        &[AUTH_URL, ("auth-method", "get it")],
+        &[AUTH_URL, ("auth-response-headers", "X User")],
+        &[AUTH_URL, ("auth-snippet", "return 403;")],
+        &[AUTH_URL, ("auth-proxy-set-headers", "d/headers")],
     ] {
         let mut objects = class();
         objects.ingress("web", &["Prefix a.com/ web"]).annotate(annotations);
@@ -190,7 +265,7 @@ fn annotations_take_effect_and_end_with_a_single_change() {
         objects.ingress("admin", &["Prefix a.com/admin web"]).annotate(annotations);
         objects
     };
-    let (open, restricted) = (objects(&[]), objects(&[AUTH_URL]));
+    let (open, restricted) = (objects(&[]), objects(&[SNIPPET]));
     let mut draft = open.outcome().draft;
     for (old, new, want) in [(&open, &restricted, "403"), (&restricted, &open, "web")] {
         let (old, new) = (old.world(), new.world());

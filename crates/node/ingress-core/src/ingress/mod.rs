@@ -1,0 +1,193 @@
+//! Translates Ingresses into routing rules.
+//!
+//! Every rule is served over HTTP, and also over HTTPS once any Ingress asks for TLS. ingress-nginx's annotations mean
+//! what they mean there, but its defaults do not apply: without an annotation there is no redirect and no limit.
+
+mod canary;
+mod policies;
+mod rules;
+mod settings;
+mod spec;
+
+use crate::access::Access;
+use crate::classes::IngressClasses;
+use crate::hosts::Pattern;
+use crate::item::{Item, Kind, list, text};
+use crate::ports::Socket;
+use crate::table::Builder;
+use crate::tls::Certificate;
+use crate::warning::Problem;
+use crate::{ClusterObjects, Lookup, Status, Warning, matching};
+use canary::{Canaries, is_canary};
+use rules::RuleInserter;
+use serde_json::{Value, json};
+use settings::{Settings, asks_for_tls};
+use spec::{HTTP, HTTPS, certified_hosts, hosts};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// Status updates and warnings.
+pub(crate) type Reports = (Vec<Status>, Vec<Warning>);
+
+/// The number of Ingresses of our class, and of those that ask for TLS.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Counts {
+    all: usize,
+    secure: usize,
+}
+
+impl Counts {
+    fn add(&mut self, ingress: &Item<'_>) {
+        self.all += 1;
+        self.secure += usize::from(asks_for_tls(ingress));
+    }
+
+    fn remove(&mut self, ingress: &Item<'_>) {
+        self.all = self.all.saturating_sub(1);
+        self.secure = self.secure.saturating_sub(usize::from(asks_for_tls(ingress)));
+    }
+}
+
+/// What a change of one Ingress has to know about the others.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    counts: Counts,
+    canaries: Canaries,
+}
+
+pub(crate) fn evaluate(
+    world: &ClusterObjects<'_>,
+    lookup: &dyn Lookup,
+    table: &mut Builder,
+) -> (Summary, Reports) {
+    let classes = IngressClasses::new(&world.ingress_classes);
+    let ours = world.ingresses.iter().filter(|ingress| classes.has(ingress));
+    let (canaries, mains): (Vec<&Item<'_>>, Vec<_>) = ours.partition(|ingress| is_canary(ingress));
+    let (mut summary, mut reports) = (Summary::default(), Reports::default());
+    for canary in &canaries {
+        summary.canaries.register(canary);
+    }
+    // The warnings of a canary depend on the Ingresses that it was merged into.
+    let all = [mains, canaries].concat();
+    all.iter().for_each(|ingress| summary.counts.add(ingress));
+    for ingress in all {
+        let problems = put(ingress, lookup, table, &mut summary);
+        report(ingress, &problems, world, &mut reports);
+    }
+    (summary, reports)
+}
+
+/// Updates the table for one Ingress. Returns `None` and leaves the table unchanged if that affects what is reported for
+/// other Ingresses: if ports would open or close, or a canary could gain or lose a main Ingress.
+pub(crate) fn change(
+    (old, new): (Option<Item<'_>>, Option<Item<'_>>),
+    world: &ClusterObjects<'_>,
+    lookup: &dyn Lookup,
+    table: &mut Builder,
+    summary: &mut Summary,
+) -> Option<Reports> {
+    let classes = IngressClasses::new(&world.ingress_classes);
+    let [old, new] = [old, new].map(|ingress| ingress.filter(|ingress| classes.has(ingress)));
+    let (before, mut after) = (summary.counts, summary.counts);
+    old.iter().for_each(|old| after.remove(old));
+    new.iter().for_each(|new| after.add(new));
+    if (after.all > 0, after.secure > 0) != (before.all > 0, before.secure > 0) {
+        return None;
+    }
+    match (&old, &new) {
+        // Each step of a progressive rollout.
+        (Some(old), Some(new))
+            if is_canary(old) && is_canary(new) && old.age() == new.age() && old.spec() == new.spec() =>
+        {
+            summary.canaries.register(new);
+            for (meta, data) in &summary.canaries.mains_of(new) {
+                let main = Item { meta, data };
+                forget(&main, table);
+                put(&main, lookup, table, summary);
+            }
+        }
+        _ if old.iter().chain(&new).any(|ingress| summary.canaries.involve(ingress)) => return None,
+        _ => {}
+    }
+    summary.counts = after;
+    old.iter().for_each(|old| forget(old, table));
+    let mut reports = Reports::default();
+    if let Some(new) = &new {
+        report(new, &put(new, lookup, table, summary), world, &mut reports);
+    }
+    matching::tidy();
+    Some(reports)
+}
+
+/// Takes an Ingress out of the table.
+fn forget(ingress: &Item<'_>, table: &mut Builder) {
+    let age = ingress.age();
+    let secure = list(ingress.spec(), "tls").iter().flat_map(|entry| certified_hosts(ingress, entry));
+    for host in hosts(ingress).into_iter().chain(secure).chain([Pattern::Any]) {
+        table.forget(&host, &age);
+    }
+}
+
+/// Puts an Ingress into the table.
+fn put(ingress: &Item<'_>, lookup: &dyn Lookup, table: &mut Builder, summary: &mut Summary) -> Vec<Problem> {
+    // The ports are open whatever the rules are, as `change` expects.
+    let secure = summary.counts.secure > 0;
+    table.plain(HTTP);
+    if secure {
+        table.secure(HTTPS);
+    }
+    let (settings, mut problems) = Settings::of(ingress);
+    if let Some(auth) = settings.access.as_deref().and_then(Access::basic_auth) {
+        table.auth_secret(&auth.secret);
+        let problem = lookup.password_problem(auth);
+        problems.extend(problem.map(|problem| Problem::Passwords(auth.secret.1.clone(), problem)));
+    }
+    let canaries = &mut summary.canaries;
+    if settings.canary.is_some() {
+        // It has no rules of its own, which would lack the restrictions of its main Ingress.
+        problems.extend(canaries.problems(ingress));
+    } else {
+        let (settings, problems) = (&settings, &mut problems);
+        RuleInserter { ingress, settings, secure, lookup, table, canaries, number: 0, problems }.add();
+    }
+    let missing = certificates(ingress, lookup, table);
+    problems.extend(missing.into_iter().map(|secret| Problem::CertificateMissing(secret.to_owned())));
+    problems
+}
+
+/// Adds the certificates, and returns the Secrets that are missing.
+fn certificates<'a>(ingress: &Item<'a>, lookup: &dyn Lookup, table: &mut Builder) -> BTreeSet<&'a str> {
+    let mut missing = BTreeSet::new();
+    for entry in list(ingress.spec(), "tls") {
+        // Without a Secret, the default certificate is used.
+        let Some(secret) = text(entry, "secretName") else { continue };
+        if !lookup.has_certificate(ingress.namespace(), secret) {
+            missing.insert(secret);
+        }
+        for host in certified_hosts(ingress, entry) {
+            let secret = (ingress.namespace().to_owned(), secret.to_owned());
+            table.certificate(HTTPS, &host, Certificate { age: ingress.age(), of_ingress: true, secret });
+        }
+    }
+    missing
+}
+
+fn report(ingress: &Item<'_>, problems: &[Problem], world: &ClusterObjects<'_>, reports: &mut Reports) {
+    let (statuses, warnings) = reports;
+    warnings.extend(problems.iter().map(|problem| problem.warning(ingress)));
+    statuses.extend(status(ingress, world));
+}
+
+fn status(ingress: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Status> {
+    let ports = [Some(HTTP), asks_for_tls(ingress).then_some(HTTPS)].into_iter().flatten();
+    let addresses: BTreeSet<_> =
+        ports.filter_map(|port| world.addresses.get(&Socket::tcp(port))).flatten().collect();
+    let field = |address: &str| if address.parse::<IpAddr>().is_ok() { "ip" } else { "hostname" };
+    let wanted: Vec<Value> = addresses.into_iter().map(|address| json!({field(address): address})).collect();
+    (list(&ingress.data["status"]["loadBalancer"], "ingress") != wanted).then(|| Status {
+        kind: Kind::Ingress,
+        namespace: ingress.namespace().to_owned(),
+        name: ingress.name().to_owned(),
+        status: json!({"loadBalancer": if wanted.is_empty() { json!({}) } else { json!({"ingress": wanted}) }}),
+    })
+}
