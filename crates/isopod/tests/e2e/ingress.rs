@@ -134,11 +134,11 @@ fn an_ingress_with_access_annotations_is_not_served_to_everyone() -> Result<()> 
     answers(&cluster, &office, "HTTP/1.1 401", &[url])?;
     answers(&cluster, &outside, "address is not allowed", &login)?;
 
-    annotate("auth-url=http://login.default.svc/")?;
+    annotate("enable-modsecurity=true")?;
     answers(&cluster, &office, "HTTP/1.1 403", &login)?;
     until("the Ingress has a Warning event", MINUTE, || {
         let events = cluster.kubectl(&["events", "--for=ingress/admin", "--types=Warning"])?;
-        ensure!(events.contains("AccessDenied") && events.contains("auth-url"), "{events}");
+        ensure!(events.contains("AccessDenied") && events.contains("enable-modsecurity"), "{events}");
         Ok(())
     })
 }

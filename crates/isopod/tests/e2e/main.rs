@@ -2,6 +2,7 @@
 //!
 //! Each test starts with `sandbox!()` and has a cluster in namespaces of its own, so the tests run in parallel.
 
+mod addons;
 mod addresses;
 mod admission_policies;
 mod agents;
@@ -34,7 +35,10 @@ mod gvisor;
 mod host;
 mod images;
 mod ingress;
+mod ingress_annotations;
+mod ingress_listeners;
 mod install;
+mod k3s_flags;
 mod kubeadm;
 mod lifecycle;
 mod local;
@@ -60,6 +64,7 @@ mod servers;
 mod serving;
 mod snapshots;
 mod snapshotters;
+mod static_pods;
 mod traces;
 mod upgrade;
 mod user_namespace;
