@@ -99,6 +99,8 @@ fn measure((count, rounds): (usize, usize)) {
         start: jiff::Timestamp::now(),
         listen: vec![[127, 0, 0, 1].into()],
         neighbours: None,
+        cluster_domain: "cluster.local".into(),
+        trusted_proxies: Default::default(),
     };
     let before_mib = resident_mib();
     let begun = Instant::now();

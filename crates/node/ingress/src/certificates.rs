@@ -1,35 +1,31 @@
-//! TLS certificates from Secrets, selected by SNI.
-//!
-//! Certificates are looked up per handshake, so a new one applies to the next connection and interrupts none.
+//! TLS certificates from Secrets, and the default certificate.
 
-use crate::proxy::Proxy;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use crate::named::NamedWatches;
 use isopod_client::{Clock, Store, SystemClock};
-use isopod_ingress_core::Secret;
+use isopod_ingress_core::Secret as SecretName;
 use isopod_pki::{Identity, Leaf};
-use kube::core::DynamicObject;
+use k8s_openapi::api::core::v1::Secret;
 use parking_lot::Mutex;
-use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
+/// The type of the Secrets that hold certificates.
+pub(crate) const SECRET_TYPE: &str = "kubernetes.io/tls";
 /// Validity of the default certificate, which is regenerated at every start.
-const OWN_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+const DEFAULT_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The self-signed default certificate, for server names that have no certificate.
-static OWN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
+pub(crate) static DEFAULT: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     let identity = Identity::server("isopod ingress", ["ingress.invalid".to_owned()], []);
-    let leaf = Leaf::self_signed(&identity, OWN_LIFE, SystemClock.now()).ok()?;
+    let leaf = Leaf::self_signed(&identity, DEFAULT_LIFE, SystemClock.now()).ok()?;
     certified(leaf.certificate_pem.as_bytes(), leaf.key_pem.as_bytes())
 });
 
@@ -42,9 +38,17 @@ fn certified(certificate: &[u8], key: &[u8]) -> Option<Arc<CertifiedKey>> {
     CertifiedKey::from_der(chain, key, &PROVIDER).ok().map(Arc::new)
 }
 
-fn of_secret(secret: &DynamicObject) -> Option<Arc<CertifiedKey>> {
-    let field = |name: &str| STANDARD.decode(secret.data["data"][name].as_str()?).ok();
-    certified(&field("tls.crt")?, &field("tls.key")?)
+fn of_secret(secret: &Secret) -> Option<Arc<CertifiedKey>> {
+    let data = secret.data.as_ref().filter(|_| secret.type_.as_deref() == Some(SECRET_TYPE))?;
+    certified(&data.get("tls.crt")?.0, &data.get("tls.key")?.0)
+}
+
+/// Where TLS Secrets come from.
+pub(crate) enum TlsSecrets {
+    /// One watch of all of them, on servers.
+    All(Store<Secret>),
+    /// One watch each, on agents, which may read only those that are in use.
+    Named(Arc<NamedWatches<Secret>>),
 }
 
 /// The resourceVersion of a Secret and the certificate parsed from it.
@@ -52,23 +56,27 @@ type CachedCertificate = (Option<String>, Option<Arc<CertifiedKey>>);
 
 /// The certificates of Secrets, parsed once per resourceVersion.
 pub(crate) struct Keys {
-    secrets: Store<DynamicObject>,
-    known: Mutex<HashMap<Secret, CachedCertificate>>,
+    secrets: TlsSecrets,
+    known: Mutex<HashMap<SecretName, CachedCertificate>>,
 }
 
 impl Keys {
-    pub(crate) fn new(secrets: Store<DynamicObject>) -> Self {
+    pub(crate) fn new(secrets: TlsSecrets) -> Self {
         Self { secrets, known: Mutex::default() }
+    }
+
+    /// Like [`get`](Self::get), but also keeps the Secret watched.
+    pub(crate) fn request(&self, namespace: &str, name: &str) -> Option<Arc<CertifiedKey>> {
+        if let TlsSecrets::Named(watches) = &self.secrets {
+            watches.request(namespace, name);
+        }
+        self.get(namespace, name)
     }
 
     /// The certificate that a Secret holds, if it holds one with its key.
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<CertifiedKey>> {
-        let key = (namespace.to_owned(), name.to_owned());
-        let Some(secret) = self.secrets.find(namespace, name) else {
-            self.known.lock().remove(&key);
-            return None;
-        };
-        let version = &secret.metadata.resource_version;
+        let secret = self.secret(namespace, name)?;
+        let (key, version) = ((namespace.to_owned(), name.to_owned()), &secret.metadata.resource_version);
         let mut known = self.known.lock();
         match known.get(&key) {
             Some((read, certificate)) if read == version => certificate.clone(),
@@ -79,39 +87,16 @@ impl Keys {
             }
         }
     }
-}
 
-/// Selects the certificate for one port.
-struct Resolver {
-    proxy: Arc<Proxy>,
-    port: u16,
-}
-
-impl std::fmt::Debug for Resolver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Resolver").field("port", &self.port).finish_non_exhaustive()
+    /// Forgets the keys of Secrets that are gone or no longer watched.
+    pub(crate) fn tidy(&self) {
+        self.known.lock().retain(|(namespace, name), _| self.secret(namespace, name).is_some());
     }
-}
 
-impl ResolvesServerCert for Resolver {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let routing = self.proxy.routing();
-        let secure = routing.table.secure.get(&self.port.into())?;
-        let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
-        let mut keys = routing.keys.iter().flat_map(|keys| {
-            secure.certificates(&name).filter_map(|(namespace, name)| keys.get(namespace, name))
-        });
-        // Pick a certificate whose signature scheme the client supports.
-        let fits = |key: &Arc<CertifiedKey>| key.key.choose_scheme(hello.signature_schemes()).is_some();
-        keys.find(fits).or_else(|| OWN.clone())
+    fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>> {
+        match &self.secrets {
+            TlsSecrets::All(store) => store.find(namespace, name),
+            TlsSecrets::Named(watches) => watches.get(namespace, name),
+        }
     }
-}
-
-/// The TLS configuration of a port.
-pub(crate) fn config(proxy: Arc<Proxy>, port: u16) -> Arc<ServerConfig> {
-    let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider has what the default versions need").with_no_client_auth();
-    let mut config = builder.with_cert_resolver(Arc::new(Resolver { proxy, port }));
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Arc::new(config)
 }

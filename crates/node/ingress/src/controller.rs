@@ -2,24 +2,27 @@
 //! incrementally.
 
 use crate::Config;
-use crate::listener;
+use crate::agents::{self, Listeners};
+use crate::dedicated::DedicatedServices;
+use crate::named::PENDING_MAX;
+use crate::open_ports::OpenPorts;
 use crate::places::Limits;
 use crate::proxy::{Proxy, Routing};
-use crate::publish::{self, is_settled};
-use crate::sources::{Changes, Sources, Wake, item, items};
-use crate::upstream::{Balancer, Upstreams};
-use futures::StreamExt;
+use crate::publish;
+use crate::reports::Reports;
+use crate::sources::{Role, Sources, item, items};
+use crate::upstream::Balancer;
+use crate::watches::{Changes, Wake, Watcher};
 use futures::future::BoxFuture;
 use isopod_backoff::Backoff;
-use isopod_client::{Clock, EventRecorder, EventType, ObjectKey, SystemClock};
+use isopod_client::{Clock, ObjectKey, SystemClock};
 use isopod_ingress_core::{
-    ClusterObjects, Draft, Kind, NAME, Outcome, Pages, Status, Warning, evaluate, is_made_default, is_used,
+    ClusterObjects, Draft, Kind, NAME, Outcome, Owner, Pages, Socket, Status, evaluate, is_made_default,
+    is_used,
 };
-use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::PostParams;
-use kube::core::{DynamicObject, TypeMeta};
-use kube::{Api, Client};
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use kube::Client;
+use kube::core::DynamicObject;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,29 +44,43 @@ const REST: u32 = 4;
 const REST_MAX: Duration = Duration::from_secs(1);
 /// Delay before retrying a port that could not be bound.
 const LISTEN_AGAIN: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent status updates.
-const WRITES_MAX: usize = 16;
 /// Grace period for in-flight requests at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves Ingresses and Gateways until `shutdown`.
-pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+/// Serves Ingresses and Gateways on a server until `shutdown`.
+pub fn run(config: Config, client: Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+    run_as(Role::Server, config, client, shutdown)
+}
+
+/// Serves Ingresses and shared Gateways on an [ingress node](crate::is_ingress_node) until `shutdown`. `client` has the
+/// node's identity.
+pub fn run_on_agent(config: Config, client: Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
+    run_as(Role::Agent, config, client, shutdown)
+}
+
+fn run_as(
+    role: Role,
+    mut config: Config,
+    client: Client,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let wake = Arc::new(Wake::default());
         let proxy = Proxy::new(shutdown.clone(), Limits::of_process(), config.neighbours.take(), true);
+        let watcher = Watcher { client: client.clone(), shutdown: shutdown.clone(), wake: wake.clone() };
         let mut controller = Controller {
-            sources: Sources::new(&client, &shutdown, &wake, proxy.passwords.clone()),
+            role,
+            sources: Sources::new(watcher, role, proxy.passwords.clone()),
+            open: OpenPorts::new(proxy.clone(), config.listen.clone(), config.trusted_proxies.clone()),
             proxy,
-            upstreams: Arc::default(),
-            open: BTreeMap::new(),
             has_class: false,
             has_gateway_class: false,
-            events: EventRecorder::new(client.clone(), "isopod-ingress", &config.node_name)
-                .of(isopod_metrics::Target::Ingress),
-            told: HashMap::new(),
-            is_clean: false,
+            reports: (role == Role::Server).then(|| Reports::new(client.clone(), &config.node_name)),
+            dedicated: DedicatedServices::new(client.clone(), &config.node_name),
+            published: None,
             served: None,
             looked: Instant::now(),
+            announced: Instant::now(),
             config,
             client,
         };
@@ -115,43 +132,41 @@ struct IncrementalState {
     ingresses: HashMap<ObjectKey, Arc<DynamicObject>>,
 }
 
-/// An open port.
-struct OpenPort {
-    at: Vec<SocketAddr>,
-    stop: CancellationToken,
-}
-
 struct Controller {
+    role: Role,
     config: Config,
     client: Client,
     sources: Sources,
     proxy: Arc<Proxy>,
-    upstreams: Arc<Upstreams>,
-    open: BTreeMap<u16, OpenPort>,
+    open: OpenPorts,
     has_class: bool,
     has_gateway_class: bool,
-    events: EventRecorder,
-    /// Current warnings that have already been reported, by Ingress.
-    told: HashMap<ObjectKey, HashSet<Warning>>,
-    /// Whether the objects of ports that are no longer served have been deleted.
-    is_clean: bool,
+    /// `None` on an agent.
+    reports: Option<Reports>,
+    dedicated: DedicatedServices,
+    /// The shared sockets as they were last published.
+    published: Option<BTreeMap<Socket, Vec<SocketAddr>>>,
     /// `None` while a full sync is pending, so that an incremental one is not enough.
     served: Option<IncrementalState>,
     /// When the controller's own objects were last synced.
     looked: Instant,
+    /// When an agent last wrote its Node.
+    announced: Instant,
 }
 
 impl Controller {
     /// Syncs what changed. Returns the delay until the next sync if nothing else changes.
     async fn look(&mut self, changes: Changes) -> Result<Option<Duration>, kube::Error> {
-        let few = if changes.all { None } else { self.change(&changes.ingresses) };
+        // Only a full sync stops an agent's watches of Secrets that are no longer named.
+        let is_full = changes.all || (self.role == Role::Agent && self.looked.elapsed() >= RESYNC);
+        let few = if is_full { None } else { self.change(&changes.ingresses) };
         let Some(statuses) = few else {
             self.served = None;
             return self.look_at_all().await;
         };
         self.write_all(statuses).await?;
         if self.looked.elapsed() >= RESYNC {
-            self.upstreams.tidy();
+            self.proxy.upstreams.tidy();
             self.publish().await?;
         }
         Ok((!self.open.is_empty()).then_some(RESYNC))
@@ -171,7 +186,9 @@ impl Controller {
             let (old_item, new_item) = (old.map(item), new.as_ref().map(item));
             let (statuses, warnings) = served.draft.change(old_item, new_item, &world, &self.sources)?;
             all.extend(statuses);
-            self.warn(key, warnings);
+            if let Some(reports) = &mut self.reports {
+                reports.warn(key, warnings);
+            }
             match new {
                 Some(new) => served.ingresses.insert(key.clone(), new),
                 None => served.ingresses.remove(key),
@@ -181,7 +198,7 @@ impl Controller {
             let table = served.draft.table();
             self.sources.follow_passwords(&table.auth_secrets);
             let more = table.backends.from(served.balancers.len());
-            served.balancers.extend(self.upstreams.extend(more, |key| self.sources.known(key)));
+            served.balancers.extend(self.proxy.upstreams.extend(more, |key| self.sources.known(key)));
             let balancers = served.balancers.clone();
             self.proxy.serve(Routing { table, balancers, keys: self.sources.keys().cloned() });
         }
@@ -191,29 +208,36 @@ impl Controller {
 
     /// Runs a full sync.
     async fn look_at_all(&mut self) -> Result<Option<Duration>, kube::Error> {
-        let gateway_api = self.sources.follow_gateway_api().await?;
-        // Missing CRDs may still be being installed, or may not exist in that Gateway API release.
-        let installing = !gateway_api && self.sources.gateway_kind(2).is_none();
-        let next = match (installing, gateway_api && self.open.is_empty()) {
-            (true, _) => Some(INSTALL_POLL),
-            (false, true) => None,
-            (false, false) => Some(RESYNC),
-        };
+        let next = self.sources.follow_gateway_api().await?.then_some(INSTALL_POLL);
         if !self.sources.have_synced() {
             return Ok(next);
         }
-        self.make_classes().await?;
-        let Some((outcome, ingresses)) = self.decide() else { return Ok(next) };
-        let Outcome { table, draft, statuses, warnings } = outcome;
+        if self.role == Role::Server {
+            self.make_classes().await?;
+        }
+        let Some((outcome, ingresses)) = self.decide() else { return Ok(next.or(Some(PENDING_MAX))) };
+        let Outcome { table, draft, statuses, warnings, dedicated } = outcome;
         self.sources.follow_passwords(&table.auth_secrets);
-        let balancers = self.upstreams.set(table.backends.from(0), |key| self.sources.known(key));
-        let ports: BTreeSet<u16> = table.sockets().iter().map(|socket| socket.port.number).collect();
+        let balancers = self.proxy.upstreams.set(table.backends.from(0), |key| self.sources.known(key));
+        let mut sockets = table.sockets();
+        sockets.retain(|socket| self.role == Role::Server || socket.port.owner == Owner::Shared);
         let keys = self.sources.keys().cloned();
         self.proxy.serve(Routing { table, balancers: balancers.clone(), keys });
-        let all_listen = self.listen(&ports).await;
+        let service =
+            |socket: Socket| match dedicated.iter().find(|gateway| gateway.owner == socket.port.owner) {
+                Some(gateway) => ObjectKey::new(&gateway.namespace, &gateway.service),
+                None => publish::service_key(socket),
+            };
+        let all_listen =
+            self.open.listen(&sockets, |socket| self.sources.source_ranges(&service(socket))).await;
         self.publish().await?;
-        self.warn_all(warnings);
-        self.upstreams.tidy();
+        if self.role == Role::Server {
+            self.dedicated.sync(&dedicated, &self.open.addresses(), |key| self.sources.known(key)).await?;
+        }
+        if let Some(reports) = &mut self.reports {
+            reports.warn_all(warnings);
+        }
+        self.proxy.upstreams.tidy();
         self.write_all(statuses).await?;
         let next = match (all_listen, self.open.is_empty()) {
             (false, _) => Some(LISTEN_AGAIN),
@@ -227,10 +251,8 @@ impl Controller {
     }
 
     async fn write_all(&self, statuses: Vec<Status>) -> Result<(), kube::Error> {
-        let writes: Vec<_> = statuses.into_iter().map(|status| self.write(status)).collect();
-        let written: Vec<_> = futures::stream::iter(writes).buffer_unordered(WRITES_MAX).collect().await;
-        // A rejected update does not block the others.
-        written.into_iter().collect()
+        let Some(reports) = &self.reports else { return Ok(()) };
+        reports.write_all(statuses, &self.sources).await
     }
 
     async fn make_classes(&mut self) -> Result<(), kube::Error> {
@@ -240,7 +262,7 @@ impl Controller {
             publish::ingress_class(&self.client, default).await?;
         }
         self.has_class = true;
-        let classes = self.sources.gateway_kind(0);
+        let classes = self.sources.kind(Kind::GatewayClass);
         if let Some((classes, known)) = classes.filter(|_| !self.has_gateway_class)
             && known.store().find("", NAME).is_none()
         {
@@ -250,11 +272,16 @@ impl Controller {
         Ok(())
     }
 
-    fn addresses(&self) -> BTreeMap<isopod_ingress_core::Socket, Vec<String>> {
-        self.open
-            .keys()
-            .map(|port| (isopod_ingress_core::Socket::tcp(*port), self.sources.addresses(*port)))
-            .collect()
+    /// The shared sockets, with the addresses at which they listen.
+    fn shared_sockets(&self) -> BTreeMap<Socket, Vec<SocketAddr>> {
+        let mut sockets = self.open.addresses();
+        sockets.retain(|socket, _| socket.port.owner == Owner::Shared);
+        sockets
+    }
+
+    /// The addresses at which clients reach the shared sockets.
+    fn addresses(&self) -> BTreeMap<Socket, Vec<String>> {
+        self.shared_sockets().into_keys().map(|socket| (socket, self.sources.addresses(socket))).collect()
     }
 
     /// Evaluates all objects. Returns the outcome and the Ingresses it is based on, or `None` until the informers have
@@ -263,106 +290,32 @@ impl Controller {
         let objects = self.sources.objects();
         let world = objects.world(self.addresses());
         let used = is_used(&world);
-        if self.sources.follow_backends(used, &self.upstreams, &self.config.node_name) && used {
+        if self.sources.follow_backends(used, &self.proxy.upstreams, &self.config) && used {
             return None;
         }
-        Some((evaluate(&world, &self.sources, SystemClock.now()), objects.ingresses()))
+        let outcome = self.sources.follow_lookups(|| evaluate(&world, &self.sources, SystemClock.now()))?;
+        Some((outcome, objects.ingresses()))
     }
 
-    /// Listens on exactly these ports. Returns whether all of them could be bound.
-    async fn listen(&mut self, ports: &BTreeSet<u16>) -> bool {
-        self.open.retain(|port, open| {
-            let wanted = ports.contains(port);
-            if !wanted {
-                open.stop.cancel();
-            }
-            wanted
-        });
-        for port in ports {
-            let port = *port;
-            if !self.open.contains_key(&port) {
-                let stop = self.proxy.stop.child_token();
-                let mut at = Vec::new();
-                for ip in &self.config.listen {
-                    match listener::open(&self.proxy, *ip, port, &stop).await {
-                        Ok(address) => at.push(address),
-                        Err(error) => tracing::warn!(%ip, port, %error, "failed to open ingress listener"),
-                    }
-                }
-                if !at.is_empty() {
-                    tracing::info!(port, ?at, "serving Ingresses and Gateways");
-                    self.open.insert(port, OpenPort { at, stop });
-                }
-            }
-        }
-        ports.iter().all(|port| self.open.contains_key(port))
-    }
-
-    /// Publishes Services and EndpointSlices for the open ports.
+    /// Publishes the shared sockets: a server as Services and EndpointSlices, an agent on its Node.
     async fn publish(&mut self) -> Result<(), kube::Error> {
-        if !self.open.is_empty() || !self.is_clean {
-            let wanted = self.open.iter().map(|(port, open)| (*port, open.at.clone())).collect();
-            publish::ports(&self.client, &self.config.node_name, &wanted).await?;
-            self.is_clean = self.open.is_empty();
+        let (sockets, node) = (self.shared_sockets(), &self.config.node_name);
+        let is_changed = self.published.as_ref() != Some(&sockets);
+        match self.role {
+            Role::Server if is_changed || !sockets.is_empty() => {
+                publish::sockets(&self.client, node, &sockets, &self.sources.agents()).await?;
+            }
+            // Also at every resync, since others may have changed the Node.
+            Role::Agent if is_changed || (!sockets.is_empty() && self.announced.elapsed() >= RESYNC) => {
+                let listeners: Listeners =
+                    sockets.iter().map(|(socket, at)| (socket.service_name(), at.clone())).collect();
+                agents::announce(&self.client, node, &listeners).await?;
+                self.announced = Instant::now();
+            }
+            Role::Server | Role::Agent => {}
         }
+        self.published = Some(sockets);
         self.looked = Instant::now();
         Ok(())
-    }
-
-    /// Emits an Event for each warning of an Ingress that has not been reported yet.
-    fn warn(&mut self, key: &ObjectKey, warnings: Vec<Warning>) {
-        let told = self.told.remove(key).unwrap_or_default();
-        let warnings: HashSet<_> = warnings.into_iter().collect();
-        for warning in warnings.difference(&told) {
-            let about = ObjectReference {
-                api_version: Some("networking.k8s.io/v1".to_owned()),
-                kind: Some("Ingress".to_owned()),
-                namespace: Some(warning.namespace.clone()),
-                name: Some(warning.name.clone()),
-                uid: Some(warning.uid.clone()),
-                ..ObjectReference::default()
-            };
-            self.events.event(about, EventType::Warning, warning.reason, warning.text.clone());
-        }
-        if !warnings.is_empty() {
-            self.told.insert(key.clone(), warnings);
-        }
-    }
-
-    fn warn_all(&mut self, warnings: Vec<Warning>) {
-        let mut all: HashMap<ObjectKey, Vec<Warning>> = HashMap::new();
-        for warning in warnings {
-            all.entry(ObjectKey::new(&warning.namespace, &warning.name)).or_default().push(warning);
-        }
-        self.told.retain(|key, _| all.contains_key(key));
-        for (key, warnings) in all {
-            self.warn(&key, warnings);
-        }
-    }
-
-    async fn write(&self, status: Status) -> Result<(), kube::Error> {
-        let kind = match status.kind {
-            Kind::Ingress => Some(&self.sources.ingresses),
-            Kind::GatewayClass => self.sources.gateway_kind(0),
-            Kind::Gateway => self.sources.gateway_kind(1),
-            Kind::HttpRoute => self.sources.gateway_kind(2),
-            Kind::GrpcRoute => self.sources.gateway_kind(3),
-            _ => None,
-        };
-        let Some((resource, objects)) = kind else { return Ok(()) };
-        let Some(object) = objects.store().find(&status.namespace, &status.name) else { return Ok(()) };
-        let mut object = DynamicObject::clone(&object);
-        object.types =
-            Some(TypeMeta { api_version: resource.api_version.clone(), kind: resource.kind.clone() });
-        object.data["status"] = status.status;
-        let api: Api<DynamicObject> = match status.namespace.as_str() {
-            "" => Api::all_with(self.client.clone(), resource),
-            namespace => Api::namespaced_with(self.client.clone(), namespace, resource),
-        };
-        match api.replace_status(&status.name, &PostParams::default(), &object).await {
-            // A conflict means that the object changed, which triggers another sync.
-            Err(error) if !is_settled(&error) => Err(error),
-            _ => Ok(()),
-        }
     }
 }

@@ -1,10 +1,10 @@
 //! The ingress controller for Ingress and the Gateway API, and the HTTP proxy that serves them.
 //!
 //! `isopod-ingress-core` makes the decisions; this crate watches, listens, forwards and writes statuses. It runs on
-//! every server and never on agents, so that agents do not see unrelated Secrets.
+//! every server, and on the [`agents`] that an administrator chose, since it reads Secrets.
 //!
 //! Each port in use has a selectorless Service of type LoadBalancer, such as `kube-system/ingress-80`. This crate keeps
-//! one EndpointSlice per server, pointing to a port on the pod network's gateway. Addresses, port conflicts, other load
+//! one EndpointSlice per node, pointing to a port on the pod network's gateway. Addresses, port conflicts, other load
 //! balancers and client IP preservation thus work as for any Service, and no host port is occupied. Nothing listens,
 //! and neither Services nor Secrets are watched, until there is an Ingress or Gateway to serve.
 //!
@@ -16,35 +16,50 @@
 //! Client resource use is limited in [`listener`], [`places`] and [`proxy`]. hyper rejects messages with conflicting
 //! lengths or malformed chunks, and forwarded messages are re-serialized with a single length.
 
+mod agents;
 mod body;
 mod certificates;
+mod client_hello;
 mod connection;
 mod controller;
+mod dedicated;
 mod direct;
+mod gateway_api;
 mod htpasswd;
+mod http_server;
 mod listener;
 mod metrics;
+mod named;
 mod neighbours;
+mod open_ports;
 mod passwords;
+mod peek;
 mod places;
 mod proxy;
+mod proxy_protocol;
 mod publish;
+mod reports;
 mod sources;
+mod standalone;
 mod stream;
+mod tls_server;
+mod trusted_proxies;
+mod udp;
+mod upload;
 mod upstream;
+mod watches;
 mod workers;
 
-pub use controller::run;
+pub use agents::is_ingress_node;
+pub use controller::{run, run_on_agent};
 pub use neighbours::Neighbours;
 pub use places::Limits;
 pub use publish::remove;
+pub use standalone::{StandaloneProxy, StubLookup, bare, bare_with_services, bare_without_fast_path};
+pub use trusted_proxies::TrustedProxies;
 
-use isopod_ingress_core::{Lookup, Table};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use tokio_util::sync::CancellationToken;
+use std::net::IpAddr;
 
 /// Configuration of the ingress controller.
 pub struct Config {
@@ -56,76 +71,8 @@ pub struct Config {
     pub listen: Vec<IpAddr>,
     /// The clients that may connect directly, bypassing the Services. `None` allows all.
     pub neighbours: Option<Neighbours>,
-}
-
-/// A proxy that runs without a cluster, for tests and benchmarks.
-pub struct StandaloneProxy {
-    /// Where it listens.
-    pub at: SocketAddr,
-    stop: CancellationToken,
-}
-
-impl Drop for StandaloneProxy {
-    fn drop(&mut self) {
-        self.stop.cancel();
-    }
-}
-
-/// Serves `table` on a free port of `at`, routing as for port 80. Every Service resolves to `servers`.
-///
-/// # Errors
-/// If no port can be bound.
-pub async fn bare(
-    table: Table,
-    at: IpAddr,
-    servers: &[SocketAddr],
-    limits: Limits,
-) -> std::io::Result<StandaloneProxy> {
-    standalone(table, at, servers, limits, true).await
-}
-
-/// Like [`bare`], but hyper serves every request. The benchmark measures the fast path against it.
-///
-/// # Errors
-/// If no port can be bound.
-pub async fn bare_without_fast_path(
-    table: Table,
-    at: IpAddr,
-    servers: &[SocketAddr],
-    limits: Limits,
-) -> std::io::Result<StandaloneProxy> {
-    standalone(table, at, servers, limits, false).await
-}
-
-async fn standalone(
-    table: Table,
-    at: IpAddr,
-    servers: &[SocketAddr],
-    limits: Limits,
-    fast_path: bool,
-) -> std::io::Result<StandaloneProxy> {
-    let stop = CancellationToken::new();
-    let proxy = proxy::Proxy::new(stop.clone(), limits, None, fast_path);
-    let balancers =
-        table.backends.from(0).map(|backend| upstream::Balancer::of(servers, backend.http2)).collect();
-    proxy.serve(proxy::Routing { table, balancers, ..proxy::Routing::default() });
-    let at = listener::open(&proxy, at, 80, &stop).await?;
-    Ok(StandaloneProxy { at, stop })
-}
-
-/// A [`Lookup`] that knows every Service, with port 80, and no certificate.
-pub struct StubLookup;
-
-impl Lookup for StubLookup {
-    fn service(&self, _: &str, _: &str) -> Option<Arc<Service>> {
-        let ports = Some(vec![ServicePort { port: 80, ..ServicePort::default() }]);
-        let spec = Some(ServiceSpec { ports, ..ServiceSpec::default() });
-        Some(Arc::new(Service { spec, ..Service::default() }))
-    }
-    fn has_certificate(&self, _: &str, _: &str) -> bool {
-        false
-    }
-    fn namespace_labels(&self, _: &str) -> std::collections::BTreeMap<String, String> {
-        std::collections::BTreeMap::new()
-    }
+    /// The cluster's DNS domain, such as `cluster.local`.
+    pub cluster_domain: String,
+    /// The proxies in front of it that may report their clients' addresses.
+    pub trusted_proxies: TrustedProxies,
 }

@@ -1,30 +1,28 @@
-//! Listeners: accepts connections and serves their requests.
+//! TCP listeners: accepts connections and hands each to what its port serves.
 //!
-//! Each Service port maps to a port on the pod network's gateway, where it conflicts with no host process, or on the
-//! node itself, where [`neighbours`](crate::neighbours) filters clients. A port that serves both HTTP and HTTPS detects
-//! TLS from the first byte.
+//! | the port has | a connection is |
+//! |---|---|
+//! | a TCPRoute | forwarded as it is |
+//! | HTTP and TLS | told apart by its first byte |
+//! | TLS | passed through, or terminated and forwarded, if a stream takes its server name; else served as HTTPS |
 
-use crate::certificates;
-use crate::direct;
+use crate::client_hello::{self, HANDSHAKE_RECORD};
+use crate::http_server;
+use crate::peek::peek;
 use crate::places::ConnectionPermit;
-use crate::proxy::Proxy;
+use crate::proxy::{Proxy, Routing};
 use crate::stream::{Socket, Stream};
-use hyper::Request;
-use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
+use crate::tls_server::TlsServer;
+use crate::trusted_proxies::{Origin, TrustedProxies};
 use isopod_ingress_core::forwarding::Client;
+use isopod_ingress_core::{Owner, Port, Split, TlsMode, TlsStream, Verdict};
 use nix::sys::socket::{setsockopt, sockopt};
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 /// Port 80 is served at 20080 where that is free, so that a restart changes nothing for kube-proxy.
@@ -33,82 +31,181 @@ const PORTS_FROM: u16 = 20_000;
 const PORTS_TO: u16 = 29_999;
 /// Pause after a failed accept, most likely for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// TLS handshake timeout.
+/// Timeout for all that precedes the payload: the PROXY protocol header and the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a request head and between requests. A connection without a new request for that long is closed once its
-/// in-flight requests finish.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Largest request head. SSO cookies and tokens take up to 32 KiB.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// Maximum concurrent streams per HTTP/2 connection.
-const STREAMS_MAX: u32 = 250;
 /// `TCP_USER_TIMEOUT`: how long a client may leave data unread or keepalive probes unanswered.
 const UNREAD_MS_MAX: u32 = 60_000;
+/// The same for byte streams, whose clients may pause reading, as those of databases do.
+const STREAM_UNREAD_MS_MAX: u32 = 600_000;
 /// Idle time before TCP keepalive probes start.
 const ALIVE_S: u32 = 60;
-/// First byte of a TLS handshake record. No HTTP method starts with it.
-const TLS_HANDSHAKE: u8 = 0x16;
 
-async fn bind(at: IpAddr, port: u16) -> io::Result<TcpListener> {
-    let usual = PORTS_FROM.checked_add(port).filter(|port| *port <= PORTS_TO);
-    if let Some(usual) = usual
-        && let Ok(listener) = TcpListener::bind((at, usual)).await
-    {
-        return Ok(listener);
-    }
-    TcpListener::bind((at, 0)).await
+/// The local ports to try for a port, in order; 0 is any.
+pub(crate) fn local_ports(port: Port) -> impl Iterator<Item = u16> {
+    let usual = PORTS_FROM.checked_add(port.number);
+    usual.filter(|usual| port.owner == Owner::Shared && *usual <= PORTS_TO).into_iter().chain([0])
 }
 
-/// Listens on the IP `at` and serves the routes of `port` until `stop`.
-pub(crate) async fn open(
-    proxy: &Arc<Proxy>,
-    at: IpAddr,
-    port: u16,
-    stop: &CancellationToken,
-) -> io::Result<SocketAddr> {
-    proxy.workers()?;
-    let listener = bind(at, port).await?;
-    let address = listener.local_addr()?;
-    let tls = TlsAcceptor::from(certificates::config(proxy.clone(), port));
-    tokio::spawn(accept(proxy.clone(), listener, port, tls, stop.clone()));
-    Ok(address)
-}
-
-async fn accept(
+/// A TCP port, on all its addresses.
+pub(crate) struct Listener {
     proxy: Arc<Proxy>,
-    listener: TcpListener,
-    port: u16,
-    tls: TlsAcceptor,
+    port: Port,
+    trusted_proxies: TrustedProxies,
+    pub(crate) tls: TlsServer,
     stop: CancellationToken,
-) {
-    loop {
-        let accepted = tokio::select! {
-            () = stop.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => {
-                if proxy.neighbours.as_ref().is_some_and(|neighbours| !neighbours.admit(&stream, peer.ip())) {
-                    tracing::debug!(%peer, port, "rejected a connection that bypassed the ingress Service");
+}
+
+/// How a connection is served after its handshake.
+enum Service {
+    /// As HTTP, until the token is cancelled.
+    Http(Client, CancellationToken),
+    /// As a byte stream to one of these backends.
+    Forward(Arc<Split>, Arc<Routing>),
+}
+
+impl Listener {
+    /// Serves the routes of `port` until `stop`, once it is [opened](Self::open).
+    pub(crate) fn new(
+        proxy: &Arc<Proxy>,
+        port: Port,
+        trusted_proxies: TrustedProxies,
+        stop: &CancellationToken,
+    ) -> Arc<Self> {
+        let tls = TlsServer::new(proxy.clone(), port, stop.clone());
+        Arc::new(Self { proxy: proxy.clone(), port, trusted_proxies, tls, stop: stop.clone() })
+    }
+
+    /// Listens on the IP `at`.
+    pub(crate) async fn open(self: &Arc<Self>, at: IpAddr) -> io::Result<SocketAddr> {
+        self.proxy.workers()?;
+        let addresses: Vec<_> = local_ports(self.port).map(|port| SocketAddr::new(at, port)).collect();
+        let listener = TcpListener::bind(&addresses[..]).await?;
+        let address = listener.local_addr()?;
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(self.clone().accept(listener)));
+        Ok(address)
+    }
+
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
+        let (proxy, port) = (&self.proxy, self.port.number);
+        loop {
+            let (stream, peer) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, port, "failed to accept ingress connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
-                // Close connections over the limit at once; the client can retry.
-                let Some(guest) = proxy.places.enter(peer.ip()) else { continue };
-                let (Ok(stream), Ok(workers)) = (stream.into_std(), proxy.workers()) else { continue };
-                let (worker, assigned) = workers.assign();
-                let served = serve(proxy.clone(), stream, peer.ip(), port, tls.clone(), stop.clone(), guest);
-                let served = async move {
-                    served.await;
-                    drop(assigned);
-                };
-                proxy.tasks.spawn_on(served, worker);
+            };
+            if proxy.neighbours.as_ref().is_some_and(|neighbours| !neighbours.admit(&stream, peer.ip())) {
+                tracing::debug!(%peer, port, "rejected a connection that bypassed the ingress Service");
+                continue;
             }
-            Err(error) => {
-                tracing::warn!(%error, port, "failed to accept ingress connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+            // Close connections over the limit at once; the client can retry.
+            let Some(permit) = proxy.places.enter(peer.ip()) else { continue };
+            let (Ok(stream), Ok(workers)) = (stream.into_std(), proxy.workers()) else { continue };
+            let ((worker, assigned), this) = (workers.assign(), self.clone());
+            let served = async move {
+                if let Err(error) = this.serve(stream, peer.ip(), permit).await {
+                    tracing::debug!(%error, %peer, port, "ingress connection failed");
+                }
+                drop(assigned);
+            };
+            proxy.tasks.spawn_on(served, worker);
+        }
+    }
+
+    async fn serve(
+        &self,
+        stream: std::net::TcpStream,
+        peer: IpAddr,
+        mut permit: Arc<ConnectionPermit>,
+    ) -> io::Result<()> {
+        // Registers the socket with this worker's runtime.
+        let mut stream = TcpStream::from_std(stream)?;
+        // If the client has already disconnected, the next read notices.
+        let _ = set_options(&stream);
+        let handshake = async {
+            let origin = self.trusted_proxies.origin(&mut stream, peer).await?;
+            if origin.address != peer {
+                // Each client of a load balancer has a share of its own.
+                permit =
+                    self.proxy.places.enter(origin.address).ok_or_else(|| refused("too many connections"))?;
+            }
+            self.handshake(stream, origin).await
+        };
+        // Boxed, so that an established connection does not keep the memory of a TLS handshake.
+        let (stream, service) = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
+        match service {
+            Service::Http(client, stop) => {
+                http_server::serve(&self.proxy, stream, client, permit, &stop).await
+            }
+            Service::Forward(split, routing) => {
+                let forward = Box::pin(forward(stream, split, routing, permit));
+                self.stop.run_until_cancelled(forward).await.unwrap_or(Ok(()))
             }
         }
     }
+
+    async fn handshake(&self, stream: TcpStream, origin: Origin) -> io::Result<(Stream, Service)> {
+        let routing = self.proxy.routing();
+        let table = &routing.table;
+        let forward = |stream: &TcpStream, split: &Arc<Split>| {
+            let _ = setsockopt(stream, sockopt::TcpUserTimeout, &STREAM_UNREAD_MS_MAX);
+            Service::Forward(split.clone(), routing.clone())
+        };
+        if let Some(split) = table.tcp.get(&self.port) {
+            let service = forward(&stream, split);
+            return Ok((Stream::new(Socket::Plain(stream)), service));
+        }
+        let secure = match (table.plain.contains_key(&self.port), table.secure.get(&self.port)) {
+            (false, None) => return Err(refused("the port is not served")),
+            (true, Some(_)) if !starts_with_tls(&stream).await? => None,
+            (_, secure) => secure,
+        };
+        let Some(secure) = secure else {
+            let service = Service::Http(self.client(origin, None), self.stop.clone());
+            return Ok((Stream::new(Socket::Plain(stream)), service));
+        };
+        if secure.has_streams() {
+            let name = peek(&stream, client_hello::BYTES_MAX, client_hello::server_name).await?;
+            if let Some(TlsStream { mode, split, access }) = secure.stream(&name) {
+                if access
+                    .as_ref()
+                    .is_some_and(|access| !matches!(access.check(origin.source()), Verdict::Allowed))
+                {
+                    return Err(refused("the client's address is not allowed"));
+                }
+                let service = forward(&stream, split);
+                let socket = match mode {
+                    TlsMode::Passthrough => Socket::Plain(stream),
+                    TlsMode::Terminate => Socket::Secure(Box::new(self.tls.streams.accept(stream).await?)),
+                };
+                return Ok((Stream::new(socket), service));
+            }
+            if !secure.serves(&name) {
+                return Err(refused("no route matches the server name"));
+            }
+        }
+        let https = self.tls.https();
+        let acceptor =
+            https.acceptor.as_ref().ok_or_else(|| refused("the CA for client certificates is unusable"))?;
+        let stream = Box::new(acceptor.accept(stream).await?);
+        let client = self.client(origin, Some(stream.get_ref().1.server_name().unwrap_or_default()));
+        Ok((Stream::new(Socket::Secure(stream)), Service::Http(client, https.stop.clone())))
+    }
+
+    /// `server_name` is `None` without TLS.
+    fn client(&self, origin: Origin, server_name: Option<&str>) -> Client {
+        let mut client = Client::new(origin.address, self.port, server_name.is_some());
+        client.source = origin.source();
+        client.server_name = server_name.unwrap_or_default().to_ascii_lowercase();
+        client.trust(&self.trusted_proxies.ranges);
+        client
+    }
+}
+
+fn refused(reason: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionRefused, reason)
 }
 
 fn set_options(stream: &TcpStream) -> nix::Result<()> {
@@ -119,109 +216,26 @@ fn set_options(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::TcpKeepIdle, &ALIVE_S)
 }
 
-/// Whether the client uses TLS. `None` if the port is not served or the client sends nothing.
-async fn speaks_tls(proxy: &Proxy, stream: &TcpStream, port: u16) -> Option<bool> {
-    let table = &proxy.routing().table;
-    match (table.plain.contains_key(&port.into()), table.secure.contains_key(&port.into())) {
-        (true, false) => Some(false),
-        (false, true) => Some(true),
-        (false, false) => None,
-        (true, true) => {
-            let mut first = [0];
-            let peeked = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
-            matches!(peeked, Ok(Ok(1))).then_some(first[0] == TLS_HANDSHAKE)
-        }
-    }
+async fn starts_with_tls(stream: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    Ok(first == [HANDSHAKE_RECORD])
 }
 
-async fn serve(
-    proxy: Arc<Proxy>,
-    stream: std::net::TcpStream,
-    peer: IpAddr,
-    port: u16,
-    tls: TlsAcceptor,
-    stop: CancellationToken,
-    guest: Arc<ConnectionPermit>,
-) {
-    // Registers the socket with this worker's runtime.
-    let Ok(stream) = TcpStream::from_std(stream) else { return };
-    // If the client has already disconnected, the next read notices.
-    let _ = set_options(&stream);
-    // Only DNAT on this node keeps the client's address. A connection that another node or the userspace proxy passed on
-    // has a node's address, which source ranges often include.
-    let source = crate::neighbours::is_redirected(&stream).then(|| peer.to_canonical());
-    let Some(secure) = speaks_tls(&proxy, &stream, port).await else { return };
-    let stream = if secure {
-        match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => Stream::new(Socket::Secure(Box::new(stream))),
-            Ok(Err(error)) => return tracing::debug!(%error, %peer, "TLS handshake failed"),
-            Err(_) => return,
-        }
-    } else {
-        Stream::new(Socket::Plain(stream))
-    };
-    let mut client = Client::new(peer, port, secure);
-    client.source = source;
-    let client = Arc::new(client);
-    let stream = if stream.is_http2() || !proxy.fast_path {
-        stream
-    } else {
-        match direct::serve(&proxy, stream, &client, &guest, &stop).await {
-            Some(stream) => stream,
-            None => return,
-        }
-    };
-    let requests = Arc::new(AtomicU64::new(0));
-    let counted = requests.clone();
-    let service = service_fn(move |request: Request<Incoming>| {
-        counted.fetch_add(1, Ordering::Relaxed);
-        let (proxy, client, guest) = (proxy.clone(), client.clone(), guest.clone());
-        async move { Ok::<_, Infallible>(proxy.answer(request, &client, &guest).await) }
-    });
-    let builder = builder();
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    tokio::pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = stop.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-        () = falls_silent(&requests) => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    if let Err(error) = ended {
-        tracing::debug!(error, %peer, "ingress connection failed");
-    }
-}
-
-/// Resolves when no request has arrived for a while. hyper enforces this only for HTTP/1, and only after it has
-/// detected the protocol.
-async fn falls_silent(requests: &AtomicU64) {
-    let mut before = 0;
-    loop {
-        tokio::time::sleep(HEAD_TIMEOUT).await;
-        let now = requests.load(Ordering::Relaxed);
-        if now == before {
-            return;
-        }
-        before = now;
-    }
-}
-
-fn builder() -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_BYTES_MAX as u32)
-        .initial_stream_window_size(256 * 1024)
-        .initial_connection_window_size(1024 * 1024)
-        .keep_alive_interval(Duration::from_secs(30))
-        .keep_alive_timeout(Duration::from_secs(15));
-    builder
+/// Copies bytes between a client and one of the backends of `split`, until both have finished.
+async fn forward(
+    mut client: Stream,
+    split: Arc<Split>,
+    routing: Arc<Routing>,
+    permit: Arc<ConnectionPermit>,
+) -> io::Result<()> {
+    // The backend's connection counts as a request.
+    let _request = permit.begin_plain(0).ok_or_else(|| refused("too many connections"))?;
+    let balancer =
+        split.pick(rand::random).and_then(|target| routing.balancers.get(target.backend?)).cloned();
+    // A connection may last for days, and must not keep an old table in memory.
+    drop(routing);
+    let balancer = balancer.ok_or_else(|| refused("the route has no valid backend"))?;
+    let mut backend = balancer.connect().await.ok_or_else(|| refused("no endpoint can be reached"))?;
+    tokio::io::copy_bidirectional(&mut client, &mut backend).await.map(drop)
 }

@@ -50,7 +50,8 @@ impl Neighbours {
         Self { ranges, nodes }
     }
 
-    fn have(&self, client: IpAddr) -> bool {
+    /// Whether an address is inside the cluster.
+    pub(crate) fn have(&self, client: IpAddr) -> bool {
         self.ranges.iter().any(|range| range.contains(&client))
             || !self.nodes.store().by_index(BY_ADDRESS, &client.to_string()).is_empty()
     }

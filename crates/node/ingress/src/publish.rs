@@ -1,41 +1,54 @@
-//! Publishes the controller's own objects: the classes, and for each port a Service and this server's EndpointSlice.
+//! Publishes the controller's own objects: the classes, and for each shared socket a Service with the EndpointSlices of
+//! this server and of the [agents](crate::agents).
 //!
 //! All servers write the same content, so no leader election is needed.
 
-use crate::sources::resource;
+use crate::agents::{Announcement, Listeners};
+use crate::watches::resource;
 use isopod_client::ObjectKey;
-use isopod_ingress_core::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, NAME};
+use isopod_ingress_core::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, NAME, Socket, Transport};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{DeleteParams, ListParams, PostParams};
-use kube::core::{ApiResource, DynamicObject};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use kube::core::{ApiResource, DynamicObject, ObjectMeta};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 const NAMESPACE: &str = "kube-system";
-const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-const MANAGER: &str = "isopod-ingress";
+pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+pub(crate) const MANAGER: &str = "isopod-ingress";
+/// The label of the objects of dedicated Gateways.
+pub(crate) const DEDICATED: &str = "isopod.io/dedicated-gateway";
+const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+/// The manager of the slices of agents. Servers delete those of [`MANAGER`] whose node runs no API server.
+const AGENT_SLICE_MANAGER: &str = "isopod-ingress-agents";
 
-fn service_name(port: u16) -> String {
-    format!("ingress-{port}")
+/// The Service by which clients reach a shared socket.
+pub(crate) fn service_key(socket: Socket) -> ObjectKey {
+    ObjectKey::new(NAMESPACE, &socket.service_name())
 }
 
-/// The Service by which clients reach a port.
-pub(crate) fn service_key(port: u16) -> ObjectKey {
-    ObjectKey::new(NAMESPACE, &service_name(port))
+fn label<'m>(metadata: &'m ObjectMeta, name: &str) -> Option<&'m str> {
+    metadata.labels.as_ref()?.get(name).map(String::as_str)
 }
 
-/// Whether a Service is one that this controller publishes.
-pub(crate) fn is_ours(service: &ObjectKey) -> bool {
-    service.namespace() == NAMESPACE && service.name().starts_with("ingress-")
+/// Whether a Service is one that this controller publishes, or has the name of one.
+pub(crate) fn is_ours(service: &Service) -> bool {
+    let key = ObjectKey::of(service);
+    label(&service.metadata, MANAGED_BY) == Some(MANAGER)
+        || (key.namespace() == NAMESPACE && key.name().starts_with("ingress-"))
 }
 
 /// Whether `slice` is one that the server on `node` publishes.
-pub(crate) fn is_own_slice(slice: &EndpointSlice, node: &str) -> bool {
-    let manager = slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY));
-    manager.is_some_and(|manager| manager == MANAGER)
-        && slice.endpoints.iter().flatten().any(|endpoint| endpoint.node_name.as_deref() == Some(node))
+pub(crate) fn is_published_by(slice: &EndpointSlice, node: &str) -> bool {
+    let is_own = slice.endpoints.iter().flatten().any(|endpoint| endpoint.node_name.as_deref() == Some(node));
+    (is_own && label(&slice.metadata, MANAGED_BY) == Some(MANAGER)) || is_of_agent(&slice.metadata)
+}
+
+fn is_of_agent(slice: &ObjectMeta) -> bool {
+    label(slice, SLICE_MANAGED_BY) == Some(AGENT_SLICE_MANAGER)
 }
 
 fn services(client: &Client) -> Api<DynamicObject> {
@@ -91,31 +104,51 @@ pub(crate) async fn gateway_class(client: &Client, classes: &ApiResource) -> Res
     create(&Api::all_with(client.clone(), classes), class).await
 }
 
-fn service(port: u16) -> Value {
+/// The name and protocol of a socket's port in its Service and slices.
+fn port(socket: Socket, number: u16) -> Value {
+    let name = if socket.transport == Transport::Udp { "udp" } else { "http" };
+    json!({"name": name, "port": number, "protocol": socket.transport.to_string()})
+}
+
+fn service(socket: Socket) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": service_name(port), "namespace": NAMESPACE, "labels": {MANAGED_BY: MANAGER}},
+        "metadata": {"name": socket.service_name(), "namespace": NAMESPACE, "labels": {MANAGED_BY: MANAGER}},
         "spec": {
             "type": "LoadBalancer",
             // Preserves the client IP, which is passed on to backends.
             "externalTrafficPolicy": "Local",
             "allocateLoadBalancerNodePorts": false,
-            "ports": [{"name": "http", "port": port, "protocol": "TCP"}],
+            "ipFamilyPolicy": "PreferDualStack",
+            "ports": [port(socket, socket.port.number)],
         },
     })
 }
 
-fn slice(port: u16, at: SocketAddr, node: &str, node_uid: Option<&str>) -> Value {
-    let family = if at.is_ipv4() { "IPv4" } else { "IPv6" };
+/// Adds the second IP family to a Service that an earlier release created. If an administrator has set the field, this
+/// is a conflict and changes nothing.
+async fn make_dual_stack(services: &Api<DynamicObject>, name: &str) -> Result<(), kube::Error> {
+    let service = json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": name},
+        "spec": {"ipFamilyPolicy": "PreferDualStack"},
+    });
+    settled(services.patch(name, &PatchParams::apply(MANAGER), &Patch::Apply(service)).await)
+}
+
+fn slice(socket: Socket, at: SocketAddr, node: &Announcement, is_agent: bool) -> Value {
+    let (service, node_uid, node) = (socket.service_name(), node.uid.as_deref(), &node.node);
+    let (family, suffix) = if at.is_ipv4() { ("IPv4", "") } else { ("IPv6", "-v6") };
+    let (name, manager) = match is_agent {
+        true => (format!("{service}{suffix}.{node}"), AGENT_SLICE_MANAGER),
+        false => (format!("{service}-{node}{suffix}"), MANAGER),
+    };
     let mut metadata = json!({
-        "name": format!("{}-{node}{}", service_name(port), if at.is_ipv4() { "" } else { "-v6" }),
+        "name": name,
         "namespace": NAMESPACE,
-        "labels": {
-            MANAGED_BY: MANAGER,
-            "endpointslice.kubernetes.io/managed-by": MANAGER,
-            "kubernetes.io/service-name": service_name(port),
-        },
+        "labels": {MANAGED_BY: MANAGER, SLICE_MANAGED_BY: manager, "kubernetes.io/service-name": service},
     });
     // The slice is garbage collected with its Node.
     if let Some(uid) = node_uid {
@@ -131,23 +164,17 @@ fn slice(port: u16, at: SocketAddr, node: &str, node_uid: Option<&str>) -> Value
             "conditions": {"ready": true, "serving": true, "terminating": false},
             "nodeName": node,
         }],
-        "ports": [{"name": "http", "port": at.port(), "protocol": "TCP"}],
+        "ports": [port(socket, at.port())],
     })
 }
 
-/// Lists the objects that this controller manages.
+/// Lists the objects of shared sockets.
 async fn ours(api: &Api<DynamicObject>) -> Result<Vec<DynamicObject>, kube::Error> {
     let ours = ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER}"));
     let mut found = api.list(&ours).await?.items;
-    let is_ours = |object: &DynamicObject| {
-        object
-            .metadata
-            .labels
-            .as_ref()
-            .and_then(|labels| labels.get(MANAGED_BY))
-            .is_some_and(|by| by == MANAGER)
-    };
-    found.retain(is_ours);
+    found.retain(|object| {
+        label(&object.metadata, MANAGED_BY) == Some(MANAGER) && label(&object.metadata, DEDICATED).is_none()
+    });
     Ok(found)
 }
 
@@ -156,54 +183,79 @@ async fn delete(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<(), 
     settled(api.delete(name, &DeleteParams::default()).await)
 }
 
-/// Creates the Services and this node's EndpointSlices for these ports, and deletes those of other ports.
-pub(crate) async fn ports(
+/// Creates the Services of these sockets with the EndpointSlices of this node and of `agents`, and deletes all others.
+pub(crate) async fn sockets(
     client: &Client,
     node: &str,
-    wanted: &BTreeMap<u16, Vec<SocketAddr>>,
+    wanted: &BTreeMap<Socket, Vec<SocketAddr>>,
+    agents: &[Announcement],
 ) -> Result<(), kube::Error> {
-    let (services, slices) = (services(client), slices(client));
-    let known = ours(&services).await?;
-    let is_named = |object: &DynamicObject, name: &str| object.metadata.name.as_deref() == Some(name);
-    for service in &known {
-        if !wanted.keys().any(|port| is_named(service, &service_name(*port))) {
-            delete(&services, service).await?;
-        }
-    }
-    for port in wanted.keys() {
-        if !known.iter().any(|service| is_named(service, &service_name(*port))) {
-            create(&services, service(*port)).await?;
-        }
-    }
+    publish_services(&services(client), wanted).await?;
+    let slices = slices(client);
     let mut known = ours(&slices).await?;
-    known.retain(|slice| slice.data["endpoints"][0]["nodeName"] == node);
+    known.retain(|slice| slice.data["endpoints"][0]["nodeName"] == node || is_of_agent(&slice.metadata));
     if known.is_empty() && wanted.is_empty() {
         return Ok(());
     }
     let nodes: Api<DynamicObject> = Api::all_with(client.clone(), &resource("", "v1", "Node", "nodes"));
     let uid = nodes.get_opt(node).await?.and_then(|node| node.metadata.uid);
-    let all = wanted.iter().flat_map(|(port, at)| at.iter().map(|at| (*port, *at)));
-    let wanted: Vec<_> = all.map(|(port, at)| slice(port, at, node, uid.as_deref())).collect();
+    let listeners: Listeners =
+        wanted.iter().map(|(socket, at)| (socket.service_name(), at.clone())).collect();
+    let own = Announcement { node: node.to_owned(), uid, listeners };
+    let mut missing = BTreeMap::new();
+    for (node, is_agent) in agents.iter().map(|agent| (agent, true)).chain([(&own, false)]) {
+        for socket in wanted.keys() {
+            for at in node.listeners.get(&socket.service_name()).into_iter().flatten() {
+                let slice = slice(*socket, *at, node, is_agent);
+                missing.insert(slice["metadata"]["name"].as_str().unwrap_or_default().to_owned(), slice);
+            }
+        }
+    }
     for slice in &known {
-        let same = |wanted: &&Value| {
-            let field = |name| slice.data[name] == wanted[name];
-            is_named(slice, wanted["metadata"]["name"].as_str().unwrap_or_default())
-                && field("ports")
-                && field("endpoints")
-        };
-        if !wanted.iter().any(|wanted| same(&wanted)) {
+        let name = slice.metadata.name.as_deref().unwrap_or_default();
+        let is_same =
+            |wanted: &Value| ["ports", "endpoints"].iter().all(|field| slice.data[field] == wanted[field]);
+        if missing.get(name).is_some_and(is_same) {
+            missing.remove(name);
+        } else {
             delete(&slices, slice).await?;
         }
     }
-    for slice in wanted {
-        let same = |known: &&DynamicObject| {
-            is_named(known, slice["metadata"]["name"].as_str().unwrap_or_default())
-                && known.data["ports"] == slice["ports"]
-                && known.data["endpoints"] == slice["endpoints"]
-        };
-        if !known.iter().any(|known| same(&known)) {
-            create(&slices, slice).await?;
+    for (name, slice) in missing {
+        let is_agent = slice["metadata"]["labels"][SLICE_MANAGED_BY] == AGENT_SLICE_MANAGER;
+        match create(&slices, slice).await {
+            // What one agent announces must not block the others, or the statuses.
+            Err(kube::Error::Api(status)) if is_agent && status.code == 422 => {
+                tracing::warn!(
+                    slice = name,
+                    error = status.message,
+                    "failed to publish an agent's ingress listener"
+                );
+            }
+            created => created?,
         }
+    }
+    Ok(())
+}
+
+async fn publish_services(
+    services: &Api<DynamicObject>,
+    wanted: &BTreeMap<Socket, Vec<SocketAddr>>,
+) -> Result<(), kube::Error> {
+    let mut missing: BTreeMap<_, _> =
+        wanted.iter().map(|(socket, at)| (socket.service_name(), (*socket, at))).collect();
+    for service in &ours(services).await? {
+        let name = service.metadata.name.as_deref().unwrap_or_default();
+        match missing.remove(name) {
+            None => delete(services, service).await?,
+            Some((_, at)) if at.len() > 1 && service.data["spec"]["ipFamilyPolicy"] == "SingleStack" => {
+                make_dual_stack(services, name).await?;
+            }
+            Some(_) => {}
+        }
+    }
+    for (socket, _) in missing.into_values() {
+        create(services, service(socket)).await?;
     }
     Ok(())
 }
@@ -221,6 +273,6 @@ pub fn remove(client: Client, node: String) -> futures::future::BoxFuture<'stati
         {
             delete(&classes, &class).await?;
         }
-        ports(&client, &node, &BTreeMap::new()).await
+        sockets(&client, &node, &BTreeMap::new(), &[]).await
     })
 }

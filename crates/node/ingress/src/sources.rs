@@ -3,323 +3,219 @@
 //! | when | what is watched |
 //! |---|---|
 //! | always | Ingresses, IngressClasses, and the GatewayClass CRD by name |
-//! | the Gateway API is installed | its kinds, namespaces |
-//! | there is something to serve | Services, EndpointSlices, Secrets of type `kubernetes.io/tls` |
-//! | an Ingress names a Secret for basic authentication | that Secret |
+//! | the Gateway API is installed | its kinds, and the metadata of CRDs and namespaces |
+//! | there is something to serve | Services, EndpointSlices |
+//! | the same, on a server | Secrets of type `kubernetes.io/tls`, and the Nodes of [`agents`] |
+//! | an object names a CA bundle, a Secret for basic authentication or, on an agent, a certificate | that object |
 //!
 //! Each watch stops when its condition no longer holds.
 
-use crate::certificates::Keys;
+use crate::Config;
+use crate::agents::{self, Announcement};
+use crate::certificates::{Keys, SECRET_TYPE, TlsSecrets};
+use crate::gateway_api::{self, GatewayApi, WatchedKind};
+use crate::named::NamedWatches;
 use crate::passwords::{Passwords, SecretWatch};
-use crate::publish::{is_ours, is_own_slice};
-use crate::upstream::{ServiceEndpoints, Upstreams};
+use crate::publish::{is_ours, is_published_by, service_key};
+use crate::upstream::{Cluster, ServiceEndpoints, Upstreams};
+use crate::watches::{Watcher, Watches, resource};
+use ipnet::IpNet;
 use isopod_client::{Change, Informer, Informers, ObjectKey, Scope, Store};
 use isopod_ingress_core::{
-    BasicAuth, ClusterObjects, Item, Lookup, PasswordProblem, Secret, access_annotations,
+    BasicAuth, CaBundle, CaKind, ClusterObjects, Item, Kind, Lookup, PasswordProblem, Secret as SecretName,
+    Socket, access_annotations,
 };
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::Client;
-use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use kube::core::{DynamicObject, PartialObjectMeta};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::Notify;
-use tokio_util::sync::{CancellationToken, DropGuard};
-
-const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-/// The Gateway API kinds, in the order of [`GatewayApi::kinds`]. The first three exist in every release.
-const GATEWAY_KINDS: [(&str, &str); 5] = [
-    ("GatewayClass", "gatewayclasses"),
-    ("Gateway", "gateways"),
-    ("HTTPRoute", "httproutes"),
-    ("GRPCRoute", "grpcroutes"),
-    ("ReferenceGrant", "referencegrants"),
-];
-/// API versions to try, in order of preference.
-const GATEWAY_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
-
-/// What changed since the last sync.
-#[derive(Default)]
-pub(crate) struct Changes {
-    /// Whether a full sync is needed.
-    pub(crate) all: bool,
-    pub(crate) ingresses: HashSet<ObjectKey>,
-}
-
-/// Wakes the controller, and remembers why.
-#[derive(Default)]
-pub(crate) struct Wake {
-    notify: Notify,
-    changes: Mutex<Changes>,
-    /// Whether there are routes, whose statuses depend on the Services they reference. Ingress statuses do not.
-    has_routes: AtomicBool,
-}
-
-impl Wake {
-    /// Requests a full sync.
-    pub(crate) fn all(&self) {
-        self.changes.lock().all = true;
-        self.notify.notify_one();
-    }
-
-    fn ingress(&self, key: ObjectKey) {
-        self.changes.lock().ingresses.insert(key);
-        self.notify.notify_one();
-    }
-
-    pub(crate) fn take(&self) -> Changes {
-        std::mem::take(&mut self.changes.lock())
-    }
-
-    pub(crate) async fn woken(&self) {
-        self.notify.notified().await;
-    }
-}
+use std::sync::atomic::Ordering;
 
 const BY_SERVICE: &str = "ingress-service";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// The older form of `loadBalancerSourceRanges`, as a comma-separated list.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+/// The key of a CA bundle in a ConfigMap or Secret.
+const CA_KEY: &str = "ca.crt";
 
-/// The resource of that name.
-pub(crate) fn resource(group: &str, version: &str, kind: &str, plural: &str) -> ApiResource {
-    let api_version = if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
-    ApiResource {
-        group: group.to_owned(),
-        version: version.to_owned(),
-        api_version,
-        kind: kind.to_owned(),
-        plural: plural.to_owned(),
-    }
-}
-
-/// Watches that end when this is dropped.
-struct Watches {
-    informers: Informers,
-    stop: CancellationToken,
-    end: DropGuard,
-    wake: Arc<Wake>,
-}
-
-impl Watches {
-    fn new(client: &Client, shutdown: &CancellationToken, wake: &Arc<Wake>) -> Self {
-        let stop = shutdown.child_token();
-        let informers = Informers::new(client.clone(), stop.clone());
-        Self { informers, end: stop.clone().drop_guard(), stop, wake: wake.clone() }
-    }
-
-    /// Requests a full sync when an informer has synced, and on every relevant change.
-    fn follow<K>(
-        &self,
-        informer: Informer<K>,
-        counts: impl Fn(&Change<K>) -> bool + Send + Sync + 'static,
-    ) -> Informer<K>
-    where
-        K: kube::Resource + Send + Sync + 'static,
-    {
-        let wake = self.wake.clone();
-        informer.on_change(move |change| {
-            if counts(change) {
-                wake.all();
-            }
-        });
-        let (synced, stop, wake) = (informer.clone(), self.stop.clone(), self.wake.clone());
-        tokio::spawn(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = synced.wait_synced() => wake.all(),
-            }
-        });
-        informer
-    }
-
-    fn objects(&self, resource: &ApiResource, scope: Scope) -> Informer<DynamicObject> {
-        self.follow(self.informers.dynamic(resource, scope), |_| true)
-    }
-}
-
-struct GatewayApi {
-    watches: Watches,
-    kinds: [Option<(ApiResource, Informer<DynamicObject>)>; 5],
-    namespaces: Informer<PartialObjectMeta<DynamicObject>>,
+/// Where the controller runs, which decides what it may read and write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It reads all TLS Secrets, and writes the classes, Services, EndpointSlices, statuses and events.
+    Server,
+    /// It reads Secrets by name, and writes only its Node.
+    Agent,
 }
 
 struct Backends {
     _watches: Watches,
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
-    secrets: Informer<DynamicObject>,
+    /// `None` on an agent, as is `agents`.
+    secrets: Option<Informer<Secret>>,
+    agents: Option<Informer<Node>>,
     keys: Arc<Keys>,
 }
 
 /// Everything that is watched.
 pub(crate) struct Sources {
-    client: Client,
-    shutdown: CancellationToken,
-    wake: Arc<Wake>,
+    watcher: Watcher,
+    role: Role,
     _watches: Watches,
-    pub(crate) ingresses: (ApiResource, Informer<DynamicObject>),
-    pub(crate) classes: (ApiResource, Informer<DynamicObject>),
+    pub(crate) ingresses: WatchedKind,
+    pub(crate) classes: WatchedKind,
     definition: Informer<PartialObjectMeta<DynamicObject>>,
     gateway: Option<GatewayApi>,
     backends: Option<Backends>,
+    config_maps: NamedWatches<ConfigMap>,
+    secrets: Arc<NamedWatches<Secret>>,
     passwords: Arc<Passwords>,
 }
 
 impl Sources {
-    pub(crate) fn new(
-        client: &Client,
-        shutdown: &CancellationToken,
-        wake: &Arc<Wake>,
-        passwords: Arc<Passwords>,
-    ) -> Self {
-        let watches = Watches::new(client, shutdown, wake);
+    pub(crate) fn new(watcher: Watcher, role: Role, passwords: Arc<Passwords>) -> Self {
+        let watches = watcher.watches();
         let networking = |kind, plural| resource("networking.k8s.io", "v1", kind, plural);
         let (ingresses, classes) =
             (networking("Ingress", "ingresses"), networking("IngressClass", "ingressclasses"));
         let known_ingresses =
             watches.follow(watches.informers.dynamic(&ingresses, Scope::default()), |_| false);
         known_ingresses.on_change({
-            let wake = wake.clone();
+            let wake = watcher.wake.clone();
             move |change| wake.ingress(change.key())
         });
-        let known_classes = watches.objects(&classes, Scope::default());
-        let definitions =
-            resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions");
+        let known_classes = watches.objects(&classes);
         let of_gateways = Scope::fields("metadata.name=gatewayclasses.gateway.networking.k8s.io");
-        let definition = watches.informers.metadata(&definitions, of_gateways);
+        let definition = watches.informers.metadata(&gateway_api::definitions(), of_gateways);
         Self {
-            client: client.clone(),
-            shutdown: shutdown.clone(),
-            wake: wake.clone(),
+            role,
             ingresses: (ingresses, known_ingresses),
             classes: (classes, known_classes),
             definition: watches.follow(definition, |_| true),
             _watches: watches,
             gateway: None,
             backends: None,
+            config_maps: NamedWatches::new(watcher.clone(), Informers::namespaced),
+            secrets: Arc::new(NamedWatches::new(watcher.clone(), Informers::namespaced)),
             passwords,
+            watcher,
         }
     }
 
-    /// Watches the Gateway API kinds that are installed. Returns whether all of them are.
+    /// Watches the Gateway API kinds that are installed. Returns whether some are still being installed.
     pub(crate) async fn follow_gateway_api(&mut self) -> Result<bool, kube::Error> {
         if self.definition.store().is_empty() {
             self.gateway = None;
-            return Ok(true);
+            return Ok(false);
         }
-        let gateway = self.gateway.get_or_insert_with(|| {
-            let watches = Watches::new(&self.client, &self.shutdown, &self.wake);
-            let namespaces = resource("", "v1", "Namespace", "namespaces");
-            let namespaces = watches.informers.metadata(&namespaces, Scope::default());
-            let counts = |change: &Change<PartialObjectMeta<DynamicObject>>| match change {
-                Change::Updated { old, new } => old.metadata.labels != new.metadata.labels,
-                _ => true,
-            };
-            let namespaces = watches.follow(namespaces, counts);
-            GatewayApi { watches, kinds: Default::default(), namespaces }
-        });
-        for version in GATEWAY_VERSIONS {
-            if gateway.kinds.iter().all(Option::is_some) {
-                break;
-            }
-            let served =
-                match self.client.list_api_group_resources(&format!("{GATEWAY_GROUP}/{version}")).await {
-                    Ok(served) => served.resources,
-                    Err(kube::Error::Api(status)) if status.code == 404 => continue,
-                    Err(error) => return Err(error),
-                };
-            for (place, (kind, plural)) in gateway.kinds.iter_mut().zip(GATEWAY_KINDS) {
-                if place.is_none() && served.iter().any(|served| served.name == plural) {
-                    let resource = resource(GATEWAY_GROUP, version, kind, plural);
-                    let informer = gateway.watches.objects(&resource, Scope::default());
-                    *place = Some((resource, informer));
-                }
-            }
-        }
-        Ok(gateway.kinds.iter().all(Option::is_some))
+        self.gateway.get_or_insert_with(|| GatewayApi::new(&self.watcher)).follow().await
     }
 
-    /// The watched Gateway API kind at that index.
-    pub(crate) fn gateway_kind(&self, place: usize) -> Option<&(ApiResource, Informer<DynamicObject>)> {
-        self.gateway.as_ref()?.kinds[place].as_ref()
+    /// A kind, if it is watched.
+    pub(crate) fn kind(&self, kind: Kind) -> Option<&WatchedKind> {
+        let plural = match kind {
+            Kind::Ingress => return Some(&self.ingresses),
+            Kind::GatewayClass => "gatewayclasses",
+            Kind::Gateway => "gateways",
+            Kind::ListenerSet => "listenersets",
+            Kind::HttpRoute => "httproutes",
+            Kind::GrpcRoute => "grpcroutes",
+            Kind::TlsRoute => "tlsroutes",
+            Kind::TcpRoute => "tcproutes",
+            Kind::UdpRoute => "udproutes",
+            Kind::BackendTlsPolicy => "backendtlspolicies",
+        };
+        self.gateway.as_ref()?.kind(plural)
     }
 
     /// Whether all informers have synced.
     pub(crate) fn have_synced(&self) -> bool {
         let backends = self.backends.as_ref().is_none_or(|backends| {
-            backends.services.has_synced() && backends.slices.has_synced() && backends.secrets.has_synced()
-        });
-        let gateway = self.gateway.as_ref().is_none_or(|gateway| {
-            gateway.namespaces.has_synced()
-                && gateway.kinds.iter().flatten().all(|(_, informer)| informer.has_synced())
+            backends.services.has_synced()
+                && backends.slices.has_synced()
+                && backends.secrets.as_ref().is_none_or(Informer::has_synced)
+                && backends.agents.as_ref().is_none_or(Informer::has_synced)
         });
         let first =
             self.ingresses.1.has_synced() && self.classes.1.has_synced() && self.definition.has_synced();
-        first && backends && gateway
+        first && backends && self.gateway.as_ref().is_none_or(GatewayApi::has_synced)
     }
 
-    /// Starts or stops watching Services, EndpointSlices and TLS Secrets. Returns whether that changed anything.
-    pub(crate) fn follow_backends(&mut self, wanted: bool, upstreams: &Arc<Upstreams>, node: &str) -> bool {
+    /// Starts or stops watching what only serving needs. Returns whether that changed anything.
+    pub(crate) fn follow_backends(
+        &mut self,
+        wanted: bool,
+        upstreams: &Arc<Upstreams>,
+        config: &Config,
+    ) -> bool {
         if wanted == self.backends.is_some() {
             return false;
         }
-        self.backends = wanted.then(|| {
-            let watches = Watches::new(&self.client, &self.shutdown, &self.wake);
-            let wake = self.wake.clone();
-            let services = watches.follow(watches.informers.get::<Service>(), move |change| {
-                if changes_access(change) {
-                    return true;
-                }
-                let concerns = wake.has_routes.load(Ordering::Relaxed) || is_ours(&change.key());
-                concerns
-                    && match change {
-                        // Endpoints are tracked separately from rules, below. The other inputs are which ports exist,
-                        // and where clients reach ours.
-                        Change::Updated { old, new } => old.spec != new.spec || old.status != new.status,
-                        _ => true,
-                    }
-            });
-            // Other servers delete this server's slices while they consider it down.
-            let node = node.to_owned();
-            let slices = watches.follow(
-                watches.informers.get::<EndpointSlice>(),
-                move |change| matches!(change, Change::Deleted(slice) if is_own_slice(slice, &node)),
-            );
-            slices.add_index(BY_SERVICE, |slice: &EndpointSlice| service_of(slice).into_iter().collect());
-            let read = {
-                let (services, slices) = (services.store(), slices.store());
-                move |key: &ObjectKey| known(&services, &slices, key)
-            };
-            let (upstreams, reader) = (upstreams.clone(), read.clone());
-            let refresh = move |key: &ObjectKey| upstreams.refresh(key, &reader);
-            services.on_change({
-                let refresh = refresh.clone();
-                move |change| refresh(&change.key())
-            });
-            slices.on_change(move |change| {
-                let before = match change {
-                    Change::Updated { old, .. } => service_of(old),
-                    _ => None,
-                };
-                let after = service_of(change.object());
-                for service in before.iter().filter(|_| before != after).chain(&after) {
-                    refresh(&ObjectKey::from(service.as_str()));
-                }
-            });
-            let secrets = resource("", "v1", "Secret", "secrets");
-            let secrets = watches.objects(&secrets, Scope::fields("type=kubernetes.io/tls"));
-            let keys = Arc::new(Keys::new(secrets.store()));
-            Backends { _watches: watches, services, slices, secrets, keys }
-        });
+        self.backends = wanted.then(|| self.watch_backends(upstreams, config.node_name.clone()));
+        upstreams.attach(self.backends.as_ref().map(|backends| {
+            let (services, slices, keys) =
+                (backends.services.store(), backends.slices.store(), backends.keys.clone());
+            Cluster {
+                domain: config.cluster_domain.clone(),
+                service: Box::new(move |key| known(&services, &slices, key)),
+                certificate: Box::new(move |(namespace, name)| keys.get(namespace, name)),
+            }
+        }));
         true
     }
 
+    fn watch_backends(&self, upstreams: &Arc<Upstreams>, node: String) -> Backends {
+        let (watches, wake) = (self.watcher.watches(), self.watcher.wake.clone());
+        let services = watches.follow(watches.informers.get::<Service>(), move |change| {
+            if changes_access(change) {
+                return true;
+            }
+            let is_ours = is_ours(change.object());
+            match change {
+                // Endpoints are tracked separately from rules, below. The other inputs are which ports exist, and where
+                // clients reach ours.
+                Change::Updated { old, new } if old.spec == new.spec && old.status == new.status => is_ours,
+                _ => is_ours || wake.has_routes.load(Ordering::Relaxed),
+            }
+        });
+        // Other servers delete this server's slices while they consider it down.
+        let slices = watches.follow(
+            watches.informers.get::<EndpointSlice>(),
+            move |change| matches!(change, Change::Deleted(slice) if is_published_by(slice, &node)),
+        );
+        keep_endpoints_current(&services, &slices, upstreams.clone());
+        let is_server = self.role == Role::Server;
+        let secrets = is_server.then(|| {
+            let scope = Scope::fields(&format!("type={SECRET_TYPE}"));
+            watches.follow(watches.informers.scoped::<Secret>(scope), |_| true)
+        });
+        let agents = is_server.then(|| {
+            watches.follow(watches.informers.scoped::<Node>(agents::scope()), |change| match change {
+                Change::Updated { old, new } => Announcement::of(old) != Announcement::of(new),
+                _ => true,
+            })
+        });
+        let keys = Arc::new(Keys::new(match &secrets {
+            Some(all) => TlsSecrets::All(all.store()),
+            None => TlsSecrets::Named(self.secrets.clone()),
+        }));
+        Backends { _watches: watches, services, slices, secrets, agents, keys }
+    }
+
+    /// Runs a full evaluation, and then watches exactly the Secrets and ConfigMaps that it looked up by name. `None` if
+    /// one of them has not been read yet.
+    pub(crate) fn follow_lookups<T>(&self, evaluate: impl FnOnce() -> T) -> Option<T> {
+        let outcome =
+            self.config_maps.keep_requested_by(|| self.secrets.keep_requested_by(|| Some(evaluate())));
+        self.keys().inspect(|keys| keys.tidy());
+        outcome
+    }
+
     /// Watches these Secrets for basic authentication, and no others.
-    pub(crate) fn follow_passwords(&self, secrets: &BTreeSet<Secret>) {
+    pub(crate) fn follow_passwords(&self, secrets: &BTreeSet<SecretName>) {
         self.passwords.follow(secrets, |(namespace, name)| -> SecretWatch {
-            let watches = Watches::new(&self.client, &self.shutdown, &self.wake);
-            let scope = Scope::fields(&format!("metadata.name={name}"));
+            let (watches, scope) = (self.watcher.watches(), Scope::fields(&format!("metadata.name={name}")));
             (watches.follow(watches.informers.namespaced(namespace, scope), |_| true), watches.end)
         });
     }
@@ -334,26 +230,70 @@ impl Sources {
         self.backends.as_ref().map(|backends| &backends.keys)
     }
 
+    /// Where agents listen.
+    pub(crate) fn agents(&self) -> Vec<Announcement> {
+        let nodes = self.backends.iter().flat_map(|backends| &backends.agents);
+        nodes.flat_map(|nodes| nodes.store().list()).filter_map(|node| Announcement::of(&node)).collect()
+    }
+
     /// A snapshot of all objects that rules are built from.
     pub(crate) fn objects(&self) -> Objects {
         // Set before reading the routes, so that any later change triggers a full sync.
-        self.wake.has_routes.store(self.gateway.is_some(), Ordering::Relaxed);
-        let of_gateway =
-            |place| self.gateway_kind(place).map(|(_, kind)| kind.store().list()).unwrap_or_default();
+        self.watcher.wake.has_routes.store(self.gateway.is_some(), Ordering::Relaxed);
         Objects {
             classes: self.classes.1.store().list(),
             ingresses: self.ingresses.1.store().list(),
-            gateway: [0, 1, 2, 3, 4].map(of_gateway),
+            gateway: self.gateway.as_ref().map(GatewayApi::objects).unwrap_or_default(),
         }
     }
 
-    /// The IPs or hostnames at which clients reach a port.
-    pub(crate) fn addresses(&self, port: u16) -> Vec<String> {
-        let (service, _) = self.known(&crate::publish::service_key(port));
+    /// The IPs or hostnames at which clients reach a shared socket.
+    pub(crate) fn addresses(&self, socket: Socket) -> Vec<String> {
+        let (service, _) = self.known(&service_key(socket));
         let status = service.as_ref().and_then(|service| service.status.as_ref()?.load_balancer.as_ref());
         let points = status.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
         points.filter_map(|point| point.ip.clone().or_else(|| point.hostname.clone())).collect()
     }
+
+    /// The `loadBalancerSourceRanges` of a Service.
+    pub(crate) fn source_ranges(&self, service: &ObjectKey) -> Vec<IpNet> {
+        let (Some(service), _) = self.known(service) else { return Vec::new() };
+        let field = service.spec.iter().flat_map(|spec| spec.load_balancer_source_ranges.iter().flatten());
+        let mut ranges: Vec<&str> = field.map(String::as_str).collect();
+        if ranges.is_empty() {
+            let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
+            ranges.extend(annotation.into_iter().flat_map(|list| list.split(',')));
+        }
+        ranges.into_iter().filter_map(|range| range.trim().parse().ok()).collect()
+    }
+}
+
+/// Passes every change of a Service or its EndpointSlices to its balancers.
+fn keep_endpoints_current(
+    services: &Informer<Service>,
+    slices: &Informer<EndpointSlice>,
+    upstreams: Arc<Upstreams>,
+) {
+    slices.add_index(BY_SERVICE, |slice: &EndpointSlice| service_of(slice).into_iter().collect());
+    let read = {
+        let (services, slices) = (services.store(), slices.store());
+        move |key: &ObjectKey| known(&services, &slices, key)
+    };
+    let refresh = move |key: &ObjectKey| upstreams.refresh(key, &read);
+    services.on_change({
+        let refresh = refresh.clone();
+        move |change| refresh(&change.key())
+    });
+    slices.on_change(move |change| {
+        let before = match change {
+            Change::Updated { old, .. } => service_of(old),
+            _ => None,
+        };
+        let after = service_of(change.object());
+        for service in before.iter().filter(|_| before != after).chain(&after) {
+            refresh(&ObjectKey::from(service.as_str()));
+        }
+    });
 }
 
 /// Whether a Service gains or loses an access annotation.
@@ -381,7 +321,8 @@ fn known(services: &Store<Service>, slices: &Store<EndpointSlice>, key: &ObjectK
 pub(crate) struct Objects {
     classes: Vec<Arc<DynamicObject>>,
     ingresses: Vec<Arc<DynamicObject>>,
-    gateway: [Vec<Arc<DynamicObject>>; 5],
+    /// By the plural of their kind.
+    gateway: BTreeMap<&'static str, Vec<Arc<DynamicObject>>>,
 }
 
 pub(crate) fn item(object: &Arc<DynamicObject>) -> Item<'_> {
@@ -398,21 +339,22 @@ impl Objects {
         self.ingresses.iter().map(|ingress| (ObjectKey::of(&**ingress), ingress.clone())).collect()
     }
 
-    pub(crate) fn world(
-        &self,
-        addresses: BTreeMap<isopod_ingress_core::Socket, Vec<String>>,
-    ) -> ClusterObjects<'_> {
-        let [gateway_classes, gateways, http_routes, grpc_routes, grants] = &self.gateway;
+    pub(crate) fn world(&self, addresses: BTreeMap<Socket, Vec<String>>) -> ClusterObjects<'_> {
+        let all = |plural: &str| self.gateway.get(plural).map(|objects| items(objects)).unwrap_or_default();
         ClusterObjects {
             ingress_classes: items(&self.classes),
             ingresses: items(&self.ingresses),
-            gateway_classes: items(gateway_classes),
-            gateways: items(gateways),
-            http_routes: items(http_routes),
-            grpc_routes: items(grpc_routes),
-            grants: items(grants),
+            gateway_classes: all("gatewayclasses"),
+            gateways: all("gateways"),
+            listener_sets: all("listenersets"),
+            http_routes: all("httproutes"),
+            grpc_routes: all("grpcroutes"),
+            tls_routes: all("tlsroutes"),
+            tcp_routes: all("tcproutes"),
+            udp_routes: all("udproutes"),
+            backend_tls_policies: all("backendtlspolicies"),
+            grants: all("referencegrants"),
             addresses,
-            ..ClusterObjects::default()
         }
     }
 }
@@ -423,7 +365,22 @@ impl Lookup for Sources {
     }
 
     fn has_certificate(&self, namespace: &str, name: &str) -> bool {
-        self.keys().is_some_and(|keys| keys.get(namespace, name).is_some())
+        self.keys().is_some_and(|keys| keys.request(namespace, name).is_some())
+    }
+
+    fn ca_bundle(&self, kind: CaKind, namespace: &str, name: &str) -> Option<CaBundle> {
+        let pem: Arc<str> = match kind {
+            CaKind::ConfigMap => {
+                self.config_maps.request(namespace, name)?.data.as_ref()?.get(CA_KEY)?.as_str().into()
+            }
+            CaKind::Secret => {
+                let secret = self.secrets.request(namespace, name)?;
+                std::str::from_utf8(&secret.data.as_ref()?.get(CA_KEY)?.0).ok()?.into()
+            }
+        };
+        // Editors on Windows add a byte order mark, which would hide the first certificate.
+        let pem = pem.trim_start_matches('\u{feff}');
+        isopod_pki::tls::roots(pem).is_ok_and(|roots| !roots.is_empty()).then(|| CaBundle(pem.into()))
     }
 
     fn password_problem(&self, auth: &BasicAuth) -> Option<PasswordProblem> {
@@ -431,7 +388,6 @@ impl Lookup for Sources {
     }
 
     fn namespace_labels(&self, name: &str) -> BTreeMap<String, String> {
-        let namespace = self.gateway.as_ref().and_then(|gateway| gateway.namespaces.store().find("", name));
-        namespace.and_then(|namespace| namespace.metadata.labels.clone()).unwrap_or_default()
+        self.gateway.as_ref().and_then(|gateway| gateway.namespace_labels(name)).unwrap_or_default()
     }
 }

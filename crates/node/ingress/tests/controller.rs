@@ -80,7 +80,14 @@ async fn curl(arguments: &[&str]) -> String {
 }
 
 fn config(listen: Vec<IpAddr>, neighbours: Option<Neighbours>) -> Config {
-    Config { node_name: "node-1".into(), start: Timestamp::now(), listen, neighbours }
+    Config {
+        node_name: "node-1".into(),
+        start: Timestamp::now(),
+        listen,
+        neighbours,
+        cluster_domain: "cluster.local".into(),
+        trusted_proxies: Default::default(),
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,160 @@
+//! The ingress controller of this process.
+//!
+//! It listens on the pod network's gateway or, with CNI plugins, on the node's addresses, where it distinguishes
+//! in-cluster clients from external ones.
+
+use super::pod_network::NodeNetwork;
+use crate::config::Config;
+use crate::control_plane::ControlPlane;
+use anyhow::Result;
+use ipnet::IpNet;
+use isopod_client::{Clock, Informer, Informers, Scope, SystemClock};
+use isopod_ingress::{Neighbours, TrustedProxies, is_ingress_node};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use std::net::IpAddr;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+const USER: &str = "isopod:ingress";
+
+/// The settings of a node's ingress controller.
+pub(crate) struct Ingress {
+    pub(super) node_name: String,
+    pub(super) node_ips: Vec<IpAddr>,
+    pub(super) cluster_cidrs: Vec<IpNet>,
+    pub(super) cluster_domain: String,
+    pub(super) trusted_proxies: TrustedProxies,
+    /// When the process started.
+    pub(super) start: Timestamp,
+}
+
+impl Ingress {
+    pub(crate) fn of_server(config: &Config) -> Result<Self> {
+        Ok(Self {
+            node_name: config.node_name.clone(),
+            node_ips: config.node_ips.clone(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
+            cluster_domain: config.flags.cluster_domain.clone(),
+            trusted_proxies: config.flags.network.ingress.trusted_proxies()?,
+            start: SystemClock.now(),
+        })
+    }
+
+    /// The configuration of a controller that listens nowhere.
+    fn config(&self) -> isopod_ingress::Config {
+        isopod_ingress::Config {
+            node_name: self.node_name.clone(),
+            start: self.start,
+            listen: Vec::new(),
+            neighbours: None,
+            cluster_domain: self.cluster_domain.clone(),
+            trusted_proxies: self.trusted_proxies.clone(),
+        }
+    }
+
+    /// The configuration of a node, once its pod network is ready.
+    async fn node_config(&self, network: &NodeNetwork, informers: &Informers) -> isopod_ingress::Config {
+        let neighbours = network.built_in().is_none().then(|| {
+            let own = self.node_ips.iter().copied().map(IpNet::from);
+            Neighbours::new(own.chain(self.cluster_cidrs.iter().copied()).collect(), informers.get())
+        });
+        let listen = network.serving_addresses(&self.node_ips).await;
+        isopod_ingress::Config { listen, neighbours, ..self.config() }
+    }
+
+    /// Serves Ingresses and Gateways on a server or, unless `is_enabled`, removes the IngressClass.
+    pub(super) fn run_on_server(
+        self,
+        is_enabled: bool,
+        network: NodeNetwork,
+        plane: &mut ControlPlane,
+        shutdown: &CancellationToken,
+    ) {
+        let (client, informers, stop) = (plane.client(USER), plane.informers.clone(), shutdown.clone());
+        plane.parts.spawn(async move {
+            if !is_enabled {
+                if let Err(error) = isopod_ingress::remove(client, self.node_name).await {
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "failed to delete the IngressClass isopod"
+                    );
+                }
+                stop.cancelled().await;
+            } else if let Some(config) =
+                stop.run_until_cancelled(self.node_config(&network, &informers)).await
+            {
+                isopod_ingress::run(config, client, stop).await;
+            }
+            Ok(())
+        });
+    }
+
+    /// On a server without a node, publishes the listeners of agents and writes statuses, once an agent is chosen.
+    pub(crate) fn run_without_node(self, plane: &mut ControlPlane, shutdown: &CancellationToken) {
+        let (nodes, client, stop) = (plane.informers.get::<Node>(), plane.client(USER), shutdown.clone());
+        let mut is_chosen = follow_choice(&nodes);
+        plane.parts.spawn(async move {
+            if stop.run_until_cancelled(until(&mut is_chosen, true)).await.is_some() {
+                isopod_ingress::run(self.config(), client, stop).await;
+            }
+            Ok(())
+        });
+    }
+
+    /// Serves Ingresses and Gateways on an agent while its Node has the label. `informers` are kube-proxy's, which
+    /// already watch that Node.
+    pub(super) fn run_on_agent(
+        self,
+        network: NodeNetwork,
+        client: kube::Client,
+        informers: &Informers,
+        parts: &mut JoinSet<Result<()>>,
+        shutdown: &CancellationToken,
+    ) {
+        let own = informers.scoped::<Node>(Scope::fields(&format!("metadata.name={}", self.node_name)));
+        let (mut is_chosen, shutdown) = (follow_choice(&own), shutdown.clone());
+        parts.spawn(async move {
+            while shutdown.run_until_cancelled(until(&mut is_chosen, true)).await.is_some() {
+                let stop = shutdown.child_token();
+                let serve = async {
+                    let informers = Informers::new(client.clone(), stop.clone());
+                    if let Some(config) =
+                        stop.run_until_cancelled(self.node_config(&network, &informers)).await
+                    {
+                        isopod_ingress::run_on_agent(config, client.clone(), stop.clone()).await;
+                    }
+                };
+                let withdraw = async {
+                    stop.run_until_cancelled(until(&mut is_chosen, false)).await;
+                    stop.cancel();
+                };
+                tokio::join!(serve, withdraw);
+                if shutdown.is_cancelled() {
+                    break;
+                }
+            }
+            Ok(())
+        });
+    }
+}
+
+/// Whether any of the nodes is chosen to serve Ingresses.
+fn follow_choice(nodes: &Informer<Node>) -> watch::Receiver<bool> {
+    let ((sender, receiver), store) = (watch::channel(false), nodes.store());
+    nodes.on_change(move |change| {
+        let was_chosen = *sender.borrow();
+        if was_chosen || is_ingress_node(change.object()) {
+            sender.send_replace(store.list().iter().any(|node| is_ingress_node(node)));
+        }
+    });
+    receiver
+}
+
+async fn until(is_chosen: &mut watch::Receiver<bool>, wanted: bool) {
+    // The sender ends only at shutdown.
+    if is_chosen.wait_for(|is_chosen| *is_chosen == wanted).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,84 @@
+//! Ingress on agents: which of them serve it, and how servers learn where they listen.
+//!
+//! An administrator chooses an agent with a label that no kubelet may set. Only then does the Node authorizer let it
+//! read Ingresses, Gateways and the Secrets that they name. An agent writes no EndpointSlice, because that right would
+//! let it take the traffic of any Service in `kube-system`. It announces its listeners in an annotation of its Node, and
+//! the servers publish them.
+
+use crate::watches::resource;
+use isopod_client::Scope;
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Patch, PatchParams};
+use kube::core::DynamicObject;
+use kube::{Api, Client};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// The label that chooses a node if it is `true`. The Node authorizer checks the same one.
+const LABEL: &str = "node-restriction.kubernetes.io/isopod-ingress";
+/// The annotation with an agent's [`Listeners`], in JSON.
+const ANNOTATION: &str = "isopod.io/ingress-listeners";
+
+/// The addresses that a node listens on, by the name of the Service that leads to them.
+pub(crate) type Listeners = BTreeMap<String, Vec<SocketAddr>>;
+
+/// Whether an administrator has chosen a node to serve Ingresses and Gateways.
+#[must_use]
+pub fn is_ingress_node(node: &Node) -> bool {
+    node.metadata.labels.as_ref().and_then(|labels| labels.get(LABEL)).is_some_and(|value| value == "true")
+}
+
+/// Selects the chosen nodes.
+pub(crate) fn scope() -> Scope {
+    Scope::labels(&format!("{LABEL}=true"))
+}
+
+/// Where a node listens.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    pub(crate) node: String,
+    pub(crate) uid: Option<String>,
+    pub(crate) listeners: Listeners,
+}
+
+impl Announcement {
+    /// What an agent has announced. `None` unless it is chosen and its heartbeats arrive.
+    pub(crate) fn of(node: &Node) -> Option<Self> {
+        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_lost = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
+        if is_lost || !is_ingress_node(node) {
+            return None;
+        }
+        let listeners = serde_json::from_str(node.metadata.annotations.as_ref()?.get(ANNOTATION)?).ok()?;
+        Some(Self { node: node.metadata.name.clone()?, uid: node.metadata.uid.clone(), listeners })
+    }
+}
+
+/// Records on an agent's Node where it listens. Removes the annotation if that is nowhere.
+pub(crate) async fn announce(client: &Client, node: &str, listeners: &Listeners) -> Result<(), kube::Error> {
+    let text = (!listeners.is_empty()).then(|| json!(listeners).to_string());
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: text}}}));
+    let nodes: Api<DynamicObject> = Api::all_with(client.clone(), &resource("", "v1", "Node", "nodes"));
+    nodes.patch(node, &PatchParams::default(), &patch).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_chosen_and_live_agent_is_believed() {
+        let listeners = |label: &str, ready: &str, text: &str| {
+            let node = json!({"metadata": {"name": "n", "labels": {LABEL: label}, "annotations": {ANNOTATION: text}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            Announcement::of(&serde_json::from_value(node).unwrap()).map(|announced| announced.listeners)
+        };
+        let text = r#"{"ingress-80": ["10.42.1.1:20080"]}"#;
+        let expected = Listeners::from([("ingress-80".into(), vec!["10.42.1.1:20080".parse().unwrap()])]);
+        assert_eq!(listeners("true", "True", text), Some(expected));
+        assert_eq!(listeners("false", "True", text), None);
+        assert_eq!(listeners("true", "Unknown", text), None);
+        assert_eq!(listeners("true", "True", r#"{"ingress-80": ["somewhere"]}"#), None);
+    }
+}

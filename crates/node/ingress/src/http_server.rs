@@ -1,0 +1,96 @@
+//! Serves the HTTP requests of one connection: on the [fast path](crate::direct) as long as possible, then with hyper.
+
+use crate::direct;
+use crate::places::ConnectionPermit;
+use crate::proxy::Proxy;
+use crate::stream::Stream;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use isopod_ingress_core::forwarding::Client;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Timeout for a request head and between requests. A connection without a new request for that long is closed once its
+/// in-flight requests finish.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Largest request head. SSO cookies and tokens take up to 32 KiB.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Maximum concurrent streams per HTTP/2 connection.
+const STREAMS_MAX: u32 = 250;
+
+/// Serves a connection until it ends. After `stop`, only the requests in flight are finished.
+pub(crate) async fn serve(
+    proxy: &Arc<Proxy>,
+    stream: Stream,
+    client: Client,
+    guest: Arc<ConnectionPermit>,
+    stop: &CancellationToken,
+) -> io::Result<()> {
+    let client = Arc::new(client);
+    let stream = if stream.is_http2() || !proxy.fast_path {
+        stream
+    } else {
+        match direct::serve(proxy, stream, &client, &guest, stop).await {
+            Some(stream) => stream,
+            None => return Ok(()),
+        }
+    };
+    let requests = Arc::new(AtomicU64::new(0));
+    let (counted, proxy) = (requests.clone(), proxy.clone());
+    let service = service_fn(move |request: Request<Incoming>| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        let (proxy, client, guest) = (proxy.clone(), client.clone(), guest.clone());
+        async move { Ok::<_, Infallible>(proxy.answer(request, &client, &guest).await) }
+    });
+    let builder = builder();
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        () = stop.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+        () = falls_silent(&requests) => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    ended.map_err(io::Error::other)
+}
+
+/// Resolves when no request has arrived for a while. hyper enforces this only for HTTP/1, and only after it has
+/// detected the protocol.
+async fn falls_silent(requests: &AtomicU64) {
+    let mut before = 0;
+    loop {
+        tokio::time::sleep(HEAD_TIMEOUT).await;
+        let now = requests.load(Ordering::Relaxed);
+        if now == before {
+            return;
+        }
+        before = now;
+    }
+}
+
+fn builder() -> auto::Builder<TokioExecutor> {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEAD_BYTES_MAX as u32)
+        .initial_stream_window_size(256 * 1024)
+        .initial_connection_window_size(1024 * 1024)
+        .keep_alive_interval(Duration::from_secs(30))
+        .keep_alive_timeout(Duration::from_secs(15));
+    builder
+}

@@ -1,0 +1,157 @@
+//! The TLS configurations of a port: certificates by SNI, and the validation of client certificates.
+//!
+//! Certificates are looked up per handshake, so a new one applies to the next connection and interrupts none. A change
+//! of the client validation closes the port's HTTPS connections gracefully, since their clients may not pass it.
+
+use crate::certificates::{DEFAULT, PROVIDER};
+use crate::proxy::Proxy;
+use isopod_ingress_core::{ClientValidation, Port};
+use parking_lot::Mutex;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use std::sync::Arc;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+/// How a port terminates TLS.
+pub(crate) struct TlsServer {
+    resolver: Arc<Resolver>,
+    stop: CancellationToken,
+    https: Mutex<Option<Arc<Https>>>,
+    /// For byte streams, whose protocol is unknown, so that none is offered by ALPN.
+    pub(crate) streams: TlsAcceptor,
+}
+
+/// The configuration for HTTPS under one client validation.
+pub(crate) struct Https {
+    validation: Option<ClientValidation>,
+    /// `None` if the validation's CA is unusable, so that nobody is served.
+    pub(crate) acceptor: Option<TlsAcceptor>,
+    /// Cancelled when the port closes or the validation changes.
+    pub(crate) stop: CancellationToken,
+}
+
+impl TlsServer {
+    pub(crate) fn new(proxy: Arc<Proxy>, port: Port, stop: CancellationToken) -> Self {
+        let resolver = Arc::new(Resolver { proxy, port });
+        let streams = Arc::new(config(resolver.clone(), WebPkiClientVerifier::no_client_auth())).into();
+        Self { resolver, stop, https: Mutex::default(), streams }
+    }
+
+    /// The HTTPS configuration for the current routing table. Retires the previous one if that is outdated.
+    pub(crate) fn https(&self) -> Arc<Https> {
+        // The table is read under the lock, so that an older one cannot win.
+        let mut known = self.https.lock();
+        let routing = self.resolver.proxy.routing();
+        let secure = routing.table.secure.get(&self.resolver.port);
+        let validation = secure.and_then(|secure| secure.client_validation());
+        if let Some(https) = known.as_ref().filter(|https| https.validation.as_ref() == validation) {
+            return https.clone();
+        }
+        let (acceptor, stop) = (self.acceptor(validation), self.stop.child_token());
+        let https = Arc::new(Https { validation: validation.cloned(), acceptor, stop });
+        if let Some(outdated) = known.replace(https.clone()) {
+            outdated.stop.cancel();
+        }
+        https
+    }
+
+    fn acceptor(&self, validation: Option<&ClientValidation>) -> Option<TlsAcceptor> {
+        let clients = validation.map_or_else(|| Some(WebPkiClientVerifier::no_client_auth()), verifier)?;
+        let mut config = config(self.resolver.clone(), clients);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if validation.is_some() {
+            // A resumed session would outlive the client's certificate.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
+        Some(Arc::new(config).into())
+    }
+}
+
+fn config(resolver: Arc<Resolver>, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
+    let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider has what the default versions need");
+    builder.with_client_cert_verifier(clients).with_cert_resolver(resolver)
+}
+
+fn verifier(validation: &ClientValidation) -> Option<Arc<dyn ClientCertVerifier>> {
+    let roots = Arc::new(isopod_pki::tls::roots(&validation.ca.0).ok()?);
+    let strict = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone()).build().ok()?;
+    Some(if validation.required { strict } else { Arc::new(InsecureFallback(strict)) })
+}
+
+/// Selects the certificate for one port.
+struct Resolver {
+    proxy: Arc<Proxy>,
+    port: Port,
+}
+
+impl std::fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Resolver").field("port", &self.port).finish_non_exhaustive()
+    }
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let routing = self.proxy.routing();
+        let secure = routing.table.secure.get(&self.port)?;
+        let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
+        let mut keys = routing.keys.iter().flat_map(|keys| {
+            secure.certificates(&name).filter_map(|(namespace, name)| keys.get(namespace, name))
+        });
+        // Pick a certificate whose signature scheme the client supports.
+        let fits = |key: &Arc<CertifiedKey>| key.key.choose_scheme(hello.signature_schemes()).is_some();
+        keys.find(fits).or_else(|| DEFAULT.clone())
+    }
+}
+
+/// The Gateway API's `AllowInsecureFallback`: asks for a client certificate, but accepts any or none.
+#[derive(Debug)]
+struct InsecureFallback(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for InsecureFallback {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}
