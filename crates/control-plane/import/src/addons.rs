@@ -4,6 +4,8 @@
 use std::net::IpAddr;
 
 use isopod_api::{Object, json};
+use jiff::Timestamp;
+use uuid::Uuid;
 
 use crate::cluster::Settings;
 use crate::error::Error;
@@ -85,13 +87,17 @@ fn custom_directives(corefile: &str) -> Vec<String> {
 }
 
 /// A server creates its StorageClass as the default one, which would take the PVCs that name no class.
-pub(crate) fn keep_default_storage_class(objects: &mut Objects) -> Result<(), Error> {
+pub(crate) fn keep_default_storage_class(objects: &mut Objects, now: Timestamp) -> Result<(), Error> {
     if objects.get("storage.k8s.io", "StorageClass", "", "local").is_some() {
         return Ok(());
     }
     let class = json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
-        "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "false"}},
+        "metadata": {
+            "name": "local", "uid": Uuid::new_v4().to_string(),
+            "creationTimestamp": now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+            "annotations": {"storageclass.kubernetes.io/is-default-class": "false"},
+        },
         "provisioner": LOCAL_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     });

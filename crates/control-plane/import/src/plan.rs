@@ -49,7 +49,7 @@ impl Plan {
             settings.set("cluster-dns", address);
         }
         let volumes = volumes::adopt(objects, &node, (&*root, data_dir), notes)?;
-        addons::keep_default_storage_class(objects)?;
+        addons::keep_default_storage_class(objects, now)?;
         addons::adjust_defaults(objects, settings);
         files.extend(credentials.files());
         files.extend(objects.encryption_config().map(|text| DataFile {
