@@ -17,8 +17,12 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 
+use crate::ca_proof::ProofKey;
 use crate::error::{Context, Error, refused};
+use crate::shared_secret::{JoinToken, Joiner};
 use crate::token::Token;
 
 /// Maximum response size; the join bundle is about 20 kB.
@@ -32,13 +36,61 @@ pub struct Join {
     /// Its URL.
     pub server: String,
     /// The join token.
-    pub token: Token,
+    pub token: JoinToken,
 }
 
-/// Trusts a server whose chain includes the CA with the token's hash, and whose certificate that CA signed.
+impl Join {
+    /// The token for this kind of machine. For a shared secret, the server is asked to prove its CA.
+    pub(crate) async fn token(&self, joiner: Joiner) -> Result<Token, Error> {
+        let (id, secret) = match &self.token {
+            JoinToken::Issued(token) => return Ok(token.clone()),
+            JoinToken::Shared(shared) => shared.stretch().credentials(joiner),
+        };
+        let key = ProofKey::new(secret.as_bytes());
+        let protocols = vec![key.protocol(), b"http/1.1".to_vec()];
+        let mut tls = pinned_config(Pin::Proof(key, joiner))?;
+        tls.alpn_protocols = protocols;
+        let connected = tokio::time::timeout(TIME_MAX, connect(&self.server, Arc::new(tls))).await;
+        let (_, stream) = connected.context("no response within 30 s")??;
+        let authority = stream.get_ref().1.peer_certificates().and_then(|chain| chain.get(1));
+        Ok(Token::new(authority.context("the server presented no CA")?, id, secret))
+    }
+}
+
+/// How the cluster's CA is recognized in a server's chain.
+#[derive(Debug)]
+enum Pin {
+    /// By the hash in the token.
+    Hash(Token),
+    /// By the proof that the server staples for the first CA.
+    Proof(ProofKey, Joiner),
+}
+
+impl Pin {
+    fn find<'a, 'c>(
+        &self,
+        chain: &'a [CertificateDer<'c>],
+        stapled: &[u8],
+    ) -> Result<&'a CertificateDer<'c>, &'static str> {
+        match self {
+            Self::Hash(token) => chain
+                .iter()
+                .find(|certificate| token.is_authority(certificate))
+                .ok_or("the server does not belong to the cluster that issued the token"),
+            Self::Proof(key, joiner) => chain.first().filter(|ca| key.is_proof(ca, stapled)).ok_or(match joiner {
+                Joiner::Node => "the server does not know this secret: it must be a server's --token or --agent-token",
+                Joiner::Server => {
+                    "the server does not know this secret: it must be the --token of a server with --cluster-init"
+                }
+            }),
+        }
+    }
+}
+
+/// Trusts a server whose chain includes the cluster's CA, and whose certificate that CA signed.
 #[derive(Debug)]
 struct PinnedCaVerifier {
-    token: Token,
+    pin: Pin,
     provider: Arc<CryptoProvider>,
 }
 
@@ -52,16 +104,13 @@ impl ServerCertVerifier for PinnedCaVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let refused = |text: String| rustls::Error::General(text);
-        let authority =
-            intermediates.iter().find(|certificate| self.token.is_authority(certificate)).ok_or_else(
-                || refused("the server does not belong to the cluster that issued the token".into()),
-            )?;
+        let authority = self.pin.find(intermediates, ocsp_response).map_err(|why| refused(why.into()))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
             .build()
             .map_err(|error| refused(error.to_string()))?
-            .verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
+            .verify_server_cert(end_entity, &[], server_name, &[], now)
     }
 
     fn verify_tls12_signature(
@@ -91,23 +140,27 @@ impl ServerCertVerifier for PinnedCaVerifier {
 
 /// Fetches the join bundle: the keys and settings that all servers share.
 pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
-    let name = crate::tokens::bundle_name(&join.token.id);
-    let secret = get(join, &format!("/api/v1/namespaces/kube-system/secrets/{name}")).await?;
+    let token = join.token(Joiner::Server).await?;
+    let name = crate::tokens::bundle_name(&token.id);
+    let secret = get(&join.server, &token, &format!("/api/v1/namespaces/kube-system/secrets/{name}")).await?;
     let sealed = secret["data"]["bundle"].as_str().context("the response contains no join bundle")?;
     let sealed = STANDARD.decode(sealed).context("the join bundle is corrupt")?;
-    serde_json::from_slice(&join.token.open(&sealed)?).context("the join bundle has an unsupported format")
+    serde_json::from_slice(&token.open(&sealed)?).context("the join bundle has an unsupported format")
 }
 
-/// Fetches an object, authenticating with the token.
-pub(crate) async fn get(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
+fn pinned_config(pin: Pin) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(PinnedCaVerifier { token: join.token.clone(), provider: Arc::clone(&provider) });
-    let tls = ClientConfig::builder_with_provider(provider)
+    let verifier = Arc::new(PinnedCaVerifier { pin, provider: Arc::clone(&provider) });
+    Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
-    let asked = ask(&join.server, path, Arc::new(tls), Some(&join.token));
+        .with_no_client_auth())
+}
+
+/// Fetches an object, authenticating with the token.
+pub(crate) async fn get(server: &str, token: &Token, path: &str) -> Result<isopod_api::Value, Error> {
+    let asked = ask(server, path, Arc::new(pinned_config(Pin::Hash(token.clone()))?), Some(token));
     tokio::time::timeout(TIME_MAX, asked).await.context("no response within 30 s")?
 }
 
@@ -121,20 +174,25 @@ pub(crate) async fn api_servers(join: &Join, pki: &Pki) -> Result<Vec<String>, E
     Ok(slice.endpoints.into_iter().flatten().flat_map(|endpoint| endpoint.addresses).collect())
 }
 
+/// The server's host name, and a connection to it.
+async fn connect(server: &str, tls: Arc<ClientConfig>) -> Result<(String, TlsStream<TcpStream>), Error> {
+    let url: http::Uri = server.parse().context("--server is not a URL like https://HOST:6443")?;
+    let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
+        return Err(refused("--server is not a URL like https://HOST:6443"));
+    };
+    let host = host.trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, url.port_u16().unwrap_or(6443))).await?;
+    let name = ServerName::try_from(host.to_owned()).context("--server has no host")?;
+    Ok((host.to_owned(), tokio_rustls::TlsConnector::from(tls).connect(name, stream).await?))
+}
+
 async fn ask(
     server: &str,
     path: &str,
     tls: Arc<ClientConfig>,
     token: Option<&Token>,
 ) -> Result<isopod_api::Value, Error> {
-    let url: http::Uri = server.parse().context("--server is not a URL like https://HOST:6443")?;
-    let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
-        return Err(refused("--server is not a URL like https://HOST:6443"));
-    };
-    let host = host.trim_matches(['[', ']']);
-    let stream = tokio::net::TcpStream::connect((host, url.port_u16().unwrap_or(6443))).await?;
-    let name = ServerName::try_from(host.to_owned()).context("--server has no host")?;
-    let stream = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await?;
+    let (host, stream) = connect(server, tls).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let connection = tokio::spawn(connection);
     let mut request = http::Request::get(path)
@@ -156,5 +214,27 @@ async fn ask(
             "wrong token type: `isopod token create` creates server tokens, and with --node node tokens",
         )),
         code => Err(refused(format!("the server returned {code}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proof_holds_only_for_its_ca_and_token() {
+        let key = ProofKey::new(b"secret");
+        let (ca, other) = (CertificateDer::from(b"ca".to_vec()), CertificateDer::from(b"other".to_vec()));
+        let accepts = |chain: &[CertificateDer<'_>], proof: &[u8]| {
+            Pin::Proof(key.clone(), Joiner::Node).find(chain, proof).is_ok()
+        };
+        let (genuine, relayed) = ([ca.clone()], [other, ca.clone()]);
+        assert!(accepts(&genuine, &key.prove(&ca)));
+        assert!(!accepts(&relayed, &key.prove(&ca)));
+        let request = key.protocol();
+        let echoed = crate::ca_proof::request_in(&request).expect("a request");
+        for proof in [&[], echoed, &ProofKey::new(b"guess").prove(&ca)] {
+            assert!(!accepts(&genuine, proof));
+        }
     }
 }

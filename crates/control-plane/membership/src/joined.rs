@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::ask::{self, Join};
 use crate::error::{Context, Error};
 use crate::node_settings::{NAME, NAMESPACE, NodeSettings};
+use crate::shared_secret::Joiner;
 
 /// File in the data directory that records the cluster this node has joined.
 const FILE: &str = "agent.json";
@@ -87,12 +88,13 @@ pub fn join<'a>(
 
 async fn become_node(join: &Join, node: &str, data_dir: &Path, kubelet_dir: &Path) -> Result<Joined, Error> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{NAME}");
-    let told = ask::get(join, &path).await?;
+    let token = join.token(Joiner::Node).await?;
+    let told = ask::get(&join.server, &token, &path).await?;
     let settings =
         NodeSettings::read(&isopod_api::object::typed(&told).context("the response is not a ConfigMap")?)?;
     let joined = Joined { node: node.to_owned(), servers: vec![join.server.clone()], settings };
     let mut config = joined.config()?;
-    config.auth_info.token = Some(join.token.bearer().into());
+    config.auth_info.token = Some(token.bearer().into());
     let servers = Servers::new(config)?;
     let identity = Identity::client(&format!("system:node:{node}"), Some("system:nodes"));
     let leaf = certificates::request(&servers.client(), Purpose::Client, &identity).await?;

@@ -6,10 +6,13 @@
 //! voting members once they have caught up ([`Member`]). A server leaves when its member is removed ([`members`]) or its
 //! Node is deleted. The servers pass on the steps of a CA rotation ([`shared_cas`]), and can share a [`VirtualIp`].
 //!
+//! Instead of a token, the administrator may give all machines one [`SharedSecret`].
+//!
 //! A node also presents a token, and gets a certificate ([`join`]) but none of the cluster's keys. The local user of a
 //! server gets a context in their kubeconfig ([`user_kubeconfig`]); other users get their own kubeconfigs ([`people`]).
 
 mod ask;
+mod ca_proof;
 mod deleted_nodes;
 mod error;
 mod follow;
@@ -25,6 +28,8 @@ mod rejoin;
 mod seal;
 mod server;
 pub mod shared_cas;
+mod shared_secret;
+mod shared_tokens;
 mod token;
 pub mod tokens;
 pub mod user_kubeconfig;
@@ -39,5 +44,7 @@ pub use lost_endpoints::expire_lost_endpoints;
 pub use member::{Member, Services};
 pub use node_settings::NodeSettings;
 pub use server::{Server, settings_path};
+pub use shared_secret::{JoinToken, SharedSecret};
+pub use shared_tokens::SharedTokens;
 pub use token::Token;
 pub use vip::VirtualIp;

@@ -2,7 +2,7 @@
 
 use isopod_api::Value;
 use kube::Api;
-use kube::api::PostParams;
+use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::DynamicObject;
 use kube::discovery::ApiResource;
 
@@ -27,15 +27,20 @@ pub(crate) fn api(
     }
 }
 
-/// Creates an object, in the namespace that it names.
+/// The API for an object, in the namespace that it names.
+fn api_of(client: &kube::Client, object: &Value) -> Api<DynamicObject> {
+    let text = |field: &str| object[field].as_str().unwrap_or_default();
+    api(client, text("apiVersion"), text("kind"), object["metadata"]["namespace"].as_str())
+}
+
+/// Creates an object.
 pub(crate) async fn create(client: &kube::Client, object: &Value) -> Result<DynamicObject, kube::Error> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let api = api(
-        client,
-        &text(&object["apiVersion"]),
-        &text(&object["kind"]),
-        object["metadata"]["namespace"].as_str(),
-    );
-    let object = isopod_api::object::typed(object).map_err(kube::Error::SerdeError)?;
-    api.create(&PostParams::default(), &object).await
+    let typed = isopod_api::object::typed(object).map_err(kube::Error::SerdeError)?;
+    api_of(client, object).create(&PostParams::default(), &typed).await
+}
+
+/// Creates or updates an object by server-side apply.
+pub(crate) async fn apply(client: &kube::Client, object: &Value) -> Result<DynamicObject, kube::Error> {
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    api_of(client, object).patch(name, &PatchParams::apply("isopod").force(), &Patch::Apply(object)).await
 }

@@ -8,6 +8,7 @@ use isopod_pki::shared::Settings;
 
 use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
+use crate::shared_secret::{JoinToken, Joiner};
 
 /// File in the data directory that marks this server as part of an HA cluster.
 const SETTINGS: &str = "cluster.json";
@@ -45,7 +46,14 @@ impl Server {
                 if authority.exists() {
                     let pem = std::fs::read_to_string(&authority)
                         .context(format!("failed to read {}", authority.display()))?;
-                    join.token.check_authority(&pem).context(format!(
+                    // A member must be able to start while the other servers are down.
+                    let token = if settings_path(&self.data_dir).exists() {
+                        join.token.clone()
+                    } else {
+                        let token = join.token(Joiner::Server).await;
+                        JoinToken::Issued(token.context(format!("failed to join {}", join.server))?)
+                    };
+                    token.check_authority(&pem).context(format!(
                         "{} belongs to another cluster than --token: drop --server and --token to stay in it, or \
                          run `isopod down --purge` to delete it",
                         self.data_dir.display()

@@ -12,9 +12,9 @@ use std::str::FromStr;
 use crate::error::{Context, Error, refused};
 use crate::seal::SealingKey;
 
-const ID_BYTES: usize = 6;
-const SECRET_BYTES: usize = 16;
-const LETTERS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+pub(crate) const ID_BYTES: usize = 6;
+pub(crate) const SECRET_BYTES: usize = 16;
+pub(crate) const LETTERS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
@@ -53,11 +53,14 @@ fn random_text(length: usize) -> Result<String, Error> {
 }
 
 impl Token {
-    /// A new token for the cluster with this CA.
-    pub(crate) fn new(authority_pem: &str) -> Result<Self, Error> {
-        let authority = certificates(authority_pem).context("invalid serving CA certificate")?;
-        let authority = hash(authority.first().context("the serving CA bundle is empty")?);
-        Ok(Token { authority, id: random_text(ID_BYTES)?, secret: random_text(SECRET_BYTES)? })
+    /// The token with these credentials for the cluster with this CA certificate, in DER.
+    pub(crate) fn new(authority: &[u8], id: String, secret: String) -> Self {
+        Token { authority: hash(authority), id, secret }
+    }
+
+    /// A random ID and secret.
+    pub(crate) fn random_credentials() -> Result<(String, String), Error> {
+        Ok((random_text(ID_BYTES)?, random_text(SECRET_BYTES)?))
     }
 
     /// The Kubernetes bootstrap token, for the Authorization header.

@@ -5,20 +5,23 @@ use std::time::Duration;
 
 use isopod_api::{Value, json};
 use isopod_pki::shared::{Bundle, Settings};
+use isopod_pki::tls::certificates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, ListParams};
 
 use crate::error::{Context, Error, refused};
-use crate::objects::create;
+use crate::objects::{apply, create};
 use crate::server::settings_path;
 use crate::token::Token;
 
-const NAMESPACE: &str = "kube-system";
+pub(crate) const NAMESPACE: &str = "kube-system";
+/// The field selector for bootstrap tokens.
+pub(crate) const SELECTOR: &str = "type=bootstrap.kubernetes.io/token";
 /// The group that joining servers are in.
-const GROUP: &str = "system:bootstrappers:isopod:servers";
+pub(crate) const GROUP: &str = "system:bootstrappers:isopod:servers";
 /// The group of joining nodes. It is kubeadm's, so that tokens work across both tools.
-const NODE_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
+pub(crate) const NODE_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 
 /// A join token stored in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +30,7 @@ pub struct TokenInfo {
     pub id: String,
     /// What may join with it: `servers` or `nodes`.
     pub purpose: &'static str,
-    /// When it expires, as stored by the API server.
+    /// When it expires, as stored by the API server; empty if it does not.
     pub end: String,
 }
 
@@ -49,16 +52,19 @@ fn secrets(client: &kube::Client) -> Api<Secret> {
 /// # Errors
 /// The API request fails.
 pub async fn list(client: &kube::Client) -> Result<Vec<TokenInfo>, Error> {
-    let tokens = ListParams::default().fields("type=bootstrap.kubernetes.io/token");
+    let tokens = ListParams::default().fields(SELECTOR);
     let found = secrets(client).list(&tokens).await.context("failed to list tokens")?;
     Ok(found.items.iter().filter_map(known).collect())
 }
 
+/// A field of a token's Secret; empty if it is missing.
+pub(crate) fn field(secret: &Secret, key: &str) -> String {
+    let bytes = secret.data.as_ref().and_then(|data| data.get(key));
+    bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
+}
+
 fn known(secret: &Secret) -> Option<TokenInfo> {
-    let text = |key: &str| {
-        let bytes = secret.data.as_ref().and_then(|data| data.get(key));
-        bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
-    };
+    let text = |key: &str| field(secret, key);
     let groups = text("auth-extra-groups");
     let purposes = [(GROUP, "servers"), (NODE_GROUP, "nodes")];
     let (_, purpose) = purposes.into_iter().find(|(group, _)| groups.contains(group))?;
@@ -76,25 +82,40 @@ pub async fn delete(client: &kube::Client, id: &str) -> Result<(), Error> {
 
 /// A new token for the cluster of the server with this data directory.
 fn new_token(data_dir: &Path) -> Result<Token, Error> {
-    let authority = data_dir.join("pki/serving-ca.crt");
-    let pem =
-        std::fs::read_to_string(&authority).context(format!("failed to read {}", authority.display()))?;
-    Token::new(&pem)
+    let (id, secret) = Token::random_credentials()?;
+    with_credentials(data_dir, id, secret)
+}
+
+/// The token with this ID and secret for the cluster of the server with this data directory.
+pub(crate) fn with_credentials(data_dir: &Path, id: String, secret: String) -> Result<Token, Error> {
+    let path = data_dir.join("pki/serving-ca.crt");
+    let pem = std::fs::read_to_string(&path).context(format!("failed to read {}", path.display()))?;
+    let bundle = certificates(&pem).context("invalid serving CA certificate")?;
+    Ok(Token::new(bundle.first().context("the serving CA bundle is empty")?, id, secret))
 }
 
 /// The bootstrap token Secret.
-fn token_secret(token: &Token, group: &str, description: &str, end: Timestamp) -> Result<Value, Error> {
-    let second = jiff::TimestampRound::new().smallest(jiff::Unit::Second);
-    let end = end.round(second).context("invalid token expiration")?.to_string();
-    Ok(json!({
+pub(crate) fn token_secret(
+    token: &Token,
+    group: &str,
+    description: &str,
+    end: Option<Timestamp>,
+) -> Result<Value, Error> {
+    let mut secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": token_name(&token.id), "namespace": NAMESPACE},
         "stringData": {
-            "token-id": token.id, "token-secret": token.secret(), "expiration": end,
+            "token-id": token.id, "token-secret": token.secret(),
             "usage-bootstrap-authentication": "true", "auth-extra-groups": group,
             "description": description,
         },
-    }))
+    });
+    if let Some(end) = end {
+        let second = jiff::TimestampRound::new().smallest(jiff::Unit::Second);
+        let end = end.round(second).context("invalid token expiration")?.to_string();
+        secret["stringData"]["expiration"] = json!(end);
+    }
+    Ok(secret)
 }
 
 /// Creates a token with which a node can get its certificate. RBAC roles define what the token's group may do.
@@ -108,7 +129,7 @@ pub async fn create_for_node(
     life: Duration,
 ) -> Result<Token, Error> {
     let token = new_token(data_dir)?;
-    post(client, &token_secret(&token, NODE_GROUP, "lets a node join", now + life)?).await?;
+    post(client, &token_secret(&token, NODE_GROUP, "lets a node join", Some(now + life))?).await?;
     Ok(token)
 }
 
@@ -123,17 +144,32 @@ pub async fn create_for_server(
     now: Timestamp,
     life: Duration,
 ) -> Result<Token, Error> {
+    let (bundle, token) = (bundle(data_dir)?, new_token(data_dir)?);
+    let secret = token_secret(&token, GROUP, "lets a server join the control plane", Some(now + life))?;
+    let uid = post(client, &secret).await?;
+    grant_bundle(client, &token, &uid, &bundle).await?;
+    Ok(token)
+}
+
+/// The keys and settings that a joining server needs.
+pub(crate) fn bundle(data_dir: &Path) -> Result<Bundle, Error> {
     let Some(settings) = Settings::read(&settings_path(data_dir))? else {
         return Err(refused(
             "this server is not in HA mode: restart it with --cluster-init so that other servers \
              can join; nodes join with a token from `isopod token create --node`",
         ));
     };
-    let bundle = Bundle::read(&data_dir.join("pki"), settings)?;
-    let token = new_token(data_dir)?;
-    let sealed = token.seal(&serde_json::to_vec(&bundle).context("failed to encode the join bundle")?)?;
-    let secret = token_secret(&token, GROUP, "lets a server join the control plane", now + life)?;
-    let uid = post(client, &secret).await?;
+    Ok(Bundle::read(&data_dir.join("pki"), settings)?)
+}
+
+/// Stores the bundle encrypted with the token, whose Secret has this UID, and lets the token read it.
+pub(crate) async fn grant_bundle(
+    client: &kube::Client,
+    token: &Token,
+    uid: &str,
+    bundle: &Bundle,
+) -> Result<(), Error> {
+    let sealed = token.seal(&serde_json::to_vec(bundle).context("failed to encode the join bundle")?)?;
     let name = bundle_name(&token.id);
     let metadata = json!({"name": name, "namespace": NAMESPACE, "ownerReferences": [{
         "apiVersion": "v1", "kind": "Secret", "name": token_name(&token.id), "uid": uid}]});
@@ -149,9 +185,10 @@ pub async fn create_for_server(
                 "name": format!("system:bootstrap:{}", token.id)}]}),
     ];
     for object in &rest {
-        post(client, object).await?;
+        let kind = object["kind"].as_str().unwrap_or_default();
+        apply(client, object).await.context(format!("failed to write the token's {kind}"))?;
     }
-    Ok(token)
+    Ok(())
 }
 
 /// Creates an object and returns its UID.
