@@ -1,0 +1,221 @@
+//! Applies, releases and deletes objects of any kind through the API server.
+
+use std::collections::HashMap;
+
+use http::Method;
+use isopod_api::object::Object;
+use isopod_api::{Value, json};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::manifest::ObjectId;
+
+/// The prefix of the field managers of all servers.
+const MANAGER_PREFIX: &str = "isopod-addons/";
+/// The API server's limit on the name of a field manager.
+const MANAGER_BYTES_MAX: usize = 128;
+/// Set on every object. All servers own it together, so each is listed as a manager even if it owns nothing else.
+const LABEL: &str = "isopod.dev/addon";
+/// With the value `false`, the object is not pruned.
+const PRUNE_ANNOTATION: &str = "isopod.dev/prune";
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+
+/// Why a request about an object failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("the cluster has no such kind in {0}: is its CRD installed?")]
+    UnknownKind(String),
+    #[error("{message}")]
+    Refused { code: u16, message: String },
+    /// The API server's message may quote the Secret's data, which must not reach events and logs.
+    #[error("the API server refused it; `kubectl apply --server-side --dry-run=server` shows why")]
+    InvalidSecret,
+    #[error("{0}")]
+    Request(String),
+}
+
+fn request_error(error: impl std::fmt::Display) -> Error {
+    Error::Request(error.to_string())
+}
+
+/// Where the objects of a kind are served.
+#[derive(Debug, Clone)]
+pub(crate) struct Resource {
+    /// The path of the group version.
+    root: String,
+    plural: String,
+    pub(crate) is_namespaced: bool,
+}
+
+impl Resource {
+    fn path(&self, id: &ObjectId) -> String {
+        let escape = |name: &str| utf8_percent_encode(name, ESCAPED).to_string();
+        let scope =
+            if self.is_namespaced { format!("/namespaces/{}", escape(&id.namespace)) } else { String::new() };
+        format!("{}{scope}/{}/{}", self.root, self.plural, escape(&id.name))
+    }
+}
+
+/// Who manages a live object.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Ownership {
+    /// This server does not: someone has replaced the object.
+    Foreign,
+    /// Another server has it among its add-ons too.
+    Shared,
+    /// Only this server does.
+    Sole,
+}
+
+/// Whether an annotation exempts the object from pruning.
+pub(crate) fn is_protected(live: &Object) -> bool {
+    live.annotation(PRUNE_ANNOTATION) == Some("false")
+}
+
+/// A client that caches discovery, and so lives for one pass over the files.
+pub(crate) struct Cluster {
+    client: kube::Client,
+    manager: String,
+    /// Discovery documents by path; null if there is none.
+    discovery: HashMap<String, Value>,
+}
+
+fn managed_fields(live: &Object) -> impl Iterator<Item = &Value> {
+    live.0["metadata"]["managedFields"].as_array().into_iter().flat_map(|entries| entries.iter())
+}
+
+impl Cluster {
+    pub(crate) fn new(client: kube::Client, server: &str) -> Self {
+        let manager = MANAGER_PREFIX.chars().chain(server.chars()).take(MANAGER_BYTES_MAX).collect();
+        Self { client, manager, discovery: HashMap::new() }
+    }
+
+    async fn send(&self, method: Method, path: &str, body: Option<(&str, &Value)>) -> Result<String, Error> {
+        let request = http::Request::builder().method(method).uri(path);
+        let request = match body {
+            Some((type_, value)) => {
+                request.header(http::header::CONTENT_TYPE, type_).body(value.to_string().into_bytes())
+            }
+            None => request.body(Vec::new()),
+        };
+        self.client.request_text(request.map_err(request_error)?).await.map_err(|error| match error {
+            kube::Error::Api(status) => Error::Refused { code: status.code, message: status.message.clone() },
+            other => request_error(other),
+        })
+    }
+
+    /// Null if there is nothing at the path.
+    async fn get(&self, path: &str) -> Result<Value, Error> {
+        match self.send(Method::GET, path, None).await {
+            Err(Error::Refused { code: 404, .. }) => Ok(Value::Null),
+            other => serde_json::from_str(&other?).map_err(request_error),
+        }
+    }
+
+    async fn discover(&mut self, path: &str) -> Result<&Value, Error> {
+        if !self.discovery.contains_key(path) {
+            let document = self.get(path).await?;
+            self.discovery.insert(path.to_owned(), document);
+        }
+        Ok(&self.discovery[path])
+    }
+
+    async fn resource(&mut self, api_version: &str, kind: &str) -> Result<Option<Resource>, Error> {
+        let root = format!("/{}/{api_version}", if api_version.contains('/') { "apis" } else { "api" });
+        let resources = self.discover(&root).await?["resources"].as_array();
+        Ok(resources.into_iter().flat_map(|resources| resources.iter()).find_map(|resource| {
+            let plural =
+                resource["name"].as_str().filter(|name| !name.contains('/') && resource["kind"] == kind)?;
+            let is_namespaced = resource["namespaced"].as_bool()?;
+            Some(Resource { root: root.clone(), plural: plural.to_owned(), is_namespaced })
+        }))
+    }
+
+    /// Applies an object, taking over fields from other managers.
+    pub(crate) async fn apply(&mut self, id: &ObjectId, object: &Object) -> Result<(), Error> {
+        let resource = self.resource(object.api_version(), &id.kind).await?;
+        let resource = resource.ok_or_else(|| Error::UnknownKind(object.api_version().to_owned()))?;
+        let mut object = object.clone();
+        // Labels of another type are for the API server to refuse.
+        if matches!(object.0["metadata"]["labels"], Value::Null | Value::Object(_)) {
+            object.set(&["metadata", "labels", LABEL], "true");
+        }
+        // They are in the output of `kubectl get`, and would be taken for preconditions.
+        for field in ["managedFields", "resourceVersion", "uid"] {
+            object.remove(&["metadata", field]);
+        }
+        if !resource.is_namespaced {
+            object.remove(&["metadata", "namespace"]);
+        }
+        let manager = utf8_percent_encode(&self.manager, ESCAPED);
+        let path = format!("{}?fieldManager={manager}&force=true&fieldValidation=Strict", resource.path(id));
+        match self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await {
+            Err(Error::Refused { code: 400 | 422 | 500, .. }) if id.kind == "Secret" => {
+                Err(Error::InvalidSecret)
+            }
+            other => other.map(drop),
+        }
+    }
+
+    /// The live object in any version that is served, if it exists.
+    pub(crate) async fn find(&mut self, id: &ObjectId) -> Result<Option<(Resource, Object)>, Error> {
+        let mut versions = Vec::new();
+        if id.group.is_empty() {
+            versions.push("v1".to_owned());
+        } else if let Some(listed) =
+            self.discover(&format!("/apis/{}", id.group)).await?["versions"].as_array()
+        {
+            versions.extend(
+                listed.iter().filter_map(|version| version["groupVersion"].as_str().map(str::to_owned)),
+            );
+        }
+        for version in versions {
+            if let Some(resource) = self.resource(&version, &id.kind).await? {
+                let live = self.get(&resource.path(id)).await?;
+                return Ok((!live.is_null()).then_some((resource, Object(live))));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn ownership(&self, live: &Object) -> Ownership {
+        let managers: Vec<&str> =
+            managed_fields(live).filter_map(|entry| entry["manager"].as_str()).collect();
+        if !managers.contains(&self.manager.as_str()) {
+            Ownership::Foreign
+        } else if managers.iter().any(|other| other.starts_with(MANAGER_PREFIX) && *other != self.manager) {
+            Ownership::Shared
+        } else {
+            Ownership::Sole
+        }
+    }
+
+    /// Removes this server from the managers of an object, unless the object has changed. Its fields stay.
+    pub(crate) async fn release(
+        &self,
+        resource: &Resource,
+        id: &ObjectId,
+        live: &Object,
+    ) -> Result<(), Error> {
+        let others: Vec<&Value> =
+            managed_fields(live).filter(|entry| entry["manager"] != self.manager.as_str()).collect();
+        let patch =
+            json!({"metadata": {"resourceVersion": live.resource_version(), "managedFields": others}});
+        self.send(Method::PATCH, &resource.path(id), Some(("application/merge-patch+json", &patch)))
+            .await
+            .map(drop)
+    }
+
+    /// Deletes an object and its dependents, unless the object has changed.
+    pub(crate) async fn delete(
+        &self,
+        resource: &Resource,
+        id: &ObjectId,
+        live: &Object,
+    ) -> Result<(), Error> {
+        let options = json!({
+            "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
+            "preconditions": {"uid": live.uid(), "resourceVersion": live.resource_version()},
+        });
+        self.send(Method::DELETE, &resource.path(id), Some(("application/json", &options))).await.map(drop)
+    }
+}
