@@ -167,6 +167,7 @@ pub(crate) async fn before_start(config: &Config, enforce: bool) -> Result<usize
 /// Prints every finding; fails when something that is needed is missing.
 pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let config = Config::load(flags)?;
+    config.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     let findings = machine(&config).await?;
     let mut failed = 0;
     for finding in &findings {

@@ -3,23 +3,26 @@
 mod addresses;
 mod quota;
 mod remembered;
+mod tokens;
 
-use crate::flag_file;
-use crate::flags::{Overlay, ParsedFlags, ServerArgs, config_file, proxy_mode};
+use crate::flags::{Overlay, ParsedFlags, ServerArgs, component_args, config_file, proxy_mode};
 use crate::parts::kubelet_file::KubeletFile;
 use addresses::{by_family, nth, ranges};
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use ipnet::IpNet;
 use isopod_api::duration;
 use isopod_membership::Join;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+use tokens::ServerTokens;
 
 pub(crate) use addresses::{everywhere, list, node_addresses};
 pub(crate) use quota::Quota;
 pub(crate) use remembered::NodeRecord;
+pub(crate) use tokens::join;
 
 /// The configuration of `isopod server`: its flags, and the values that are computed from them.
 ///
@@ -47,12 +50,15 @@ pub(crate) struct Config {
     /// Quota of the embedded etcd; `None` selects the default (see [`Quota`]).
     pub(crate) quota_bytes: Option<u64>,
     pub(crate) join: Option<Join>,
+    pub(crate) tokens: ServerTokens,
     /// `None` lets kube-proxy choose.
     pub(crate) proxy_mode: Option<isopod_proxy::Mode>,
     pub(crate) overlay: Overlay,
     pub(crate) node_monitor_grace_period: Duration,
     /// The part of `--kubelet-config` that is not merged into `flags`.
     pub(crate) kubelet: KubeletFile,
+    /// Warnings for settings that have no effect.
+    pub(crate) notes: Vec<String>,
 }
 
 /// The connection settings of an external etcd.
@@ -62,20 +68,6 @@ pub(crate) struct ExternalEtcd {
     pub(crate) ca: Option<PathBuf>,
     pub(crate) cert: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
-}
-
-/// The server to join, and the token for it.
-pub(crate) fn join(server: Option<String>, token: Option<&str>) -> Result<Option<Join>> {
-    let (server, token) = match (server, token) {
-        (None, None) => return Ok(None),
-        (Some(server), Some(token)) => (server, token),
-        _ => bail!("--server and --token must be specified together"),
-    };
-    let token = match token.strip_prefix('@') {
-        Some(path) => flag_file::text("token", Path::new(path))?,
-        None => token.to_owned(),
-    };
-    Ok(Some(Join { server, token: token.parse().context("--token")? }))
 }
 
 /// The machine's hostname in the form that node names have.
@@ -88,11 +80,17 @@ impl Config {
     /// Reads the flags and the configuration file. An error names the flag or field that caused it.
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
         let mut flags = config_file::merge(flags)?;
+        let mut notes = std::mem::take(&mut flags.notes);
+        component_args::expand_server(&mut flags, &mut notes)?;
+        crate::import::settings::recall(&mut flags)?;
         let kubelet = KubeletFile::merge(&mut flags)?;
         NodeRecord::recall(&mut flags)?;
         let published = flags.published();
-        let ParsedFlags { args, locations, .. } = flags;
-        Self::new(args, published, kubelet)
+        let ParsedFlags { mut args, locations, .. } = flags;
+        for component in &args.disable {
+            notes.extend(component.disable(&mut args.ingress, &mut args.controllers).map(str::to_owned));
+        }
+        Self::new(args, published, kubelet, notes)
             .map_err(|error| anyhow!(locations.annotate(crate::output::format_error(&error))))
     }
 
@@ -100,6 +98,7 @@ impl Config {
         flags: ServerArgs,
         published_flags: BTreeMap<String, String>,
         kubelet: KubeletFile,
+        notes: Vec<String>,
     ) -> Result<Self> {
         let data_dir = flags.directories.data_dir.clone();
         let node_name = flags.node_name.clone().map_or_else(hostname, Ok)?;
@@ -118,19 +117,21 @@ impl Config {
         // The first node IP is the endpoint of the `kubernetes` Service, so it must have the first Service CIDR's IP
         // family.
         node_ips.sort_by_key(|ip| ip.is_ipv6() != service_cidrs[0].addr().is_ipv6());
+        let tokens = ServerTokens::new(flags.token.as_deref(), flags.agent_token.as_deref())?;
         let config = Config {
             bind_address: flags.bind_address.unwrap_or_else(|| everywhere(&node_ips)),
             node_ips,
             cluster_cidrs,
             service_cidrs,
-            kubeconfig: flags.write_kubeconfig.clone().unwrap_or_else(|| data_dir.join("admin.kubeconfig")),
+            kubeconfig: flags.kubeconfig.path(&data_dir)?,
             agent: !flags.disable_agent,
             etcd,
             quota_bytes: match &flags.quota_backend_bytes {
                 Some(text) => quota::parse(text).context("--quota-backend-bytes")?,
                 None => None,
             },
-            join: join(flags.server.clone(), flags.token.as_deref())?,
+            join: tokens.join(flags.server.clone())?,
+            tokens,
             proxy_mode: proxy_mode(flags.network.proxy_mode.as_deref())?,
             overlay: flags.network.overlay()?,
             node_monitor_grace_period: duration::parse(&flags.node_monitor_grace_period)
@@ -139,6 +140,7 @@ impl Config {
             data_dir,
             published_flags,
             kubelet,
+            notes,
             flags,
         };
         config.validate()?;
@@ -174,6 +176,12 @@ impl Config {
                 bail!("--service-cluster-ip-range {services} is too large: at most 2^{bits_max} addresses");
             }
         }
+        let (dns, services) = (self.dns_service_ip(), self.service_cidrs[0]);
+        ensure!(
+            services.contains(&dns) && dns > self.kubernetes_service_ip(),
+            "--cluster-dns {dns} must be an address in {services} after {}",
+            self.kubernetes_service_ip()
+        );
         if self.flags.https_port == self.flags.network.kubelet_port {
             bail!("--https-port and --kubelet-port are both {}", self.flags.https_port);
         }
@@ -184,6 +192,7 @@ impl Config {
         }
         self.flags.node.check()?;
         self.flags.rootless.check()?;
+        self.flags.network.ingress.trusted_proxies()?;
         self.flags.node.registration.check_admissible()?;
         if self.flags.snapshots.schedule(&self.data_dir)?.is_some() && self.etcd.is_some() {
             bail!("--snapshot-schedule requires the embedded etcd and cannot be used with --etcd-servers");
@@ -195,11 +204,38 @@ impl Config {
     pub(crate) fn check_files(&self) -> Result<()> {
         let mut api =
             isopod_apiserver::Config::new(self.node_ip(), self.flags.https_port, self.service_cidrs[0]);
-        self.flags.api.apply(&mut api, Some(&self.audit_log()))
+        self.service_account_keys()?;
+        self.configure_api(&mut api)
+    }
+
+    /// The content of each `--service-account-key-file`.
+    pub(crate) fn service_account_keys(&self) -> Result<Vec<String>> {
+        let files = self.flags.service_account_key_file.iter();
+        files.map(|path| crate::flag_file::text("service-account-key-file", path)).collect()
+    }
+
+    /// Applies the flags to the API server's configuration.
+    pub(crate) fn configure_api(&self, api: &mut isopod_apiserver::Config) -> Result<()> {
+        api.node_ports = self.flags.service_node_port_range.clone();
+        let own = api.authentication.service_accounts.as_ref().map(|tokens| tokens.issuers());
+        if let Some(issuers) = self.flags.oidc.issuers(&own.unwrap_or_default())? {
+            let has_file = self.flags.api.identity.authentication_config.is_some();
+            ensure!(!has_file, "--oidc-issuer-url and --authentication-config are mutually exclusive");
+            api.authentication.issuers = Some(Arc::new(issuers));
+        }
+        self.flags.api.apply(api, Some(&self.audit_log()))?;
+        if !self.flags.anonymous_auth {
+            let has_rules = api.authentication.anonymous.replace(Vec::new()).is_some();
+            ensure!(
+                !has_rules,
+                "--anonymous-auth cannot be used if --authentication-config configures anonymous access"
+            );
+        }
+        Ok(())
     }
 
     /// The default path of the audit log.
-    pub(crate) fn audit_log(&self) -> PathBuf {
+    fn audit_log(&self) -> PathBuf {
         self.data_dir.join("log/audit/audit.log")
     }
 
@@ -213,9 +249,9 @@ impl Config {
         nth(&self.service_cidrs[0], 1)
     }
 
-    /// The address of cluster DNS: the tenth of the range.
+    /// The address of cluster DNS: by default the tenth of the range.
     pub(crate) fn dns_service_ip(&self) -> IpAddr {
-        nth(&self.service_cidrs[0], 10)
+        self.flags.cluster_dns.unwrap_or_else(|| nth(&self.service_cidrs[0], 10))
     }
 
     /// The URL under which this machine reaches the API server.

@@ -18,7 +18,7 @@ use isopod_apiserver::registry::encryption;
 use isopod_apiserver::{ApiServer, Gate};
 use isopod_client::{Clock, Informers, SystemClock};
 use isopod_kv::Store;
-use isopod_membership::{Member, NodeSettings, Services};
+use isopod_membership::{Member, NodeSettings, Services, SharedTokens};
 use isopod_pki::Pki;
 use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, SocketAddr};
@@ -112,8 +112,9 @@ async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
 
 fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
     let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
-    let verifying = std::slice::from_ref(&pki.service_account_public_key_pem);
-    config.flags.api.service_accounts.tokens(Some(&issuer), &pki.service_account_key_pem, verifying)
+    let verifying =
+        [vec![pki.service_account_public_key_pem.clone()], config.service_account_keys()?].concat();
+    config.flags.api.service_accounts.tokens(Some(&issuer), &pki.service_account_key_pem, &verifying)
 }
 
 fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result<isopod_apiserver::Config> {
@@ -137,7 +138,7 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
         let file = config.data_dir.join("pki/encryption-config.yaml");
         api.encryption = Some(Arc::new(config.flags.api.follow(own, &file)));
     }
-    config.flags.api.apply(&mut api, Some(&config.audit_log()))?;
+    config.configure_api(&mut api)?;
     Ok(api)
 }
 
@@ -211,6 +212,9 @@ impl ControlPlane {
         let clients = Clients::Optional { hint_pem: hint };
         let options = config.flags.api.tls.options()?;
         let tls = server_config_with(served.apiserver.clone(), &clients, &["h2", "http/1.1"], &options)?;
+        let (token, agent_token) = config.tokens.shared();
+        let shared_tokens = SharedTokens::new(&config.data_dir, token, agent_token);
+        let tls = shared_tokens.serve_proofs(&tls);
 
         let (server, stop) = (api.clone(), shutdown.clone());
         parts.spawn(async move {
@@ -229,7 +233,9 @@ impl ControlPlane {
             store_services,
         };
         certificates::write_kubeconfig(config, &plane.pki)?;
+        plane.spawn(shared_tokens.run(&plane.informers, plane.admin_client(), shutdown.clone()));
         plane.run_controllers(config, shutdown)?;
+        plane.run_addons(config, shutdown);
         plane.offer_metrics(config, shutdown)?;
         plane.run_fake_nodes(config, shutdown);
         let (member, admin) = (served.member.as_ref(), plane.admin_client());
@@ -243,11 +249,24 @@ impl ControlPlane {
         plane.parts.spawn(crate::cluster_info::publish(plane.admin_client(), info, shutdown.clone()));
         let (informers, client) = (plane.informers.clone(), plane.admin_client());
         let expiry = isopod_membership::expire_lost_endpoints(informers, client, shutdown.clone());
-        plane.parts.spawn(async move {
-            expiry.await;
+        plane.spawn(expiry);
+        Ok(plane)
+    }
+
+    /// Starts a part that cannot fail.
+    fn spawn(&mut self, part: impl Future<Output = ()> + Send + 'static) {
+        self.parts.spawn(async move {
+            part.await;
             Ok(())
         });
-        Ok(plane)
+    }
+
+    /// Applies the manifests in the add-on directory, which may grant any permission.
+    fn run_addons(&mut self, config: &Config, shutdown: &CancellationToken) {
+        let addons =
+            isopod_addons::Config { data_dir: config.data_dir.clone(), node_name: config.node_name.clone() };
+        let client = self.api.in_process(UserInfo::authenticated("isopod:addons", &[GROUP_MASTERS]));
+        self.spawn(isopod_addons::run(addons, client, shutdown.clone()));
     }
 
     /// A client with the identity of a node's kubelet.
@@ -294,10 +313,7 @@ impl ControlPlane {
         };
         let run =
             isopod_fake_nodes::run(nodes, self.admin_client(), self.informers.clone(), shutdown.clone());
-        self.parts.spawn(async move {
-            run.await;
-            Ok(())
-        });
+        self.spawn(run);
     }
 
     /// Starts the scheduler and the controllers, with leader election only in an HA cluster.

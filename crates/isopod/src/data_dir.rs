@@ -17,7 +17,17 @@ pub(crate) const ROOTLESS: &str = "rootless";
 /// Time to wait for another server's lock.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 /// Entries that isopod creates in a data directory.
-const OURS: &[&str] = &["etcd", "kubelet", "lock", "manifests", "pki", ROOTLESS, "runtime", "server.log"];
+const OURS: &[&str] = &[
+    isopod_addons::DIRECTORY,
+    "etcd",
+    "kubelet",
+    "lock",
+    "manifests",
+    "pki",
+    ROOTLESS,
+    "runtime",
+    "server.log",
+];
 /// Files that identify a data directory, unlike names that also occur in /var/lib or /run.
 pub(crate) const MARKERS: &[&str] = &["lock", "server.log", crate::run_dir::RUN_DIR_FILE];
 /// What a fresh file system has.

@@ -6,7 +6,7 @@ mod up_agent;
 pub(crate) use down::{DownArgs, down};
 
 use crate::config::Config;
-use crate::flags::{ParsedFlags, ServerArgs, config_file};
+use crate::flags::{ParsedFlags, ServerArgs, TOKEN_FLAGS, config_file};
 use crate::process::Process;
 use crate::role::{self, Role};
 use crate::{admin, check, data_dir, server_log};
@@ -44,17 +44,17 @@ pub(crate) struct UpArgs {
     pub(crate) timeout_seconds: u64,
 }
 
-/// The file that passes the join token to the server; on its command line every local user could read it.
-fn token_file(data_dir: &Path) -> PathBuf {
-    data_dir.join("join.token")
+/// The file that passes a flag's join token to the server; on its command line every local user could read it.
+fn token_file(data_dir: &Path, flag: &str) -> PathBuf {
+    data_dir.join(format!("join.{flag}"))
 }
 
 /// The arguments that start `isopod server` with the same flags, which must already include the configuration file's.
-pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, token_file: &Path) -> Result<Vec<OsString>> {
+pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, data_dir: &Path) -> Result<Vec<OsString>> {
     let mut values = config_file::without_default(flags.absolute_values()?);
-    if let Some(token) = values.0.get_mut("token") {
+    for (flag, token) in values.0.iter_mut().filter(|(flag, _)| TOKEN_FLAGS.contains(&flag.as_str())) {
         let mut reference = OsString::from("@");
-        reference.push(token_file);
+        reference.push(token_file(data_dir, flag));
         *token = vec![reference];
     }
     Ok(std::iter::once("server".into()).chain(values.arguments()).collect())
@@ -112,6 +112,7 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
     let begin = Instant::now();
     let flags = config_file::merge(args.server.clone())?;
     let config = Config::load(flags.clone())?;
+    config.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     data_dir::require_entry(&config.data_dir)?;
     let timeout = Duration::from_secs(args.timeout_seconds);
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
@@ -131,16 +132,17 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         role::check_server(&config)?;
         check_machine(&config, begin, !args.ignore_checks).await?;
         data_dir::prepare(&config.data_dir)?;
-        let token = token_file(&config.data_dir);
-        if let Some(join) = &config.join {
-            isopod_pki::write_private(&token, join.token.to_string().as_bytes())
+        for (flag, token) in config.tokens.by_flag() {
+            isopod_pki::write_private(&token_file(&config.data_dir, flag), token.expose().as_bytes())
                 .context("failed to pass the token to the server")?;
         }
-        let arguments = server_arguments(&flags, &token)?;
+        let arguments = server_arguments(&flags, &config.data_dir)?;
         let server = started.insert(Background::start("server", arguments, &config.data_dir, begin)?);
         let outcome = wait_ready(&config, begin, args.timeout_seconds, || server.check_running()).await;
-        // The server has read the token or has failed.
-        let _ = std::fs::remove_file(&token);
+        // The server has read the tokens or has failed.
+        for flag in TOKEN_FLAGS {
+            let _ = std::fs::remove_file(token_file(&config.data_dir, flag));
+        }
         outcome.with_context(|| format!("see {}", server.log.display()))?;
     }
     if !args.no_context {

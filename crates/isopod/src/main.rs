@@ -24,6 +24,7 @@ mod demo;
 mod flag_file;
 mod flags;
 mod image;
+mod import;
 mod kubeconfig;
 mod lifecycle;
 mod local;
@@ -154,6 +155,7 @@ async fn run(command: Command) -> Result<()> {
             | Command::KubeApiserver(_)
             | Command::Kubelet(_)
             | Command::KubeProxy(_)
+            | Command::Runtime(_)
     ) {
         isopod_runtime::open_files::raise();
     }
@@ -169,6 +171,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Check(args) => check::run(args).await,
         Command::SupportBundle(args) => support_bundle::run(args).await,
         Command::Image(args) => image::run(args),
+        Command::Import(args) => import::run(&args),
         Command::Console(args) => console::run(args).await,
         Command::Top(args) => top::run(args).await,
         Command::Demo(args) => demo::run(args).await,
@@ -189,6 +192,7 @@ async fn run(command: Command) -> Result<()> {
         Command::KubeControllerManager(flags) => parts::controller_manager::run(flags.args).await,
         Command::Kubelet(flags) => parts::kubelet::run(flags.args).await,
         Command::KubeProxy(flags) => parts::proxy::run(flags.args).await,
+        Command::Runtime(flags) => parts::runtime::run(flags).await,
         Command::DemoServer(flags) => demo::serve(flags).await,
         Command::Completion(args) => {
             manual::completion(&args, Cli::command());
@@ -223,7 +227,8 @@ fn log_filter(command: &Command) -> String {
         | Command::KubeScheduler(_)
         | Command::KubeControllerManager(_)
         | Command::Kubelet(_)
-        | Command::KubeProxy(_) => "info".into(),
+        | Command::KubeProxy(_)
+        | Command::Runtime(_) => "info".into(),
         // kube logs every failed request, but commands poll the server and report the outcome themselves.
         _ => "error,kube_client=off".into(),
     }
@@ -259,7 +264,12 @@ fn main() -> ExitCode {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let started = with_config_file(cli.command, &mut translated.notes).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;
-        translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        for note in &translated.notes {
+            match command {
+                Command::Up(_) | Command::Check(_) => eprintln!("warning: {note}"),
+                _ => tracing::warn!("{note}"),
+            }
+        }
         if let Command::Cluster(args) = command {
             return local::main(args);
         }

@@ -18,7 +18,8 @@ use tracing::{error, warn};
 /// The running binary, even if its file has been replaced or removed.
 const RUNNING: &str = "/proc/self/exe";
 /// Flags that only the first start needs. Their token may have expired, and `isopod up` removes its file.
-const JOIN_FLAGS: [&str; 2] = ["--server", "--token"];
+const JOIN_FLAGS: [&str; 7] =
+    ["--server", "-s", "--token-file", "--token", "-t", "--agent-token-file", "--agent-token"];
 
 struct State {
     pending: Option<Command>,
@@ -115,7 +116,7 @@ pub(crate) fn execute_if_requested() {
     std::process::exit(1);
 }
 
-/// The arguments without `--server` and `--token`.
+/// The arguments without `--server` and the tokens. The cluster stores the shared secrets.
 pub(crate) fn without_join_flags(given: Vec<OsString>) -> Vec<OsString> {
     let mut kept = Vec::new();
     let mut given = given.into_iter();
@@ -139,6 +140,7 @@ mod tests {
         for (given, kept) in [
             ("agent --server https://a:6443 --token t --max-pods 7", "agent --max-pods 7"),
             ("server --token=@/d/join.token --server=https://a:6443", "server"),
+            ("server -s https://a -t=t --token-file f --agent-token t --agent-token-file=f", "server"),
             ("server --token-auth-file f --etcd-servers=u", "server --token-auth-file f --etcd-servers=u"),
         ] {
             let found = without_join_flags(given.split(' ').map(OsString::from).collect());

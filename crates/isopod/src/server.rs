@@ -20,6 +20,8 @@ async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlP
     crate::node_ip::announce_server(config, &plane, shutdown);
     if config.agent {
         agent::start(config, &mut plane, shutdown).await?;
+    } else if config.flags.ingress {
+        agent::Ingress::of_server(config)?.run_without_node(&mut plane, shutdown);
     }
     Ok(plane)
 }
@@ -27,6 +29,7 @@ async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlP
 /// Runs until a signal arrives or a component fails.
 pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let config = Config::load(flags)?;
+    config.notes.iter().for_each(|note| warn!("{note}"));
     if config.agent && !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root (--disable-agent runs only the control plane)");
     }

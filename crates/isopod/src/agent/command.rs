@@ -1,6 +1,7 @@
 //! `isopod agent`: runs this machine as a worker node of an existing cluster.
 
 use super::dns::{ClusterDns, Role};
+use super::ingress::Ingress;
 use super::saved_flags::SavedFlags;
 use crate::flags::config_file::NodeCommand;
 use crate::flags::{
@@ -10,6 +11,7 @@ use crate::parts::kubelet_file::KubeletFile;
 use crate::{data_dir, process};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
+use isopod_client::{Clock, SystemClock};
 use isopod_kubelet::certificates;
 use isopod_membership::{Joined, follow, join};
 use isopod_pki::tls::ClientTrust;
@@ -33,7 +35,7 @@ pub(crate) struct AgentArgs {
     /// first start
     #[arg(long, requires = "token", value_name = "URL", help_heading = "Cluster")]
     server: Option<String>,
-    /// Join token from `isopod token create --node`, or @FILE to read it from a file
+    /// Join token from `isopod token create --node`, or a server's --token or --agent-token; @FILE reads it from a file
     #[arg(long, requires = "server", value_name = "TOKEN", help_heading = "Cluster")]
     token: Option<String>,
     /// Name of this node; cannot be changed after joining [default: the hostname]
@@ -57,6 +59,10 @@ pub(crate) struct AgentArgs {
 impl NodeCommand for AgentArgs {
     fn node(&mut self) -> &mut NodeFlags {
         &mut self.worker.node
+    }
+
+    fn components(&self) -> &ComponentFlags {
+        &self.components
     }
 }
 
@@ -138,6 +144,9 @@ fn node(
 /// Runs the node until a signal. The flags include those of the configuration file.
 pub(crate) async fn run(mut flags: ParsedFlags<AgentArgs>) -> Result<()> {
     let saved = SavedFlags::new(&flags)?;
+    let mut notes = Vec::new();
+    crate::flags::component_args::expand_node(&mut flags, &mut notes)?;
+    notes.iter().for_each(|note| warn!("{note}"));
     let kubelet = KubeletFile::merge(&mut flags)?;
     crate::parts::upstream::log_config_file(flags.args.config.as_deref());
     let ended = run_node(&flags.args, &kubelet, saved).await;
@@ -151,6 +160,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
     args.worker.check()?;
     crate::node_ip::check::node_ips(&args.node_ip)?;
     let overlay = args.network.overlay()?;
+    let trusted_proxies = args.network.ingress.trusted_proxies()?;
     let data_dir = &args.directories.data_dir;
     let Some(upgrades) = crate::upgrade::prepare(data_dir, &args.upgrade).await? else { return Ok(()) };
     data_dir::prepare(data_dir)?;
@@ -188,6 +198,14 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
             Some(crate::node_ip::announce::add_callers(&servers, args.server.as_deref(), data_dir));
         let bind_address = node.bind_address;
         let dns = ClusterDns::new(&node, settings.cluster_dns);
+        let ingress = Ingress {
+            node_name: node.name.clone(),
+            node_ips: node.addresses.clone(),
+            cluster_cidrs: node.cluster_cidrs.clone(),
+            cluster_domain: node.cluster_domain.clone(),
+            trusted_proxies,
+            start: SystemClock.now(),
+        };
         let proxy = isopod_proxy::Config {
             local_dns: Some(dns.local()),
             mode: crate::flags::proxy_mode(args.network.proxy_mode.as_deref())?,
@@ -208,6 +226,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
         )
         .await?;
         dns.run(Role::Agent, network.clone(), informers.clone(), &mut parts, &shutdown);
+        ingress.run_on_agent(network.clone(), client.clone(), &informers, &mut parts, &shutdown);
         network.follow_service_cidrs(&informers, &shutdown);
         let (told, hidden) = watch::channel(None);
         if network.built_in().is_some() {

@@ -53,8 +53,8 @@ pub(crate) fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
         "isopod-admin",
         &isopod_pki::Credentials::Certificate(&pki.admin),
     );
-    isopod_pki::write_private(&config.kubeconfig, text.as_bytes())
-        .with_context(|| format!("failed to write {}", config.kubeconfig.display()))?;
+    let written = config.flags.kubeconfig.write(&config.kubeconfig, &text);
+    written.with_context(|| format!("failed to write {}", config.kubeconfig.display()))?;
     crate::admin::remember_kubeconfig(&config.data_dir, &config.kubeconfig)
 }
 

@@ -65,7 +65,8 @@ pub(crate) async fn run(args: TokenArgs) -> Result<()> {
             let known = tokens::list(&client).await?;
             println!("{:<8} {:<8} EXPIRES", "ID", "USAGE");
             for token in known {
-                println!("{:<8} {:<8} {}", token.id, token.purpose, token.end);
+                let end = if token.end.is_empty() { "never" } else { &token.end };
+                println!("{:<8} {:<8} {}", token.id, token.purpose, end);
             }
         }
         TokenCommand::Delete { id } => tokens::delete(&client, id).await?,

@@ -86,7 +86,7 @@ impl NodeRecord {
 
     /// Fills in the flags that are not set, and refuses those that contradict the data directory.
     pub(super) fn recall(flags: &mut ParsedFlags<ServerArgs>) -> Result<()> {
-        let ParsedFlags { args, values, locations } = flags;
+        let ParsedFlags { args, values, locations, .. } = flags;
         let data_dir = &args.directories.data_dir;
         let Some(record) = Self::read(data_dir)? else { return Ok(()) };
         let contradiction = |flag: &str, given: &str, remembered: &str| {

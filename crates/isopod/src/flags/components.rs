@@ -44,6 +44,22 @@ fn socket(endpoint: &str) -> &Path {
     Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint))
 }
 
+impl RuntimeEndpoints<'_> {
+    /// The path of the runtime's socket.
+    pub(crate) fn socket(&self) -> &Path {
+        socket(self.runtime)
+    }
+}
+
+/// The snapshotter for a value of `--snapshotter`.
+pub(crate) fn snapshotter(name: &str) -> Snapshotter {
+    match name {
+        "overlayfs" => Snapshotter::Overlayfs,
+        "native" => Snapshotter::Native,
+        _ => Snapshotter::Auto,
+    }
+}
+
 impl RuntimeFlags {
     /// Checks the syntax of the flags.
     pub(crate) fn check(&self) -> Result<()> {
@@ -69,11 +85,7 @@ impl RuntimeFlags {
 
     /// The snapshotter of the built-in runtime.
     pub(crate) fn snapshotter(&self) -> Snapshotter {
-        match self.snapshotter.as_str() {
-            "overlayfs" => Snapshotter::Overlayfs,
-            "native" => Snapshotter::Native,
-            _ => Snapshotter::Auto,
-        }
+        snapshotter(&self.snapshotter)
     }
 
     /// The external runtime; `None` for the built-in one, which may also be named by its socket in `run_dir`.
@@ -92,6 +104,12 @@ pub(crate) struct ComponentFlags {
     /// KubeletConfiguration file; flags take precedence
     #[arg(long, value_name = "FILE", help_heading = "Node")]
     pub(crate) kubelet_config: Option<PathBuf>,
+    /// Flag for the kubelet, as NAME=VALUE; can be repeated, and takes precedence over --kubelet-config
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
+    pub(crate) kubelet_arg: Vec<String>,
+    /// Flag for kube-proxy, as NAME=VALUE; can be repeated
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
+    pub(crate) kube_proxy_arg: Vec<String>,
     /// Do not run kube-proxy on this node, and remove its rules; for a CNI plugin that implements Services
     #[arg(long, switch = false, help_heading = "Networking")]
     pub(crate) disable_kube_proxy: bool,

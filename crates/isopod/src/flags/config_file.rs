@@ -1,12 +1,14 @@
 //! The `--config` file of `isopod server` and `isopod agent`. Its keys are the flag names, and each flag's declared type
 //! decides how its value is read: `"10"` is accepted as a number and `010` as a string.
 
-use super::values::{declarations, has_type};
-use super::{CommaSeparated, DefaultFile, FlagValues, NodeFlags, ParsedFlags, ServerArgs};
+use super::values::{declarations, has_type, names_of};
+use super::{CommaSeparated, ComponentFlags, DefaultFile, FlagValues, NodeFlags, ParsedFlags, ServerArgs};
 use crate::flag_file::{self, SettingLocations};
+use crate::parts::upstream::k3s::K3sFlags;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Arg, ArgAction, Args, Command};
 use isopod_api::yaml::{self, Document};
+use isopod_api::{Map, Value};
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::ffi::OsString;
@@ -21,11 +23,16 @@ const CONFIG: &str = "config";
 /// The flags of a command that runs a node.
 pub(crate) trait NodeCommand: Args {
     fn node(&mut self) -> &mut NodeFlags;
+    fn components(&self) -> &ComponentFlags;
 }
 
 impl NodeCommand for ServerArgs {
     fn node(&mut self) -> &mut NodeFlags {
         &mut self.node
+    }
+
+    fn components(&self) -> &ComponentFlags {
+        &self.components
     }
 }
 
@@ -45,7 +52,7 @@ pub(crate) fn without_default(mut values: FlagValues) -> FlagValues {
 pub(crate) fn merge(mut flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
     let Some(path) = flags.args.config.take() else { return Ok(flags) };
     flags.values.0.remove(CONFIG);
-    merge_document(flags.values, &path, &document(&path)?, parse)
+    merge_node_document(flags.values, &path, document(&path)?)
 }
 
 /// [`merge`] for an agent, which keeps `--config`. The default file may be shared with servers, so their keys in it only
@@ -64,11 +71,47 @@ pub(crate) fn merge_agent<A: NodeCommand>(
             notes.push(format!("{location} has no effect: it applies only to servers"));
         }
     }
-    merge_document(flags.values, &path, &document, parse)
+    let mut merged = merge_node_document(flags.values, &path, document)?;
+    notes.append(&mut merged.notes);
+    Ok(merged)
+}
+
+/// [`merge_document`] for a server or agent, whose file may also have the keys of k3s's `config.yaml`.
+fn merge_node_document<A: NodeCommand>(
+    given: FlagValues,
+    path: &Path,
+    mut document: Document,
+) -> Result<ParsedFlags<A>> {
+    let (command, k3s) = (declarations::<A>(), K3sFlags::new());
+    let is_declared = |name: &str| keys(&command).any(|key| key == name);
+    let undeclared: Vec<String> = document
+        .names()
+        .filter(|(name, _)| k3s.contains(name) && !is_declared(name))
+        .map(|(name, _)| name.to_owned())
+        .collect();
+    let undeclared = document.take(&undeclared.iter().map(String::as_str).collect::<Vec<_>>());
+    let (mut file, mut notes) = (FileSettings::read::<A>(path, &document)?, Vec::new());
+    for (name, value) in undeclared.to::<Map>().with_context(|| invalid(path))? {
+        let location = flag_file::location(path, undeclared.line_of(&name), &name);
+        let text = match &value {
+            Value::Null => continue,
+            Value::String(text) => text.to_string(),
+            other => other.to_string(),
+        };
+        match k3s.convert(&name, &text, &location, &mut notes)? {
+            Some((flag, value)) if is_declared(flag) => {
+                file.values.0.entry(flag.to_owned()).or_default().push(value.into());
+                file.locations.add(flag, flag, location);
+            }
+            Some(_) => notes.push(format!("{location} has no effect: it applies only to servers")),
+            None => {}
+        }
+    }
+    Ok(ParsedFlags { notes, ..file.merge(given, parse)? })
 }
 
 fn keys(command: &Command) -> impl Iterator<Item = &str> {
-    command.get_arguments().filter_map(Arg::get_long)
+    command.get_arguments().flat_map(names_of)
 }
 
 /// The context of an error in the file.
@@ -88,22 +131,46 @@ pub(crate) fn merge_document<A: Args>(
     document: &Document,
     parse: fn(&FlagValues) -> Result<ParsedFlags<A>>,
 ) -> Result<ParsedFlags<A>> {
-    let mut values = read::<A>(document).with_context(|| invalid(path))?;
-    let mut locations = SettingLocations::default();
-    for (name, line) in document.names().filter(|(name, _)| !given.0.contains_key(*name)) {
-        locations.add(name, name, flag_file::location(path, Some(line), name));
+    FileSettings::read::<A>(path, document)?.merge(given, parse)
+}
+
+/// What a file sets, and where.
+struct FileSettings {
+    values: FlagValues,
+    locations: SettingLocations,
+}
+
+impl FileSettings {
+    fn read<A: Args>(path: &Path, document: &Document) -> Result<Self> {
+        let values = read::<A>(document).with_context(|| invalid(path))?;
+        let (command, mut locations) = (declarations::<A>(), SettingLocations::default());
+        for (key, line) in document.names() {
+            let flag = command.get_arguments().find(|flag| names_of(flag).any(|name| name == key));
+            let name = flag.and_then(Arg::get_long).unwrap_or(key);
+            locations.add(name, name, flag_file::location(path, Some(line), key));
+        }
+        Ok(Self { values, locations })
     }
-    values.0.extend(given.0);
-    match parse(&values) {
-        Ok(merged) => Ok(ParsedFlags { locations, ..merged }),
-        Err(error) => Err(anyhow!(locations.annotate(error.to_string()))),
+
+    fn merge<A: Args>(
+        self,
+        given: FlagValues,
+        parse: fn(&FlagValues) -> Result<ParsedFlags<A>>,
+    ) -> Result<ParsedFlags<A>> {
+        let Self { mut values, mut locations } = self;
+        given.0.keys().for_each(|flag| locations.remove(flag));
+        values.0.extend(given.0);
+        match parse(&values) {
+            Ok(merged) => Ok(ParsedFlags { locations, ..merged }),
+            Err(error) => Err(anyhow!(locations.annotate(error.to_string()))),
+        }
     }
 }
 
 /// Parses values that were merged from the command line and from files.
 pub(crate) fn parse<A: NodeCommand>(values: &FlagValues) -> Result<ParsedFlags<A>> {
     // clap would name only the missing flag, which has no line in the file.
-    let paired = values.0.contains_key("server") == values.0.contains_key("token");
+    let paired = !values.0.contains_key("server") || values.0.contains_key("token");
     ensure!(paired, "--server and --token must be specified together");
     let mut merged = ParsedFlags::<A>::parse(values.arguments())?;
     // A list item in the file is one path, even if it contains a comma.
@@ -177,7 +244,7 @@ impl<'de> Visitor<'de> for FileSeed<'_> {
                 items.retain(|path| !path.is_empty());
             }
             if !items.is_empty() {
-                values.0.insert(flag.get_long().unwrap_or_default().to_owned(), items);
+                values.0.entry(flag.get_long().unwrap_or_default().to_owned()).or_default().extend(items);
             }
         }
         Ok(values)
@@ -196,7 +263,7 @@ impl<'a> Visitor<'_> for KeySeed<'a> {
     }
 
     fn visit_str<E: de::Error>(self, key: &str) -> Result<&'a Arg, E> {
-        self.0.iter().copied().find(|flag| flag.get_long() == Some(key)).ok_or_else(|| {
+        self.0.iter().copied().find(|flag| names_of(flag).any(|name| name == key)).ok_or_else(|| {
             let names = one_of(self.0.iter().filter_map(|flag| flag.get_long()));
             E::custom(format!("unknown field `{key}`, expected {names}"))
         })
@@ -225,13 +292,21 @@ impl<'de> Visitor<'de> for OptionSeed<'_> {
 
 /// Reads the values of a flag that can be repeated.
 struct ListSeed<'a>(&'a Arg);
-seed!(ListSeed, deserialize_seq);
+seed!(ListSeed, deserialize_any);
 
 impl<'de> Visitor<'de> for ListSeed<'_> {
     type Value = Vec<OsString>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a sequence")
+        f.write_str("a sequence or a string")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Self::Value, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(if text.is_empty() { Vec::new() } else { vec![ScalarSeed(self.0).visit_str::<E>(text)?] })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
@@ -271,9 +346,9 @@ impl Visitor<'_> for ScalarSeed<'_> {
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<OsString, E> {
         let choices = self.0.get_possible_values();
-        if choices.is_empty()
-            || choices.iter().any(|choice| choice.matches(text, self.0.is_ignore_case_set()))
-        {
+        let is_choice =
+            |item: &str| choices.iter().any(|choice| choice.matches(item, self.0.is_ignore_case_set()));
+        if choices.is_empty() || text.split(|c| Some(c) == self.0.get_value_delimiter()).all(is_choice) {
             return Ok(text.into());
         }
         let names = one_of(choices.iter().map(|choice| choice.get_name()));

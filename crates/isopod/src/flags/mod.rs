@@ -19,17 +19,22 @@
 //!
 //! - A `bool` is declared with [`switch = DEFAULT`](Switch::switch).
 //! - A `PathBuf` is made absolute when it is passed on or saved.
-//! - A `Vec` is a list in the file. A value on the command line replaces the whole list.
+//! - A `visible_alias` is k3s's name for the flag, and is a key in the file too.
+//! - A `Vec` is a list, or one string, in the file. A value on the command line replaces the whole list.
 //! - A constant default is a `default_value`. A computed one is an `Option` whose help ends in `[default: …]`.
 
 mod api;
 mod audit_webhook;
+pub(crate) mod component_args;
 mod components;
 pub(crate) mod config_file;
 mod default_file;
 mod directories;
+mod disable;
 mod identity;
 mod images;
+mod ingress;
+mod kubeconfig;
 mod node;
 mod node_network;
 mod proxy;
@@ -47,9 +52,10 @@ mod values;
 use clap::{Arg, ArgAction, Args};
 
 pub(crate) use api::ApiFlags;
-pub(crate) use components::{CRI_SOCKET, ComponentFlags, RuntimeEndpoints};
+pub(crate) use components::{CRI_SOCKET, ComponentFlags, RuntimeEndpoints, snapshotter};
 pub(crate) use default_file::DefaultFile;
 pub(crate) use directories::{DATA_DIR, Directories, RUN_DIR};
+pub(crate) use images::RegistryFlags;
 pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
 pub(crate) use proxy::ProxyFlags;
@@ -57,7 +63,7 @@ pub(crate) use remote_upgrade::RemoteUpgradeFlags;
 pub(crate) use rootless::{ROOTLESS_RUN_DIR, RootlessFlags, is_in_rootless_namespaces};
 pub(crate) use server::ServerArgs;
 pub(crate) use tls::TlsFlags;
-pub(crate) use values::{FlagValues, ParsedFlags};
+pub(crate) use values::{FlagValues, ParsedFlags, TOKEN_FLAGS};
 
 /// Declares boolean flags in Go's syntax: `--flag` or `--flag=false`, never `--flag false`.
 pub(crate) trait Switch {

@@ -14,9 +14,11 @@ pub(crate) struct RegistrationFlags {
     pub(crate) max_pods: u32,
     /// Labels to add when registering the node, as KEY=VALUE
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
+    #[arg(visible_alias = "node-label")]
     node_labels: Vec<String>,
     /// Taints to add when registering the node, as KEY=VALUE:EFFECT
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
+    #[arg(visible_alias = "node-taint")]
     register_with_taints: Vec<String>,
 }
 

@@ -1,10 +1,23 @@
 //! The flags of `isopod server`, `isopod up` and `isopod check`.
 
+use super::disable::PackagedComponent;
+use super::kubeconfig::KubeconfigFlags;
 use super::{ApiFlags, CommaSeparated, Directories, LogFlags, NodeFlags, NodeNetworkFlags, Switch};
+use crate::parts::oidc_flags::OidcFlags;
 use crate::snapshot::SnapshotFlags;
+use anyhow::{Context, Result};
 use clap::Args;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+
+/// Parses `MIN-MAX`.
+pub(crate) fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
+    let range = text.split_once('-').and_then(|(low, high)| Some(low.parse().ok()?..=high.parse().ok()?));
+    range
+        .filter(|range| !range.is_empty())
+        .with_context(|| format!("{text:?} is not a range such as 30000-32767"))
+}
 
 /// Flags of `isopod server`; each is also a key of the `--config` file.
 #[derive(Args, Debug, Clone)]
@@ -20,6 +33,7 @@ pub(crate) struct ServerArgs {
     pub(crate) bind_address: Option<IpAddr>,
     /// Port on which the API server listens
     #[arg(long, default_value_t = 6443, value_name = "PORT", help_heading = "API server")]
+    #[arg(visible_alias = "https-listen-port")]
     pub(crate) https_port: u16,
     /// Name of this node; cannot be changed later [default: the hostname at the first start]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
@@ -34,13 +48,21 @@ pub(crate) struct ServerArgs {
     /// Service CIDR, or an IPv4 and an IPv6 CIDR for dual-stack, where the first is used for Services that request no
     /// IP family; 16 to 2^20 addresses, or up to 2^64 for IPv6
     #[arg(long, default_value = "10.43.0.0/16", value_name = "CIDR", help_heading = "Networking")]
+    #[arg(visible_alias = "service-cidr")]
     pub(crate) service_cluster_ip_range: Vec<CommaSeparated>,
+    /// Port range for NodePort Services
+    #[arg(long, default_value = "30000-32767", value_parser = port_range)]
+    #[arg(value_name = "MIN-MAX", help_heading = "Networking")]
+    pub(crate) service_node_port_range: RangeInclusive<u16>,
+    /// Address of the cluster DNS Service, in the first Service CIDR; the same on every server and at every start
+    /// [default: the tenth address of that CIDR]
+    #[arg(long, value_name = "IP", help_heading = "Networking")]
+    pub(crate) cluster_dns: Option<IpAddr>,
     /// DNS domain of the cluster
     #[arg(long, default_value = "cluster.local", value_name = "DOMAIN", help_heading = "Networking")]
     pub(crate) cluster_domain: String,
-    /// Path to write the admin kubeconfig to, with mode 0600 [default: <data-dir>/admin.kubeconfig]
-    #[arg(long, value_name = "FILE", help_heading = "API server")]
-    pub(crate) write_kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) kubeconfig: KubeconfigFlags,
     /// At each start, write a join token for agents to this file, with mode 0600; the token expires after an hour
     #[arg(long, value_name = "FILE", help_heading = "API server")]
     pub(crate) write_node_token: Option<PathBuf>,
@@ -61,9 +83,13 @@ pub(crate) struct ServerArgs {
     /// URL of a server whose cluster to join, e.g. https://HOST:6443
     #[arg(long, requires = "token", value_name = "URL", help_heading = "High availability")]
     pub(crate) server: Option<String>,
-    /// Join token from `isopod token create`, or @FILE to read it from a file
-    #[arg(long, requires = "server", value_name = "TOKEN", help_heading = "High availability")]
+    /// Join token from `isopod token create`, or a secret of your own, of at least 16 characters, with which servers and
+    /// agents may join; @FILE reads it from a file
+    #[arg(long, value_name = "TOKEN", help_heading = "High availability")]
     pub(crate) token: Option<String>,
+    /// Secret of your own, of at least 16 characters, with which only agents may join; @FILE reads it from a file
+    #[arg(long, value_name = "TOKEN", help_heading = "API server")]
+    pub(crate) agent_token: Option<String>,
     /// Virtual IP for the API, which one healthy server at a time holds: an unused address in the servers' subnet, the
     /// same on every server
     #[arg(long, value_name = "ADDRESS", help_heading = "High availability")]
@@ -108,6 +134,29 @@ pub(crate) struct ServerArgs {
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(value_name = "LIST", help_heading = "Controllers")]
     pub(crate) controllers: Vec<String>,
+    /// Built-in components to switch off, by the names of their counterparts in k3s
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Controllers")]
+    pub(crate) disable: Vec<PackagedComponent>,
+    /// Flag for the API server, as NAME=VALUE; can be repeated
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
+    pub(crate) kube_apiserver_arg: Vec<String>,
+    /// Flag for the controller manager, as NAME=VALUE; can be repeated
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
+    pub(crate) kube_controller_manager_arg: Vec<String>,
+    /// Flag for the scheduler, as NAME=VALUE; can be repeated
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
+    pub(crate) kube_scheduler_arg: Vec<String>,
+    /// Flag for the embedded etcd, as NAME=VALUE; can be repeated
+    #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
+    pub(crate) etcd_arg: Vec<String>,
+    /// Allow anonymous requests to the health, version and issuer discovery endpoints
+    #[arg(long, switch = true, help_heading = "Authentication")]
+    pub(crate) anonymous_auth: bool,
+    /// Files with additional keys that verify service account tokens: public keys, private keys or certificates
+    #[arg(long, value_delimiter = ',', value_name = "FILE", help_heading = "Authentication")]
+    pub(crate) service_account_key_file: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) oidc: OidcFlags,
     #[command(flatten)]
     pub(crate) api: ApiFlags,
     #[command(flatten)]

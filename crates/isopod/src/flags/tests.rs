@@ -28,7 +28,8 @@ pub(crate) fn with_file(text: &str, arguments: &[&str]) -> Result<ParsedFlags<Se
 }
 
 /// Candidate values; each flag is tested with those that its parser accepts. Extend this for a new value syntax.
-const SAMPLES: &[&str] = &["7", "8", "true", "false", "192.0.2.1", "192.0.2.2", "7s", "8s"];
+const SAMPLES: &[&str] =
+    &["7", "8", "true", "false", "192.0.2.1", "192.0.2.2", "7s", "8s", "7-8", "7-9", "644"];
 
 /// Two different values for the flag. The first is not its default.
 fn samples(flag: &Arg) -> [String; 2] {
@@ -104,8 +105,9 @@ fn every_server_flag_works_in_the_file_and_is_passed_on_by_up() {
 
         let mut line = command_line(name, &portable(flag, &value));
         line.extend(partner(name).map(|_| "--token=@/join.token".to_owned()));
+        line.extend((name == "agent-token").then(|| "--agent-token=@/join.agent-token".to_owned()));
         for flags in [from_file, overridden] {
-            let arguments = server_arguments(&flags, Path::new("/join.token")).expect(name);
+            let arguments = server_arguments(&flags, Path::new("/")).expect(name);
             let server = merge(started::<ServerArgs>("server", arguments)).expect(name);
             assert_eq!(debug(&server), debug(&parse::<ServerArgs>(&line)), "--{name} is passed on");
         }
@@ -157,7 +159,7 @@ fn up_keeps_lists_and_standard_output() {
     let flags =
         with_file("controllers: ['*', -job]\naudit-log-path: '-'", &["--cni-bin-dir=/a,/b"]).expect("valid");
     assert_eq!(
-        server_arguments(&flags, Path::new("/join.token")).expect("valid").join(" ".as_ref()),
+        server_arguments(&flags, Path::new("/")).expect("valid").join(" ".as_ref()),
         "server --audit-log-path=- --cni-bin-dir=/a --cni-bin-dir=/b --config=/dev/null \
          --controllers=* --controllers=-job"
     );
@@ -207,6 +209,10 @@ fn an_invalid_setting_is_reported_with_its_line_and_key() {
         ("node-name: n\n\nhttps-port: 10250\n", ": line 3: https-port and --kubelet-port are both 10250"),
         ("node-name: n\ncluster-cidr: x", ": line 2: cluster-cidr: \"x\" is not a CIDR"),
         ("node-name: n\nserver: https://a", ": line 2: server and --token must be specified together"),
+        ("node-name: n\nservice-cidr: x", ": line 2: service-cidr: \"x\" is not a CIDR"),
+        ("node-name: n\nflannel-iface: eth1", ": line 2: flannel-iface is not supported: use --node-ip"),
+        ("node-name: n\ntoken: 12345", ": line 2: token: not a join token"),
+        ("node-name: n\ncluster-dns: 10.43.0.1", ": line 2: cluster-dns 10.43.0.1 must be"),
         ("node-name: n\ndata-dir: ''", ": line 2: data-dir: "),
     ] {
         let error = with_file(text, &[]).and_then(Config::load).expect_err(text).to_string();
@@ -214,6 +220,30 @@ fn an_invalid_setting_is_reported_with_its_line_and_key() {
     }
     let overridden = with_file("node-name: n", &["--node-name=A_b"]).and_then(Config::load);
     assert!(overridden.expect_err("invalid").to_string().starts_with("--node-name \"A_b\": "));
+}
+
+#[test]
+fn the_configuration_file_of_k3s_works() -> Result<()> {
+    let token = tempfile::NamedTempFile::new()?;
+    std::fs::write(&token, "a secret of my own choice\n")?;
+    let text = format!(
+        "node-name: n\ndisable: traefik,servicelb\nnode-label: [a=b]\nnode-labels: c=d\nservice-cidr: 10.96.0.0/12\n\
+         cluster-dns: 10.96.0.53\nsecrets-encryption: true\ntoken-file: {}\npause-image: p\nresolv-conf: /r\n\
+         kubelet-arg: [max-pods=7, 'eviction-hard=memory.available<1Gi,nodefs.available<1%']\n",
+        token.path().display()
+    );
+    let config = Config::load(with_file(&text, &[])?)?;
+    assert!(!config.flags.ingress && config.tokens.shared().0.is_some());
+    assert_eq!(config.flags.controllers, ["-service-lb-controller", "*"]);
+    assert_eq!(
+        (config.flags.node.registration.labels()?.len(), config.flags.node.registration.max_pods),
+        (2, 7)
+    );
+    assert_eq!(config.dns_service_ip().to_string(), "10.96.0.53");
+    let tuning = format!("{:?}", config.kubelet.tuning);
+    assert!(tuning.contains("\"/r\"") && tuning.contains("nodefs.available<1%"), "{tuning}");
+    assert!(matches!(&config.notes[..], [note] if note.contains(": line 9: pause-image has no effect: ")));
+    Ok(())
 }
 
 #[test]

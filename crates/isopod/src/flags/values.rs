@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+/// The flags whose values are join tokens.
+pub(crate) const TOKEN_FLAGS: [&str; 2] = ["token", "agent-token"];
+
 /// The values of the flags that were set explicitly, by long name. Defaults are not included.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct FlagValues(pub(crate) BTreeMap<String, Vec<OsString>>);
@@ -17,6 +20,11 @@ pub(crate) struct FlagValues(pub(crate) BTreeMap<String, Vec<OsString>>);
 /// The flags that `A` declares, as a command of their own.
 pub(crate) fn declarations<A: Args>() -> Command {
     A::augment_args(Command::new("isopod")).no_binary_name(true).args_override_self(true)
+}
+
+/// The flag's long name and its aliases.
+pub(super) fn names_of(flag: &Arg) -> impl Iterator<Item = &str> {
+    flag.get_long().into_iter().chain(flag.get_all_aliases().into_iter().flatten())
 }
 
 /// Whether the flag's field, or each of its items, is a `T`.
@@ -57,6 +65,8 @@ pub(crate) struct ParsedFlags<A> {
     pub(crate) values: FlagValues,
     /// The file and line of the values that come from a configuration file.
     pub(crate) locations: SettingLocations,
+    /// Warnings for the keys of that file that have no effect.
+    pub(crate) notes: Vec<String>,
 }
 
 impl<A: Args> ParsedFlags<A> {
@@ -66,7 +76,7 @@ impl<A: Args> ParsedFlags<A> {
         matches.and_then(|matches| Self::from_arg_matches(&matches)).map_err(|error| one_line(&error))
     }
 
-    /// Every flag with its explicit or default value, for `/flagz`. The join token and URLs with credentials are hidden.
+    /// Every flag with its explicit or default value, for `/flagz`. Join tokens and URLs with credentials are hidden.
     pub(crate) fn published(&self) -> BTreeMap<String, String> {
         let shown = |flag: &Arg| {
             let name = flag.get_long()?;
@@ -75,7 +85,7 @@ impl<A: Args> ParsedFlags<A> {
                 None => flag.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
             };
             let text = values.join(",");
-            let is_secret = name == "token" && !text.is_empty() || text.contains('@');
+            let is_secret = TOKEN_FLAGS.contains(&name) && !text.is_empty() || text.contains('@');
             Some((name.to_owned(), if is_secret { "CLASSIFIED".to_owned() } else { text }))
         };
         declarations::<A>().get_arguments().filter_map(shown).collect()
@@ -116,6 +126,7 @@ impl<A: Args> FromArgMatches for ParsedFlags<A> {
             args: A::from_arg_matches(matches)?,
             values: FlagValues::from_matches(&declarations::<A>(), matches),
             locations: SettingLocations::default(),
+            notes: Vec::new(),
         })
     }
 

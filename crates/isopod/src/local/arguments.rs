@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 pub(super) const TOKEN_FILE: &str = "/etc/isopod-join.token";
 
 /// Flags on whose values the supervisor and these commands rely.
-const RESERVED: [&str; 18] = [
+const RESERVED: [&str; 19] = [
     "bind-address",
     "cluster-init",
     "config",
@@ -30,6 +30,7 @@ const RESERVED: [&str; 18] = [
     "shared-image-store",
     "token",
     "write-kubeconfig",
+    "write-kubeconfig-mode",
 ];
 
 /// The arguments of `isopod` for a node, which is to `join` through the server with that address if it has not yet.

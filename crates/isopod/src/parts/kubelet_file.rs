@@ -1,10 +1,11 @@
-//! `--kubelet-config`: a `KubeletConfiguration` for the kubelet within `isopod server` and `isopod agent`.
+//! `--kubelet-config` and `--kubelet-arg`: a `KubeletConfiguration` and flags for the kubelet within `isopod server` and `isopod agent`.
 //!
 //! The file is translated to flags as for `isopod kubelet`. Those that the command has too are merged into its own,
 //! which take precedence. The others are kept in a [`KubeletFile`]. Every field that has no effect yields a warning.
 
 use super::kubelet_tuning::Tuning;
 use super::upstream;
+use crate::flags::component_args;
 use crate::flags::config_file::{self, NodeCommand};
 use crate::flags::{FlagValues, NodeFlags, ParsedFlags, TlsFlags};
 use anyhow::{Result, anyhow};
@@ -14,7 +15,7 @@ use isopod_pki::tls::{ClientTrust, ServingCertificate};
 use isopod_pki::{Identity, Leaf, TlsOptions};
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ const NOT_APPLICABLE: [(&str, &str); 6] = [
     ("tls-cert-file", CERTIFICATES),
     ("tls-private-key-file", CERTIFICATES),
 ];
+/// Flags of the kubelet, and their names in a server or agent.
+const RENAMED: [(&str, &str); 2] = [("port", "kubelet-port"), ("hostname-override", "node-name")];
 /// A server has these flags for the API server too, which the file must not affect.
 const TLS: [&str; 2] = ["tls-min-version", "tls-cipher-suites"];
 
@@ -67,22 +70,32 @@ fn kubelet_command() -> Command {
     NodeFlags::augment_args(KubeletOnlyFlags::augment_args(Command::new("kubelet")))
         .args([
             text("config"),
+            text("config-dir"),
+            text("hostname-override"),
+            text("node-ip"),
             text("pod-manifest-path"),
             text("port").value_parser(clap::value_parser!(u16)),
         ])
         .args(NOT_APPLICABLE.map(|(name, _)| text(name)))
 }
 
-/// The file's fields as flags of `isopod kubelet`.
-fn translate(path: &Path) -> Result<upstream::TranslatedArguments> {
-    let line: Vec<OsString> = vec!["kubelet".into(), "--config".into(), path.into()];
-    upstream::translate(&kubelet_command(), line, 1).map_err(|error| {
+/// The file's fields and the `--kubelet-arg`s as flags of `isopod kubelet`.
+fn translate(path: Option<&OsString>, given: &[String]) -> Result<upstream::TranslatedArguments> {
+    let mut line: Vec<OsString> = vec!["kubelet".into()];
+    line.extend(path.into_iter().flat_map(|path| ["--config".into(), path.clone()]));
+    let given = given.iter().map(|argument| component_args::split(argument));
+    line.extend(given.clone().map(|(name, value)| format!("--{name}={value}").into()));
+    let mut translated = upstream::translate(&kubelet_command(), line, 1).map_err(|error| {
         let text = crate::output::format_error(&error);
         match text.strip_prefix("--config") {
             Some(rest) => anyhow!("--{FLAG}{rest}"),
             None => anyhow!(text),
         }
-    })
+    })?;
+    for (name, _) in given {
+        translated.locations.add(name, name, format!("--kubelet-arg {name}"));
+    }
+    Ok(translated)
 }
 
 /// Fails for the settings that the kubelet would refuse, before anything starts.
@@ -100,16 +113,21 @@ fn validate(tuning: &Tuning) -> Result<()> {
 impl KubeletFile {
     /// Reads the file that `flags` name, if any, and adds to them the fields that they have and do not set.
     pub(crate) fn merge<A: NodeCommand>(flags: &mut ParsedFlags<A>) -> Result<Self> {
-        let Some(path) = flags.values.0.get(FLAG).and_then(|paths| paths.last()) else {
+        let path = flags.values.0.get(FLAG).and_then(|paths| paths.last());
+        let given = &flags.args.components().kubelet_arg;
+        if path.is_none() && given.is_empty() {
             return Ok(Self::default());
-        };
-        let upstream::TranslatedArguments { arguments, mut notes, mut locations } =
-            translate(Path::new(path))?;
+        }
+        let upstream::TranslatedArguments { arguments, mut notes, mut locations } = translate(path, given)?;
+        let command = kubelet_command();
         let kubelet_only = KubeletOnlyFlags::augment_args(Command::new("kubelet"));
         let (mut own, mut shared) = (FlagValues::default(), flags.values.clone());
         let fields = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix("--")?.split_once('='));
-        for (name, value) in fields {
-            let flag = if name == "port" { "kubelet-port" } else { name };
+        for (name, value) in fields.filter(|(name, _)| !["config", "config-dir"].contains(name)) {
+            if !command.get_arguments().any(|known| known.get_long() == Some(name)) {
+                return Err(component_args::unknown("kubelet", name));
+            }
+            let flag = RENAMED.iter().find(|(own, _)| *own == name).map_or(name, |(_, flag)| *flag);
             let is_own = kubelet_only.get_arguments().any(|known| known.get_long() == Some(name));
             if let Some((_, reason)) = NOT_APPLICABLE.iter().find(|(known, _)| *known == name) {
                 if !(name.starts_with("rotate-") && value == "true") {
@@ -161,6 +179,7 @@ mod tests {
     use super::*;
     use crate::flags::ServerArgs;
     use crate::flags::tests::parse;
+    use std::path::Path;
 
     /// The merged flags, the rest of the file, and its notes without the file's name.
     fn merge(fields: &str, line: &[&str]) -> Result<(ServerArgs, KubeletFile)> {

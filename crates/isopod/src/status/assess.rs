@@ -2,7 +2,7 @@
 //!
 //! A problem that explains others is reported alone: without quorum, failing health checks are no news.
 
-use super::report::{ProcessRole, Report};
+use super::report::{AddonStatus, ProcessRole, Report};
 use crate::check::FREE_BYTES_MIN;
 use jiff::Timestamp;
 
@@ -56,8 +56,25 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
         .extend(names(early).map(|names| format!("certificates are not valid yet ({names}): set the clock")));
     problems.extend(names(expired).map(|names| format!("certificates have expired ({names}): {remedy}")));
     warnings.extend(names(overdue).map(|names| format!("certificates expire soon ({names}): {remedy}")));
+    addons(&report.addons, &mut warnings);
     report.healthy = problems.is_empty();
     (report.problems, report.warnings) = (problems, warnings);
+}
+
+/// A faulty add-on does not make the server unhealthy.
+fn addons(addons: &AddonStatus, warnings: &mut Vec<String>) {
+    warnings.extend(addons.error.iter().map(|error| format!("addons: {error}")));
+    warnings
+        .extend(addons.failed.iter().take(NAMES_MAX).map(|(file, error)| format!("addons/{file}: {error}")));
+    let more = addons.failed.keys().skip(NAMES_MAX).map(String::as_str);
+    warnings.extend(
+        names(more.collect()).map(|names| format!("more add-ons are faulty ({names}): -o json shows why")),
+    );
+    warnings.extend(names(addons.misplaced.iter().map(String::as_str).collect()).map(|names| {
+        format!(
+            "manifests/ is only for static pods: move other kinds ({names}) to addons/ in the data directory"
+        )
+    }));
 }
 
 /// Why nothing else can be judged.

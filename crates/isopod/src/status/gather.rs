@@ -36,6 +36,7 @@ pub(crate) async fn report(directories: &Directories, patience: Duration) -> Res
         role: if matches!(role, Role::Agent(_)) { ProcessRole::Agent } else { ProcessRole::Server },
         process: local::process(directories),
         disk: local::disk(data_dir),
+        addons: local::addons(data_dir),
         certificates: local::certificates(data_dir, &role),
         ..Report::default()
     };

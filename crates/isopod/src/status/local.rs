@@ -1,9 +1,10 @@
 //! The parts of the status that are read from files, and so are known in any state.
 
-use super::report::{CertificateStatus, DiskStatus, ProcessStatus};
+use super::report::{AddonStatus, CertificateStatus, DiskStatus, ProcessStatus};
 use crate::flags::Directories;
 use crate::process::{self, Process};
 use crate::role::Role;
+use isopod_addons::{FileState, Inventory};
 use isopod_kubelet::certificates::{CLIENT_FILE, SERVING_FILE};
 use jiff::Timestamp;
 use std::path::Path;
@@ -24,6 +25,21 @@ pub(super) fn process(directories: &Directories) -> Option<ProcessStatus> {
         shims: shims.len(),
         shim_memory_bytes: shims.iter().sum(),
     })
+}
+
+pub(super) fn addons(data_dir: &Path) -> AddonStatus {
+    let inventory = Inventory::read(data_dir).unwrap_or_default();
+    let misplaced = isopod_addons::files_with_other_kinds(&data_dir.join("manifests"));
+    let mut status = AddonStatus { error: inventory.error.clone(), misplaced, ..AddonStatus::default() };
+    for (file, state) in inventory.states() {
+        match state {
+            FileState::Applied => status.applied.push(file.to_owned()),
+            FileState::Pending => status.pending.push(file.to_owned()),
+            FileState::Failed(error) => drop(status.failed.insert(file.to_owned(), error.clone())),
+            FileState::Removed => {}
+        }
+    }
+    status
 }
 
 pub(super) fn disk(data_dir: &Path) -> Option<DiskStatus> {

@@ -31,6 +31,21 @@ pub(crate) struct Report {
     /// The first to expire comes first.
     pub(crate) certificates: Vec<CertificateStatus>,
     pub(crate) network: NetworkStatus,
+    pub(crate) addons: AddonStatus,
+}
+
+/// The manifests in a server's add-on directory.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AddonStatus {
+    pub(crate) applied: Vec<String>,
+    pub(crate) pending: Vec<String>,
+    /// The error of each faulty file.
+    pub(crate) failed: BTreeMap<String, String>,
+    /// Why the directory cannot be read.
+    pub(crate) error: Option<String>,
+    /// The files among the static pod manifests that have other kinds of objects.
+    pub(crate) misplaced: Vec<String>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -35,6 +35,11 @@ pub(crate) fn render(report: &Report, verbose: bool) -> String {
         lines.add("certs", &format!("first expiry {} ({})", first.not_after.strftime("%F"), first.name));
     }
     network(&report.network, &mut lines);
+    let applied = report.addons.applied.len();
+    let files = applied + report.addons.pending.len() + report.addons.failed.len();
+    if files > 0 {
+        lines.add("addons", &format!("{applied} of {files} files applied"));
+    }
     if verbose {
         details(report, &mut lines);
     }

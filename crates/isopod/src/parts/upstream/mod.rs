@@ -4,6 +4,7 @@
 //! command line before parsing. Configuration file fields are mapped to flags.
 
 mod file;
+pub(crate) mod k3s;
 mod syntax;
 mod table;
 
@@ -41,8 +42,12 @@ pub(crate) fn translate(
 ) -> Result<TranslatedArguments> {
     let part = command.get_name().to_owned();
     if !PARTS.contains(&part.as_str()) {
+        let mut notes = Vec::new();
+        if k3s::COMMANDS.contains(&part.as_str()) {
+            arguments = k3s::translate(command, arguments, head, &mut notes)?;
+        }
         syntax::spell_booleans(command, &mut arguments);
-        return Ok(TranslatedArguments { arguments, ..TranslatedArguments::default() });
+        return Ok(TranslatedArguments { arguments, notes, ..TranslatedArguments::default() });
     }
     let table = Table::of(&part);
     if part == "etcd" {
@@ -98,6 +103,18 @@ fn own<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|argument| {
         argument.get_long() == Some(name) || argument.get_all_aliases().is_some_and(|all| all.contains(&name))
     })
+}
+
+/// Handles a flag as the standalone `part` does, if that does not declare it either. Returns whether it knows the flag.
+pub(crate) fn check_flag(
+    part: &str,
+    name: &str,
+    value: &str,
+    named: &str,
+    notes: &mut Vec<String>,
+) -> Result<bool> {
+    let flag = Table::of(part).flag(name);
+    flag.map_or(Ok(false), |flag| check_undeclared(&flag, named, value, notes).map(|()| true))
 }
 
 /// Accepts, warns about or rejects a flag or field that isopod does not declare.

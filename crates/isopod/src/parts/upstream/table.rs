@@ -34,9 +34,14 @@ pub(super) struct Table<'a>(BTreeMap<&'a str, Flag<'a>>);
 impl Table<'static> {
     /// Parses a component's section of the table, once at its start.
     pub(super) fn of(part: &str) -> Self {
+        Self::parse(FLAGS, part)
+    }
+
+    /// Parses a section of any table in that format.
+    pub(super) fn parse(text: &'static str, part: &str) -> Self {
         let mut flags = BTreeMap::new();
         let (mut ours, mut group) = (false, (Handling::Same, ""));
-        for line in FLAGS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
             match first {
                 "part" => ours = rest.split(' ').any(|name| name == part),

@@ -1,7 +1,13 @@
 //! Tests with other projects' manifests and programs. `make test` skips them, and `make test-compat` runs them.
 
+mod addons;
 mod gateway_api;
+mod gateway_streams;
 mod helm;
+mod import_kubeadm;
+mod k3s;
+mod kubeadm;
+mod kubelet;
 mod manifests;
 mod prometheus;
 mod sbom;
