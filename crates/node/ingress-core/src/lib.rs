@@ -94,6 +94,8 @@ pub struct ClusterObjects<'a> {
     pub backend_tls_policies: Vec<Item<'a>>,
     /// ReferenceGrants.
     pub grants: Vec<Item<'a>>,
+    /// Whether the Gateway API's CRDs have the experimental fields.
+    pub has_experimental_channel: bool,
     /// The IPs or cloud load balancer host names at which clients reach each shared socket.
     pub addresses: BTreeMap<Socket, Vec<String>>,
 }

@@ -61,6 +61,7 @@ impl Objects {
             http_routes: all("HTTPRoute"),
             grpc_routes: all("GRPCRoute"),
             grants: all("ReferenceGrant"),
+            has_experimental_channel: false,
             tls_routes: all("TLSRoute"),
             tcp_routes: all("TCPRoute"),
             udp_routes: all("UDPRoute"),

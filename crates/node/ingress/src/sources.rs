@@ -38,6 +38,8 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The key of a CA bundle in a ConfigMap or Secret.
 const CA_KEY: &str = "ca.crt";
+/// The annotation of a Gateway API CRD that names its release channel.
+const CHANNEL: &str = "gateway.networking.k8s.io/channel";
 
 /// Where the controller runs, which decides what it may read and write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -240,7 +242,10 @@ impl Sources {
     pub(crate) fn objects(&self) -> Objects {
         // Set before reading the routes, so that any later change triggers a full sync.
         self.watcher.wake.has_routes.store(self.gateway.is_some(), Ordering::Relaxed);
+        let definition = self.definition.store().list().pop();
+        let channel = definition.as_ref().and_then(|crd| crd.metadata.annotations.as_ref()?.get(CHANNEL));
         Objects {
+            has_experimental_channel: channel.is_some_and(|channel| channel == "experimental"),
             classes: self.classes.1.store().list(),
             ingresses: self.ingresses.1.store().list(),
             gateway: self.gateway.as_ref().map(GatewayApi::objects).unwrap_or_default(),
@@ -323,6 +328,7 @@ pub(crate) struct Objects {
     ingresses: Vec<Arc<DynamicObject>>,
     /// By the plural of their kind.
     gateway: BTreeMap<&'static str, Vec<Arc<DynamicObject>>>,
+    has_experimental_channel: bool,
 }
 
 pub(crate) fn item(object: &Arc<DynamicObject>) -> Item<'_> {
@@ -354,6 +360,7 @@ impl Objects {
             udp_routes: all("udproutes"),
             backend_tls_policies: all("backendtlspolicies"),
             grants: all("referencegrants"),
+            has_experimental_channel: self.has_experimental_channel,
             addresses,
         }
     }

@@ -20,9 +20,13 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteBackendURLRewrite HTTPRouteCORS HTTPRouteDestinationPortMatching HTTPRouteHostRewrite \
     HTTPRouteMethodMatching HTTPRouteNamedRouteRule HTTPRouteParentRefPort HTTPRoutePathRedirect HTTPRoutePathRewrite \
     HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror HTTPRouteRequestMultipleMirrors \
-    HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification HTTPRouteRetry \
-    HTTPRouteRetryBackendTimeout HTTPRouteRetryConnectionError HTTPRouteSchemeRedirect ListenerSet ReferenceGrant \
-    TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
+    HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification \
+    HTTPRouteSchemeRedirect ListenerSet ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate \
+    UDPRoute";
+
+/// The features whose fields only the experimental CRDs have.
+const EXPERIMENTAL_FEATURES: &str =
+    "HTTPRouteRetry HTTPRouteRetryBackendTimeout HTTPRouteRetryConnectionError";
 
 /// The features that need addresses of a Gateway's own.
 const DEDICATED_FEATURES: &str = "GatewayHTTPListenerIsolation GatewayHTTPSListenerDetectMisdirectedRequests \
@@ -42,11 +46,14 @@ pub(super) fn service_type(class: &Item<'_>) -> Result<Option<ServiceType>, Cond
     }
 }
 
-pub(super) fn status(class: &Item<'_>, now: Timestamp) -> Option<Status> {
+pub(super) fn status(class: &Item<'_>, is_experimental: bool, now: Timestamp) -> Option<Status> {
     let service_type = service_type(class);
     let mut features: Vec<_> = FEATURES.split(' ').collect();
     if matches!(service_type, Ok(Some(_))) {
         features.extend(DEDICATED_FEATURES.split(' '));
+    }
+    if is_experimental {
+        features.extend(EXPERIMENTAL_FEATURES.split(' '));
     }
     features.sort_unstable();
     let accepted = match service_type {

@@ -40,7 +40,10 @@ pub(crate) fn evaluate(
     now: Timestamp,
 ) -> (Vec<Status>, Vec<DedicatedGateway>) {
     let classes: Vec<_> = world.gateway_classes.iter().filter(|class| is_our_gateway_class(class)).collect();
-    let mut statuses: Vec<_> = classes.iter().filter_map(|class| class::status(class, now)).collect();
+    let mut statuses: Vec<_> = classes
+        .iter()
+        .filter_map(|class| class::status(class, world.has_experimental_channel, now))
+        .collect();
     let gateway = |item: Item<'_>| {
         classes.iter().find(|class| Some(class.name()) == text(item.spec(), "gatewayClassName")).copied()
     };

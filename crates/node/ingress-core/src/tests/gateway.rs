@@ -270,3 +270,14 @@ fn routes_are_served_only_once_the_requested_address_is_there() {
         assert_eq!(is_served, programmed.starts_with("True"), "{address}");
     }
 }
+
+#[test]
+fn retries_are_a_feature_only_with_the_crds_that_have_them() {
+    let objects = gateway_with(json!({}));
+    for has_experimental_channel in [false, true] {
+        let world = ClusterObjects { has_experimental_channel, ..objects.world() };
+        let class = evaluate(&world, &Cluster, Timestamp::UNIX_EPOCH).statuses.remove(0).status;
+        let features = class["supportedFeatures"].as_array().unwrap();
+        assert_eq!(features.contains(&json!({"name": "HTTPRouteRetry"})), has_experimental_channel);
+    }
+}
