@@ -1,0 +1,38 @@
+//! Runs the other projects' programs that stand in for k3s.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::Result;
+use isopod_testkit::run_ok;
+
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
+
+/// A path below the directory in which the tests' dependencies are unpacked.
+pub(super) fn tool(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools").join(path)
+}
+
+/// Runs a script, which must succeed, in a directory.
+pub(super) fn shell(directory: &Path, script: &str) -> Result<String> {
+    run_ok(Command::new("sh").args(["-euc", script]).current_dir(directory))
+}
+
+/// A server, which is killed when this is dropped.
+pub(super) struct Program(Child);
+
+impl Program {
+    pub(super) fn start(command: &mut Command, log: &Path) -> Result<Self> {
+        let log = File::create(log)?;
+        Ok(Self(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?))
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
