@@ -1,6 +1,7 @@
 //! Port, kube-proxy and overlay flags shared by `isopod server` and `isopod agent`.
 
 use super::ProxyFlags;
+use super::ingress::IngressFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_network::wireguard::PORT;
@@ -23,6 +24,8 @@ pub(crate) struct NodeNetworkFlags {
     /// WireGuard endpoint at which nodes behind NAT reach this node [default: the node IP, port 8473]
     #[arg(long, value_name = "IP[:PORT]", help_heading = "Networking")]
     overlay_endpoint: Option<String>,
+    #[command(flatten)]
+    pub(crate) ingress: IngressFlags,
     #[command(flatten)]
     pub(crate) proxy: ProxyFlags,
 }
