@@ -21,7 +21,7 @@ exec postgres -D /data/pg -k /tmp -h '*'
 "#;
 
 /// An image of the server with its tools and a shell; gives its archive.
-pub(super) fn postgres(directory: &Path) -> Result<PathBuf> {
+pub(crate) fn postgres(directory: &Path) -> Result<PathBuf> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     fs::create_dir_all(&cache)?;
     let packages = "postgresql-15 postgresql-client-15 libpq5 libicu72 libxml2 libldap-2.5-0 libsasl2-2 \

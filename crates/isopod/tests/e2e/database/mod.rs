@@ -1,7 +1,7 @@
 //! PostgreSQL on PersistentVolumeClaims: every committed row survives failures of pods, server and node.
 
 mod backup;
-mod image;
+pub(crate) mod image;
 mod rows;
 
 use crate::{binary, copy_binary, sandbox};
