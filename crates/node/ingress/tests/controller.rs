@@ -297,7 +297,7 @@ async fn access_annotations_are_enforced_or_deny() {
     let api = FakeApi::default();
     api.put(SERVICES, object("web", json!({"ports": [{"port": 80}]})));
     api.put(SLICES, slice(server("one").await, true));
-    api.put(INGRESSES, annotated(&[("auth-url", "http://login.d.svc/"), ("proxy-body-size", "1m")]));
+    api.put(INGRESSES, annotated(&[("enable-modsecurity", "true"), ("load-balance", "ewma")]));
     let shutdown = CancellationToken::new();
     let config = config(vec![[127, 0, 0, 1].into()], None);
     let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
@@ -311,7 +311,7 @@ async fn access_annotations_are_enforced_or_deny() {
         assert_eq!(status(way).await, "403", "{way:?}");
     }
     has_event(r#"Some("Warning") Some("AccessDenied")"#).await;
-    has_event("ignored: nginx.ingress.kubernetes.io/proxy-body-size").await;
+    has_event("ignored: nginx.ingress.kubernetes.io/load-balance").await;
 
     api.put(
         INGRESSES,

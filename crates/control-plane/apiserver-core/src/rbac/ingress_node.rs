@@ -65,9 +65,8 @@ impl RequestedObject<'_> {
             items(&spec["listeners"]).iter().flat_map(|it| items(&it["tls"]["certificateRefs"]));
         let per_port = items(&frontend["perPort"]).iter().map(|port| &port["tls"]);
         let validated = per_port.chain([&frontend["default"], spec]);
-        let authorities = validated.flat_map(|it| items(&it["validation"]["caCertificateRefs"]));
-        let mut references =
-            certificates.chain(authorities).chain([&spec["tls"]["backend"]["clientCertificateRef"]]);
+        let cas = validated.flat_map(|it| items(&it["validation"]["caCertificateRefs"]));
+        let mut references = certificates.chain(cas).chain([&spec["tls"]["backend"]["clientCertificateRef"]]);
         references.any(|reference| {
             reference["name"] == self.name
                 && reference["group"].as_str().unwrap_or_default().is_empty()

@@ -41,6 +41,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "addedAffinity hardPodAffinityWeight ignoredResourceGroups minCandidateNodesAbsolute \
          minCandidateNodesPercentage requestedToCapacityRatio scoringStrategy shape",
     ),
+    ("Gateway API references", "caCertificateRefs clientCertificateRef perPort spec.from spec.to"),
     ("CNI", "cniVersion cniVersions disableCheck disableGC interface msg plugins sandbox supportedVersions"),
     (
         "OCI, CDI",
