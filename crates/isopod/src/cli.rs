@@ -56,6 +56,8 @@ pub(crate) enum Command {
     User(crate::cluster::user_command::UserArgs),
     /// Save, list, restore and schedule cluster snapshots
     Snapshot(crate::snapshot::command::SnapshotArgs),
+    /// Take over the k3s or kubeadm cluster on this machine
+    Import(crate::import::ImportArgs),
     /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails
     Upgrade(crate::upgrade::UpgradeArgs),
     /// Run etcd as a standalone component
@@ -72,6 +74,8 @@ pub(crate) enum Command {
     Kubelet(Box<ParsedFlags<crate::parts::kubelet::Flags>>),
     /// Run kube-proxy as a standalone component
     KubeProxy(ParsedFlags<crate::parts::proxy::Flags>),
+    /// Run the container runtime as a standalone CRI service, for any kubelet
+    Runtime(crate::parts::runtime::Flags),
     /// Print a shell completion script for bash, zsh or fish
     Completion(crate::manual::CompletionArgs),
     /// Print the release, the commit and the Kubernetes version

@@ -12,6 +12,8 @@ use crate::error::Error;
 use crate::objects::Objects;
 
 pub(crate) const SYSTEM: &str = "kube-system";
+/// The API group of Deployments and DaemonSets.
+pub(crate) const APPS: &str = "apps";
 /// The built-in provisioner of local volumes.
 pub(crate) const LOCAL_PROVISIONER: &str = "isopod.io/local";
 const DNS: &str = "kube-dns";
@@ -39,7 +41,7 @@ pub(crate) fn replace_dns(objects: &mut Objects, notes: &mut Vec<String>) -> Res
     let Some(mut service) = objects.get("", "Service", SYSTEM, DNS) else { return Ok(None) };
     let address = service.str_at(&["spec", "clusterIP"]).parse().ok();
     // Another DNS server keeps its Service, which the built-in one then leaves alone.
-    if !objects.remove("apps", "Deployment", SYSTEM, "coredns", REASON) {
+    if !objects.remove(APPS, "Deployment", SYSTEM, "coredns", REASON) {
         return Ok(address);
     }
     service.remove(&["spec", "selector"]);

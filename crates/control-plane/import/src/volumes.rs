@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use isopod_api::{Object, json};
 
-use crate::addons::LOCAL_PROVISIONER;
+use crate::addons::{APPS, LOCAL_PROVISIONER};
 use crate::error::Error;
 use crate::objects::Objects;
 use crate::root::Root;
@@ -111,9 +111,9 @@ fn replace_provisioner(objects: &mut Objects) -> Result<(), Error> {
         class.set(&["volumeBindingMode"], "WaitForFirstConsumer");
         objects.put(class, REASON)?;
     }
-    for deployment in objects.list("apps", "Deployment") {
+    for deployment in objects.list(APPS, "Deployment") {
         if !classes.is_empty() && deployment.name() == "local-path-provisioner" {
-            objects.remove("apps", "Deployment", deployment.namespace(), deployment.name(), REASON);
+            objects.remove(APPS, "Deployment", deployment.namespace(), deployment.name(), REASON);
         }
     }
     Ok(())

@@ -140,11 +140,11 @@ mod tests {
         Contents { revision: 9, entries: vec![entry("b", 600), entry("a", 0)] }.write(100, &config).unwrap();
         let engine = crate::open(config).unwrap();
         let all = RangeRequest { range_end: "c".into(), ..RangeRequest::key("a") };
-        let found = engine.range(all.clone()).await.unwrap();
+        let found = engine.range(&all).await.unwrap();
         let kvs: Vec<_> =
             found.kvs.iter().map(|kv| (kv.create_revision, kv.mod_revision, kv.lease)).collect();
         assert_eq!((kvs, found.header.unwrap().revision), (vec![(3, 7, 0), (3, 7, 600)], 109));
-        let past = engine.range(RangeRequest { revision: 9, ..all }).await;
+        let past = engine.range(&RangeRequest { revision: 9, ..all }).await;
         assert_eq!(past.unwrap_err(), isopod_kv::Error::Compacted);
     }
 }

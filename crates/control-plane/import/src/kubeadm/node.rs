@@ -6,7 +6,7 @@ use isopod_api::{Object, yaml};
 use serde::Deserialize;
 
 use super::manifest::Flags;
-use crate::addons::SYSTEM;
+use crate::addons::{APPS, SYSTEM};
 use crate::cluster::{Cluster, DataFile};
 use crate::error::Error;
 use crate::root::{Root, list_files, read_optional, read_text};
@@ -132,7 +132,7 @@ fn cni_plugin(directory: &Path) -> Result<Option<String>, Error> {
 /// Replaces kube-proxy and a simple pod network by the built-in ones. Any other CNI plugin stays in charge.
 pub(super) fn replace_network(cluster: &mut Cluster) -> Result<(), Error> {
     let Cluster { objects, settings, not_carried_over: notes, root, .. } = cluster;
-    let has_proxy = objects.remove("apps", "DaemonSet", SYSTEM, "kube-proxy", "kube-proxy is built in.");
+    let has_proxy = objects.remove(APPS, "DaemonSet", SYSTEM, "kube-proxy", "kube-proxy is built in.");
     let directory = root.join(CNI_DIRECTORY);
     match cni_plugin(&directory)?.filter(|plugin| !SIMPLE_PLUGINS.contains(&plugin.as_str())) {
         Some(plugin) => {
@@ -146,10 +146,10 @@ pub(super) fn replace_network(cluster: &mut Cluster) -> Result<(), Error> {
         }
         None => {
             for set in
-                objects.list("apps", "DaemonSet").iter().filter(|set| SIMPLE_NETWORKS.contains(&set.name()))
+                objects.list(APPS, "DaemonSet").iter().filter(|set| SIMPLE_NETWORKS.contains(&set.name()))
             {
                 let reason = "The built-in pod network replaces the network add-on.";
-                objects.remove("apps", "DaemonSet", set.namespace(), set.name(), reason);
+                objects.remove(APPS, "DaemonSet", set.namespace(), set.name(), reason);
             }
             if !objects.list("networking.k8s.io", "NetworkPolicy").is_empty() {
                 notes.push(

@@ -33,7 +33,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "kubeconfig and component configuration",
-        "certificateAuthority cluster clusters context contexts ignoredResources imagePolicy numaNode password \
+        "certificateAuthority cluster clusterDNS clusterDomain clusters context contexts ignoredResources imagePolicy \
+         numaNode password \
          shutdownGracePeriodSeconds tokenFile tracing users",
     ),
     (
