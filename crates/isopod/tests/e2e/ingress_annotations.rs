@@ -157,5 +157,12 @@ fn other_backends(site: &Site) -> Result<()> {
     site.ingress("through", "through.test / kubernetes:443", &[("ssl-passthrough", "true")])?;
     // The proxy's certificate does not have this name.
     site.expect("dns:kubernetes.default.svc", &["-w", "%{certs}", "https://through.test/version"])?;
+
+    let denied = site.outside.address.to_string();
+    let annotations = [("ssl-passthrough", "true"), ("denylist-source-range", denied.as_str())];
+    site.ingress("through", "through.test / kubernetes:443", &annotations)?;
+    site.expect("address is not allowed", &["http://through.test/version"])?;
+    let response = site.get(&["https://through.test/version"]);
+    ensure!(response.is_err(), "a denied client's connection is passed through: {response:?}");
     Ok(())
 }
