@@ -1,7 +1,9 @@
-//! `isopod etcd`.
+//! `isopod etcd`. As upstream, it uses renewed certificates without a restart, which `kubeadm upgrade` relies on.
 
+use super::certificate_reload::CertificateFiles;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use isopod_apiserver::trust::ShownCertificate;
 use isopod_client::clock::{Clock, SystemClock};
 use isopod_pki::tls::{Clients, ServingCertificate};
 use std::ffi::OsString;
@@ -181,7 +183,10 @@ fn tls(flags: &Flags) -> Result<Option<Arc<rustls::ServerConfig>>> {
         (None, true) => bail!("--client-cert-auth needs --trusted-ca-file"),
         _ => Clients::Anonymous,
     };
-    Ok(Some(isopod_pki::tls::server_config(ServingCertificate::new(&leaf)?, &clients, &["h2", "http/1.1"])?))
+    let serving = ServingCertificate::new(&leaf)?;
+    CertificateFiles::of_flags(["cert-file", "key-file"], (cert.clone(), key.clone()))
+        .follow(serving.clone());
+    Ok(Some(isopod_pki::tls::server_config(serving, &clients, &["h2", "http/1.1"])?))
 }
 
 /// Peer TLS.
@@ -200,9 +205,16 @@ fn peer_tls(flags: &Flags) -> Result<Option<isopod_etcd::PeerTls>> {
     };
     let ca_pem = super::read("peer-trusted-ca-file", ca)?;
     let leaf = super::leaf("peer-cert-file", cert, "peer-key-file", key)?;
-    let client = isopod_pki::tls::client_config(&ca_pem, Some(&leaf), &["h2"])?;
+    let (serving, shown) = (ServingCertificate::new(&leaf)?, ShownCertificate::new(&leaf)?);
+    let mut client = isopod_pki::tls::client_config(&ca_pem, None, &["h2"])?;
+    Arc::make_mut(&mut client).client_auth_cert_resolver = shown.clone();
     let clients = if flags.peer_client_cert_auth { Clients::Required { ca_pem } } else { Clients::Anonymous };
-    let server = isopod_pki::tls::server_config(ServingCertificate::new(&leaf)?, &clients, &["h2"])?;
+    let server = isopod_pki::tls::server_config(serving.clone(), &clients, &["h2"])?;
+    let files = CertificateFiles::of_flags(["peer-cert-file", "peer-key-file"], (cert.clone(), key.clone()));
+    files.follow_with(move |leaf| {
+        serving.replace(leaf)?;
+        Ok(shown.replace(leaf)?)
+    });
     Ok(Some(isopod_etcd::PeerTls { server, client }))
 }
 
