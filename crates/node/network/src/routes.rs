@@ -2,13 +2,14 @@
 //! [WireGuard](crate::wireguard) or [VXLAN](crate::overlay), as decided by [`ways`].
 //!
 //! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
-//! protocol number and a gateway are ever removed.
+//! protocol number and a gateway are ever removed. On a node without the built-in pod network, such as one with
+//! isopod's kube-proxy and a network add-on, a pod CIDR that has another program's route is left to that program.
 
 use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
 use crate::wireguard::{self, Key, Wireguard};
-use crate::{Error, links, overlay};
+use crate::{BRIDGE, Error, links, overlay};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
@@ -210,9 +211,15 @@ impl RouteSyncer {
         let here = links::own_addresses(&handle).await?;
         let own = self.config.node_name.clone();
         // The overlay ends on this node only if it runs the built-in pod network.
-        let own_node =
-            nodes.get(&own).filter(|node| node.ranges.iter().any(|range| here.contains(&gateway(*range))));
-        let peers = self.others(nodes, nodes.get(&own).map_or(&[][..], |node| &node.ranges));
+        let is_built_in = links::find(&handle, BRIDGE).await?.is_some();
+        let has_gateway = |node: &&Peer| node.ranges.iter().any(|range| here.contains(&gateway(*range)));
+        let own_node = nodes.get(&own).filter(|node| is_built_in && has_gateway(node));
+        let mut peers = self.others(nodes, nodes.get(&own).map_or(&[][..], |node| &node.ranges));
+        if !is_built_in {
+            for peer in &mut peers {
+                peer.ranges.retain(|range| !known.iter().any(|route| route.to == *range));
+            }
+        }
         let open = self.open().await?;
         let ways = ways::find(own_node, &peers, &HostState { routes: &known, links: &links, open: &open });
         for range in &ways.none {

@@ -45,6 +45,10 @@ fn nodes_come_move_and_go() {
             put_node(&api, "far", "10.42.9.0/24", "198.51.100.9");
             // On the link, but claims a CIDR outside the cluster's.
             put_node(&api, "greedy", "198.51.0.0/16", "192.0.2.5");
+            // A network add-on routes this one, and has the first address of this node's CIDR.
+            put_node(&api, "flannel", "10.42.8.0/24", "192.0.2.8");
+            run("ip route add 10.42.8.0/24 via 192.0.2.9");
+            run("ip address add 10.42.0.1/32 dev eth0");
             let shutdown = CancellationToken::new();
             let cluster = vec!["10.42.0.0/16".parse().unwrap()];
             let config = routes::Config { node_name: "me".into(), cluster_cidrs: cluster, wireguard: None };
@@ -59,6 +63,7 @@ fn nodes_come_move_and_go() {
             .await;
             api.delete("api/v1/nodes", "", "three");
             routes_become(&["10.42.1.0/24 via 192.0.2.3 dev eth0 proto 118"]).await;
+            assert_eq!(run("ip route show 10.42.8.0/24").trim(), "10.42.8.0/24 via 192.0.2.9 dev eth0");
             shutdown.cancel();
             task.await.unwrap().unwrap();
         });
