@@ -94,7 +94,8 @@ install_files() {
 
     install -D -m 755 "$1" "$2/usr/bin/isopod"
     install -D -m 644 -t "$2/usr/lib/systemd/system" "$top/packaging/isopod.service" \
-        "$top/packaging/isopod-agent.service" "$top/packaging/isopod-clusters.service"
+        "$top/packaging/isopod-agent.service" "$top/packaging/isopod-clusters.service" \
+        "$top/packaging/isopod-runtime.service"
     install -D -m 644 -t "$2/usr/lib/systemd/user" "$top/packaging/isopod-clusters.service"
     # Both files may contain secrets.
     install -D -m 600 "$top/packaging/isopod.yaml" "$2/etc/isopod.yaml"

@@ -45,6 +45,7 @@ if [ "$1" = 0 ]; then set -- remove; else set -- upgrade; fi
 /usr/lib/systemd/system/isopod.service
 /usr/lib/systemd/system/isopod-agent.service
 /usr/lib/systemd/system/isopod-clusters.service
+/usr/lib/systemd/system/isopod-runtime.service
 /usr/lib/systemd/user/isopod-clusters.service
 /usr/share/bash-completion/completions/isopod
 /usr/share/fish/vendor_completions.d/isopod.fish

@@ -2,13 +2,16 @@
 
 pub(crate) mod command;
 mod dns;
+mod ingress;
 mod other_runtime;
 mod pod_network;
 mod replaced;
+pub(crate) mod runtime;
 pub(crate) mod saved_flags;
 mod tunnels;
 
 pub(crate) use crate::flags::CRI_SOCKET;
+pub(crate) use ingress::Ingress;
 pub(crate) use other_runtime::{recorded as external_runtime, start_on};
 pub(crate) use pod_network::NodeNetwork;
 
@@ -21,26 +24,22 @@ use crate::parts::kubelet_tuning::Tuning;
 use anyhow::{Context, Result};
 use dns::{ClusterDns, Role};
 use ipnet::IpNet;
-use isopod_client::{Clock, EventRecorder, Informers, SystemClock};
+use isopod_client::{EventRecorder, Informers, SystemClock};
 use isopod_kubelet::SystemLogs;
 use isopod_kubelet::thresholds::{Signal, Value};
 use isopod_netpolicy::Policies;
 use isopod_network::{routes, wireguard};
-use isopod_runtime::Runtime;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node as NodeObject;
 use pod_network::NETWORK;
+use runtime::RUNTIME_STATE;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Volatile state of the runtime, below the run directory.
-const RUNTIME_STATE: &str = "runtime";
 /// Delay between attempts to set the control-plane label.
 const LABEL_RETRY: std::time::Duration = std::time::Duration::from_secs(10);
 /// Free disk, in percent, below which pods are evicted. Upstream's 10 and 15 are tens of gigabytes on a large disk, and
@@ -166,7 +165,20 @@ pub(crate) async fn start_node(
     shutdown: &CancellationToken,
 ) -> Result<NodeNetwork> {
     // Errors in it are reported before anything starts.
-    let mut config = kubelet_config(&node)?;
+    let config = kubelet_config(&node)?;
+    start_node_with(node, config, dns, client, informers, parts, shutdown).await
+}
+
+/// As [`start_node`], with a [`kubelet_config`] that the caller has adjusted.
+pub(crate) async fn start_node_with(
+    node: Node,
+    mut config: isopod_kubelet::Config,
+    dns: Option<isopod_proxy::LocalDns>,
+    client: kube::Client,
+    informers: Informers,
+    parts: &mut JoinSet<Result<()>>,
+    shutdown: &CancellationToken,
+) -> Result<NodeNetwork> {
     let dns_service_ip = dns.as_ref().map(|dns| dns.service_ip);
     config.node_dns = dns.map(|dns| dns.listening);
     let network = NodeNetwork::start(&node, client.clone()).await?;
@@ -181,31 +193,18 @@ pub(crate) async fn start_node(
         let endpoints =
             node.flags.runtime.external(&node.run_dir).context("the node has no container runtime")?;
         start_on(&node, config, endpoints, client.clone(), parts, shutdown)?;
-        policies.use_reported_ips();
-        run_policies(policies, &node, client, informers, parts, shutdown);
+        enforce_policies_by_status(&node, client, informers, parts, shutdown);
         return Ok(network);
     };
-    // For clients of the socket; the kubelet's streams stay in this process.
-    let streams =
-        TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("failed to listen on loopback")?;
-    let runtime = Runtime::open(isopod_runtime::Config {
-        root: node.data_dir.join(RUNTIME),
-        shared_images: node.flags.images.shared_stores()?,
-        snapshotter: node.flags.runtime.snapshotter(),
-        state: node.run_dir.join(RUNTIME_STATE),
+    let (runtime, streams) = runtime::open(runtime::Options {
+        data_dir: &node.data_dir,
+        run_dir: &node.run_dir,
         network: if is_enforced { policies.guard(pod_network) } else { pod_network },
-        host_netns_dir: true,
-        shim_exe: std::env::current_exe().context("failed to find the isopod binary")?,
-        shim_args: vec!["shim".into()],
-        handlers: isopod_runtime::Handlers::default(),
-        registries: node.flags.images.registries(),
-        streaming_url: streams
-            .local_addr()
-            .map(|at| format!("http://{at}"))
-            .context("failed to get the streaming server's port")?,
+        snapshotter: node.flags.runtime.snapshotter(),
+        registries: node.flags.images.registries.load(),
+        shared_images: node.flags.images.shared_stores()?,
     })
-    .await
-    .context("failed to start the container runtime")?;
+    .await?;
     other_runtime::serve(&runtime, streams, node.run_dir.join(CRI_SOCKET), parts, shutdown);
     network.release_stale_addresses(&runtime).await?;
     policies.take_over(network.sandboxes(&node.data_dir)?);
@@ -239,6 +238,19 @@ pub(crate) async fn start_node(
     let stop = shutdown.clone();
     parts.spawn(async move { isopod_kubelet::run(config, dependencies, stop).await.context("kubelet") });
     Ok(network)
+}
+
+/// Enforces NetworkPolicies for the pods of a runtime in another process, once their IP addresses are in their status.
+pub(crate) fn enforce_policies_by_status(
+    node: &Node,
+    client: kube::Client,
+    informers: Informers,
+    parts: &mut JoinSet<Result<()>>,
+    shutdown: &CancellationToken,
+) {
+    let policies = Policies::default();
+    policies.use_reported_ips();
+    run_policies(policies, node, client, informers, parts, shutdown);
 }
 
 /// Enforces NetworkPolicies, including for pods left running by an earlier process.
@@ -297,7 +309,7 @@ pub(crate) async fn start(
     plane: &mut ControlPlane,
     shutdown: &CancellationToken,
 ) -> Result<()> {
-    let begun = SystemClock.now();
+    let ingress = Ingress::of_server(config)?;
     let node = Node {
         name: config.node_name.clone(),
         addresses: config.node_ips.clone(),
@@ -340,7 +352,7 @@ pub(crate) async fn start(
         run_routes(client.clone(), node, ranges, Some(wireguard), &mut plane.parts, shutdown);
     }
     run_proxy(config, dns.local(), client, plane.informers.clone(), &mut plane.parts, shutdown)?;
-    run_ingress(config, network.clone(), plane, begun, shutdown);
+    ingress.run_on_server(config.flags.ingress, network.clone(), plane, shutdown);
     // DNS writes its Service under its own identity.
     let informers = Informers::new(plane.client("system:kube-dns"), shutdown.clone());
     dns.run(Role::Server(plane.informers.clone()), network, informers, &mut plane.parts, shutdown);
@@ -393,44 +405,6 @@ fn run_proxy(
     };
     replaced::run_proxy(&config.flags.components, proxy, client, informers, parts, shutdown);
     Ok(())
-}
-
-/// Serves Ingresses and Gateways on the pod network's gateway address or, with `--ingress=false`, removes the
-/// IngressClass. With CNI plugins it listens on the node's addresses and distinguishes in-cluster clients from external
-/// ones.
-fn run_ingress(
-    config: &Config,
-    network: NodeNetwork,
-    plane: &mut ControlPlane,
-    start: Timestamp,
-    shutdown: &CancellationToken,
-) {
-    let (node_name, on, stop) = (config.node_name.clone(), config.flags.ingress, shutdown.clone());
-    let node_ips = config.node_ips.clone();
-    let client = plane.client("isopod:ingress");
-    let neighbours = network.built_in().is_none().then(|| {
-        let ranges = node_ips.iter().copied().map(IpNet::from).chain(config.cluster_cidrs.iter().copied());
-        isopod_ingress::Neighbours::new(ranges.collect(), plane.informers.get())
-    });
-    plane.parts.spawn(async move {
-        if !on {
-            if let Err(error) = isopod_ingress::remove(client, node_name).await {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "failed to delete the IngressClass isopod"
-                );
-            }
-            stop.cancelled().await;
-            return Ok(());
-        }
-        let listen = tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            gateways = network.serving_addresses(&node_ips) => gateways,
-        };
-        let ingress = isopod_ingress::Config { node_name, start, listen, neighbours };
-        isopod_ingress::run(ingress, client, stop).await;
-        Ok(())
-    });
 }
 
 /// Why this node's pod network runs without nftables; `None` if it uses nftables.

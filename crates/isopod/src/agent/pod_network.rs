@@ -2,6 +2,7 @@
 
 use super::Node;
 use anyhow::{Context, Result};
+use ipnet::IpNet;
 use isopod_client::{EventRecorder, Informers};
 use isopod_cri::{PodNetwork, RuntimeService};
 use isopod_netpolicy::Sandbox;
@@ -36,27 +37,42 @@ impl NodeNetwork {
             return Ok(Self::External);
         }
         if let Some(directory) = &node.flags.cni_conf_dir {
-            let config = cni::Config {
-                configuration: directory.clone(),
-                plugins: node.flags.cni_bin_dir.clone(),
-                state_dir: node.data_dir.join(PLUGINS),
-            };
-            return Ok(Self::Plugins(Cni::open(config).context("failed to set up CNI plugins")?));
+            return Self::plugins(&node.data_dir, directory, &node.flags.cni_bin_dir);
         }
+        let recorder =
+            EventRecorder::new(client, "pod-network", &node.name).of(isopod_metrics::Target::Kubelet);
+        Self::bridge(&node.data_dir, &node.cluster_cidrs, &node.service_cidrs, Some(recorder)).await
+    }
+
+    /// Opens the network that the CNI configuration in `conf_dir` defines.
+    pub(crate) fn plugins(data_dir: &Path, conf_dir: &Path, bin_dirs: &[PathBuf]) -> Result<Self> {
+        let config = cni::Config {
+            configuration: conf_dir.to_owned(),
+            plugins: bin_dirs.to_vec(),
+            state_dir: data_dir.join(PLUGINS),
+        };
+        Ok(Self::Plugins(Cni::open(config).context("failed to set up CNI plugins")?))
+    }
+
+    /// Starts the built-in network.
+    pub(crate) async fn bridge(
+        data_dir: &Path,
+        cluster_cidrs: &[IpNet],
+        service_cidrs: &[IpNet],
+        recorder: Option<EventRecorder>,
+    ) -> Result<Self> {
         let network = Network::start(isopod_network::Config {
-            state_dir: node.data_dir.join(NETWORK),
-            cluster_cidrs: node.cluster_cidrs.clone(),
-            service_cidrs: node.service_cidrs.clone(),
+            state_dir: data_dir.join(NETWORK),
+            cluster_cidrs: cluster_cidrs.to_vec(),
+            service_cidrs: service_cidrs.to_vec(),
             mtu: None,
-            recorder: Some(
-                EventRecorder::new(client, "pod-network", &node.name).of(isopod_metrics::Target::Kubelet),
-            ),
+            recorder,
         });
         Ok(Self::BuiltIn(network.await.context("failed to set up the pod network")?))
     }
 
     /// The network as the built-in runtime's `PodNetwork`; `None` with an external runtime.
-    pub(super) fn shared(&self) -> Option<Arc<dyn PodNetwork>> {
+    pub(crate) fn shared(&self) -> Option<Arc<dyn PodNetwork>> {
         match self {
             Self::BuiltIn(network) => Some(network.clone()),
             Self::Plugins(plugins) => Some(plugins.clone()),
@@ -77,7 +93,7 @@ impl NodeNetwork {
     }
 
     /// Keeps the built-in network's rules, in its own tables and in the host firewall, until `shutdown`.
-    pub(super) fn keep_rules(&self, manage_firewall: bool, data_dir: &Path, shutdown: &CancellationToken) {
+    pub(crate) fn keep_rules(&self, manage_firewall: bool, data_dir: &Path, shutdown: &CancellationToken) {
         let (network, state_dir) = (self.built_in().cloned(), data_dir.join(NETWORK));
         if let Some(network) = network.clone() {
             let stop = shutdown.clone();
@@ -95,7 +111,7 @@ impl NodeNetwork {
     }
 
     /// Releases the IP addresses of sandboxes that no longer exist.
-    pub(super) async fn release_stale_addresses(&self, runtime: &Runtime) -> Result<()> {
+    pub(crate) async fn release_stale_addresses(&self, runtime: &Runtime) -> Result<()> {
         let request = isopod_cri::v1::ListPodSandboxRequest::default();
         let sandboxes =
             runtime.list_pod_sandbox(request).await.context("failed to list pod sandboxes")?.items;
@@ -138,7 +154,7 @@ impl NodeNetwork {
     /// Applies the node's pod CIDRs. CNI plugins do their own IPAM.
     pub(super) async fn take_ranges(&self, ranges: &[String]) {
         let Self::BuiltIn(network) = self else { return };
-        let parsed: Result<Vec<ipnet::IpNet>, _> = ranges.iter().map(|r| r.parse()).collect();
+        let parsed: Result<Vec<IpNet>, _> = ranges.iter().map(|r| r.parse()).collect();
         match parsed {
             Err(error) => warn!(?ranges, %error, "failed to parse the node's pod CIDR"),
             Ok(parsed) => {

@@ -1,4 +1,4 @@
-//! Image and registry flags shared by servers, agents and the standalone kubelet.
+//! Image and registry flags shared by servers, agents, the standalone kubelet and the runtime.
 
 use crate::flag_file;
 use anyhow::{Context, Result, ensure};
@@ -11,9 +11,9 @@ use std::sync::Arc;
 /// The default of `--private-registry`. Unlike a file that the flag names, it need not exist.
 const FILE: &str = "/etc/isopod/registries.yaml";
 
-/// Registry and image credential settings.
+/// The registry settings of the built-in runtime.
 #[derive(Args, Debug, Clone)]
-pub(crate) struct ImageFlags {
+pub(crate) struct RegistryFlags {
     /// Registry mirrors, certificates and credentials, in the format of k3s' registries.yaml [default:
     /// /etc/isopod/registries.yaml, if it exists]
     #[arg(long, value_name = "FILE", help_heading = "Images and registries")]
@@ -26,6 +26,26 @@ pub(crate) struct ImageFlags {
         help_heading = "Images and registries"
     )]
     registry_config_path: PathBuf,
+}
+
+impl RegistryFlags {
+    /// The runtime's registry configuration, with the proxies from the environment.
+    pub(crate) fn load(&self) -> Registries {
+        let files = RegistryFiles {
+            file: self.private_registry.clone().unwrap_or_else(|| FILE.into()),
+            is_file_given: self.private_registry.is_some(),
+            directory: self.registry_config_path.clone(),
+        };
+        let proxies = Proxies::read(|name| std::env::var(name).ok());
+        Registries { endpoints: Arc::new(move |image| files.endpoints(image)), proxies }
+    }
+}
+
+/// Registry and image credential settings.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ImageFlags {
+    #[command(flatten)]
+    pub(crate) registries: RegistryFlags,
     /// When a pod's pull credentials are verified for an image that is already on the node: NeverVerify,
     /// NeverVerifyPreloadedImages, NeverVerifyAllowlistedImages or AlwaysVerify
     #[arg(
@@ -54,17 +74,6 @@ pub(crate) struct ImageFlags {
 }
 
 impl ImageFlags {
-    /// The runtime's registry configuration, with the proxies from the environment.
-    pub(crate) fn registries(&self) -> Registries {
-        let files = RegistryFiles {
-            file: self.private_registry.clone().unwrap_or_else(|| FILE.into()),
-            is_file_given: self.private_registry.is_some(),
-            directory: self.registry_config_path.clone(),
-        };
-        let proxies = Proxies::read(|name| std::env::var(name).ok());
-        Registries { endpoints: Arc::new(move |image| files.endpoints(image)), proxies }
-    }
-
     /// The stores that replace the one in the data directory.
     pub(crate) fn shared_stores(&self) -> Result<Option<SharedStores>> {
         let (shared, saved) = (self.shared_image_store.clone(), self.saved_image_store.clone());

@@ -1,32 +1,36 @@
 //! `isopod kubelet`: the kubelet with the built-in runtime and pod network, or on another runtime.
+//!
+//! Without a kubeconfig it runs in standalone mode, as upstream: it has static pods and no HTTPS server, whose requests
+//! only an API server could authorize.
 
 use super::kubelet_reload::TlsFiles;
+use super::kubelet_root::Root;
 use super::kubelet_tuning::Tuning;
-use crate::agent::start_on;
+use crate::agent::{self, Node};
 use crate::flags::{ComponentFlags, WorkerFlags};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
-use isopod_client::{Clock, SystemClock};
-use isopod_kubelet::certificates;
+use isopod_client::Informers;
+use isopod_kubelet::certificates::{self, Kubeconfigs};
+use isopod_kubelet::{Standalone, Tls};
+use isopod_pki::Leaf;
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
-
-/// Lifetime of the kubelet's self-signed certificate.
-const OWN_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+use tokio_util::sync::CancellationToken;
 
 /// Upstream's flags that are supported, and `--run-dir` and `--cluster-cidr` for the built-in runtime and network.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Flags {
-    /// Kubeconfig for connecting to the API server
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: PathBuf,
-    /// Kubeconfig for TLS bootstrapping, usually with a bootstrap token; if --kubeconfig does not exist, the kubelet
-    /// requests a client certificate and writes that file
-    #[arg(long, value_name = "FILE")]
+    /// Kubeconfig for connecting to the API server [default: standalone mode, which runs only static pods]
+    #[arg(long, requires = "client_ca_file", value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig for TLS bootstrapping, usually with a bootstrap token; if --kubeconfig is missing or has expired, the
+    /// kubelet requests a client certificate and writes that file
+    #[arg(long, requires = "kubeconfig", value_name = "FILE")]
     bootstrap_kubeconfig: Option<PathBuf>,
     /// KubeletConfiguration file; command-line flags take precedence
     #[arg(long, value_name = "FILE")]
@@ -40,9 +44,9 @@ pub(crate) struct Flags {
     /// IP addresses of this node [default: the address of the default route, else the first non-loopback address]
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Node")]
     node_ip: Vec<IpAddr>,
-    /// Directory for persistent state
-    #[arg(long, default_value = crate::flags::DATA_DIR, value_name = "DIR")]
-    root_dir: PathBuf,
+    /// Directory for persistent state [default: /var/lib/isopod, and /var/lib/kubelet on an external runtime]
+    #[arg(long, value_name = "DIR")]
+    root_dir: Option<PathBuf>,
     /// Directory for runtime state that need not survive a reboot
     #[arg(long, default_value = crate::flags::RUN_DIR, value_name = "DIR")]
     run_dir: PathBuf,
@@ -62,7 +66,7 @@ pub(crate) struct Flags {
     tls_private_key_file: Option<PathBuf>,
     /// CA bundle that verifies client certificates; reloaded when it changes
     #[arg(long, value_name = "FILE", help_heading = "Serving and certificates")]
-    client_ca_file: PathBuf,
+    client_ca_file: Option<PathBuf>,
     /// IP addresses of the cluster DNS service [default: the node's resolver]
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Networking")]
     cluster_dns: Vec<IpAddr>,
@@ -82,8 +86,7 @@ pub(crate) struct Flags {
     #[arg(long, value_delimiter = ',', default_value = "10.43.0.0/16")]
     #[arg(value_name = "CIDR", help_heading = "Networking")]
     service_cluster_ip_range: Vec<ipnet::IpNet>,
-    /// Renew the client certificate with a CertificateSigningRequest before it expires; renewed certificates are stored
-    /// in <root-dir>/kubelet
+    /// Renew the client certificate with a CertificateSigningRequest before it expires
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(action = clap::ArgAction::Set)]
     #[arg(value_name = "BOOL", help_heading = "Serving and certificates")]
@@ -98,97 +101,140 @@ pub(crate) struct Flags {
     tuning: Tuning,
 }
 
-/// A self-signed certificate, as upstream's kubelet creates when it has none and requests none.
-fn own_certificate(name: &str, addresses: &[IpAddr]) -> Result<isopod_pki::Leaf> {
-    let identity = isopod_pki::Identity::server(name, [name.to_owned()], addresses.iter().copied());
-    Ok(isopod_pki::Leaf::self_signed(&identity, OWN_LIFE, SystemClock.now())?)
+impl Flags {
+    /// The node, and the serving certificate that it starts with unless it must request one.
+    fn node(&self, root: &Root) -> Result<(Node, Option<Leaf>)> {
+        let name = self.hostname_override.clone().map_or_else(crate::config::hostname, Ok)?;
+        let own = certificates::self_signed(&name, &self.node_ip)?;
+        // Without a CA, nobody can sign a client certificate that is trusted.
+        let clients = match &self.client_ca_file {
+            Some(file) => ClientTrust::new(&super::read("client-ca-file", file)?)?,
+            None => ClientTrust::new(&own.certificate_pem)?,
+        };
+        let given = match (&self.tls_cert_file, &self.tls_private_key_file) {
+            (Some(cert), Some(key)) => Some(super::leaf("tls-cert-file", cert, "tls-private-key-file", key)?),
+            _ => None,
+        };
+        let serving = ServingCertificate::new(given.as_ref().unwrap_or(&own))?;
+        let addresses = if self.node_ip.is_empty() {
+            crate::config::node_addresses(&self.cluster_cidr)
+        } else {
+            self.node_ip.clone()
+        };
+        let registration = &self.worker.node.registration;
+        let node = Node {
+            name,
+            bind_address: self.address.unwrap_or_else(|| crate::config::everywhere(&addresses)),
+            addresses,
+            api_server_addresses: None,
+            data_dir: root.data_dir.clone(),
+            run_dir: self.run_dir.clone(),
+            cluster_cidrs: self.cluster_cidr.clone(),
+            service_cidrs: self.service_cluster_ip_range.clone(),
+            tls: Tls { serving, clients: Arc::new(clients) },
+            tls_options: self.worker.tls.options()?,
+            port: self.port,
+            labels: registration.labels()?,
+            taints: registration.taints()?,
+            manifests: self.worker.pod_manifest_path.clone(),
+            cluster_dns: self.cluster_dns.clone(),
+            cluster_domain: self.cluster_domain.clone(),
+            max_pods: registration.max_pods,
+            flags: self.worker.node.clone(),
+            components: ComponentFlags {
+                disable_network_policy: self.kubeconfig.is_none(),
+                ..ComponentFlags::default()
+            },
+            tuning: self.tuning.clone(),
+        };
+        Ok((node, given))
+    }
+
+    fn kubelet_config(&self, node: &Node, root: &Root) -> Result<isopod_kubelet::Config> {
+        let mut config = agent::kubelet_config(node)?;
+        root.apply(&mut config);
+        if self.kubeconfig.is_none() {
+            let pod_cidrs = self.pod_cidr.iter().map(ToString::to_string).collect();
+            (config.standalone, config.enable_server) = (Some(Standalone { pod_cidrs }), false);
+        }
+        Ok(config)
+    }
+
+    /// Builds the API client, and keeps the node's certificates current until `shutdown`. `given` is served until
+    /// rotation replaces it.
+    async fn connect(
+        &self,
+        node: &mut Node,
+        given: Option<Leaf>,
+        directory: &Path,
+        shutdown: &CancellationToken,
+    ) -> Result<kube::Client> {
+        let (Some(kubeconfig), Some(client_ca)) = (&self.kubeconfig, &self.client_ca_file) else {
+            tracing::info!("no --kubeconfig: running only static pods, without the HTTPS server");
+            return Ok(certificates::no_client());
+        };
+        let kubeconfigs = Kubeconfigs {
+            kubeconfig: kubeconfig.clone(),
+            bootstrap: self.bootstrap_kubeconfig.clone(),
+            node: node.name.clone(),
+            directory: directory.to_owned(),
+            rotate: self.rotate_certificates,
+        };
+        let flag = match self.bootstrap_kubeconfig.as_ref().filter(|_| !kubeconfig.exists()) {
+            Some(bootstrap) => format!("--bootstrap-kubeconfig: {}", bootstrap.display()),
+            None => format!("--kubeconfig: {}", kubeconfig.display()),
+        };
+        let client = kubeconfigs.client(shutdown.clone()).await.context(flag)?;
+        let mut serving_files = self.tls_cert_file.clone().zip(self.tls_private_key_file.clone());
+        if self.rotate_server_certificates {
+            let kept =
+                certificates::Serving { node: &node.name, addresses: &node.addresses, given, signers: None };
+            node.tls.serving = certificates::keep_serving(client.clone(), kept, directory, shutdown.clone())?;
+            serving_files = None;
+        }
+        let reload = TlsFiles::new(client_ca.clone(), serving_files).follow(node.tls.clone());
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(reload));
+        Ok(client)
+    }
 }
 
 /// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        bail!("running containers requires root");
-    }
+    ensure!(nix::unistd::geteuid().is_root(), "running containers requires root");
+    // Standalone mode removes all other pods, which a forgotten flag must not cause.
+    ensure!(
+        flags.kubeconfig.is_some() || flags.worker.pod_manifest_path.is_some(),
+        "pass --kubeconfig to join a cluster, or --pod-manifest-path (staticPodPath) to run only static pods"
+    );
     super::upstream::log_config_file(flags.config.as_deref().or(flags.config_dir.as_deref()));
-    let name = match &flags.hostname_override {
-        Some(name) => name.clone(),
-        None => crate::config::hostname()?,
-    };
-    let given = match (&flags.tls_cert_file, &flags.tls_private_key_file) {
-        (Some(cert), Some(key)) => Some(super::leaf("tls-cert-file", cert, "tls-private-key-file", key)?),
-        _ if flags.rotate_server_certificates => None,
-        _ => Some(own_certificate(&name, &flags.node_ip)?),
-    };
-    // The given certificate is served until rotation replaces it.
-    let serving =
-        given.as_ref().map_or_else(|| Ok(ServingCertificate::awaited()), ServingCertificate::new)?;
-    let clients = ClientTrust::new(&super::read("client-ca-file", &flags.client_ca_file)?)?;
-    let serving_files = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone());
-    let serving_files = serving_files.filter(|_| !flags.rotate_server_certificates);
-    let tls_files = TlsFiles::new(flags.client_ca_file.clone(), serving_files);
-    let addresses = if flags.node_ip.is_empty() {
-        crate::config::node_addresses(&flags.cluster_cidr)
-    } else {
-        flags.node_ip
-    };
-    let mut node = crate::agent::Node {
-        name,
-        bind_address: flags.address.unwrap_or_else(|| crate::config::everywhere(&addresses)),
-        addresses,
-        api_server_addresses: None,
-        data_dir: flags.root_dir,
-        run_dir: flags.run_dir,
-        cluster_cidrs: flags.cluster_cidr,
-        service_cidrs: flags.service_cluster_ip_range,
-        tls: isopod_kubelet::Tls { serving, clients: Arc::new(clients) },
-        tls_options: flags.worker.tls.options()?,
-        port: flags.port,
-        labels: flags.worker.node.registration.labels()?,
-        taints: flags.worker.node.registration.taints()?,
-        manifests: flags.worker.pod_manifest_path,
-        cluster_dns: flags.cluster_dns,
-        cluster_domain: flags.cluster_domain,
-        max_pods: flags.worker.node.registration.max_pods,
-        flags: flags.worker.node,
-        components: ComponentFlags::default(),
-        tuning: flags.tuning,
-    };
-    node.flags.runtime.check()?;
-    crate::agent::kubelet_config(&node)?;
-    crate::data_dir::prepare(&node.data_dir)?;
-    let kubelet_files = node.data_dir.join("kubelet");
-    isopod_pki::make_directory(&kubelet_files)?;
+    flags.worker.node.runtime.check()?;
+    let endpoints = flags.worker.node.runtime.external(&flags.run_dir);
+    let service = flags.run_dir.join(super::runtime::SOCKET);
+    ensure!(
+        endpoints.is_some() || UnixStream::connect(&service).is_err(),
+        "`isopod runtime` is running: pass --container-runtime-endpoint unix://{}",
+        service.display()
+    );
+    let root = Root::new(flags.root_dir.as_deref(), endpoints.is_some())?;
+    let (mut node, given) = flags.node(&root)?;
+    // Errors in it are reported before anything is written.
+    flags.kubelet_config(&node, &root)?;
+    let certificate_dir = root.prepare()?;
     crate::shutdown::until_signal(async |shutdown| {
         tokio::spawn(crate::process::feed_watchdog());
-        if let Some(first) = &flags.bootstrap_kubeconfig {
-            let place = || format!("--bootstrap-kubeconfig: {}", first.display());
-            let joined = certificates::bootstrap(&flags.kubeconfig, first, &node.name, &kubelet_files);
-            joined.await.with_context(place)?;
-        }
-        let client = if flags.rotate_certificates {
-            let client = certificates::client(&flags.kubeconfig, &kubelet_files, shutdown.clone()).await;
-            client.with_context(|| format!("--kubeconfig: {}", flags.kubeconfig.display()))?
-        } else {
-            super::client(&flags.kubeconfig, isopod_client::Component::Kubelet).await?
-        };
-        if flags.rotate_server_certificates {
-            let (client, stop) = (client.clone(), shutdown.clone());
-            let kept =
-                certificates::Serving { node: &node.name, addresses: &node.addresses, given, signers: None };
-            node.tls.serving = certificates::keep_serving(client, kept, &kubelet_files, stop)?;
-        }
+        let client = flags.connect(&mut node, given, &certificate_dir, &shutdown).await?;
+        let config = flags.kubelet_config(&node, &root)?;
+        let informers = Informers::new(client.clone(), shutdown.clone());
         let mut parts = JoinSet::new();
-        let (reload, stop) = (tls_files.follow(node.tls.clone()), shutdown.clone());
-        parts.spawn(async move {
-            stop.run_until_cancelled(reload).await;
-            Ok(())
-        });
-        if let Some(endpoints) = node.flags.runtime.external(&node.run_dir) {
-            start_on(&node, crate::agent::kubelet_config(&node)?, endpoints, client, &mut parts, &shutdown)?;
+        if let Some(endpoints) = endpoints {
+            agent::start_on(&node, config, endpoints, client.clone(), &mut parts, &shutdown)?;
+            // Other runtimes leave NetworkPolicies to their CNI plugins.
+            if endpoints.socket() == service {
+                agent::enforce_policies_by_status(&node, client, informers, &mut parts, &shutdown);
+            }
         } else {
-            let informers = isopod_client::Informers::new(client.clone(), shutdown.clone());
             let network =
-                crate::agent::start_node(node, None, client, informers, &mut parts, &shutdown).await?;
+                agent::start_node_with(node, config, None, client, informers, &mut parts, &shutdown).await?;
             if let Some(network) = network.built_in().filter(|network| network.pod_cidrs().is_empty()) {
                 network.set_pod_cidrs(&flags.pod_cidr).await.context("--pod-cidr")?;
             }

@@ -42,6 +42,10 @@ pub(crate) struct Tuning {
     /// [default: 40]
     #[arg(long, value_name = "SECONDS", help_heading = "Node")]
     node_lease_duration_seconds: Option<u16>,
+    /// Run the HTTPS server, which logs, exec and metrics need [default: true, unless there is no API server]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(value_name = "BOOL", help_heading = "Serving and certificates")]
+    enable_server: Option<bool>,
     /// Serve the node's logs at /logs/; upstream's enableSystemLogHandler [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Node")]
@@ -155,6 +159,7 @@ impl Tuning {
         if self.serialize_image_pulls == Some(true) && self.max_parallel_image_pulls.is_none() {
             config.parallel_image_pulls = 1;
         }
+        config.enable_server = self.enable_server != Some(false);
         if self.enable_system_log_handler == Some(false) {
             config.system_logs = SystemLogs::Disabled;
         }

@@ -4,6 +4,7 @@ use crate::{BUSYBOX, binary, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_cri::{RuntimeService, grpc, v1};
 use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run, run_ok};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Where the test's dependencies are unpacked.
-fn tools() -> PathBuf {
+pub(crate) fn tools() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools")
 }
 
@@ -61,7 +62,7 @@ spec:
 "#;
 
 /// What every runtime must do for them.
-fn pods_live(cluster: &Cluster) -> Result<()> {
+pub(crate) fn pods_live(cluster: &Cluster) -> Result<()> {
     let applied = run(&mut cluster.kubectl_command(&["apply", "-f", "-"]), Some(PODS))?;
     ensure!(applied.ok, "{applied:?}");
     let ready = cluster.kubectl(&["wait", "--for=condition=Ready", "pod/all", "--timeout=60s"]);
@@ -108,18 +109,68 @@ fn sandboxes<T>(socket: &Path, work: impl AsyncFn(&grpc::Client, v1::PodSandbox)
     })
 }
 
-/// containerd and a kubelet on it, with everything they keep in one directory.
-struct Node {
-    directory: PathBuf,
+/// A container runtime and a kubelet, with everything they keep in one directory.
+pub(crate) struct Node {
+    pub(crate) directory: PathBuf,
+    socket: PathBuf,
+    /// The runtime, then the kubelet.
     running: Vec<Child>,
 }
 
 impl Node {
-    fn socket(&self) -> PathBuf {
-        self.directory.join("containerd.sock")
+    pub(crate) fn new(directory: PathBuf) -> Result<Self> {
+        std::fs::create_dir(&directory)?;
+        Ok(Self { socket: directory.join("containerd.sock"), directory, running: Vec::new() })
     }
 
-    fn start(&mut self, mut command: Command, log: &str) -> Result<()> {
+    /// Starts `isopod runtime` with the built-in pod network, and imports the busybox image.
+    pub(crate) fn with_isopod_runtime(host: &Host, directory: PathBuf) -> Result<Self> {
+        let mut node = Self::new(directory.clone())?;
+        node.socket = directory.join("run/runtime.sock");
+        let isopod = |arguments: &[&str]| {
+            let mut command = host.command(&binary().to_string_lossy());
+            command.current_dir(&directory).args(arguments).args(["--data-dir=data", "--run-dir=run"]);
+            command
+        };
+        node.start(isopod(&["runtime", "--cluster-cidr=10.42.0.0/16"]), "runtime.log")?;
+        eventually("the runtime listens", MINUTE, || node.socket.exists())
+            .with_context(|| node.log("runtime.log"))?;
+        run_ok(isopod(&["image", "import"]).arg(busybox(BUSYBOX)?.write(&directory)?))?;
+        Ok(node)
+    }
+
+    pub(crate) fn endpoint(&self) -> String {
+        format!("unix://{}", self.socket.display())
+    }
+
+    pub(crate) fn log(&self, name: &str) -> String {
+        std::fs::read_to_string(self.directory.join(name)).unwrap_or_default()
+    }
+
+    /// The IDs of the running containers.
+    pub(crate) fn containers(&self) -> Result<BTreeSet<String>> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async {
+            let list = grpc::connect(&self.endpoint())?
+                .list_containers(v1::ListContainersRequest::default())
+                .await?;
+            let running = list
+                .containers
+                .into_iter()
+                .filter(|c| c.state == v1::ContainerState::ContainerRunning as i32);
+            Ok(running.map(|container| container.id).collect())
+        })
+    }
+
+    pub(crate) fn stop_kubelet(&mut self) {
+        while self.running.len() > 1 {
+            let mut kubelet = self.running.pop().expect("more than one");
+            let _ = kubelet.kill();
+            let _ = kubelet.wait();
+        }
+    }
+
+    pub(crate) fn start(&mut self, mut command: Command, log: &str) -> Result<()> {
         let log = std::fs::File::create(self.directory.join(log))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.running.push(command.spawn()?);
@@ -127,7 +178,7 @@ impl Node {
     }
 
     /// Starts containerd of a version with a bridge for pods.
-    fn containerd(&mut self, host: &Host, version: &str) -> Result<()> {
+    pub(crate) fn containerd(&mut self, host: &Host, version: &str) -> Result<()> {
         let (own, tools) =
             (self.directory.display().to_string(), tools().canonicalize()?.display().to_string());
         let text = format!(
@@ -170,12 +221,7 @@ Root = "{own}/runc"
             let archive = image.write(&self.directory)?;
             eventually("containerd takes an image", MINUTE, || {
                 let mut import = host.command(&format!("{programs}/ctr"));
-                import.arg("--address").arg(self.socket()).args([
-                    "--namespace",
-                    "k8s.io",
-                    "images",
-                    "import",
-                ]);
+                import.arg("--address").arg(&self.socket).args(["--namespace", "k8s.io", "images", "import"]);
                 run_ok(import.arg(&archive)).is_ok()
             })?;
         }
@@ -186,12 +232,8 @@ Root = "{own}/runc"
 impl Drop for Node {
     fn drop(&mut self) {
         // The kubelet first, or it would restart what is removed here.
-        while self.running.len() > 1 {
-            let mut kubelet = self.running.pop().expect("more than one");
-            let _ = kubelet.kill();
-            let _ = kubelet.wait();
-        }
-        let removed = sandboxes(&self.socket(), async |client, sandbox| {
+        self.stop_kubelet();
+        let removed = sandboxes(&self.socket, async |client, sandbox| {
             let request = v1::RemovePodSandboxRequest { pod_sandbox_id: sandbox.id.clone() };
             let stop = v1::StopPodSandboxRequest { pod_sandbox_id: sandbox.id };
             client.stop_pod_sandbox(stop).await.and(client.remove_pod_sandbox(request).await.map(drop))
@@ -226,8 +268,7 @@ fn pods_live_on_containerd() -> Result<()> {
     let flags = ["--node-name", "node-1", "--node-ip", &address, "--server", &server, "--out", &place];
     cluster.isopod(&["node-files"], &flags)?;
     for version in ["containerd-1.6", "containerd-2.1"] {
-        let mut node = Node { directory: directory.join(version), running: Vec::new() };
-        std::fs::create_dir(&node.directory)?;
+        let mut node = Node::new(directory.join(version))?;
         node.containerd(host, version)?;
         let flag = |name: &str, path: PathBuf| format!("--{name}={}", path.display());
         let mut kubelet = host.command(&binary().to_string_lossy());
@@ -238,7 +279,7 @@ fn pods_live_on_containerd() -> Result<()> {
             flag("client-ca-file", files.join("client-ca.crt")),
             flag("root-dir", node.directory.join("data")),
             flag("run-dir", node.directory.join("run")),
-            format!("--container-runtime-endpoint=unix://{}", node.socket().display()),
+            format!("--container-runtime-endpoint={}", node.endpoint()),
         ]);
         node.start(kubelet, "kubelet.log")?;
         let told = "jsonpath={.status.nodeInfo.containerRuntimeVersion}";
@@ -249,8 +290,7 @@ fn pods_live_on_containerd() -> Result<()> {
         });
         let ready = ["wait", "--for=condition=Ready", "node/node-1", "--timeout=60s"];
         let result = result.and_then(|()| cluster.kubectl(&ready)).and_then(|_| pods_live(&cluster));
-        let log = || std::fs::read_to_string(node.directory.join("kubelet.log")).unwrap_or_default();
-        result.with_context(log).with_context(|| version.to_owned())?;
+        result.with_context(|| node.log("kubelet.log")).with_context(|| version.to_owned())?;
     }
     Ok(())
 }
@@ -259,10 +299,9 @@ fn pods_live_on_containerd() -> Result<()> {
 fn a_server_runs_its_pods_on_containerd_until_it_is_taken_down() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
-    let mut node = Node { directory: cluster.directory.path().join("containerd"), running: Vec::new() };
-    std::fs::create_dir(&node.directory)?;
+    let mut node = Node::new(cluster.directory.path().join("containerd"))?;
     node.containerd(&cluster.host, "containerd-2.1")?;
-    let endpoint = format!("unix://{}", node.socket().display());
+    let endpoint = node.endpoint();
     cluster.add_flag(&format!("--container-runtime-endpoint={endpoint}"));
     cluster.launch()?;
     cluster.wait_ready()?;
@@ -272,7 +311,7 @@ fn a_server_runs_its_pods_on_containerd_until_it_is_taken_down() -> Result<()> {
     eventually("the pod is created", MINUTE, || cluster.kubectl(&pod).is_ok())?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/seen", "--timeout=60s"])?;
     ensure!(cluster.kubectl(&["exec", "seen", "--", "hostname"])? == "seen\n");
-    let names = || sandboxes(&node.socket(), async |_, sandbox| sandbox.metadata.unwrap_or_default().name);
+    let names = || sandboxes(&node.socket, async |_, sandbox| sandbox.metadata.unwrap_or_default().name);
     ensure!(names()? == ["seen"]);
     let ip = cluster.kubectl(&["get", "pod", "seen", "-o", "jsonpath={.status.podIP}"])?;
     eventually("the pod is isolated", MINUTE, || {

@@ -54,10 +54,10 @@ systemctl daemon-reload
 == upgrade
 systemctl daemon-reload
 systemctl daemon-reload
-systemctl try-restart isopod.service isopod-agent.service
+systemctl try-restart isopod.service isopod-agent.service isopod-runtime.service
 node-name: kitchen
 == remove
-systemctl disable --now isopod.service isopod-agent.service isopod-clusters.service
+systemctl disable --now isopod.service isopod-agent.service isopod-clusters.service isopod-runtime.service
 isopod down
 systemctl daemon-reload
 node-name: kitchen
