@@ -50,6 +50,7 @@ const ALLOWED: &[(&str, &str)] = &[
          noNewPrivileges oomScoreAdj process rootfsPropagation seccomp selinuxLabel User",
     ),
     ("verbose CRI status", "info"),
+    ("k3s, containerd metadata", "chart digest K3S_CONFIG_FILE"),
     ("continue tokens, snapshot keys", "form rv v"),
     (
         "query parameters, HTTP, environment",
