@@ -109,7 +109,7 @@ impl Kubeconfigs {
         }
     }
 
-    /// One attempt. It reads the bootstrap kubeconfig anew, so that an expired token can be replaced.
+    /// One attempt. It reads the bootstrap kubeconfig again, so that an expired token can be replaced.
     async fn write_kubeconfig(&self, bootstrap: &Path) -> Result<(), Error> {
         let mut file = read_kubeconfig(bootstrap)?;
         let client = isopod_client::from_kubeconfig_as(bootstrap, Component::Kubelet).await?;

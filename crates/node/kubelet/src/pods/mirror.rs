@@ -9,7 +9,7 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 
 use crate::api_outage::log_api_failure;
 use crate::kubelet::Kubelet;
-use crate::pods::{CONFIG_HASH, CONFIG_MIRROR, name_of};
+use crate::pods::{CONFIG_HASH, CONFIG_MIRROR, is_mirror, name_of};
 
 /// The retry delay.
 const RETRY: Duration = Duration::from_secs(5);
@@ -69,7 +69,16 @@ pub(crate) async fn ensure(kubelet: &Kubelet, pod: &Pod, have: Option<&Pod>) {
     match api(kubelet, pod).create(&PostParams::default(), &mirror).await {
         Ok(_) => {}
         Err(kube::Error::Api(status)) if status.code == 409 => {
-            // An older pod of that name still exists; the watch will deliver it.
+            // The watch delivers the existing pod, unless it has done so to an earlier version of this one.
+            let name = pod.metadata.name.as_deref().unwrap_or_default();
+            if let Ok(existing) = api(kubelet, pod).get(name).await
+                && is_mirror(&existing)
+                && let Some(shared) = kubelet.pods.get(pod.metadata.uid.as_deref().unwrap_or_default())
+            {
+                shared.change(|d| {
+                    d.mirror.get_or_insert_with(|| std::sync::Arc::new(existing));
+                });
+            }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         Err(error) => {

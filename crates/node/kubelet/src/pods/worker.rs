@@ -503,7 +503,13 @@ impl Worker {
             Err(_) => {}
         }
         if let (true, Some(m)) = (self.shared.is_static, self.shared.mirror()) {
-            mirror::delete(&self.kubelet, &m).await;
+            // The pod's next version must not wait for the API server, which may depend on it.
+            let kubelet = self.kubelet.clone();
+            tokio::spawn(async move {
+                if !mirror::delete(&kubelet, &m).await {
+                    mirror::delete_orphan(&kubelet, &m).await;
+                }
+            });
         }
         let active = self.kubelet.pods.active(uid);
         self.kubelet.cgroups.weigh(active.iter().map(AsRef::as_ref));
