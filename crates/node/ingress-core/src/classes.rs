@@ -1,7 +1,7 @@
 //! Decides from IngressClasses and GatewayClasses which Ingresses and Gateways this controller serves.
 
-use crate::ClusterObjects;
 use crate::item::{Item, text};
+use crate::objects::ClusterObjects;
 use jiff::Timestamp;
 
 /// The name of our IngressClass and of our GatewayClass.

@@ -2,8 +2,9 @@
 
 use crate::ingress::{self, Summary};
 use crate::item::Item;
+use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::table::{Builder, Table};
-use crate::{ClusterObjects, Lookup, Status, Warning};
+use crate::warning::Warning;
 
 /// Unreferenced Services stay in the table until it has this many more than twice its initial number.
 const LEFT_MAX: usize = 1024;

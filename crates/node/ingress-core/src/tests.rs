@@ -8,8 +8,11 @@ mod gateway;
 
 use crate::*;
 use http::{HeaderMap, Method};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Objects with their metadata apart, as informers hold them.
 #[derive(Default)]

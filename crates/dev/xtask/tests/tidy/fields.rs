@@ -17,10 +17,12 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "Gateway API",
-        "allowedRoutes backendRefs certificateRefs controllerName filters frontend frontendValidation gatewayClassName \
-         headers infrastructure kinds listeners matches method parametersRef parentRefs parents queryParams remove \
-         replaceFullPath replacePrefixMatch requestHeaderModifier requestRedirect responseHeaderModifier sectionName \
-         statusCode timeouts urlRewrite",
+        "allowCredentials allowedListeners allowedRoutes attachedListenerSets attempts backendRef backendRefs \
+         backendRequest backoff certificateRefs codes controllerName cors denominator filters fraction frontend \
+         frontendValidation gatewayClassName headers infrastructure kinds listeners matches maxAge method numerator \
+         parametersRef parentRefs percent queryParams remove replaceFullPath replacePrefixMatch requestHeaderModifier \
+         requestMirror requestRedirect responseHeaderModifier retry sectionName statusCode subjectAltNames \
+         supportedFeatures targetRefs timeouts uri urlRewrite wellKnownCACertificates",
     ),
     (
         "OpenAPI, JSON Patch",

@@ -56,6 +56,89 @@ fn a_route_reaches_pods_beside_an_ingress() -> Result<()> {
     delete_and_release_ports(&cluster, &["gateway/web", "httproute/web", "ingress/web"])
 }
 
+/// A dedicated Gateway on port 80 whose route answers with a header that names it.
+fn dedicated(name: &str, extra: &str) -> String {
+    let header = format!("{{set: [{{name: x-gateway, value: {name}}}]}}");
+    format!(
+        "apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {{name: {name}}}
+spec: {{gatewayClassName: internal, listeners: [{{name: http, port: 80, protocol: HTTP}}], {extra}}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {{name: {name}}}
+spec:
+  parentRefs: [{{name: {name}}}]
+  rules:
+  - filters: [{{type: ResponseHeaderModifier, responseHeaderModifier: {header}}}]
+    backendRefs: [{{name: echo, port: 80}}]
+"
+    )
+}
+
+const CLASS: &str = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: GatewayClass
+metadata: {name: internal, annotations: {isopod.io/service-type: ClusterIP}}
+spec: {controllerName: isopod.io/gateway-controller}
+";
+
+#[test]
+fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
+    sandbox!();
+    let (cluster, outside) = serve_ingress()?;
+    cluster.kubectl(&[
+        "apply",
+        "--server-side",
+        "-f",
+        &shared("manifests/gateway-api")?.to_string_lossy(),
+    ])?;
+    until("the class is created", MINUTE, || cluster.apply(CLASS))?;
+    cluster.kubectl(&["create", "service", "clusterip", "taken-isopod", "--tcp=81"])?;
+    for (name, extra) in [
+        ("one", "infrastructure: {labels: {team: a}}"),
+        ("two", "addresses: [{value: 10.43.0.77}]"),
+        ("taken", ""),
+        ("unusable", "addresses: [{value: 198.51.100.1}]"),
+    ] {
+        until("a Gateway is created", MINUTE, || cluster.apply(&dedicated(name, extra)))?;
+    }
+    cluster.kubectl(&[
+        "wait",
+        "gateway/one",
+        "gateway/two",
+        "--for=condition=Programmed",
+        "--timeout=60s",
+    ])?;
+    let one = cluster.kubectl(&["get", "services", "-l=team=a", "-o=jsonpath={.items[0].spec.clusterIP}"])?;
+    answers(&cluster, &cluster.host, "x-gateway: one", &[&format!("http://{one}/")])?;
+    answers(&cluster, &cluster.host, "x-gateway: two", &["http://10.43.0.77/"])?;
+    answers(&cluster, &outside, "HTTP/1.1 404", &["http://other.example.com/"])?;
+    for (gateway, reason) in
+        [("gateway/taken", "AddressNotAssigned"), ("gateway/unusable", "AddressNotUsable")]
+    {
+        let wanted =
+            format!("--for=jsonpath={{.status.conditions[?(@.type==\"Programmed\")].reason}}={reason}");
+        cluster.kubectl(&["wait", gateway, &wanted, "--timeout=60s"])?;
+    }
+    assert_eq!(cluster.kubectl(&["get", "service/taken-isopod", "-o=jsonpath={.spec.ports[*].port}"])?, "81");
+
+    cluster.apply(&dedicated("two", "addresses: [{value: 10.43.0.78}]"))?;
+    answers(&cluster, &cluster.host, "x-gateway: two", &["http://10.43.0.78/"])?;
+    cluster.kubectl(&["delete", "gateways", "--all"])?;
+    until("their Services are gone", MINUTE, || {
+        let left = cluster.kubectl(&[
+            "get",
+            "services,endpointslices",
+            "-l=isopod.io/dedicated-gateway",
+            "-o=name",
+        ])?;
+        ensure!(left.is_empty(), "{left}");
+        Ok(())
+    })
+}
+
 /// The Gateway API ships a policy that keeps old and experimental definitions out.
 #[test]
 fn the_safe_upgrades_policy_is_enforced() -> Result<()> {

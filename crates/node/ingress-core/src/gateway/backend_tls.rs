@@ -3,8 +3,8 @@
 use super::conditions::{Condition, Parents};
 use super::references::{GROUP, Referrer, is_core, resolved};
 use crate::item::{Item, Kind, list, text};
+use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::tls::{BackendTls, SubjectAltName, Trust};
-use crate::{ClusterObjects, Lookup, Status};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};

@@ -2,8 +2,8 @@
 
 use super::conditions::{Condition, changed, merged};
 use super::dedicated::ServiceType;
-use crate::Status;
 use crate::item::{Item, Kind};
+use crate::objects::Status;
 use jiff::Timestamp;
 use serde_json::json;
 

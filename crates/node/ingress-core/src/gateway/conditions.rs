@@ -1,8 +1,8 @@
 //! Conditions in the statuses of objects.
 
-use crate::Status;
 use crate::classes::GATEWAY_CONTROLLER;
 use crate::item::{Item, Kind, list};
+use crate::objects::Status;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Dedicated Gateways, which have a Service and addresses of their own.
 
-use crate::Lookup;
 use crate::item::Item;
+use crate::objects::Lookup;
 use crate::ports::{Owner, Socket};
 use k8s_openapi::api::core::v1::Service;
 use serde_json::Value;

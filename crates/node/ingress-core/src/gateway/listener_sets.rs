@@ -4,7 +4,7 @@ use super::conditions::{Condition, changed, merged};
 use super::gateways::Gateway;
 use super::references::{GROUP, selects};
 use crate::item::{Item, Kind, text};
-use crate::{ClusterObjects, Lookup, Status};
+use crate::objects::{ClusterObjects, Lookup, Status};
 use jiff::Timestamp;
 use serde_json::Value;
 

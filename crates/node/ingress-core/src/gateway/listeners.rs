@@ -2,11 +2,11 @@
 
 use super::conditions::{Condition, merged};
 use super::references::{GROUP, Referrer, resolved, selects, unresolved};
-use crate::Lookup;
 use crate::access::Access;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
 use crate::item::{Kind, Precedence, list, port, text};
+use crate::objects::Lookup;
 use crate::ports::{Owner, Port, Socket, Transport};
 use crate::routes::Routes;
 use crate::table::Builder;

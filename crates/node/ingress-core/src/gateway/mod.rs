@@ -19,8 +19,9 @@ pub use dedicated::{DedicatedGateway, ServiceType};
 
 use crate::classes::is_our_gateway_class;
 use crate::item::{Item, Kind, text};
+use crate::matching;
+use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::table::Builder;
-use crate::{ClusterObjects, Lookup, Status, matching};
 use backend_tls::Policies;
 use gateways::Gateway;
 use jiff::Timestamp;

@@ -2,8 +2,8 @@
 
 use super::conditions::Condition;
 use crate::item::{Item, Kind, list, text};
+use crate::objects::{ClusterObjects, Lookup};
 use crate::tls::{CaBundle, CaKind, Secret};
-use crate::{ClusterObjects, Lookup};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 

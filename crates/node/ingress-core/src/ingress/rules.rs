@@ -3,7 +3,6 @@
 use super::canary::Canaries;
 use super::settings::{HttpsRedirect, Settings};
 use super::spec::{HTTP, HTTPS, Location, certified_hosts, hosts, locations};
-use crate::Lookup;
 use crate::access::Access;
 use crate::annotations::access_annotations;
 use crate::error::RuleError;
@@ -11,6 +10,7 @@ use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
 use crate::item::{Item, list, text};
 use crate::nginx::made_of;
+use crate::objects::Lookup;
 use crate::path_regex::PathRegex;
 use crate::policy::{Affinity, Canary, Rewrite};
 use crate::routes::{Path, Route, Routes};
