@@ -39,7 +39,6 @@ mod ingress_annotations;
 mod ingress_listeners;
 mod install;
 mod k3s_flags;
-mod kubeadm;
 mod lifecycle;
 mod local;
 mod logs;

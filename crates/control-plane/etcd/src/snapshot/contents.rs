@@ -119,8 +119,6 @@ impl Contents {
 
 #[cfg(test)]
 mod tests {
-    use isopod_kv::Store;
-
     use super::*;
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use crate::admission_policies::apply;
 use crate::ingress::{answers, delete_and_release_ports, serve_ingress};
 use crate::{local_control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{published_manifests, shared, until};
+use isopod_testkit::{published_manifests, run_ok, shared, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -112,8 +112,15 @@ fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
         "--timeout=60s",
     ])?;
     let one = cluster.kubectl(&["get", "services", "-l=team=a", "-o=jsonpath={.items[0].spec.clusterIP}"])?;
-    answers(&cluster, &cluster.host, "x-gateway: one", &[&format!("http://{one}/")])?;
-    answers(&cluster, &cluster.host, "x-gateway: two", &["http://10.43.0.77/"])?;
+    let serves = |gateway: &str, address: &str| {
+        until(&format!("{gateway} answers at {address}"), MINUTE, || {
+            let answer = run_ok(cluster.host.command("curl").args(["-si", "--max-time", "3", address]))?;
+            ensure!(answer.contains(&format!("x-gateway: {gateway}")), "{answer}");
+            Ok(())
+        })
+    };
+    serves("one", &one)?;
+    serves("two", "10.43.0.77")?;
     answers(&cluster, &outside, "HTTP/1.1 404", &["http://other.example.com/"])?;
     for (gateway, reason) in
         [("gateway/taken", "AddressNotAssigned"), ("gateway/unusable", "AddressNotUsable")]
@@ -125,7 +132,7 @@ fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
     assert_eq!(cluster.kubectl(&["get", "service/taken-isopod", "-o=jsonpath={.spec.ports[*].port}"])?, "81");
 
     cluster.apply(&dedicated("two", "addresses: [{value: 10.43.0.78}]"))?;
-    answers(&cluster, &cluster.host, "x-gateway: two", &["http://10.43.0.78/"])?;
+    serves("two", "10.43.0.78")?;
     cluster.kubectl(&["delete", "gateways", "--all"])?;
     until("their Services are gone", MINUTE, || {
         let left = cluster.kubectl(&[

@@ -18,6 +18,8 @@ const FIRST: &str = "v1.36.3-isopod.1";
 const SECOND: &str = "v1.36.3-isopod.2";
 /// Encrypts the CAs on their way to further control plane nodes.
 const CERTIFICATE_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+/// kubeadm's checks of the Corefile fail in any cluster that has no CoreDNS.
+const WITHOUT_COREDNS: &str = "--ignore-preflight-errors CoreDNSUnsupportedPlugins,CoreDNSMigration";
 const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 #[test]
@@ -134,7 +136,7 @@ fn upgrade([first, second, worker]: &[Node; 3]) -> Result<()> {
         |file: &str| first.run(&format!("openssl x509 -noout -serial -in /etc/kubernetes/pki/{file}"));
     let certificates = [("apiserver.crt", 6443), ("etcd/server.crt", 2379), ("etcd/peer.crt", 2380)];
     let before = certificates.iter().map(|(file, _)| serial(file)).collect::<Result<Vec<_>>>()?;
-    first.run(&format!("kubeadm upgrade apply {SECOND} --force"))?;
+    first.run(&format!("kubeadm upgrade apply {SECOND} --force {WITHOUT_COREDNS}"))?;
     for node in [second, worker] {
         node.run("kubeadm upgrade node; systemctl restart kubelet")?;
     }
@@ -225,7 +227,7 @@ fn replace_upstream(node: &Node, images: &Images) -> Result<()> {
     let containers = "kubectl get pods -o jsonpath='{.items[*].status.containerStatuses[*].containerID}'";
     let before = node.run(containers)?;
 
-    node.run(&format!("kubeadm upgrade apply {FIRST} --force --etcd-upgrade=false"))?;
+    node.run(&format!("kubeadm upgrade apply {FIRST} --force --etcd-upgrade=false {WITHOUT_COREDNS}"))?;
     runs_version(node, FIRST)?;
     let after = workload(&[node])?;
     ensure!(after == before, "{before} became {after}");

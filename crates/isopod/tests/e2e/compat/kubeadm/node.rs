@@ -119,7 +119,9 @@ impl Node {
             "type": "bridge", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": cidr.trim()},
         }]});
         self.write("/etc/cni/pods", &list.to_string())?;
-        self.run("mv /etc/cni/pods /etc/cni/net.d/pods.conflist").map(drop)
+        // containerd does not notice a file that is moved there.
+        self.run("cp /etc/cni/pods /etc/cni/net.d/pods.conflist")?;
+        control_plane.wait_for(&format!("kubectl wait --for=condition=Ready node/{}", self.name)).map(drop)
     }
 
     /// Repeats a shell command until it succeeds, and returns its output.
