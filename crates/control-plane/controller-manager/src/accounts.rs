@@ -236,6 +236,9 @@ mod tests {
         let (log, stop) = (Log::default(), CancellationToken::new());
         let accounts = Accounts::new(api_server(&log), api_server(&log), Arc::new(SystemClock), stop.clone());
         let api: Api<ServiceAccount> = Api::namespaced(accounts.client("job-controller"), "a");
+        tokio::time::sleep(RETRY).await;
+        assert!(log.lock().is_empty(), "an account that is not used is not created");
+        api.get("late").await.unwrap_err();
         tokio::time::sleep(Duration::from_secs(60)).await;
         api.get("late").await.unwrap_err();
         tokio::time::sleep(RETRY).await;
