@@ -27,7 +27,7 @@ use isopod_ingress_core::{
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::core::{DynamicObject, PartialObjectMeta};
+use kube::core::DynamicObject;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,7 +67,7 @@ pub(crate) struct Sources {
     _watches: Watches,
     pub(crate) ingresses: WatchedKind,
     pub(crate) classes: WatchedKind,
-    definition: Informer<PartialObjectMeta<DynamicObject>>,
+    definition: Informer<DynamicObject>,
     gateway: Option<GatewayApi>,
     backends: Option<Backends>,
     config_maps: NamedWatches<ConfigMap>,
@@ -89,7 +89,8 @@ impl Sources {
         });
         let known_classes = watches.objects(&classes);
         let of_gateways = Scope::fields("metadata.name=gatewayclasses.gateway.networking.k8s.io");
-        let definition = watches.informers.metadata(&gateway_api::definitions(), of_gateways);
+        // The whole CRD, since metadata informers drop annotations.
+        let definition = watches.informers.dynamic(&gateway_api::definitions(), of_gateways);
         Self {
             role,
             ingresses: (ingresses, known_ingresses),

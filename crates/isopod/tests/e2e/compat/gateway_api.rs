@@ -131,6 +131,26 @@ fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
     }
     assert_eq!(cluster.kubectl(&["get", "service/taken-isopod", "-o=jsonpath={.spec.ports[*].port}"])?, "81");
 
+    let features =
+        || cluster.kubectl(&["get", "gatewayclass/internal", "-o=jsonpath={.status.supportedFeatures}"]);
+    let standard = features()?;
+    ensure!(
+        standard.contains("GatewayStaticAddresses") && !standard.contains("HTTPRouteRetry"),
+        "{standard}"
+    );
+    cluster.kubectl(&["delete", "validatingadmissionpolicybindings", "--all"])?;
+    until("the experimental channel adds retries", MINUTE, || {
+        let channel = "gateway.networking.k8s.io/channel=experimental";
+        cluster.kubectl(&[
+            "annotate",
+            "--overwrite",
+            "crd/gatewayclasses.gateway.networking.k8s.io",
+            channel,
+        ])?;
+        ensure!(features()?.contains("HTTPRouteRetry"), "it is not listed");
+        Ok(())
+    })?;
+
     cluster.apply(&dedicated("two", "addresses: [{value: 10.43.0.78}]"))?;
     serves("two", "10.43.0.78")?;
     cluster.kubectl(&["delete", "gateways", "--all"])?;
