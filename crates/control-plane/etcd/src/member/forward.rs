@@ -115,6 +115,23 @@ impl Member {
         }
     }
 
+    /// Repeats the unanswered messages to the leader on a new connection. They were dropped if there was none, as when a
+    /// member that has just started hears from the leader first. They keep their numbers, so none is accepted twice.
+    pub(super) fn forward_again(&self, peer: u64, out: &mut dyn FnMut(Output)) {
+        if peer != self.leader() || self.is_out() {
+            return;
+        }
+        let mut messages: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
+        for pending in self.pending.values() {
+            if pending.sent_in != 0 && pending.given == ProposalRoute::SentInTerm(self.term()) {
+                messages.entry(pending.sent_in).or_default().push(pending.data.clone());
+            }
+        }
+        for (number, proposals) in messages {
+            self.send_proposals(peer, proposals, number, out);
+        }
+    }
+
     fn send_proposals(&self, leader: u64, proposals: Vec<Bytes>, number: u64, out: &mut dyn FnMut(Output)) {
         let (term, session) = (self.term(), mix(self.seed));
         let body = Body::Propose(Propose { proposals, number, term, session });

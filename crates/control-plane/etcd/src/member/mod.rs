@@ -193,7 +193,10 @@ impl Member {
                 self.receive(message, out);
             }
             Input::Snapshot(snapshot) => self.receive_snapshot(*snapshot, out),
-            Input::Connected { peer } => self.heard.connect(peer, self.ticks),
+            Input::Connected { peer } => {
+                self.heard.connect(peer, self.ticks);
+                self.forward_again(peer, out);
+            }
             Input::Unreachable { peer } if !self.is_out() => {
                 self.heard.disconnect(peer);
                 self.raft.report_unreachable(peer);

@@ -221,7 +221,6 @@ impl Link {
             let delay = match opened {
                 Ok(stream) => {
                     tracing::debug!(peer = format!("{:x}", self.id), "connected to peer");
-                    self.live.queue.push_input(Input::Connected { peer: self.id }, 0);
                     let since = Instant::now();
                     self.talk(stream).await;
                     self.outbox.disconnect();
@@ -274,6 +273,7 @@ impl Link {
     async fn talk(&mut self, stream: Box<dyn Stream>) {
         let (mut reader, writer) = tokio::io::split(stream);
         self.outbox.connect(Box::pin(writer));
+        self.live.queue.push_input(Input::Connected { peer: self.id }, 0);
         let _active = self.metrics.connected();
         // When the pending probe was sent, and when the next probe or its timeout is due.
         let mut asked = None;

@@ -33,6 +33,27 @@ impl Group {
 }
 
 #[test]
+fn a_new_connection_repeats_a_proposal_which_is_applied_once() {
+    for was_dropped in [true, false] {
+        let mut group = Group::new(3, 30);
+        let (leader, follower) = (group.leader(), group.follower());
+        group.put(leader, "a", "0").unwrap();
+        group.agree();
+        let command = Command::from(Op::Put(PutRequest::new("a", "1")));
+        let ticket = group.begin(follower, |ticket| Input::Propose { ticket, command });
+        if was_dropped {
+            group.network.clear();
+        }
+        group.step(follower, vec![Input::Connected { peer: leader }]);
+        group.deliver();
+        group.until("an answer", |group| group.done.contains_key(&ticket));
+        assert!(group.done[&ticket].is_ok(), "{:?}", group.done[&ticket]);
+        group.agree();
+        assert_eq!(group.version(leader, "a"), 2);
+    }
+}
+
+#[test]
 fn a_proposal_that_comes_twice_is_applied_once() {
     let mut group = Group::new(3, 30);
     let (leader, follower) = (group.leader(), group.follower());
