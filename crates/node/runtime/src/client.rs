@@ -48,11 +48,14 @@ impl ShimClient {
         let path = client.dir.join(SETUP);
         let bytes = serde_json::to_vec(setup).map_err(Error::invalid)?;
         std::fs::write(&path, bytes).what(|| format!("write {}", path.display()))?;
+        // The shim holds this lock through its stdin, which it closes once it is ready.
+        let lock = std::fs::File::open(&path).and_then(|file| file.lock().map(|()| file));
+        let lock = lock.what(|| format!("lock {}", path.display()))?;
         let mut child = tokio::process::Command::new(exe)
             .args(args)
             .arg(&client.dir)
             .env_clear()
-            .stdin(Stdio::null())
+            .stdin(lock)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -70,6 +73,13 @@ impl ShimClient {
             }
             Err(_) => Err(Error::Shim(format!("invalid response from the shim: {text:?}"))),
         }
+    }
+
+    /// Whether the shim was launched and is neither ready nor has exited. It then still creates files and mounts, and
+    /// cannot be told to stop.
+    pub(crate) fn is_starting(&self) -> bool {
+        let file = std::fs::File::open(self.dir.join(SETUP));
+        file.is_ok_and(|file| matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     }
 
     async fn request(&self, call: Call, fds: &[RawFd]) -> Result<Replies, Error> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_cri::v1::PodSandboxConfig;
 use parking_lot::{Mutex, RwLock};
@@ -19,9 +20,14 @@ use crate::shim::protocol::USERNS;
 use crate::shim::protocol::{Exit, Reply};
 use crate::snapshot::unmount;
 
+/// How long recovery waits for shims that are starting. A start takes milliseconds, so one that is slower is stuck.
+const STARTING_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
+const STARTING_SHIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
 impl Inner {
     /// Reads the records, connects to the shims, and cleans up.
     pub(crate) async fn recover(self: &Arc<Self>) -> Result<(), Error> {
+        self.wait_for_starting_shims().await?;
         let mut failed_starts = Vec::new();
         for dir in directories(&self.config.root.join("sandboxes"))? {
             match self.load_sandbox(&dir) {
@@ -55,6 +61,21 @@ impl Inner {
         let sandboxes: Vec<_> = self.sandboxes.read().values().cloned().collect();
         futures::future::join_all(sandboxes.iter().map(|sandbox| self.take_back(sandbox))).await;
         self.remove_strays().await
+    }
+
+    /// A shim that the previous server launched just before it died would race with the removal of its files.
+    async fn wait_for_starting_shims(&self) -> Result<(), Error> {
+        let deadline = tokio::time::Instant::now() + STARTING_SHIM_TIMEOUT;
+        for dir in directories(&self.config.state.join("s"))? {
+            while ShimClient::new(&dir).is_starting() {
+                if tokio::time::Instant::now() >= deadline {
+                    tracing::warn!(dir = %dir.display(), "shim of an interrupted sandbox start is not ready");
+                    break;
+                }
+                tokio::time::sleep(STARTING_SHIM_POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
     }
 
     fn load_sandbox(&self, dir: &Path) -> Result<Arc<Sandbox>, Error> {

@@ -31,10 +31,14 @@ async fn a_server_that_is_killed() {
         };
         let container_id = runtime.create_container(request).await.unwrap().container_id;
         runtime.start_container(StartContainerRequest { container_id }).await.unwrap();
-        if round % 2 == 1 {
+        if is_removed(round) {
             runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id }).await.unwrap();
         }
     }
+}
+
+fn is_removed(pod: u32) -> bool {
+    pod % 2 == 1
 }
 
 fn start_of(pid: i32) -> String {
@@ -42,10 +46,15 @@ fn start_of(pid: i32) -> String {
     stat.rsplit(')').next().unwrap().split(' ').nth(20).unwrap().to_owned()
 }
 
+/// The running containers of the pods that stay. The others may be about to exit, if the server had signalled them.
 async fn running(runtime: &Runtime) -> Vec<(String, String)> {
     let mut found = Vec::new();
+    let mut pods = runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await.unwrap().items;
+    pods.retain(|pod| !is_removed(pod.metadata.as_ref().unwrap().name["pod".len()..].parse().unwrap()));
     for item in runtime.list_containers(ListContainersRequest::default()).await.unwrap().containers {
-        if item.state == ContainerState::ContainerRunning as i32 {
+        if item.state == ContainerState::ContainerRunning as i32
+            && pods.iter().any(|pod| pod.id == item.pod_sandbox_id)
+        {
             let request = ContainerStatusRequest { container_id: item.id.clone(), verbose: true };
             let info = runtime.container_status(request).await.unwrap().info;
             let record: serde_json::Value = serde_json::from_str(&info["info"]).unwrap();
@@ -121,4 +130,38 @@ async fn killed_again_and_again() {
     let cgroups = isopod_runtime::cgroup::Cgroups::detect().unwrap();
     assert!(cgroups.pids("/isopod-test-crash").is_empty());
     cgroups.remove("/isopod-test-crash").unwrap();
+}
+
+/// The first server is dropped while its shim is held back, which goes on once the next server is recovering.
+#[test]
+fn a_shim_that_is_still_starting_is_waited_for_and_removed() {
+    let new_executor = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (executor, gates) = (new_executor(), tempfile::tempdir().unwrap());
+    let (launched, released) = (gates.path().join("launched"), gates.path().join("released"));
+    let node = executor.block_on(Node::open(|config| {
+        let (launched, released, shim) = (launched.display(), released.display(), config.shim_exe.display());
+        let wait = format!("while [ -e {launched} ] && [ ! -e {released} ]; do /bin/sleep 0.01; done");
+        config.shim_args = vec!["-c".into(), format!(": >{launched}; {wait}; exec {shim} \"$0\"")];
+        config.shim_exe = "/bin/sh".into();
+    }));
+    executor.block_on(async {
+        let config = node.sandbox("late");
+        tokio::select! {
+            _ = node.run_sandbox(&config) => panic!("the shim is held back"),
+            () = node.until("the shim is launched", || launched.exists()) => {}
+        }
+    });
+    node.runtime.close();
+    drop(executor);
+
+    new_executor().block_on(async {
+        let mut open = std::pin::pin!(Runtime::open(node.config.clone()));
+        let early = tokio::time::timeout(Duration::from_millis(300), &mut open).await;
+        assert!(early.is_err(), "recovery ended while the shim was starting");
+        std::fs::write(&released, "").unwrap();
+        open.await.unwrap().close();
+    });
+    for sub in ["root/sandboxes", "state/s", "state/netns"] {
+        assert_eq!(std::fs::read_dir(node.dir.path().join(sub)).unwrap().count(), 0, "{sub}");
+    }
 }
