@@ -2,7 +2,8 @@
 //!
 //! In a user namespace the socket's send buffer, and so a transaction, is limited to twice `net.core.wmem_max`. A
 //! larger script that replaces whole tables is applied in [stages](isopod_proxy_core::nftables::Stage). Any other is
-//! refused unchanged, and the caller replaces its tables instead.
+//! refused unchanged, and the caller replaces its tables instead. Tables that only filter are always replaced in stages,
+//! because a single transaction lets packets that are in flight pass neither version.
 
 use crate::netlink::{Channel, Netlink, NetlinkError, Refusal};
 use crate::ruleset;
@@ -63,19 +64,23 @@ pub async fn apply(netlink: &mut Netlink, script: Script) -> Result<(), Nftables
 }
 
 fn apply_on(channel: &mut Channel, mut script: Script) -> Result<(), NftablesError> {
-    let replaced = script.replaced_tables().filter(|_| channel.is_limited());
+    let only_filters = script.only_filters();
+    let replaced = script.replaced_tables().filter(|_| only_filters || channel.is_limited());
     let Some(replaced) = replaced else { return commit(channel, &script) };
-    // An earlier process may have ended between two stages.
     let mut staged = ruleset::tables(channel)?;
+    let exists = staged.iter().any(|t| replaced.iter().any(|r| r.family == t.family && *r.name == t.name));
+    // An earlier process may have ended between two stages.
     staged.retain(|table| {
         replaced.iter().any(|r| r.family == table.family && staging_name(&r.name) == table.name)
     });
     let is_staged = staged.iter().flat_map(|table| &table.chains).any(|chain| chain.hook.is_some());
-    let length = script.commands.len();
-    staged.into_iter().for_each(|table| script.table(table.family, table.name).remove());
-    match commit(channel, &script) {
-        Err(NftablesError::TooLarge(_)) => script.commands.truncate(length),
-        other => return other,
+    if !(only_filters && (exists || is_staged)) {
+        let length = script.commands.len();
+        staged.into_iter().for_each(|table| script.table(table.family, table.name).remove());
+        match commit(channel, &script) {
+            Err(NftablesError::TooLarge(_)) => script.commands.truncate(length),
+            other => return other,
+        }
     }
     if !is_staged {
         move_tables(channel, &script, true)?;
@@ -88,7 +93,8 @@ fn move_tables(channel: &mut Channel, script: &Script, is_to_staging: bool) -> R
     for request in Batch::new(&stage.fill).split(channel.request_bytes_max()) {
         send(channel, &stage.fill, &request)?;
     }
-    commit(channel, &stage.switch)
+    commit(channel, &stage.switch)?;
+    if stage.sweep.is_empty() { Ok(()) } else { commit(channel, &stage.sweep) }
 }
 
 fn commit(channel: &mut Channel, script: &Script) -> Result<(), NftablesError> {
@@ -107,7 +113,9 @@ pub(crate) fn send(channel: &mut Channel, script: &Script, request: &[u8]) -> Re
 mod tests {
     use super::*;
     use isopod_proxy_core::input::Family::V4;
-    use isopod_proxy_core::nftables::{BaseChain, Constant, Element, Field, HookPoint, Set, Statement};
+    use isopod_proxy_core::nftables::{
+        BaseChain, Constant, Element, ElementData, Field, HookPoint, Set, SetData, Statement,
+    };
     use isopod_testkit::netns::{isolated, run};
     use isopod_testkit::nft;
     use std::net::{Ipv4Addr, UdpSocket};
@@ -179,6 +187,37 @@ mod tests {
             more.table(V4, "t").add_elements("s", addresses(30_000, 20_000));
             assert!(matches!(apply_on(&mut channel, more), Err(NftablesError::TooLarge(_))));
             assert!(nft::state() == expected);
+        });
+    }
+
+    /// The kernel empties a deleted verdict map at once, also for a packet that is about to look it up.
+    #[test]
+    fn no_packet_slips_through_the_replacement_of_a_filter() {
+        const REPLACEMENTS: usize = 100;
+        let (mut script, key) = (Script::default(), [Field::Destination(V4)]);
+        let mut table = script.table(V4, "t");
+        table.recreate(None);
+        table.set(Set::map("m", &key, SetData::Verdict));
+        table.chain("deny", vec![vec![Statement::DROP]]);
+        let rule = vec![Statement::Dispatch(key.to_vec(), "m".into())];
+        table.base_chain("out", BaseChain::Filter(HookPoint::Output, 0), vec![rule]);
+        let key = vec![Constant::Address(Ipv4Addr::LOCALHOST.into())];
+        table.add_elements("m", vec![Element { key, data: ElementData::Goto("deny".into()) }]);
+        isolated(|| {
+            let mut channel = Channel::open().unwrap();
+            apply_on(&mut channel, script.clone()).unwrap();
+            let (socket, is_done) = (UdpSocket::bind("127.0.0.1:0").unwrap(), AtomicBool::new(false));
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    while !is_done.load(Ordering::Relaxed) {
+                        socket.send_to(b"", (Ipv4Addr::LOCALHOST, 9)).unwrap_err();
+                    }
+                });
+                let applied = (0..REPLACEMENTS).try_for_each(|_| apply_on(&mut channel, script.clone()));
+                is_done.store(true, Ordering::Relaxed);
+                applied.unwrap();
+            });
+            assert_eq!(run("nft list tables"), "table ip t\n");
         });
     }
 

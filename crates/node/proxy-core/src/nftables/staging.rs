@@ -4,8 +4,12 @@
 //! `net.core.wmem_max`. A table without base chains sees no packets, so it can be filled in any number of transactions.
 //! One small transaction then adds its base chains and deletes the old table. Tables cannot be renamed, so this is done
 //! twice: to a staging table, and back.
+//!
+//! A transaction is atomic for each base chain, but not for a packet: one that is in flight can pass the new table while
+//! that is still empty, and then the old one when that is empty already. Tables that only filter therefore overlap: the
+//! old table is deleted in a later transaction, and until then a packet must pass both.
 
-use super::script::{Action, Script, TableId};
+use super::script::{Action, BaseChain, Script, TableId};
 
 /// The name of the table that stands in for another while that is replaced.
 #[must_use]
@@ -18,8 +22,10 @@ pub fn staging_name(table: &str) -> String {
 pub struct Stage {
     /// Creates the new tables without base chains. May be split.
     pub fill: Script,
-    /// Adds the base chains and deletes the old tables. Must be one transaction.
+    /// Adds the base chains, and deletes the old tables unless they overlap. Must be one transaction.
     pub switch: Script,
+    /// Deletes the old tables that overlap with the new ones.
+    pub sweep: Script,
 }
 
 impl Script {
@@ -38,10 +44,20 @@ impl Script {
         self.commands.iter().all(|command| tables.contains(&&command.table)).then_some(tables)
     }
 
+    /// Whether it creates base chains, and none for NAT. Two versions of such tables can be in effect together.
+    #[must_use]
+    pub fn only_filters(&self) -> bool {
+        let mut are_filters = self.commands.iter().filter_map(|command| match command.action {
+            Action::AddBaseChain(_, base) => Some(matches!(base, BaseChain::Filter(..))),
+            _ => None,
+        });
+        are_filters.next() == Some(true) && are_filters.all(|is_filter| is_filter)
+    }
+
     /// The move to the staging tables, or back. Empty unless the script [replaces tables](Self::replaced_tables).
     #[must_use]
     pub fn stage(&self, is_to_staging: bool) -> Stage {
-        let mut stage = Stage::default();
+        let (mut stage, overlaps) = (Stage::default(), self.only_filters());
         for table in self.replaced_tables().unwrap_or_default() {
             let (own, staging) = (table.name.to_string(), staging_name(&table.name));
             let (new, old) = if is_to_staging { (staging, own) } else { (own, staging) };
@@ -62,7 +78,8 @@ impl Script {
                     _ => fill.push(action.clone()),
                 }
             }
-            stage.switch.table(table.family, old).remove();
+            let removal = if overlaps { &mut stage.sweep } else { &mut stage.switch };
+            removal.table(table.family, old).remove();
         }
         stage
     }
@@ -72,18 +89,18 @@ impl Script {
 mod tests {
     use super::*;
     use crate::input::Family;
-    use crate::nftables::{BaseChain, HookPoint, Statement};
+    use crate::nftables::{HookPoint, Statement};
     use expect_test::expect;
 
     #[test]
-    fn base_chains_come_last_and_with_the_deletion() {
+    fn base_chains_come_last_and_only_filters_overlap() {
         let mut script = Script::default();
         let mut table = script.table(Family::V4, "t");
         table.recreate(None);
         table.chain("c", Vec::new());
         table.base_chain("in", BaseChain::Filter(HookPoint::Input, 0), vec![vec![Statement::jump("c")]]);
         table.rules("c", vec![vec![Statement::DROP]]);
-        let Stage { fill, switch } = script.stage(true);
+        let Stage { fill, switch, sweep } = script.stage(true);
         expect![[r#"
             add table ip t-staging
             delete table ip t-staging
@@ -93,10 +110,14 @@ mod tests {
 
             add chain ip t-staging in { type filter hook input priority 0 ; }
             add rule ip t-staging in jump c
+
             add table ip t
             delete table ip t
         "#]]
-        .assert_eq(&format!("{fill}\n{switch}"));
+        .assert_eq(&format!("{fill}\n{switch}\n{sweep}"));
+        script.table(Family::V4, "t").base_chain("nat", BaseChain::Nat(HookPoint::Output, 0), Vec::new());
+        let Stage { switch, sweep, .. } = script.stage(true);
+        assert!(sweep.is_empty() && switch.to_string().ends_with("delete table ip t\n"));
         script.table(Family::V6, "t").chain("c", Vec::new());
         assert_eq!(script.replaced_tables(), None);
     }
