@@ -5,6 +5,7 @@ use crate::disruption::Budgets;
 use crate::memory::Memory;
 use crate::nominations::Nominations;
 use crate::peers::{Namespaces, Query};
+use crate::placed::Shapes;
 use crate::storage::Storage;
 use crate::tally::{DomainCounts, Tallies, TermCounts};
 use crate::topology::NodeDomains;
@@ -27,7 +28,8 @@ pub struct Cache {
     by_name: HashMap<String, usize>,
     /// The indexes of `nodes` in search order; empty after a change, until the next pod is prepared.
     search_order: Vec<usize>,
-    pod_node: HashMap<String, String>,
+    pod_node: HashMap<Box<str>, Box<str>>,
+    shapes: Shapes,
     namespaces: Namespaces,
     tallies: Tallies,
     /// Nodes that hold an image, by its name.
@@ -145,9 +147,11 @@ impl Cache {
             self.by_name.insert(moved.name.clone(), at);
         }
     }
-    /// Adds a bound or assumed pod to a node. Returns the pod's previous entry, if any.
+    /// Adds a bound or assumed pod to a node, in its [slim form](crate::pod::PodShape).
+    /// Returns the pod's previous entry, if any.
     pub fn set_pod(&mut self, node: &str, pod: Arc<PodInfo>) -> Option<Arc<PodInfo>> {
-        let stays = self.pod_node.get(&pod.uid).is_some_and(|was| was == node);
+        let pod = Arc::new(self.shapes.slim(&pod));
+        let stays = self.node_of(&pod.uid) == Some(node);
         let was = if stays {
             let at = self.entry(node);
             self.nodes[at].remove_pod(&pod.uid)
@@ -163,7 +167,7 @@ impl Cache {
             self.tallies.pod(&pod, &self.nodes[at], 1, &self.nodes, &self.namespaces);
         }
         if !stays {
-            self.pod_node.insert(pod.uid.clone(), node.to_owned());
+            self.pod_node.insert(pod.uid.as_str().into(), node.into());
         }
         self.nodes[at].add_pod(pod);
         was
@@ -171,7 +175,7 @@ impl Cache {
     /// Removes a pod from its node and returns its entry.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let node = self.pod_node.remove(uid)?;
-        let at = *self.by_name.get(&node)?;
+        let at = *self.by_name.get(&*node)?;
         self.touch(at);
         let pod = self.nodes[at].remove_pod(uid)?;
         self.tallies.pod(&pod, &self.nodes[at], -1, &self.nodes, &self.namespaces);
@@ -184,7 +188,7 @@ impl Cache {
     }
     /// The node that a pod is counted on.
     pub fn node_of(&self, uid: &str) -> Option<&str> {
-        self.pod_node.get(uid).map(String::as_str)
+        self.pod_node.get(uid).map(|node| &**node)
     }
 
     /// Adds or updates a namespace, whose labels affinity terms may select.

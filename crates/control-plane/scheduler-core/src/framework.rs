@@ -213,7 +213,7 @@ impl Profile {
     /// The pod with the defaults that plugins add, or `None` if they add nothing.
     pub fn complete(&self, pod: &PodInfo, cache: &Cache) -> Option<PodInfo> {
         let relations = self.plugins.iter().find_map(|part| part.plugin.complete(pod, cache))?;
-        Some(PodInfo { relations: Some(relations), ..pod.clone() })
+        Some(pod.with_relations(relations))
     }
     /// The number of feasible nodes, out of `all`, at which the search stops.
     pub fn nodes_to_find(&self, all: usize) -> usize {

@@ -141,8 +141,10 @@ mod tests {
         for uid in ["a", "b"] {
             queue.set(Arc::new(pod(uid, "n")), true, now);
         }
-        let mut gated = pod("gated", "n");
-        gated.gates = vec!["its own".into()];
+        let mut gated = pod("gated", "n").pod.as_ref().clone();
+        let gate = k8s_openapi::api::core::v1::PodSchedulingGate { name: "its own".into() };
+        gated.spec.get_or_insert_default().scheduling_gates = Some(vec![gate]);
+        let gated = PodInfo::new(Arc::new(gated));
         queue.set(Arc::new(gated), true, now);
         queue.hold("a");
         assert_eq!(queue.gated_len(), 2);

@@ -22,6 +22,7 @@ pub mod memory;
 pub mod node;
 pub mod nominations;
 pub mod peers;
+mod placed;
 pub mod plugins;
 pub mod pod;
 pub mod preemption;

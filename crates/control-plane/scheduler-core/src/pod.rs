@@ -7,6 +7,7 @@ use crate::resources::{Resources, pod_requests};
 use isopod_api::devices;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// A host port of a pod.
@@ -49,13 +50,34 @@ fn features(spec: &PodSpec) -> Vec<&'static str> {
     needed.into_iter().flatten().collect()
 }
 
-/// A pod as plugins see it.
+/// A pod as plugins see it: what is its own, and through `Deref` its [`PodShape`].
 #[derive(Clone, Debug)]
 pub struct PodInfo {
-    /// The object.
-    pub pod: Arc<Pod>,
     /// Uid, which identifies the pod in cache and queue.
     pub uid: String,
+    name: Box<str>,
+    /// `status.startTime` in Unix seconds.
+    pub(crate) start_time: Option<i64>,
+    is_ending: bool,
+    is_preempted: bool,
+    shape: Arc<PodShape>,
+}
+
+impl Deref for PodInfo {
+    type Target = PodShape;
+    fn deref(&self) -> &PodShape {
+        &self.shape
+    }
+}
+
+/// What the pods of a template have in common.
+///
+/// The pods of a node in the [`Cache`](crate::Cache) have only the parts that affect other pods: namespace, labels,
+/// priority, requests, host ports, storage volumes and [`Relations::held`]. The rest is empty.
+#[derive(Clone, Debug)]
+pub struct PodShape {
+    /// The object.
+    pub pod: Arc<Pod>,
     /// Effective priority.
     pub priority: i32,
     /// Its resource requests.
@@ -82,9 +104,8 @@ pub struct PodInfo {
     pub relations: Option<Arc<Relations>>,
 }
 
-impl PodInfo {
-    /// Compiles a pod.
-    pub fn new(pod: Arc<Pod>) -> Self {
+impl PodShape {
+    pub(crate) fn new(pod: Arc<Pod>) -> Self {
         let default = Default::default();
         let spec = pod.spec.as_ref().unwrap_or(&default);
         let init = spec.init_containers.iter().flatten();
@@ -103,8 +124,7 @@ impl PodInfo {
             .collect();
         host_ports.sort();
         host_ports.dedup();
-        PodInfo {
-            uid: pod.metadata.uid.clone().unwrap_or_default(),
+        PodShape {
             priority: spec.priority.unwrap_or(0),
             requests: pod_requests(spec, pod.status.as_ref(), false),
             nonzero_requests: pod_requests(spec, pod.status.as_ref(), true),
@@ -130,19 +150,48 @@ impl PodInfo {
         static NONE: BTreeMap<String, String> = BTreeMap::new();
         self.pod.metadata.labels.as_ref().unwrap_or(&NONE)
     }
-    /// Whether the pod is terminating.
-    pub fn is_ending(&self) -> bool {
-        self.pod.metadata.deletion_timestamp.is_some()
+    /// `metadata.namespace`.
+    pub fn namespace(&self) -> &str {
+        self.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
-    /// Whether the pod is terminating because a scheduler preempted it.
-    pub fn is_preempted(&self) -> bool {
-        let mut conditions = self.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        self.is_ending()
+}
+
+impl PodInfo {
+    /// Compiles a pod.
+    pub fn new(pod: Arc<Pod>) -> Self {
+        let is_ending = pod.metadata.deletion_timestamp.is_some();
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_preempted = is_ending
             && conditions.any(|c| {
                 c.type_ == "DisruptionTarget"
                     && c.status == "True"
                     && c.reason.as_deref() == Some("PreemptionByScheduler")
-            })
+            });
+        PodInfo {
+            uid: pod.metadata.uid.clone().unwrap_or_default(),
+            name: pod.metadata.name.as_deref().unwrap_or_default().into(),
+            start_time: pod
+                .status
+                .as_ref()
+                .and_then(|status| Some(status.start_time.as_ref()?.0.as_second())),
+            is_ending,
+            is_preempted,
+            shape: Arc::new(PodShape::new(pod.clone())),
+        }
+    }
+    pub(crate) fn with_shape(&self, shape: Arc<PodShape>) -> Self {
+        PodInfo { shape, ..self.clone() }
+    }
+    pub(crate) fn with_relations(&self, relations: Arc<Relations>) -> Self {
+        self.with_shape(Arc::new(PodShape { relations: Some(relations), ..PodShape::clone(&self.shape) }))
+    }
+    /// Whether the pod is terminating.
+    pub fn is_ending(&self) -> bool {
+        self.is_ending
+    }
+    /// Whether the pod is terminating because a scheduler preempted it.
+    pub fn is_preempted(&self) -> bool {
+        self.is_preempted
     }
     /// Whether both versions affect other pods equally. Most pod updates change only the status.
     pub fn counts_as(&self, other: &PodInfo) -> bool {
@@ -165,13 +214,9 @@ impl PodInfo {
             && self.host_ports == other.host_ports
             && self.node_name() == other.node_name()
     }
-    /// `metadata.namespace`.
-    pub fn namespace(&self) -> &str {
-        self.pod.metadata.namespace.as_deref().unwrap_or_default()
-    }
     /// `metadata.name`.
     pub fn name(&self) -> &str {
-        self.pod.metadata.name.as_deref().unwrap_or_default()
+        &self.name
     }
     /// `spec.nodeName`, empty while unassigned.
     pub fn node_name(&self) -> &str {

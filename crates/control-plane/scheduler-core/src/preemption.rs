@@ -49,8 +49,7 @@ pub struct PreemptionFailure {
 
 /// A pod's start time; a pod that has not started sorts last.
 fn began(pod: &PodInfo) -> i64 {
-    let status = pod.pod.status.as_ref();
-    status.and_then(|s| s.start_time.as_ref()).map_or(i64::MAX, |time| time.0.as_second())
+    pod.start_time.unwrap_or(i64::MAX)
 }
 
 /// Sorts the most important first: by priority, then by longest running. Ties are broken deterministically.

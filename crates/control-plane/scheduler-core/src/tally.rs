@@ -3,6 +3,7 @@
 //! A tally is built with one scan of all pods when a pod first needs it; after that, a pod change costs one comparison
 //! per tally. The affinity and anti-affinity terms of scheduled pods are counted in the same way.
 
+use crate::node::NamespaceHash;
 use crate::peers::{Namespaces, PlacedTerm, Query};
 use crate::topology::{Domain, NodeDomains, Topology};
 use crate::{NodeInfo, PodInfo};
@@ -25,6 +26,8 @@ pub struct Count {
 #[derive(Debug)]
 pub struct Tally {
     query: Arc<Query>,
+    /// The namespaces whose pods it may count; `None` for any.
+    namespaces: Option<Vec<NamespaceHash>>,
     /// The number of its topology key.
     key: usize,
     domains: Vec<Count>,
@@ -41,7 +44,8 @@ fn shift(count: &mut u32, by: i32) {
 impl Tally {
     fn node(&mut self, node: &NodeInfo, by: i32, places: NodeDomains<'_>, namespaces: &Namespaces) {
         let Some(domain) = places.domain(node).filter(|_| self.query.nodes.admits(node)) else { return };
-        let pods = node.pods.iter().filter(|pod| self.query.counts(pod, namespaces)).count();
+        let candidates = node.pods_among(self.namespaces.as_deref());
+        let pods = candidates.filter(|pod| self.query.counts(pod, namespaces)).count();
         if self.domains.len() <= domain as usize {
             self.domains.resize(domain as usize + 1, Count::default());
         }
@@ -172,8 +176,17 @@ impl Tallies {
     }
     fn begin(&mut self, query: &Arc<Query>, nodes: &[NodeInfo], namespaces: &Namespaces) {
         let key = self.topology.acquire(&query.key, nodes);
-        let mut tally =
-            Tally { query: query.clone(), key, domains: Vec::new(), present: 0, pods: 0, asked: self.clock };
+        let mut tally = Tally {
+            query: query.clone(),
+            namespaces: query
+                .namespaces()
+                .map(|all| all.iter().map(|name| NamespaceHash::of(name)).collect()),
+            key,
+            domains: Vec::new(),
+            present: 0,
+            pods: 0,
+            asked: self.clock,
+        };
         let places = self.topology.of(key);
         nodes.iter().for_each(|node| tally.node(node, 1, places, namespaces));
         self.asked.insert(tally);

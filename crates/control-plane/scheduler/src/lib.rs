@@ -63,6 +63,8 @@ struct Scheduler {
     extenders: Vec<Extender>,
     /// The Node objects sent to extenders.
     nodes: Store<Node>,
+    /// The objects of preemption victims, which the scheduler's cache does not keep.
+    pods: Store<Pod>,
     /// Set if gang scheduling is enabled.
     pod_groups: Option<Store<PodGroup>>,
     start: Instant,
@@ -127,6 +129,7 @@ async fn lead(
         reports: ReportOrder::default(),
         extenders: extenders.map_err(|error| Error::Config(ConfigError::Extender(error.into())))?,
         nodes: nodes.store(),
+        pods: pods.store(),
         pod_groups: pod_groups.as_ref().map(Informer::store),
         start: Instant::now(),
     });

@@ -3,12 +3,17 @@
 use crate::Scheduler;
 use crate::state::Cancelled;
 use isopod_api::json;
-use isopod_client::{Clock, SystemClock, object_reference};
+use isopod_client::{Clock, Store, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
 use std::sync::Arc;
 use tracing::warn;
+
+/// The object of a pod on a node, unless it has been deleted.
+pub(crate) fn object_of(pod: &PodInfo, pods: &Store<Pod>) -> Option<Arc<Pod>> {
+    pods.find(pod.namespace(), pod.name()).filter(|found| found.metadata.uid.as_ref() == Some(&pod.uid))
+}
 
 impl Scheduler {
     /// Evicts the victims of `preemptor` concurrently. Returns whether all of them are leaving.
@@ -24,12 +29,13 @@ impl Scheduler {
         if victim.is_ending() {
             return true;
         }
+        let Some(object) = object_of(victim, &self.pods) else { return true };
         let mut text = format!("Preempted by pod {} on node {node}", preemptor.uid);
         // A pod that only waits for its volumes or devices goes back to the queue.
         if self.observe(|state, _| state.cancel(&victim.uid, Cancelled::Preempted)) {
             text.push_str(" (in kube-scheduler memory).");
         } else {
-            match self.delete_victim(victim, preemptor).await {
+            match self.delete_victim(victim, object.metadata.generation, preemptor).await {
                 Ok(()) => {}
                 Err(kube::Error::Api(status)) if status.code == 404 => return true,
                 Err(error) => {
@@ -39,20 +45,25 @@ impl Scheduler {
                 }
             }
         }
-        let object = object_reference(victim.pod.as_ref());
+        let object = object_reference(object.as_ref());
         let related = object_reference(preemptor.pod.as_ref());
         self.recorder(preemptor).related(object, related, "Preempted", "Preempting", text);
         true
     }
 
     /// The victim's status gives the reason first, for Jobs whose pod failure policy ignores disruptions.
-    async fn delete_victim(&self, victim: &PodInfo, preemptor: &PodInfo) -> kube::Result<()> {
+    async fn delete_victim(
+        &self,
+        victim: &PodInfo,
+        generation: Option<i64>,
+        preemptor: &PodInfo,
+    ) -> kube::Result<()> {
         let now = SystemClock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let message =
             format!("{}: preempting to accommodate a higher priority pod", preemptor.scheduler_name());
         let condition = json!({
             "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
-            "observedGeneration": victim.pod.metadata.generation, "lastProbeTime": null, "lastTransitionTime": now,
+            "observedGeneration": generation, "lastProbeTime": null, "lastTransitionTime": now,
         });
         self.write_status(victim, json!({"conditions": [condition]})).await?;
         let (namespace, name) = (victim.namespace(), victim.name());

@@ -21,7 +21,7 @@ use isopod_scheduler_core::framework::{Rejection, SCORE_MAX};
 use isopod_scheduler_core::preemption::{Preemption, PreemptionFailure};
 use isopod_scheduler_core::queue::EXTENDER;
 use isopod_scheduler_core::schedule::{FitError, Offer};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -136,8 +136,9 @@ impl Extender {
         pod: &PodInfo,
         found: &[Preemption],
         state: &Mutex<State>,
+        objects: &Store<Pod>,
     ) -> Result<Vec<Preemption>, CallError> {
-        let arguments = wire::preemption_arguments(pod, found, self.config.node_cache_capable);
+        let arguments = wire::preemption_arguments(pod, found, self.config.node_cache_capable, objects);
         let answer = self.ask(&self.config.preempt_verb, &arguments).await?;
         let victims = field(&answer, "nodenametometavictims").cloned().unwrap_or_default();
         let victims: HashMap<String, Value> =
@@ -256,7 +257,7 @@ impl Scheduler {
         extenders.retain(|extender| !extender.config.preempt_verb.is_empty());
         for extender in extenders {
             let Some(candidates) = found.as_deref().ok().filter(|found| !found.is_empty()) else { break };
-            let answer = extender.spare(pod, candidates, &self.state).await;
+            let answer = extender.spare(pod, candidates, &self.state, &self.pods).await;
             match answer {
                 Ok(left) => found = Ok(left),
                 Err(error) if extender.config.ignorable => {

@@ -3,9 +3,12 @@
 //! The messages use Go field names, which Go decodes case-insensitively, so extenders may write them in any case.
 
 use super::error::CallError;
+use crate::preemption::object_of;
 use isopod_api::{Map, Value, json};
+use isopod_client::Store;
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::preemption::Preemption;
+use k8s_openapi::api::core::v1::Pod;
 use serde::de::DeserializeOwned;
 
 /// A field by its name in lower case.
@@ -75,11 +78,19 @@ impl MetaVictims {
 }
 
 /// The request body of a preempt call: victims as whole pods, or as UIDs if the extender caches them.
-pub(super) fn preemption_arguments(pod: &PodInfo, found: &[Preemption], by_uid: bool) -> Value {
+pub(super) fn preemption_arguments(
+    pod: &PodInfo,
+    found: &[Preemption],
+    by_uid: bool,
+    objects: &Store<Pod>,
+) -> Value {
     let victims = |preemption: &Preemption| {
         let pods = preemption.victims.iter();
-        let pods: Vec<Value> =
-            pods.map(|pod| if by_uid { json!({"UID": pod.uid}) } else { json!(*pod.pod) }).collect();
+        let pods: Vec<Value> = if by_uid {
+            pods.map(|pod| json!({"UID": pod.uid})).collect()
+        } else {
+            pods.filter_map(|pod| object_of(pod, objects)).map(|pod| json!(*pod)).collect()
+        };
         (preemption.node.clone(), json!({"Pods": pods, "NumPDBViolations": preemption.overdrawn}))
     };
     let all: Map = found.iter().map(victims).collect();

@@ -1,0 +1,175 @@
+//! The slim form in which the cache holds the pods on nodes.
+//!
+//! A placed pod matters only through its effect on other pods: its namespace, labels, priority, requests, ports,
+//! storage and affinity terms. The pods of one template are equal in all of these, so they share one [`PodShape`].
+
+use crate::peers::Relations;
+use crate::pod::{PodInfo, PodShape};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Weak};
+
+/// Fewer entries are not worth a sweep for unused ones.
+const SWEEP_MIN: usize = 64;
+
+/// The shapes of the placed pods.
+#[derive(Debug, Default)]
+pub(crate) struct Shapes {
+    /// A collision replaces the entry, which costs only the sharing.
+    by_hash: HashMap<u64, Weak<PodShape>>,
+    /// Twice the entries that the last sweep left, so that sweeping costs a constant time for each shape.
+    sweep_at: usize,
+}
+
+impl Shapes {
+    /// The pod without what only its own scheduling needs.
+    pub(crate) fn slim(&mut self, pod: &PodInfo) -> PodInfo {
+        let hash = hash(pod);
+        let shared = self.by_hash.get(&hash).and_then(Weak::upgrade).filter(|shape| is_same(shape, pod));
+        let shape = shared.unwrap_or_else(|| {
+            if self.by_hash.len() >= self.sweep_at.max(SWEEP_MIN) {
+                self.by_hash.retain(|_, shape| shape.strong_count() > 0);
+                self.sweep_at = 2 * self.by_hash.len();
+            }
+            let shape = Arc::new(slim(pod));
+            self.by_hash.insert(hash, Arc::downgrade(&shape));
+            shape
+        });
+        pod.with_shape(shape)
+    }
+}
+
+/// The volumes that can conflict with another pod's or count against a node's limit. Among the others is the service
+/// account token, whose volume has a different name in each pod.
+fn storage(shape: &PodShape) -> impl Iterator<Item = &Volume> {
+    let is_local = |volume: &Volume| {
+        volume.projected.is_some()
+            || volume.config_map.is_some()
+            || volume.secret.is_some()
+            || volume.downward_api.is_some()
+            || volume.empty_dir.is_some()
+            || volume.host_path.is_some()
+            || volume.image.is_some()
+    };
+    shape.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(move |v| !is_local(v))
+}
+
+fn terms(shape: &PodShape) -> impl Iterator<Item = &String> {
+    shape.relations.iter().flat_map(|relations| &relations.held).map(|term| &term.id)
+}
+
+fn hash(shape: &PodShape) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (shape.namespace(), shape.labels(), shape.priority, &shape.host_ports).hash(&mut hasher);
+    (shape.requests.milli_cpu, shape.requests.memory, &shape.requests.scalar).hash(&mut hasher);
+    shape.claims.iter().for_each(|claim| claim.name.hash(&mut hasher));
+    hasher.finish()
+}
+
+/// Whether [`slim`] gives the same for both.
+fn is_same(one: &PodShape, other: &PodShape) -> bool {
+    one.namespace() == other.namespace()
+        && one.labels() == other.labels()
+        && one.priority == other.priority
+        && one.requests == other.requests
+        && one.nonzero_requests == other.nonzero_requests
+        && one.host_ports == other.host_ports
+        && one.claims == other.claims
+        && terms(one).eq(terms(other))
+        && storage(one).eq(storage(other))
+}
+
+fn slim(shape: &PodShape) -> PodShape {
+    let meta = &shape.pod.metadata;
+    let mut volumes: Vec<Volume> = storage(shape).cloned().collect();
+    volumes.shrink_to_fit();
+    let pod = Pod {
+        metadata: ObjectMeta {
+            namespace: meta.namespace.clone(),
+            labels: meta.labels.clone(),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PodSpec { volumes: Some(volumes), ..PodSpec::default() }),
+        status: None,
+    };
+    let held = shape.relations.as_ref().map(|relations| &relations.held).filter(|held| !held.is_empty());
+    PodShape {
+        priority: shape.priority,
+        requests: shape.requests.clone(),
+        nonzero_requests: shape.nonzero_requests.clone(),
+        host_ports: shape.host_ports.clone(),
+        claims: shape.claims.clone(),
+        relations: held.map(|held| Arc::new(Relations { held: held.clone(), ..Relations::default() })),
+        ..PodShape::new(Arc::new(pod))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::{Value, json};
+
+    fn pod(name: &str, change: impl FnOnce(&mut Value)) -> PodInfo {
+        let mut pod = json!({"metadata": {"name": name, "uid": name, "namespace": "d", "labels": {"app": "a"}},
+            "spec": {"nodeName": name, "volumes": [{"name": name, "projected": {}}],
+                "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]}});
+        change(&mut pod);
+        PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
+    }
+
+    #[test]
+    fn pods_of_a_template_share_a_shape_and_release_their_objects() {
+        let mut shapes = Shapes::default();
+        let whole = pod("a", |pod| pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z"));
+        let (a, b) = (shapes.slim(&whole), shapes.slim(&pod("b", |_| {})));
+        assert!(Arc::ptr_eq(&a.pod, &b.pod));
+        assert_eq!((a.name(), a.is_ending(), b.name(), b.is_ending()), ("a", true, "b", false));
+        let object = Arc::downgrade(&whole.pod);
+        drop(whole);
+        assert!(object.upgrade().is_none());
+    }
+
+    #[test]
+    fn pods_that_affect_others_differently_share_nothing() {
+        let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
+            [{"topologyKey": "zone", "labelSelector": {}}]}});
+        let container =
+            |resources: Value, ports: Value| json!([{"name": "c", "resources": resources, "ports": ports}]);
+        for (part, field, value) in [
+            ("metadata", "namespace", json!("other")),
+            ("metadata", "labels", json!({"app": "b"})),
+            ("spec", "priority", json!(1)),
+            ("spec", "affinity", apart),
+            ("spec", "volumes", json!([{"name": "v", "gcePersistentDisk": {"pdName": "disk"}}])),
+            ("spec", "volumes", json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}])),
+            (
+                "spec",
+                "containers",
+                container(json!({"requests": {"cpu": "1", "ephemeral-storage": "1"}}), json!([])),
+            ),
+            ("spec", "containers", container(json!({"requests": {"cpu": "1", "memory": "0"}}), json!([]))),
+            (
+                "spec",
+                "containers",
+                container(json!({"requests": {"cpu": "1"}}), json!([{"containerPort": 1, "hostPort": 1}])),
+            ),
+        ] {
+            let mut shapes = Shapes::default();
+            let usual = shapes.slim(&pod("a", |_| {}));
+            let whole = pod("b", |pod| pod[part][field] = value.clone());
+            let other = shapes.slim(&whole);
+            assert!(!Arc::ptr_eq(&usual.pod, &other.pod) && is_same(&whole, &other), "{value}");
+        }
+    }
+
+    #[test]
+    fn unused_shapes_are_forgotten() {
+        let mut shapes = Shapes::default();
+        for n in 0..10 * SWEEP_MIN {
+            shapes.slim(&pod("a", |pod| pod["metadata"]["namespace"] = json!(n.to_string())));
+        }
+        assert!(shapes.by_hash.len() <= SWEEP_MIN);
+    }
+}
