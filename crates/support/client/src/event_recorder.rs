@@ -4,6 +4,9 @@
 //! concurrently; when the queue is full, they are dropped and counted. Large bursts are delayed, so that the work they
 //! describe takes priority.
 
+mod pace;
+mod queued;
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -24,13 +27,11 @@ use tracing::debug;
 
 use crate::clock::{Clock, SystemClock};
 use crate::event_correlator::{Correlator, Verdict};
+use pace::Pace;
+use queued::{Occurrence, Queued};
 
-/// Enough for a burst of pods; further events would add no information.
-const QUEUE_MAX: usize = 10_000;
-/// The number of events written without rate limiting.
-const BURST: u32 = 200;
-/// The interval between events after the burst: four times the rate of upstream's clients.
-const PAUSE: Duration = Duration::from_millis(5);
+/// About 12 MB of events, which take four minutes to write; later ones would be too late to be of use.
+const QUEUE_MAX: usize = 50_000;
 /// Concurrent writes: enough for the API server's event throughput, and few compared with its other load.
 const WRITES_MAX: usize = 8;
 /// Upstream's number of tries when the API server cannot be reached.
@@ -80,9 +81,7 @@ pub fn object_reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectRefe
 /// Records a component's Events; clones share the queue.
 #[derive(Debug, Clone)]
 pub struct EventRecorder {
-    component: String,
-    host: String,
-    queue: mpsc::Sender<Event>,
+    queue: mpsc::Sender<Queued>,
     target: Target,
 }
 
@@ -91,13 +90,9 @@ impl EventRecorder {
     /// called within a tokio runtime; its task ends with the last clone.
     pub fn new(client: kube::Client, component: &str, host: &str) -> Self {
         let (queue, events) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(write_events(client, events));
-        Self {
-            component: component.to_owned(),
-            host: host.to_owned(),
-            queue,
-            target: Target::ControllerManager,
-        }
+        let source = Source { component: component.to_owned(), host: host.to_owned() };
+        tokio::spawn(write_events(client, source, events));
+        Self { queue, target: Target::ControllerManager }
     }
 
     /// Counts dropped events in the metrics of `target` instead of the controller manager's.
@@ -132,11 +127,16 @@ impl EventRecorder {
         action: &str,
         message: String,
     ) {
-        let event =
-            self.make(object, None, EventType::Normal, reason, message, Some(action), SystemClock.now());
-        if self.queue.try_send(Event { related: Some(related), ..event }).is_err() {
-            DROPPED.of(self.target).inc();
-        }
+        self.record(Occurrence {
+            object,
+            related: Some(related),
+            annotations: None,
+            type_: EventType::Normal,
+            reason: reason.to_owned(),
+            action: Some(action.to_owned()),
+            message,
+            at: SystemClock.now(),
+        });
     }
 
     /// As [`Self::event`], with annotations and an action.
@@ -149,23 +149,37 @@ impl EventRecorder {
         message: impl Into<String>,
         action: Option<&str>,
     ) {
-        let event = self.make(object, annotations, type_, reason, message.into(), action, SystemClock.now());
-        if self.queue.try_send(event).is_err() {
+        self.record(Occurrence {
+            object,
+            related: None,
+            annotations,
+            type_,
+            reason: reason.to_owned(),
+            action: action.map(str::to_owned),
+            message: message.into(),
+            at: SystemClock.now(),
+        });
+    }
+
+    fn record(&self, mut event: Occurrence) {
+        if event.action.is_some() {
+            event.message = truncated(event.message);
+        }
+        if self.queue.try_send(event.into()).is_err() {
             DROPPED.of(self.target).inc();
         }
     }
+}
 
-    #[allow(clippy::too_many_arguments, reason = "the fields of an event, from one caller")]
-    fn make(
-        &self,
-        object: ObjectReference,
-        annotations: Option<BTreeMap<String, String>>,
-        type_: EventType,
-        reason: &str,
-        message: String,
-        action: Option<&str>,
-        now: Timestamp,
-    ) -> Event {
+/// The component that reports events.
+struct Source {
+    component: String,
+    host: String,
+}
+
+impl Source {
+    fn event(&self, occurrence: Occurrence) -> Event {
+        let Occurrence { object, related, annotations, type_, reason, action, message, at: now } = occurrence;
         let namespace =
             object.namespace.clone().filter(|ns| !ns.is_empty()).unwrap_or_else(|| "default".into());
         let name = format!("{}.{:x}", object.name.as_deref().unwrap_or(""), now.as_nanosecond());
@@ -176,16 +190,17 @@ impl EventRecorder {
                 annotations,
                 ..ObjectMeta::default()
             },
-            action: action.map(str::to_owned),
             count: Some(1),
-            event_time: action.map(|_| MicroTime(now)),
+            event_time: action.is_some().then_some(MicroTime(now)),
             first_timestamp: Some(Time(now)),
             last_timestamp: Some(Time(now)),
             involved_object: object,
-            message: Some(if action.is_some() { truncated(message) } else { message }),
-            reason: Some(reason.to_owned()),
+            related,
+            message: Some(message),
+            reason: Some(reason),
             reporting_component: Some(self.component.clone()),
             reporting_instance: Some(self.instance(action.is_some())),
+            action,
             source: Some(EventSource {
                 component: Some(self.component.clone()),
                 host: Some(self.host.clone()).filter(|host| !host.is_empty()),
@@ -229,20 +244,23 @@ struct Writer {
     behind: HashMap<String, Option<Box<Event>>>,
 }
 
-async fn write_events(client: kube::Client, mut events: mpsc::Receiver<Event>) {
+async fn write_events(client: kube::Client, source: Source, mut events: mpsc::Receiver<Queued>) {
     let flights = FuturesUnordered::new();
     let mut writer = Writer { client, correlator: Correlator::default(), flights, behind: HashMap::new() };
     let mut open = true;
-    // When the last event would be due at the steady rate.
-    let mut due = Instant::now();
+    let mut pace = Pace::new(Instant::now());
     while open || !writer.flights.is_empty() {
-        let early = due.saturating_duration_since(Instant::now()).saturating_sub(BURST * PAUSE);
+        let early = pace.wait(Instant::now());
         let may_take = open && writer.flights.len() < WRITES_MAX;
         tokio::select! {
             event = events.recv(), if may_take && early.is_zero() => match event {
                 Some(event) => {
-                    due = due.max(Instant::now()) + PAUSE;
-                    writer.take(event, SystemClock.now());
+                    let event = Occurrence::from(event);
+                    // The spam filter judges by when an event happened, however long it has waited.
+                    let at = event.at;
+                    if writer.take(source.event(event), at) {
+                        pace.wrote(events.len(), Instant::now());
+                    }
                 }
                 None => open = false,
             },
@@ -253,9 +271,10 @@ async fn write_events(client: kube::Client, mut events: mpsc::Receiver<Event>) {
 }
 
 impl Writer {
-    fn take(&mut self, event: Event, now: Timestamp) {
+    /// Returns whether the event passed the spam filter.
+    fn take(&mut self, event: Event, now: Timestamp) -> bool {
         match self.correlator.correlate(event, now) {
-            Verdict::Drop => {}
+            Verdict::Drop => return false,
             Verdict::Create(event) => self.write(event, false),
             Verdict::Update(event) => {
                 match self.behind.get_mut(event.metadata.name.as_deref().unwrap_or_default()) {
@@ -264,6 +283,7 @@ impl Writer {
                 }
             }
         }
+        true
     }
 
     fn write(&mut self, event: Box<Event>, is_there: bool) {
@@ -448,16 +468,13 @@ mod tests {
         assert_eq!(truncated("short".into()), "short");
     }
 
-    #[tokio::test]
-    async fn only_an_event_with_an_action_has_its_message_cut() {
-        let recorder = EventRecorder::new(slow_server(&Arc::default()), "tester", "");
-        let length = |action| {
-            let (long, now) = ("x".repeat(2000), Timestamp::UNIX_EPOCH);
-            recorder
-                .make(about("p"), None, EventType::Warning, "Failed", long, action, now)
-                .message
-                .unwrap()
-                .len()
+    #[test]
+    fn only_an_event_with_an_action_has_its_message_cut() {
+        let (queue, mut events) = mpsc::channel(1);
+        let recorder = EventRecorder { queue, target: Target::ControllerManager };
+        let mut length = |action| {
+            recorder.annotated(about("p"), None, EventType::Warning, "Failed", "x".repeat(2000), action);
+            Occurrence::from(events.try_recv().unwrap()).message.len()
         };
         assert_eq!((length(None), length(Some("Binding"))), (2000, MESSAGE_BYTES_MAX));
     }

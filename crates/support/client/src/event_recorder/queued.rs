@@ -1,0 +1,128 @@
+//! An event that waits to be written.
+//!
+//! A burst leaves one for each pod in the queue, so its texts share one allocation: a fifth of the size of an `Event`.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ObjectReference;
+
+use super::EventType;
+
+/// What a component reports.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Occurrence {
+    pub(super) object: ObjectReference,
+    pub(super) related: Option<ObjectReference>,
+    pub(super) annotations: Option<BTreeMap<String, String>>,
+    pub(super) type_: EventType,
+    pub(super) reason: String,
+    pub(super) action: Option<String>,
+    pub(super) message: String,
+    pub(super) at: Timestamp,
+}
+
+/// The seven fields of the object's reference, the reason, the action and the message.
+const TEXTS: usize = 10;
+/// The length that stands for an absent text.
+const ABSENT: u16 = u16::MAX;
+
+/// An [`Occurrence`] in the queue.
+#[derive(Debug)]
+pub(super) enum Queued {
+    Packed {
+        text: Box<str>,
+        lengths: [u16; TEXTS],
+        type_: EventType,
+        at: Timestamp,
+    },
+    /// One with annotations, a related object or a very long text, all of which are rare.
+    Whole(Box<Occurrence>),
+}
+
+impl From<Occurrence> for Queued {
+    fn from(event: Occurrence) -> Self {
+        let object = &event.object;
+        let texts: [Option<&str>; TEXTS] = [
+            object.api_version.as_deref(),
+            object.kind.as_deref(),
+            object.namespace.as_deref(),
+            object.name.as_deref(),
+            object.uid.as_deref(),
+            object.resource_version.as_deref(),
+            object.field_path.as_deref(),
+            Some(&event.reason),
+            event.action.as_deref(),
+            Some(&event.message),
+        ];
+        let is_long = texts.iter().flatten().any(|text| text.len() >= usize::from(ABSENT));
+        if is_long || event.related.is_some() || event.annotations.is_some() {
+            return Self::Whole(Box::new(event));
+        }
+        Self::Packed {
+            text: texts.map(Option::unwrap_or_default).concat().into(),
+            lengths: texts.map(|text| text.map_or(ABSENT, |text| text.len() as u16)),
+            type_: event.type_,
+            at: event.at,
+        }
+    }
+}
+
+impl From<Queued> for Occurrence {
+    fn from(queued: Queued) -> Self {
+        let (text, lengths, type_, at) = match queued {
+            Queued::Whole(event) => return *event,
+            Queued::Packed { text, lengths, type_, at } => (text, lengths, type_, at),
+        };
+        let mut rest = &*text;
+        let [api_version, kind, namespace, name, uid, resource_version, field_path, reason, action, message] =
+            lengths.map(|length| {
+                (length != ABSENT).then(|| {
+                    let (text, after) = rest.split_at(length.into());
+                    rest = after;
+                    text.to_owned()
+                })
+            });
+        Self {
+            object: ObjectReference { api_version, kind, namespace, name, uid, resource_version, field_path },
+            related: None,
+            annotations: None,
+            type_,
+            reason: reason.unwrap_or_default(),
+            action,
+            message: message.unwrap_or_default(),
+            at,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_leaves_the_queue_as_it_entered() {
+        let object = isopod_api::json!({"apiVersion": "v1", "kind": "Pod", "namespace": "", "name": "é", "uid": "u",
+            "fieldPath": "spec"});
+        let plain = Occurrence {
+            object: isopod_api::object::typed(&object).unwrap(),
+            related: None,
+            annotations: None,
+            type_: EventType::Warning,
+            reason: "Scheduled".into(),
+            action: Some("Binding".into()),
+            message: "assigned".into(),
+            at: Timestamp::MAX,
+        };
+        assert!(matches!(Queued::from(plain.clone()), Queued::Packed { .. }));
+        for event in [
+            Occurrence { related: Some(plain.object.clone()), ..plain.clone() },
+            Occurrence { annotations: Some(BTreeMap::new()), ..plain.clone() },
+            Occurrence { message: "x".repeat(ABSENT.into()), ..plain.clone() },
+            Occurrence { action: None, ..plain.clone() },
+            plain,
+        ] {
+            assert_eq!(Occurrence::from(Queued::from(event.clone())), event);
+        }
+    }
+}
