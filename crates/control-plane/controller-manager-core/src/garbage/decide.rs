@@ -192,7 +192,7 @@ mod tests {
         let mut graph = Graph::default();
         assert_eq!(observe(&mut graph, &meta("child", &[("parent", false)], json!({}))).0, ["parent"]);
         assert!(graph.is_virtual("parent"));
-        let parent = graph.id("parent").unwrap().clone();
+        let parent = graph.id("parent").unwrap();
         assert_eq!(graph.absent(&parent).delete, BTreeSet::from(["child".to_owned()]));
         // The owner is observed late: nothing to do, and its deletion enqueues the child.
         assert!(observe(&mut graph, &meta("parent", &[], json!({}))).0.is_empty());
@@ -214,7 +214,7 @@ mod tests {
     fn a_failed_lookup_under_a_wrong_name_keeps_the_owner() {
         let mut graph = Graph::default();
         observe(&mut graph, &meta("parent", &[], json!({})));
-        let misnamed = super::super::Id { name: "other".into(), ..graph.id("parent").unwrap().clone() };
+        let misnamed = super::super::Id { name: "other".into(), ..graph.id("parent").unwrap() };
         graph.absent(&misnamed);
         assert_eq!(graph.len(), 1);
     }

@@ -1,6 +1,10 @@
 //! The dependency graph of owners and dependents, built from informer events.
+//!
+//! It has a node for every object of the cluster, so nodes share what they have in common: kind and namespace, the
+//! owner references of siblings, and the text of a UID.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -80,21 +84,59 @@ impl WorkItems {
     }
 }
 
+type Uid = Arc<str>;
+
+/// A kind in a namespace.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Collection {
+    api_version: String,
+    kind: String,
+    namespace: String,
+}
+
 #[derive(Debug)]
 struct Node {
-    id: Id,
-    owners: Vec<OwnerReference>,
-    dependents: BTreeSet<String>,
+    collection: Arc<Collection>,
+    name: Box<str>,
+    owners: Arc<[OwnerReference]>,
     deleting: bool,
     deleting_dependents: bool,
     /// Known from a reference only.
     is_virtual: bool,
 }
 
+impl Node {
+    fn new_virtual(collection: Arc<Collection>, name: &str) -> Self {
+        Node {
+            collection,
+            name: name.into(),
+            owners: Arc::default(),
+            deleting: false,
+            deleting_dependents: false,
+            is_virtual: true,
+        }
+    }
+
+    fn id(&self, uid: &str) -> Id {
+        Id {
+            api_version: self.collection.api_version.clone(),
+            kind: self.collection.kind.clone(),
+            namespace: self.collection.namespace.clone(),
+            name: self.name.to_string(),
+            uid: uid.to_owned(),
+        }
+    }
+}
+
 /// The graph of owners and dependents.
 #[derive(Debug, Default)]
 pub struct Graph {
-    nodes: HashMap<String, Node>,
+    nodes: HashMap<Uid, Node>,
+    /// By the UID of the owner. No set is empty.
+    dependents: HashMap<Uid, BTreeSet<Uid>>,
+    collections: HashSet<Arc<Collection>>,
+    /// Twice the collections that the last sweep for unused ones left.
+    sweep_at: usize,
 }
 
 fn has_finalizer(meta: &ObjectMeta, name: &str) -> bool {
@@ -106,100 +148,131 @@ impl Graph {
     pub fn observe(&mut self, seen: &ObservedObject<'_>) -> WorkItems {
         let mut wants = WorkItems::default();
         let meta = seen.meta;
-        let Some(uid) = meta.uid.clone().filter(|uid| !uid.is_empty()) else { return wants };
-        let id = seen.id();
-        let owners = meta.owner_references.clone().unwrap_or_default();
+        let Some(uid) = meta.uid.as_deref().filter(|uid| !uid.is_empty()) else { return wants };
+        let uid = self.uid(uid);
+        let namespace = meta.namespace.as_deref().unwrap_or_default();
+        let name = meta.name.as_deref().unwrap_or_default();
+        let collection = self.collection(seen.api_version, seen.kind, namespace);
+        let owners = self.shared_owners(meta.owner_references.as_deref().unwrap_or_default());
         let deleting = meta.deletion_timestamp.is_some();
         let foreground = deleting && has_finalizer(meta, FOREGROUND);
-        let orphaning = deleting && has_finalizer(meta, ORPHAN);
 
-        if let Some(node) = self.nodes.get(&uid).filter(|node| node.is_virtual && !id.namespace.is_empty()) {
-            for dependent in node.dependents.iter().filter_map(|dependent| self.nodes.get(dependent)) {
-                if dependent.id.namespace != id.namespace
-                    && let Some(owner) = dependent.owners.iter().find(|owner| owner.uid == uid)
+        if self.is_virtual(&uid) && !namespace.is_empty() {
+            for (dependent, node) in self.dependent_nodes(&uid) {
+                if node.collection.namespace != namespace
+                    && let Some(owner) = node.owners.iter().find(|owner| owner.uid == *uid)
                 {
-                    wants.delete.insert(dependent.id.uid.clone());
-                    wants.invalid_namespace.push((dependent.id.clone(), owner.clone()));
+                    wants.delete.insert(dependent.to_owned());
+                    wants.invalid_namespace.push((node.id(dependent), owner.clone()));
                 }
             }
         }
-        let node = self.nodes.entry(uid.clone()).or_insert_with(|| Node {
-            id: id.clone(),
-            owners: Vec::new(),
-            dependents: BTreeSet::new(),
-            deleting: false,
-            deleting_dependents: false,
-            is_virtual: true,
-        });
-        if node.is_virtual && node.id != id {
-            // The references named another kind, namespace or name, so those dependents do not really have this owner.
-            let misled = node.dependents.iter().cloned().collect::<Vec<_>>();
-            wants.delete.extend(misled);
-        }
-        node.id = id;
+        let node =
+            self.nodes.entry(uid.clone()).or_insert_with(|| Node::new_virtual(collection.clone(), name));
+        // If the references named another kind, namespace or name, those dependents do not really have this owner.
+        let misled = node.is_virtual && (node.collection != collection || *node.name != *name);
+        let starts_foreground = foreground && !node.deleting_dependents;
+        node.collection = collection;
+        node.name = name.into();
         node.is_virtual = false;
-        let was_foreground = node.deleting_dependents;
         let old_owners = std::mem::replace(&mut node.owners, owners.clone());
         node.deleting |= deleting;
         node.deleting_dependents |= foreground;
-        if foreground && !was_foreground {
-            wants.delete.extend(node.dependents.iter().cloned());
-            wants.delete.insert(uid.clone());
+        if misled || starts_foreground {
+            wants.delete.extend(self.dependent_uids(&uid));
         }
-        if orphaning {
-            wants.orphan.insert(uid.clone());
+        if starts_foreground {
+            wants.delete.insert(uid.to_string());
         }
-        self.relink(&uid, &old_owners, &owners, &mut wants);
+        if deleting && has_finalizer(meta, ORPHAN) {
+            wants.orphan.insert(uid.to_string());
+        }
+        self.relink(&uid, seen, &old_owners, &owners, &mut wants);
         wants
     }
 
-    fn relink(&mut self, uid: &str, old: &[OwnerReference], new: &[OwnerReference], wants: &mut WorkItems) {
-        let find = |list: &[OwnerReference], uid: &str| list.iter().find(|owner| owner.uid == uid).cloned();
+    fn uid(&self, uid: &str) -> Uid {
+        self.nodes.get_key_value(uid).map_or_else(|| uid.into(), |(uid, _)| uid.clone())
+    }
+
+    fn collection(&mut self, api_version: &str, kind: &str, namespace: &str) -> Arc<Collection> {
+        let collection =
+            Collection { api_version: api_version.into(), kind: kind.into(), namespace: namespace.into() };
+        if let Some(shared) = self.collections.get(&collection) {
+            return shared.clone();
+        }
+        if self.collections.len() >= self.sweep_at {
+            self.collections.retain(|collection| Arc::strong_count(collection) > 1);
+            self.sweep_at = 2 * self.collections.len();
+        }
+        let shared = Arc::new(collection);
+        self.collections.insert(shared.clone());
+        shared
+    }
+
+    /// The references of a sibling, if they are the same.
+    fn shared_owners(&self, owners: &[OwnerReference]) -> Arc<[OwnerReference]> {
+        let Some(first) = owners.first() else { return Arc::default() };
+        let sibling = self.dependent_nodes(&first.uid).next().filter(|(_, node)| *node.owners == *owners);
+        sibling.map_or_else(|| owners.into(), |(_, node)| node.owners.clone())
+    }
+
+    fn dependent_nodes(&self, uid: &str) -> impl Iterator<Item = (&str, &Node)> {
+        let dependents = self.dependents.get(uid).into_iter().flatten();
+        dependents.filter_map(|uid| Some((&**uid, self.nodes.get(uid)?)))
+    }
+
+    fn dependent_uids(&self, uid: &str) -> impl Iterator<Item = String> {
+        self.dependents.get(uid).into_iter().flatten().map(ToString::to_string)
+    }
+
+    fn unlink(&mut self, owner: &str, dependent: &str) {
+        if self.dependents.get_mut(owner).is_some_and(|all| all.remove(dependent) && all.is_empty()) {
+            self.dependents.remove(owner);
+        }
+    }
+
+    fn relink(
+        &mut self,
+        uid: &Uid,
+        seen: &ObservedObject<'_>,
+        old: &[OwnerReference],
+        new: &[OwnerReference],
+        wants: &mut WorkItems,
+    ) {
         for owner in old {
-            let now = find(new, &owner.uid);
+            let now = new.iter().find(|now| now.uid == owner.uid);
             let was_blocking = owner.block_owner_deletion == Some(true);
-            let unblocked =
-                was_blocking && now.as_ref().is_none_or(|now| now.block_owner_deletion != Some(true));
-            if let Some(node) = self.nodes.get_mut(&owner.uid) {
-                if now.is_none() {
-                    node.dependents.remove(uid);
-                }
-                if (unblocked || now.is_none()) && node.deleting_dependents {
-                    wants.delete.insert(owner.uid.clone());
-                }
+            let unblocked = was_blocking && now.is_none_or(|now| now.block_owner_deletion != Some(true));
+            if now.is_none() {
+                self.unlink(&owner.uid, uid);
+            }
+            if (unblocked || now.is_none()) && self.deletes_dependents(&owner.uid) {
+                wants.delete.insert(owner.uid.clone());
             }
         }
-        let Some(dependent) = self.nodes.get(uid).map(|node| node.id.clone()) else { return };
-        let namespace = &dependent.namespace;
-        for owner in new.iter().filter(|owner| find(old, &owner.uid).is_none()) {
-            let node = self.nodes.entry(owner.uid.clone()).or_insert_with(|| Node {
-                id: Id {
-                    api_version: owner.api_version.clone(),
-                    kind: owner.kind.clone(),
-                    namespace: namespace.clone(),
-                    name: owner.name.clone(),
-                    uid: owner.uid.clone(),
-                },
-                owners: Vec::new(),
-                dependents: BTreeSet::new(),
-                deleting: false,
-                deleting_dependents: false,
-                is_virtual: true,
-            });
-            node.dependents.insert(uid.to_owned());
+        let namespace = seen.meta.namespace.as_deref().unwrap_or_default();
+        for owner in new.iter().filter(|owner| old.iter().all(|was| was.uid != owner.uid)) {
+            let owner_uid = self.uid(&owner.uid);
+            if !self.nodes.contains_key(&owner_uid) {
+                let collection = self.collection(&owner.api_version, &owner.kind, namespace);
+                self.nodes.insert(owner_uid.clone(), Node::new_virtual(collection, &owner.name));
+            }
+            let node = &self.nodes[&owner_uid];
+            self.dependents.entry(owner_uid).or_default().insert(uid.clone());
             if node.is_virtual {
                 // No informer has reported this owner: check it with the API server.
                 wants.delete.insert(owner.uid.clone());
             }
             // The namespace of a virtual node is that of its first dependent, which may be the wrong one.
-            let elsewhere =
-                (node.is_virtual || !node.id.namespace.is_empty()) && node.id.namespace != *namespace;
+            let home = &node.collection.namespace;
+            let elsewhere = (node.is_virtual || !home.is_empty()) && home != namespace;
             if elsewhere && !node.is_virtual {
-                wants.invalid_namespace.push((dependent.clone(), owner.clone()));
+                wants.invalid_namespace.push((seen.id(), owner.clone()));
             }
-            let other = node.id.name != owner.name || node.id.kind != owner.kind;
+            let other = *node.name != *owner.name || node.collection.kind != owner.kind;
             if node.deleting_dependents || elsewhere || other {
-                wants.delete.insert(uid.to_owned());
+                wants.delete.insert(uid.to_string());
             }
         }
     }
@@ -207,50 +280,37 @@ impl Graph {
     /// Removes an object that was deleted or never existed.
     pub fn remove(&mut self, uid: &str) -> WorkItems {
         let mut wants = WorkItems::default();
-        let Some(node) = self.nodes.remove(uid) else { return wants };
-        for owner in &node.owners {
-            if let Some(owner_node) = self.nodes.get_mut(&owner.uid) {
-                owner_node.dependents.remove(uid);
-                if owner_node.deleting_dependents {
-                    wants.delete.insert(owner.uid.clone());
-                } else if owner_node.is_virtual && owner_node.dependents.is_empty() {
-                    self.nodes.remove(&owner.uid);
-                }
+        let Some((uid, node)) = self.nodes.remove_entry(uid) else { return wants };
+        for owner in node.owners.iter() {
+            self.unlink(&owner.uid, &uid);
+            if self.deletes_dependents(&owner.uid) {
+                wants.delete.insert(owner.uid.clone());
+            } else if self.is_virtual(&owner.uid) && !self.dependents.contains_key(owner.uid.as_str()) {
+                self.nodes.remove(owner.uid.as_str());
             }
         }
-        if !node.dependents.is_empty() {
-            wants.delete.extend(node.dependents.iter().cloned());
+        if self.dependents.contains_key(&uid) {
+            wants.delete.extend(self.dependent_uids(&uid));
             // Dependents still name the owner; without a node for it they would be lost to later events.
-            let id = node.id.clone();
-            self.nodes.insert(
-                uid.to_owned(),
-                Node {
-                    id,
-                    owners: Vec::new(),
-                    deleting_dependents: false,
-                    deleting: false,
-                    is_virtual: true,
-                    ..node
-                },
-            );
+            self.nodes.insert(uid, Node::new_virtual(node.collection, &node.name));
         }
         wants
     }
 
     /// Records that the API server has no object with this identity, and returns its dependents for checking.
     pub fn absent(&mut self, id: &Id) -> WorkItems {
-        match self.nodes.get(&id.uid) {
+        match self.nodes.get(id.uid.as_str()) {
             // A node with another identity was observed after a wrong reference to it was looked up.
-            Some(node) if node.is_virtual || node.id != *id => {
-                WorkItems { delete: node.dependents.iter().cloned().collect(), ..WorkItems::default() }
+            Some(node) if node.is_virtual || node.id(&id.uid) != *id => {
+                WorkItems { delete: self.dependent_uids(&id.uid).collect(), ..WorkItems::default() }
             }
             _ => self.remove(&id.uid),
         }
     }
 
     /// The identity of an object.
-    pub fn id(&self, uid: &str) -> Option<&Id> {
-        self.nodes.get(uid).map(|node| &node.id)
+    pub fn id(&self, uid: &str) -> Option<Id> {
+        self.nodes.get(uid).map(|node| node.id(uid))
     }
     /// Whether the object is known from references only.
     pub fn is_virtual(&self, uid: &str) -> bool {
@@ -266,18 +326,13 @@ impl Graph {
     }
     /// The objects that have this one as an owner.
     pub fn dependents(&self, uid: &str) -> Vec<Id> {
-        let Some(node) = self.nodes.get(uid) else { return Vec::new() };
-        node.dependents.iter().filter_map(|uid| self.nodes.get(uid)).map(|node| node.id.clone()).collect()
+        self.dependent_nodes(uid).map(|(uid, node)| node.id(uid)).collect()
     }
     /// Dependents that block this object's deletion.
     pub fn blocking(&self, uid: &str) -> Vec<String> {
-        let Some(node) = self.nodes.get(uid) else { return Vec::new() };
-        let blocks = |dependent: &&String| {
-            self.nodes.get(*dependent).is_some_and(|node| {
-                node.owners.iter().any(|o| o.uid == uid && o.block_owner_deletion == Some(true))
-            })
-        };
-        node.dependents.iter().filter(blocks).cloned().collect()
+        let blocks = |owner: &OwnerReference| owner.uid == uid && owner.block_owner_deletion == Some(true);
+        let blocking = self.dependent_nodes(uid).filter(|(_, node)| node.owners.iter().any(blocks));
+        blocking.map(|(uid, _)| uid.to_owned()).collect()
     }
     /// Objects in the graph.
     pub fn len(&self) -> usize {
@@ -288,3 +343,6 @@ impl Graph {
         self.nodes.is_empty()
     }
 }
+
+#[cfg(test)]
+mod tests;

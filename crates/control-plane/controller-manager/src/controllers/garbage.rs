@@ -230,7 +230,7 @@ impl Collector {
             let graph = self.graph.lock();
             graph
                 .needs_look(uid)
-                .then(|| graph.id(uid).cloned())
+                .then(|| graph.id(uid))
                 .flatten()
                 .map(|id| (id, graph.is_virtual(uid), graph.deletes_dependents(uid)))
         };
@@ -313,7 +313,7 @@ impl Collector {
 
     async fn attempt_orphan(&self, uid: &str) -> Result<(), Retry> {
         self.barrier.current().await;
-        let Some(id) = self.graph.lock().id(uid).cloned() else { return Ok(()) };
+        let Some(id) = self.graph.lock().id(uid) else { return Ok(()) };
         let Some(owner) = self.read(&id).await? else { return Ok(()) };
         // Dependents can enter the graph while others are being patched.
         let mut done = BTreeSet::new();
