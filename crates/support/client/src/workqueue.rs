@@ -3,9 +3,10 @@
 //! - Keys are deduplicated, and a key added while it is being processed is queued again afterwards. So no two workers
 //!   process the same key, and the queue is bounded by the number of keys.
 //! - [`WorkQueue::add_rate_limited`] delays by 5 ms · 2ⁿ, at most 1,000 s, where n is the key's failure count.
+//! - [`WorkQueue::pause`] holds a key back, so that one pass serves many changes.
 //! - There is no background task: waiting workers also pick up delayed keys when they are due.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,12 +29,16 @@ impl<K: Clone + Eq + Hash + Ord + Send + Sync + 'static> Key for K {}
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Keys that need processing, with the time they were added: either in `ready`, or in progress and to be requeued.
+    /// Keys that need processing, with the time they were added: either in `ready`, or to be put there once
+    /// they are neither in progress nor paused.
     dirty: HashMap<K, Instant>,
     processing: HashMap<K, Instant>,
     /// Delayed keys by due time; `due` holds the earliest time of each.
     delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
+    /// Paused keys, and the same by the end of their pause.
+    paused: HashSet<K>,
+    resuming: BTreeSet<(Instant, K)>,
     failures: HashMap<K, u32>,
     shut_down: bool,
 }
@@ -68,6 +73,8 @@ impl<K: Key> WorkQueue<K> {
             processing: HashMap::new(),
             delayed: BTreeSet::new(),
             due: HashMap::new(),
+            paused: HashSet::new(),
+            resuming: BTreeSet::new(),
             failures: HashMap::new(),
             shut_down: false,
         };
@@ -93,11 +100,27 @@ impl<K: Key> WorkQueue<K> {
             return;
         }
         self.0.metrics.adds.inc();
-        let worked_on = state.processing.contains_key(&key);
         state.dirty.insert(key.clone(), Instant::now());
-        if !worked_on {
+        self.offer(state, key);
+    }
+
+    /// Makes a key that is not in `ready` available to workers, if it needs processing and nothing holds it back.
+    fn offer(&self, state: &mut State<K>, key: K) {
+        if state.dirty.contains_key(&key)
+            && !state.processing.contains_key(&key)
+            && !state.paused.contains(&key)
+        {
             state.ready.push_back(key);
             self.0.metrics.depth.set(state.ready.len() as i64);
+            self.0.wake.notify_one();
+        }
+    }
+
+    /// Keeps a key that is being processed from coming again within `pause`. Additions in that time are not lost.
+    pub fn pause(&self, key: &K, pause: Duration) {
+        let mut state = self.0.state.lock();
+        if state.processing.contains_key(key) && state.paused.insert(key.clone()) {
+            state.resuming.insert((Instant::now() + pause, key.clone()));
             self.0.wake.notify_one();
         }
     }
@@ -164,7 +187,7 @@ impl<K: Key> WorkQueue<K> {
                 let mut state = self.0.state.lock();
                 self.release_due(&mut state);
                 if let Some(key) = self.take(&mut state) {
-                    if !state.ready.is_empty() || !state.delayed.is_empty() {
+                    if !state.ready.is_empty() || !state.delayed.is_empty() || !state.resuming.is_empty() {
                         self.0.wake.notify_one();
                     }
                     return Some(key);
@@ -173,7 +196,7 @@ impl<K: Key> WorkQueue<K> {
                     self.0.wake.notify_one();
                     return None;
                 }
-                state.delayed.first().map(|(due, _)| *due)
+                state.delayed.first().into_iter().chain(state.resuming.first()).map(|(due, _)| *due).min()
             };
             match next_due {
                 None => self.0.wake.notified().await,
@@ -191,6 +214,11 @@ impl<K: Key> WorkQueue<K> {
             let Some((_, key)) = state.delayed.pop_first() else { break };
             state.due.remove(&key);
             self.add_locked(state, key);
+        }
+        while state.resuming.first().is_some_and(|(due, _)| *due <= now) {
+            let Some((_, key)) = state.resuming.pop_first() else { break };
+            state.paused.remove(&key);
+            self.offer(state, key);
         }
     }
 
@@ -212,11 +240,7 @@ impl<K: Key> WorkQueue<K> {
         if let Some(since) = state.processing.remove(key) {
             self.0.metrics.work_duration.observe(since.elapsed().as_secs_f64());
         }
-        if state.dirty.contains_key(key) {
-            state.ready.push_back(key.clone());
-            self.0.metrics.depth.set(state.ready.len() as i64);
-            self.0.wake.notify_one();
-        }
+        self.offer(&mut state, key.clone());
     }
 
     /// Stops accepting keys; workers drain the ready keys and then get `None`.
@@ -313,5 +337,30 @@ mod tests {
         }
         got.sort_unstable();
         assert_eq!(got, [0, 1, 2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_key_comes_once_after_its_pause_and_holds_up_no_other() {
+        let (queue, pause) = (WorkQueue::new("test-pause"), Duration::from_secs(2));
+        let next = async || tokio::time::timeout(pause * 3 / 4, queue.get()).await.ok().flatten();
+        queue.add("a");
+        assert_eq!(next().await, Some("a"));
+        queue.pause(&"a", pause);
+        queue.add("a");
+        queue.done(&"a");
+        queue.add("a");
+        queue.add("b");
+        assert_eq!([next().await, next().await, next().await], [Some("b"), None, Some("a")]);
+
+        // A pause that ends during the pass must not give the key to a second worker.
+        queue.pause(&"a", pause);
+        queue.add("a");
+        assert_eq!([next().await, next().await], [None, None]);
+        queue.done(&"a");
+        assert_eq!(next().await, Some("a"));
+
+        queue.pause(&"a", pause);
+        queue.done(&"a");
+        assert_eq!([next().await, next().await], [None, None], "a pause adds nothing");
     }
 }
