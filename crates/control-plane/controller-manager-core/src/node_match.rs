@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use isopod_api::taints::tolerates;
-use k8s_openapi::api::core::v1::{
-    Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration,
-};
+use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 
-use crate::meta::Meta;
+use crate::node_summary::NodeSummary;
 
 fn requirement(term: &NodeSelectorRequirement, values: &BTreeMap<String, String>) -> bool {
     let have = values.get(&term.key);
@@ -29,21 +27,21 @@ fn requirement(term: &NodeSelectorRequirement, values: &BTreeMap<String, String>
     }
 }
 
-fn term(term: &NodeSelectorTerm, node: &Node) -> bool {
+fn term(term: &NodeSelectorTerm, node: &NodeSummary) -> bool {
     let labels = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
     // A term without requirements matches nothing.
     if labels.is_empty() && fields.is_empty() {
         return false;
     }
-    let own = BTreeMap::from([("metadata.name".to_owned(), node.name().to_owned())]);
-    labels.iter().all(|r| requirement(r, node.labels())) && fields.iter().all(|r| requirement(r, &own))
+    let own = BTreeMap::from([("metadata.name".to_owned(), node.name.clone())]);
+    labels.iter().all(|r| requirement(r, &node.labels)) && fields.iter().all(|r| requirement(r, &own))
 }
 
 /// Whether the pod's node selector and required node affinity allow the node.
-pub fn affinity(spec: &PodSpec, node: &Node) -> bool {
+pub fn affinity(spec: &PodSpec, node: &NodeSummary) -> bool {
     let selected =
-        spec.node_selector.iter().flatten().all(|(key, value)| node.labels().get(key) == Some(value));
+        spec.node_selector.iter().flatten().all(|(key, value)| node.labels.get(key) == Some(value));
     let required = spec
         .affinity
         .as_ref()
@@ -66,12 +64,11 @@ mod tests {
 
     #[test]
     fn selector_and_affinity() {
-        let node: Node =
-            serde_json::from_str(r#"{"metadata":{"name":"n1","labels":{"disk":"ssd","cores":"8"}}}"#)
-                .unwrap();
+        let node = serde_json::from_str(r#"{"metadata":{"name":"n1","labels":{"disk":"ssd","cores":"8"}}}"#)
+            .unwrap();
         let check = |spec: &str| {
             let spec: PodSpec = serde_json::from_str(spec).unwrap();
-            affinity(&spec, &node)
+            affinity(&spec, &NodeSummary::of(&node))
         };
         let required = |term: &str| {
             format!(

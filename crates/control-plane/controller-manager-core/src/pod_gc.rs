@@ -1,17 +1,20 @@
 //! Pod garbage collection: excess terminated pods, pods of deleted nodes, and unscheduled terminating pods.
 
+mod candidates;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::json;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Pod;
 
 use crate::meta::{Meta, time, until};
-use crate::node_lifecycle::taints;
+use crate::node_summary::NodeSummary;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 use crate::pods;
+pub use candidates::Candidates;
 
 /// Time a node must be missing before its pods count as orphaned: the cache may show a pod before its node.
 pub const QUARANTINE: Duration = Duration::from_secs(40);
@@ -30,35 +33,32 @@ pub struct GcResult {
     pub suspects: BTreeSet<String>,
 }
 
-/// Looks at all pods. `threshold` is the number of finished pods kept; zero or less keeps all.
-pub fn pass(
-    pods: &[Arc<Pod>],
-    nodes: &BTreeMap<String, Arc<Node>>,
-    threshold: i64,
-    missing: &mut MissingNodes,
-    now: Timestamp,
-) -> GcResult {
-    let mut found = GcResult::default();
-    if threshold > 0 {
-        found.plans.extend(finished(pods, usize::try_from(threshold).unwrap_or(usize::MAX), now));
-    }
-    let mut absent = BTreeSet::new();
-    for pod in pods {
-        let node = pods::node(pod);
-        if node.is_empty() {
-            if pod.deleting() {
-                found.plans.push(fail_and_delete(pod, None, now));
-            }
-        } else if let Some(node) = nodes.get(node) {
-            let down = taints::condition_status(node, "Ready") != Some("True")
-                && taints::of(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
-            if pod.deleting() && down {
-                found.plans.push(fail_and_delete(pod, None, now));
-            }
-        } else {
-            absent.insert(node.to_owned());
-        }
-    }
+/// The part of the cluster that one pass looks at; see [`Candidates`].
+pub struct View<'a> {
+    /// The finished pods that exceed the threshold.
+    pub surplus: Vec<Arc<Pod>>,
+    /// The pods that are being deleted.
+    pub terminating: Vec<Arc<Pod>>,
+    /// The names of the nodes that pods are bound to.
+    pub used_nodes: Vec<String>,
+    /// A node by its name.
+    pub node: &'a dyn Fn(&str) -> Option<Arc<NodeSummary>>,
+}
+
+/// Decides which pods to delete.
+pub fn pass(view: View<'_>, missing: &mut MissingNodes, now: Timestamp) -> GcResult {
+    // A pod may have been replaced under its name since it was chosen.
+    let finished = view.surplus.iter().filter(|pod| pods::is_terminal(pod));
+    let is_down = |node: Arc<NodeSummary>| {
+        node.is_ready != Some(true) && node.taints.iter().any(|taint| taint.key == OUT_OF_SERVICE)
+    };
+    let stuck = view.terminating.iter().filter(|pod| {
+        pod.deleting() && (pods::node(pod).is_empty() || (view.node)(pods::node(pod)).is_some_and(is_down))
+    });
+    let plans = finished.chain(stuck).map(|pod| fail_and_delete(pod, None, now)).collect();
+    let mut found = GcResult { plans, suspects: BTreeSet::new() };
+    let absent: BTreeSet<_> =
+        view.used_nodes.into_iter().filter(|name| (view.node)(name).is_none()).collect();
     missing.0.retain(|node, _| absent.contains(node));
     for node in absent {
         let since = *missing.0.entry(node.clone()).or_insert(now);
@@ -73,23 +73,6 @@ pub fn pass(
 pub fn orphaned(pods: &[Arc<Pod>], node: &str, now: Timestamp) -> Vec<Plan> {
     let orphans = pods.iter().filter(|pod| pods::node(pod) == node);
     orphans.map(|pod| fail_and_delete(pod, Some("PodGC: node no longer exists"), now)).collect()
-}
-
-fn finished(pods: &[Arc<Pod>], keep: usize, now: Timestamp) -> Vec<Plan> {
-    let mut ended: Vec<&Arc<Pod>> = pods.iter().filter(|pod| pods::is_terminal(pod)).collect();
-    let surplus = ended.len().saturating_sub(keep);
-    if surplus == 0 {
-        return Vec::new();
-    }
-    let evicted =
-        |pod: &Pod| pod.status.as_ref().and_then(|status| status.reason.as_deref()) == Some("Evicted");
-    ended.sort_by(|a, b| {
-        evicted(b)
-            .cmp(&evicted(a))
-            .then_with(|| a.created().cmp(&b.created()))
-            .then_with(|| a.name().cmp(b.name()))
-    });
-    ended.into_iter().take(surplus).map(|pod| fail_and_delete(pod, None, now)).collect()
 }
 
 /// The owner may still count a pod that ran, so it is marked Failed before it is deleted.
@@ -126,6 +109,29 @@ mod tests {
     use super::*;
     use crate::meta::plus_seconds;
     use expect_test::expect;
+    use k8s_openapi::api::core::v1::Node;
+
+    /// A pass over the candidates among `pods`.
+    fn pass(
+        pods: &[Arc<Pod>],
+        nodes: &BTreeMap<String, Arc<Node>>,
+        threshold: i64,
+        missing: &mut MissingNodes,
+        now: Timestamp,
+    ) -> GcResult {
+        let mut candidates = Candidates::default();
+        pods.iter().for_each(|pod| candidates.update(None, Some(pod)));
+        let read = |keys: Vec<String>| {
+            pods.iter().filter(|pod| keys.contains(&crate::meta::key(pod.as_ref()))).cloned().collect()
+        };
+        let view = View {
+            surplus: read(candidates.surplus(threshold)),
+            terminating: read(candidates.terminating()),
+            used_nodes: candidates.nodes(),
+            node: &|name| nodes.get(name).map(|node| Arc::new(NodeSummary::of(node))),
+        };
+        super::pass(view, missing, now)
+    }
 
     fn describe(plans: &[Plan]) -> String {
         plans.iter().map(crate::plan::describe).collect()

@@ -129,7 +129,7 @@ impl Replicated for ReplicationController {
 /// The cluster state that one owner is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
-    /// Pods that the owner controls, and pods of its namespace without a controller.
+    /// Pods that the owner controls, and the orphans that it may adopt.
     pub pods: Vec<Arc<Pod>>,
     /// Pods of owners that share this owner's controller (other ReplicaSets of a Deployment), for the deletion order.
     pub related: Vec<Arc<Pod>>,

@@ -79,7 +79,7 @@ fn write(action: Action) -> Plan {
     plan
 }
 
-/// Reconciles one PVC. `pods` are those that name it.
+/// Reconciles one PVC. `volumes` must have the PV that it names, or else all PVs. `pods` are those that name it.
 pub fn claim(
     claim: &PersistentVolumeClaim,
     volumes: &[Arc<PersistentVolume>],

@@ -171,7 +171,11 @@ pub(crate) enum Scope {
 impl Scope {
     pub(crate) fn includes(self, node: &Node) -> bool {
         let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-        self == Self::AllNodes || info.is_some_and(|info| info.kubelet_version.contains("+isopod"))
+        self.includes_kubelet(info.map_or("", |info| &info.kubelet_version))
+    }
+
+    pub(crate) fn includes_kubelet(self, version: &str) -> bool {
+        self == Self::AllNodes || version.contains("+isopod")
     }
 }
 

@@ -9,6 +9,7 @@ use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
 use crate::Config;
+use crate::projection::Projections;
 
 /// Returns the client for a controller's service account, such as `deployment-controller`, so that each controller
 /// runs with least privilege.
@@ -23,6 +24,7 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) deletions: Deletions,
+    pub(crate) projections: Projections,
 }
 
 type Listener = Box<dyn Fn(&Resource, &str) + Send + Sync>;

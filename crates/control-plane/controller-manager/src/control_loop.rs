@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::executor::{Executor, Observer, SyncResult};
 use crate::metrics;
 use crate::own_writes::{self, OwnWrites};
+use crate::pacing::Pacing;
 
 /// When a key that waits for its cache is reconciled anyway: just after the wait has timed out.
 const UNSETTLED_RECHECK: Duration = own_writes::TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -99,6 +100,11 @@ impl ControlLoop {
     /// The work queue, for triggers other than informers.
     pub(crate) fn queue(&self) -> WorkQueue<ObjectKey> {
         self.queue.clone()
+    }
+
+    /// For a loop whose passes can read many objects.
+    pub(crate) fn pacing(&self) -> Pacing {
+        Pacing(self.queue())
     }
 
     /// Calls `react` for every change.

@@ -14,7 +14,10 @@ mod executor;
 mod metrics;
 mod names;
 mod own_writes;
+mod pacing;
+mod projection;
 mod request;
+mod selectors;
 
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -33,6 +36,7 @@ pub use names::{UnknownController, check_controllers};
 
 use context::{Context, Deletions};
 use names::SELF;
+use projection::Projections;
 
 /// Runs the enabled control loops until `shutdown`, or until the lease is lost.
 ///
@@ -57,6 +61,7 @@ pub fn run(
                 clock: Arc::new(SystemClock),
                 shutdown: stop,
                 deletions: Deletions::default(),
+                projections: Projections::default(),
             };
             run_loops(context)
         };

@@ -16,13 +16,14 @@ use std::time::Duration;
 use isopod_backoff::Exponential;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Pod, Toleration};
 
 use crate::claim::claim;
 use crate::history::REVISION_HASH;
 use crate::labels;
 use crate::meta::{Meta, reference, until};
 use crate::node_match::{affinity, untolerated};
+use crate::node_summary::NodeSummary;
 use crate::plan::{Action, Event, Plan, Step};
 use crate::pods;
 use pod::{target_node, tolerations};
@@ -36,10 +37,10 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
 #[derive(Debug, Default)]
 pub struct View {
     /// All nodes.
-    pub nodes: Vec<Arc<Node>>,
-    /// Pods that the set controls, and those of its namespace without a controller.
+    pub nodes: Vec<Arc<NodeSummary>>,
+    /// Pods that the set controls, and the orphans that it may adopt.
     pub pods: Vec<Arc<Pod>>,
-    /// Revisions that the set controls, and those of its namespace without a controller.
+    /// Revisions that the set controls, and the orphans that it may adopt.
     pub revisions: Vec<Arc<ControllerRevision>>,
     /// The cache has caught up with this set's earlier creations and deletions.
     pub settled: bool,
@@ -71,7 +72,9 @@ impl Failures {
 struct Pass<'a> {
     set: &'a DaemonSet,
     spec: &'a DaemonSetSpec,
-    nodes: Vec<Arc<Node>>,
+    nodes: Vec<Arc<NodeSummary>>,
+    /// The tolerations of the set's pods.
+    tolerations: Vec<Toleration>,
     /// Pods by their assigned or target node, without those that have finished and are being deleted.
     by_node: BTreeMap<String, Vec<Arc<Pod>>>,
     hash: String,
@@ -120,7 +123,17 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
         }
     }
     by_node.values_mut().for_each(|pods| pods.sort_by(|a, b| seniority(a).cmp(&seniority(b))));
-    let pass = Pass { set, spec, nodes: view.nodes, by_node, hash: current.hash, twins: current.twins, now };
+    let tolerations = spec.template.spec.as_ref().map(tolerations).unwrap_or_default();
+    let pass = Pass {
+        set,
+        spec,
+        nodes: view.nodes,
+        tolerations,
+        by_node,
+        hash: current.hash,
+        twins: current.twins,
+        now,
+    };
     plan.steps.extend(pass.relabelled());
     if view.settled {
         let (mut create, mut delete) = pass.manage(failures, &mut plan);
@@ -151,16 +164,15 @@ impl Pass<'_> {
     }
 
     /// Whether a node should get a pod, and whether one that is there may stay.
-    fn wants(&self, node: &Node) -> (bool, bool) {
+    fn wants(&self, node: &NodeSummary) -> (bool, bool) {
         let Some(template) = &self.spec.template.spec else { return (false, false) };
         let named = template.node_name.as_deref().unwrap_or_default();
-        if (!named.is_empty() && named != node.name()) || !affinity(template, node) {
+        if (!named.is_empty() && named != node.name) || !affinity(template, node) {
             return (false, false);
         }
-        let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-        let tolerations = tolerations(template);
-        if untolerated(taints, &tolerations, &["NoSchedule", "NoExecute"]) {
-            return (false, !untolerated(taints, &tolerations, &["NoExecute"]));
+        let (taints, tolerations) = (&node.taints, &self.tolerations);
+        if untolerated(taints, tolerations, &["NoSchedule", "NoExecute"]) {
+            return (false, !untolerated(taints, tolerations, &["NoExecute"]));
         }
         (true, true)
     }
@@ -189,19 +201,19 @@ impl Pass<'_> {
         let (mut create, mut delete) = (Vec::new(), Vec::new());
         for node in &self.nodes {
             let (should_run, may_stay) = self.wants(node);
-            let present = self.by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
+            let present = self.by_node.get(&node.name).map(Vec::as_slice).unwrap_or_default();
             if should_run && present.is_empty() {
-                create.push(node.name().to_owned());
+                create.push(node.name.clone());
             } else if may_stay {
                 self.tidy(node, should_run, present, failures, plan, &mut create, &mut delete);
             } else {
                 delete.extend(present.iter().filter(|pod| !pod.deleting()).cloned());
             }
         }
-        let known = |name: &String| self.nodes.iter().any(|node| node.name() == name);
+        let known: BTreeSet<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
         for (node, pods) in &self.by_node {
             // Pods that target deleted nodes would stay pending forever.
-            if !known(node) {
+            if !known.contains(node.as_str()) {
                 let waiting = pods.iter().filter(|pod| pods::node(pod).is_empty() && !pod.deleting());
                 delete.extend(waiting.cloned());
             }
@@ -212,7 +224,7 @@ impl Pass<'_> {
     #[allow(clippy::too_many_arguments, reason = "one step of manage, split off for length")]
     fn tidy(
         &self,
-        node: &Node,
+        node: &NodeSummary,
         should_run: bool,
         present: &[Arc<Pod>],
         failures: &mut Failures,
@@ -223,10 +235,10 @@ impl Pass<'_> {
         let about = || reference(self.set);
         let mut running = Vec::new();
         for pod in present.iter().filter(|pod| !pod.deleting()) {
-            let place = format!("{}/{} on node {}", pod.namespace(), pod.name(), node.name());
+            let place = format!("{}/{} on node {}", pod.namespace(), pod.name(), node.name);
             match pods::phase(pod) {
                 "Failed" => {
-                    let key = format!("{}/{}/{}", self.set.uid(), self.set.generation(), node.name());
+                    let key = format!("{}/{}/{}", self.set.uid(), self.set.generation(), node.name);
                     let pause = failures.pause(key, self.now);
                     if !pause.is_zero() {
                         plan.requeue(pause);
@@ -246,7 +258,7 @@ impl Pass<'_> {
         }
         if self.max_surge_set() {
             if running.is_empty() && should_run {
-                create.push(node.name().to_owned());
+                create.push(node.name.clone());
             }
             // The oldest of the new pods and the oldest of the old ones stay, until the new one is available
             // or the old one is not ready.
@@ -284,7 +296,7 @@ impl Pass<'_> {
         let (mut ready, mut available, mut updated) = (0, 0, 0);
         for node in &self.nodes {
             let (should_run, _) = self.wants(node);
-            let present = self.by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
+            let present = self.by_node.get(&node.name).map(Vec::as_slice).unwrap_or_default();
             if !should_run {
                 misscheduled += i32::from(!present.is_empty());
                 continue;

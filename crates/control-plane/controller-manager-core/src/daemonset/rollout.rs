@@ -53,7 +53,7 @@ impl Pass<'_> {
     /// Nodes to surge onto and old pods to delete.
     pub(super) fn roll(&self) -> (Vec<String>, Vec<Arc<Pod>>) {
         let wanted: BTreeSet<&str> =
-            self.nodes.iter().filter(|node| self.wants(node).0).map(|node| node.name()).collect();
+            self.nodes.iter().filter(|node| self.wants(node).0).map(|node| node.name.as_str()).collect();
         let mut by_node: PodsByNode<'_> =
             self.by_node.iter().map(|(node, pods)| (node.as_str(), pods.as_slice())).collect();
         for node in &wanted {

@@ -11,17 +11,17 @@ use crate::plan::Write;
 
 struct World {
     set: DaemonSet,
-    nodes: Vec<Arc<Node>>,
+    nodes: Vec<Arc<NodeSummary>>,
     pods: Vec<Arc<Pod>>,
     revisions: Vec<Arc<ControllerRevision>>,
     made: usize,
     log: String,
 }
 
-fn node(name: &str, extra: Value) -> Arc<Node> {
+fn node(name: &str, extra: Value) -> Arc<NodeSummary> {
     let mut value = json!({"metadata": {"name": name}, "spec": {}});
     value["spec"] = extra;
-    Arc::new(isopod_api::object::typed(&value).unwrap())
+    Arc::new(NodeSummary::of(&isopod_api::object::typed(&value).unwrap()))
 }
 
 fn world(strategy: Value) -> World {

@@ -29,7 +29,7 @@ pub use scaling::{max_surge, max_unavailable};
 /// The cluster state that one Deployment is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
-    /// ReplicaSets that the Deployment controls, and those of its namespace without a controller.
+    /// ReplicaSets that the Deployment controls, and the orphans that it may adopt.
     pub replica_sets: Vec<Arc<ReplicaSet>>,
     /// Pods by the uid of the ReplicaSet that controls them; asked for only by the Recreate strategy.
     pub pods: BTreeMap<String, Vec<Arc<Pod>>>,

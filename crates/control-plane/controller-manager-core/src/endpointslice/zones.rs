@@ -13,6 +13,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, Fo
 
 use super::diff::endpoint_key;
 use crate::meta::Meta;
+use crate::node_summary::NodeSummary;
 
 /// Label with a node's zone.
 pub const ZONE: &str = "topology.kubernetes.io/zone";
@@ -50,10 +51,11 @@ pub fn part(node: &Node) -> Option<(Option<&String>, i64)> {
 }
 
 /// Computes the CPU share of each zone.
-pub fn shares(nodes: &[Arc<Node>]) -> Shares {
+pub fn shares(nodes: &[Arc<NodeSummary>]) -> Shares {
     let mut zones: BTreeMap<String, i64> = BTreeMap::new();
-    for (zone, processors) in nodes.iter().filter_map(|node| part(node)) {
-        match zone {
+    for node in nodes {
+        let Some(processors) = node.routing_cpu else { continue };
+        match node.labels.get(ZONE).filter(|zone| !zone.is_empty()) {
             Some(zone) if processors > 0 => *zones.entry(zone.clone()).or_default() += processors,
             _ => return Shares::new(),
         }
@@ -165,10 +167,10 @@ mod tests {
     use super::*;
     use isopod_api::json;
 
-    fn node(zone: &str, processors: &str, label: &str) -> Arc<Node> {
+    fn node(zone: &str, processors: &str, label: &str) -> Arc<NodeSummary> {
         let value = json!({"metadata": {"labels": {ZONE: zone, label: ""}}, "status": {
             "allocatable": {"cpu": processors}, "conditions": [{"type": "Ready", "status": "True"}]}});
-        Arc::new(isopod_api::object::typed(&value).expect("a node"))
+        Arc::new(NodeSummary::of(&isopod_api::object::typed(&value).expect("a node")))
     }
 
     fn endpoints(zones: &str) -> Vec<Endpoint> {

@@ -38,7 +38,7 @@ const IGNORED_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count
 /// The cluster state that one Job is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
-    /// Pods that the Job controls, and those of its namespace without a controller.
+    /// Pods that the Job controls, and the orphans that it may adopt.
     pub pods: Vec<Arc<Pod>>,
     /// Uids of pods whose finalizer was removed, which the cache may not show yet.
     pub released: HashSet<String>,

@@ -1,21 +1,23 @@
 //! The node health monitor: detects missed heartbeats and reacts to them.
+//!
+//! A healthy node is judged by its summary; only the others are read whole.
+
+mod conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use isopod_api::json;
 use isopod_api::object::typed;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::taints::{self, NOT_READY, UNREACHABLE, condition_status};
 use super::zones::{Limiter, ZoneState, state};
-use crate::meta::{Meta, reference, time};
-use crate::plan::{Action, Event, Observation, Outcome, PatchKind, Plan, Step, Target, Tolerate};
-use crate::pods;
+use crate::meta::{Meta, reference};
+use crate::node_summary::{NodeSummary, heartbeat};
+use crate::plan::{Action, Event, Observation, Outcome, Plan, Step};
+use conditions::{mark_unready, unknown};
 
-const WATCHED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 /// The labels with a node's zone and region; the deprecated one takes precedence.
 const ZONE: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
 const REGION: [&str; 2] = ["failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"];
@@ -58,12 +60,31 @@ struct Health {
     /// The UIDs of the pods that were marked unready since the node was last ready. Each is marked once, because a
     /// kubelet that still runs has the last word on its pods.
     marked: BTreeSet<String>,
+    /// Whether `marked` has all pods of the node, so that they need not be read again.
+    is_marked: bool,
+}
+
+impl Health {
+    fn observe(&mut self, heartbeat: Option<Timestamp>, renewed: Option<Timestamp>, now: Timestamp) {
+        if heartbeat != self.heartbeat || renewed > self.renewed {
+            self.seen = now;
+        }
+        self.heartbeat = heartbeat;
+        self.renewed = self.renewed.max(renewed);
+    }
+
+    fn unmark(&mut self) {
+        self.marked.clear();
+        self.is_marked = false;
+    }
 }
 
 /// The monitor's inputs besides the nodes.
 pub struct Sources<'a> {
-    /// The Lease of a node.
-    pub lease: &'a dyn Fn(&str) -> Option<Arc<Lease>>,
+    /// A whole node.
+    pub node: &'a dyn Fn(&str) -> Option<Arc<Node>>,
+    /// The last renewal of a node's Lease.
+    pub renewed: &'a dyn Fn(&str) -> Option<Timestamp>,
     /// The pods on a node.
     pub pods: &'a dyn Fn(&str) -> Vec<Arc<Pod>>,
 }
@@ -81,20 +102,9 @@ pub struct Monitor {
     all_down: bool,
 }
 
-fn heartbeat(node: &Node) -> Option<Timestamp> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
-    ready.last_heartbeat_time.as_ref().map(|time| time.0)
-}
-
-fn renewed(lease: &Lease) -> Option<Timestamp> {
-    lease.spec.as_ref()?.renew_time.as_ref().map(|time| time.0)
-}
-
 /// The zone as upstream's metrics label it.
-fn zone(node: &Node) -> String {
-    let label =
-        |keys: [&str; 2]| keys.iter().find_map(|key| node.labels().get(*key)).map_or("", String::as_str);
+fn zone(labels: &BTreeMap<String, String>) -> String {
+    let label = |keys: [&str; 2]| keys.iter().find_map(|key| labels.get(*key)).map_or("", String::as_str);
     match (label(REGION), label(ZONE)) {
         ("", "") => String::new(),
         (region, zone) => format!("{region}:\0:{zone}"),
@@ -116,25 +126,34 @@ impl Monitor {
     /// Checks all nodes once, and returns the plans with their node names.
     pub fn pass(
         &mut self,
-        nodes: &[Arc<Node>],
+        summaries: &[Arc<NodeSummary>],
         sources: &Sources<'_>,
         now: Timestamp,
     ) -> Vec<(String, Plan)> {
-        let mut plans = self.arrivals_and_departures(nodes, now);
+        let mut plans = self.arrivals_and_departures(summaries, now);
         let mut counts = ZoneCounts::new();
-        for node in nodes {
-            let (plan, ready) = self.look(node, sources, now);
-            let count = counts.entry(zone(node)).or_default();
-            if !node.labels().contains_key(EXCLUDE_DISRUPTION) {
-                if ready == "True" { count.0 += 1 } else { count.1 += 1 }
+        // Those that are not ready or have a taint to lose.
+        let mut nodes = Vec::new();
+        for summary in summaries {
+            let mut is_ready = self.is_healthy(summary, sources, now);
+            if !is_ready {
+                let node = (sources.node)(&summary.name).filter(|node| node.uid() == summary.uid);
+                let Some(node) = node else { continue };
+                let (plan, ready) = self.look(&node, sources, now);
+                is_ready = ready == "True";
+                if !plan.is_idle() {
+                    plans.push((summary.name.clone(), plan));
+                }
+                nodes.push(node);
             }
-            if !plan.is_idle() {
-                plans.push((node.name().to_owned(), plan));
+            let count = counts.entry(zone(&summary.labels)).or_default();
+            if !summary.labels.contains_key(EXCLUDE_DISRUPTION) {
+                if is_ready { count.0 += 1 } else { count.1 += 1 }
             }
         }
-        self.set_rates(&counts, nodes, &mut plans, now);
+        self.set_rates(&counts, &nodes, &mut plans, now);
         if !self.all_down {
-            self.taint(nodes, &mut plans, now);
+            self.taint(&nodes, &mut plans, now);
         }
         self.counts = counts;
         plans
@@ -148,13 +167,20 @@ impl Monitor {
     /// Records that a plan for this node failed, so that the next pass marks its pods again.
     pub fn failed(&mut self, node: &str) {
         if let Some(health) = self.nodes.get_mut(node) {
-            health.marked.clear();
+            health.unmark();
         }
     }
 
-    fn arrivals_and_departures(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Vec<(String, Plan)> {
+    /// Records that a pod was bound to this node, so that the next pass marks it if the node is not ready.
+    pub fn pod_arrived(&mut self, node: &str) {
+        if let Some(health) = self.nodes.get_mut(node) {
+            health.is_marked = false;
+        }
+    }
+
+    fn arrivals_and_departures(&mut self, nodes: &[Arc<NodeSummary>], now: Timestamp) -> Vec<(String, Plan)> {
         let mut plans = Vec::new();
-        let present: BTreeSet<&str> = nodes.iter().map(|node| node.name()).collect();
+        let present: BTreeSet<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         let gone: Vec<String> =
             self.nodes.keys().filter(|name| !present.contains(name.as_str())).cloned().collect();
         for name in gone {
@@ -172,47 +198,53 @@ impl Monitor {
             plans.push((name, plan));
         }
         for node in nodes {
-            let known = self.nodes.get(node.name()).is_some_and(|health| health.uid == node.uid());
-            if known {
+            if self.nodes.get(&node.name).is_some_and(|health| health.uid == node.uid) {
                 continue;
             }
-            // For a node that never reported, the grace period starts at its creation; otherwise it starts now.
-            let seen = if heartbeat(node).is_some() { now } else { node.created().unwrap_or(now) };
+            // For a node that never reported, the grace period starts at its creation. For the others it starts now,
+            // however old their heartbeats are: the control plane may have been down.
+            let seen = if node.is_ready.is_some() { now } else { node.created.unwrap_or(now) };
             self.nodes.insert(
-                node.name().to_owned(),
+                node.name.clone(),
                 Health {
-                    uid: node.uid().to_owned(),
-                    heartbeat: heartbeat(node),
+                    uid: node.uid.clone(),
+                    heartbeat: node.heartbeat,
                     renewed: None,
                     seen,
                     ready: None,
                     pending: None,
                     granted: false,
                     marked: BTreeSet::new(),
+                    is_marked: false,
                 },
             );
-            let text = format!("Node {0} event: Registered Node {0} in Controller", node.name());
+            let text = format!("Node {0} event: Registered Node {0} in Controller", node.name);
             let mut plan = Plan::nothing();
-            plan.note(Event::normal(reference(node.as_ref()), "RegisteredNode", text));
-            plans.push((node.name().to_owned(), plan));
+            plan.note(Event::normal(node.reference(), "RegisteredNode", text));
+            plans.push((node.name.clone(), plan));
         }
         plans
+    }
+
+    /// Records a node's heartbeats. Returns whether it is ready and needs no write.
+    fn is_healthy(&mut self, node: &NodeSummary, sources: &Sources<'_>, now: Timestamp) -> bool {
+        let health = self.nodes.get_mut(&node.name).expect("added before");
+        health.observe(node.heartbeat, (sources.renewed)(&node.name), now);
+        let is_silent = now.duration_since(health.seen) > self.settings.grace;
+        if is_silent || node.is_ready != Some(true) || node.has_no_execute_taint() {
+            return false;
+        }
+        (health.ready, health.pending, health.granted) = (Some("True".to_owned()), None, false);
+        health.unmark();
+        true
     }
 
     /// Checks one node's heartbeats and readiness. Returns the plan and the effective Ready status.
     fn look(&mut self, node: &Arc<Node>, sources: &Sources<'_>, now: Timestamp) -> (Plan, String) {
         let settings = self.settings;
         let health = self.nodes.get_mut(node.name()).expect("added before");
-        let beat = heartbeat(node);
-        if beat != health.heartbeat {
-            health.heartbeat = beat;
-            health.seen = now;
-        }
-        let renewal = (sources.lease)(node.name()).and_then(|lease| renewed(&lease));
-        if renewal.is_some() && renewal > health.renewed {
-            health.renewed = renewal;
-            health.seen = now;
-        }
+        // The object may be newer than its summary.
+        health.observe(heartbeat(node), None, now);
         let never = condition_status(node, "Ready").is_none();
         let grace = if never { settings.startup_grace } else { settings.grace };
         let reported = condition_status(node, "Ready").unwrap_or("Unknown");
@@ -227,14 +259,15 @@ impl Monitor {
             plan.note(Event::normal(reference(node.as_ref()), "NodeNotReady", text));
         }
         if ready == "True" || update.is_some() {
-            health.marked.clear();
+            health.unmark();
         }
-        if ready != "True" && !never {
+        if ready != "True" && !never && !health.is_marked {
             let pods = (sources.pods)(node.name());
             let new = pods.iter().filter(|pod| !health.marked.contains(pod.uid()));
             let actions: Vec<Action> = new.filter_map(|pod| mark_unready(pod, now)).collect();
             plan.steps.extend((!actions.is_empty()).then_some(Step::All(actions)));
             health.marked = pods.iter().map(|pod| pod.uid().to_owned()).collect();
+            health.is_marked = true;
         }
         if let Some(update) = update {
             // A conflict means that the kubelet may just have reported, so the rest waits for the write to succeed.
@@ -314,13 +347,13 @@ impl Monitor {
             let swap = taints::has(node, other, "NoExecute");
             let allowed = swap
                 || health.granted
-                || self.zones.get_mut(&zone(node)).is_some_and(|limiter| limiter.take(now));
+                || self.zones.get_mut(&zone(node.labels())).is_some_and(|limiter| limiter.take(now));
             if !allowed {
                 continue;
             }
             health.pending = None;
             health.granted = true;
-            let evicted = Vec::from_iter((!swap).then(|| Observation::NodeEvicted(zone(node))));
+            let evicted = Vec::from_iter((!swap).then(|| Observation::NodeEvicted(zone(node.labels()))));
             let writes_node = |(name, plan): &&mut (String, Plan)| {
                 name == node.name() && plan.actions().any(|a| a.write.target().resource.plural == "nodes")
             };
@@ -345,55 +378,6 @@ fn then_taint(outcome: &Outcome, key: &'static str, evicted: Vec<Observation>, n
     let node = node.and_then(|value| typed::<Node>(value).ok());
     let taint = node.and_then(|node| taints::set_no_execute(&node, key, now));
     taint.map_or_else(Plan::nothing, |action| Plan::observing(action, evicted))
-}
-
-/// Marks the conditions of an unresponsive node as Unknown.
-fn unknown(node: &Node, now: Timestamp) -> Option<Action> {
-    let mut copy = node.clone();
-    let conditions = copy.status.get_or_insert_default().conditions.get_or_insert_default();
-    for kind in WATCHED {
-        match conditions.iter_mut().find(|condition| condition.type_ == kind) {
-            None => conditions.push(NodeCondition {
-                type_: kind.to_owned(),
-                status: "Unknown".to_owned(),
-                reason: Some("NodeStatusNeverUpdated".to_owned()),
-                message: Some("Kubelet never posted node status.".to_owned()),
-                last_heartbeat_time: node.metadata.creation_timestamp.clone(),
-                last_transition_time: Some(time(now)),
-            }),
-            Some(condition) if condition.status != "Unknown" => {
-                condition.status = "Unknown".to_owned();
-                condition.reason = Some("NodeStatusUnknown".to_owned());
-                condition.message = Some("Kubelet stopped posting node status.".to_owned());
-                condition.last_transition_time = Some(time(now));
-            }
-            Some(_) => {}
-        }
-    }
-    (copy != *node).then(|| {
-        let tolerate = Tolerate { not_found: true, ..Tolerate::default() };
-        Action::update_status(&copy).tolerating(tolerate)
-    })
-}
-
-/// Marks a pod on an unready node as not ready, so that it gets no traffic.
-fn mark_unready(pod: &Pod, now: Timestamp) -> Option<Action> {
-    let condition = pods::condition(pod, "Ready")?;
-    if condition.status == "False" {
-        return None;
-    }
-    let next = PodCondition {
-        status: "False".to_owned(),
-        last_transition_time: Some(time(now)),
-        ..condition.clone()
-    };
-    let body = json!({ "metadata": { "uid": pod.uid() }, "status": { "conditions": [next] } });
-    let warning = Event::warning(reference(pod), "NodeNotReady", "Node is not ready");
-    Some(
-        Action::patch_status(Target::of(pod), PatchKind::Strategic, body)
-            .ok_event(warning)
-            .tolerating(Tolerate { not_found: true, conflict: true, ..Tolerate::default() }),
-    )
 }
 
 #[cfg(test)]

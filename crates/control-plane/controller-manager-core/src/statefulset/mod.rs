@@ -32,11 +32,11 @@ pub use storage::{claim_names, uses_claim};
 /// The cluster state that one StatefulSet is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
-    /// Pods that the set controls, and those of its namespace without a controller.
+    /// Pods that the set controls, and the orphans that it may adopt.
     pub pods: Vec<Arc<Pod>>,
     /// Claims of the namespace by name, as far as the set's pods may use them.
     pub claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
-    /// Revisions that the set controls, and those of its namespace without a controller.
+    /// Revisions that the set controls, and the orphans that it may adopt.
     pub revisions: Vec<Arc<ControllerRevision>>,
     /// The cache has caught up with this set's earlier creations and deletions.
     pub settled: bool,

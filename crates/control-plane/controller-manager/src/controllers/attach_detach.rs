@@ -15,10 +15,12 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use parking_lot::Mutex;
 
-use super::{BY_NODE, index_pods_by_node, storage_protection};
+use super::{BY_NODE, storage_protection};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
+/// Index of the pods with a volume that may need attaching, by their node.
+const WITH_VOLUMES: &str = "nodeOfVolumes";
 /// Index of attachments by the volume they attach.
 const BY_VOLUME: &str = "persistentVolumeName";
 /// Index of PVs by driver and volume handle, which several PVs may share.
@@ -86,7 +88,7 @@ impl VolumeCaches {
 
     fn wanted(&self, node: &str) -> Vec<(Volume, Vec<Arc<Pod>>)> {
         let mut wanted: BTreeMap<Volume, Vec<Arc<Pod>>> = BTreeMap::new();
-        for pod in self.pods.by_index(BY_NODE, node).into_iter().filter(|pod| needs_volumes(pod)) {
+        for pod in self.pods.by_index(WITH_VOLUMES, node).into_iter().filter(|pod| needs_volumes(pod)) {
             let own = Volume::of_pod(&pod).into_iter().filter(|volume| self.is_attached(volume));
             for volume in claims_of(&pod).iter().filter_map(|claim| self.attachable(&pod, claim)).chain(own) {
                 wanted.entry(volume).or_default().push(pod.clone());
@@ -138,11 +140,17 @@ fn facts(node: &Node) -> impl PartialEq + '_ {
     )
 }
 
+/// The node of a pod that has a volume that may need attaching.
+fn node_of_volumes(pod: &Pod) -> Option<&str> {
+    let has_volumes = || !claims_of(pod).is_empty() || !Volume::of_pod(pod).is_empty();
+    Some(pods::node(pod)).filter(|node| !node.is_empty() && has_volumes())
+}
+
 fn follow_pods(control: &mut ControlLoop, context: &Context) {
     control.on(&context.informers.get::<Pod>(), |queue, change| {
         let place = |pod: &Pod| needs_volumes(pod).then(|| pods::node(pod).to_owned());
         let pod = change.object();
-        if pods::node(pod).is_empty() || claims_of(pod).is_empty() && Volume::of_pod(pod).is_empty() {
+        if node_of_volumes(pod).is_none() {
             return;
         }
         if let Change::Updated { old, new } = change
@@ -159,7 +167,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let (pods, nodes) = (informers.get::<Pod>(), informers.get::<Node>());
     let (claims, volumes) = (informers.get::<PersistentVolumeClaim>(), informers.get::<PersistentVolume>());
     let (drivers, attachments) = (informers.get::<CSIDriver>(), informers.get::<VolumeAttachment>());
-    index_pods_by_node(&pods);
+    pods.add_index(WITH_VOLUMES, |pod| node_of_volumes(pod).map(str::to_owned).into_iter().collect());
     storage_protection::index_pods_by_claim(&pods);
     attachments.add_index(BY_NODE, |attachment| vec![attachment.spec.node_name.clone()]);
     attachments.add_index(BY_VOLUME, |attachment| vec![volume_name(attachment).to_owned()]);
@@ -221,7 +229,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     control.on(&drivers, move |queue, change| {
         // `attachRequired` is immutable, so updates do not matter.
         if !matches!(change, Change::Updated { .. }) {
-            all.list().iter().for_each(|node| queue.add(node_key(node.name())));
+            all.keys().into_iter().for_each(|key| queue.add(key));
         }
     });
     let made = memory.clone();

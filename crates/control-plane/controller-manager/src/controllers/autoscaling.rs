@@ -26,6 +26,7 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::discovery::Mapper;
 use crate::executor::{Executor, SyncResult, Unobserved};
+use crate::projection::PodsByLabels;
 use crate::{metrics, request};
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -47,7 +48,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         context: context.clone(),
         settings,
         autoscalers,
-        pods,
+        pods: PodsByLabels::of(context),
         past: Mutex::default(),
         mapper: Mapper::default(),
     };
@@ -81,7 +82,7 @@ struct HpaController {
     context: Context,
     settings: Settings,
     autoscalers: Informer<HorizontalPodAutoscaler>,
-    pods: Informer<Pod>,
+    pods: PodsByLabels,
     past: Mutex<HashMap<ObjectKey, AutoscalerState>>,
     mapper: Mapper,
 }
@@ -172,8 +173,7 @@ impl HpaController {
             return Default::default();
         }
         let namespace = autoscaler.namespace();
-        let mut pods = self.pods.store().list_namespace(namespace);
-        pods.retain(|pod| selector.matches(pod.labels()));
+        let pods = self.pods.select(namespace, &selector);
         let rivals = self.rivals(key, &selector, &pods);
         let (mut answers, mut query_times) = (Vec::new(), Vec::new());
         for metric in autoscaler.spec.metrics.iter().flatten() {

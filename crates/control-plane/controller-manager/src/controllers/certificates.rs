@@ -27,6 +27,10 @@ use crate::executor::{Executor, SyncResult, Unobserved};
 const ACCOUNT: &str = "certificate-controller";
 /// When to retry a CSR whose requester lacked the permission, which may be granted later.
 const RIGHT_RETRY: Duration = Duration::from_secs(60);
+/// Index of nodes by their IP addresses.
+const BY_ADDRESS: &str = "address";
+/// Index of the pending requests for a serving certificate, all under the empty value.
+const PENDING_SERVING: &str = "pendingServing";
 
 /// A write of one of the subresources.
 fn update(request: &CertificateSigningRequest, subresource: &'static str) -> Plan {
@@ -114,6 +118,13 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
     let requests = context.informers.get::<CertificateSigningRequest>();
     let (nodes, services) = (context.informers.get::<Node>(), context.informers.get::<Service>());
     let slices = context.informers.get::<EndpointSlice>();
+    nodes.add_index(BY_ADDRESS, |node| {
+        kubelet_serving::addresses(node).iter().map(ToString::to_string).collect()
+    });
+    requests.add_index(PENDING_SERVING, |request| {
+        let is_pending = kubelet_serving::is_one(request) && certificate::is_pending(request);
+        is_pending.then(String::new).into_iter().collect()
+    });
     let mut control = ControlLoop::new(context, "certificate-kubeletserving", SERVING_ACCOUNT);
     control.workers(1);
     control.of(&requests);
@@ -128,11 +139,9 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
         if matches!(change, Change::Updated { old, new } if told(old) == told(new)) {
             return;
         }
-        waiting.for_each(|request| {
-            if kubelet_serving::is_one(request) && certificate::is_pending(request) {
-                queue.add(ObjectKey::of(request.as_ref()));
-            }
-        });
+        for request in waiting.by_index(PENDING_SERVING, "") {
+            queue.add(ObjectKey::of(request.as_ref()));
+        }
     });
     let (requests, nodes) = (requests.store(), nodes.store());
     let (services, slices, context) = (services.store(), slices.store(), context.clone());
@@ -159,7 +168,10 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
                 }
             }
             reserved.extend(hosts.iter().map(|host| host.to_ascii_lowercase()));
-            let nodes = nodes.list();
+            // Only the requester and the nodes that have one of the requested addresses affect the verdict.
+            let own = subject.common_name.strip_prefix("system:node:").and_then(|name| nodes.find("", name));
+            let holders = subject.addresses.iter().flat_map(|ip| nodes.by_index(BY_ADDRESS, &ip.to_string()));
+            let nodes: Vec<_> = own.into_iter().chain(holders).collect();
             if let Err(why) = kubelet_serving::judge_names(&request, &subject, nodes.iter().map(Arc::as_ref), &reserved) {
                 info!(%key, node = subject.common_name, %why, "not approving a kubelet's serving certificate");
                 return SyncResult::default();

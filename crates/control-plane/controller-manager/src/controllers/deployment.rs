@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use isopod_client::Change;
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
-use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::deployment::{View, reconcile, replica_set_name};
-use isopod_controller_manager_core::labels;
-use isopod_controller_manager_core::meta::{Meta, key};
+use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::replicaset::{candidates, index_owners};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running, owner_key};
+use crate::selectors::{candidates, index_owners, wake_adopters};
 
 fn recreates(deployment: &Deployment) -> bool {
     let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
@@ -29,15 +28,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
     let mut control = ControlLoop::new(context, "deployment", "deployment-controller");
     control.of(&deployments);
-    let all = deployments.store();
-    control.owns::<Deployment, ReplicaSet>(&sets, move |queue, orphan| {
-        for deployment in all.list_namespace(orphan.namespace()) {
-            let Some(spec) = &deployment.spec else { continue };
-            if !labels::is_empty(&spec.selector) && labels::matches(&spec.selector, orphan.labels()) {
-                queue.add(ObjectKey::from(key(deployment.as_ref()).as_str()));
-            }
-        }
-    });
+    control.owns::<Deployment, ReplicaSet>(&sets, wake_adopters(&deployments));
     let (owners, owned) = (deployments.store(), sets.store());
     control.on(&pods, move |queue, change| {
         // Only pod deletions matter, and only to a Deployment that waits for them.
@@ -50,6 +41,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let (deployments, sets, pods, context) =
         (deployments.store(), sets.store(), pods.store(), context.clone());
+    let pacing = control.pacing();
     Some(control.run(move |key, settled| {
         let Some(deployment) = deployments.get(key) else { return Plan::nothing() };
         if !settled {
@@ -67,6 +59,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
                 }
             }
         }
+        pacing.read(key, by_set.values().map(Vec::len).sum());
         reconcile(&deployment, View { replica_sets, pods: by_set, name_taken }, context.now())
     }))
 }

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey, Store};
 use isopod_controller_manager_core::disruption::{
     ScaleError, Workload, check_pod, needs_workloads, reconcile, stale_at,
 };
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Plan, Target};
-use isopod_controller_manager_core::{labels, pods as podview};
+use isopod_controller_manager_core::pods as podview;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
@@ -22,16 +23,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::discovery::Mapper;
+use crate::projection::PodsByLabels;
 use crate::request;
+use crate::selectors::Selectors;
 
 /// How often a `scale` subresource is read again, since no informer reports its changes.
 const SCALE_RESYNC: Duration = Duration::from_secs(30);
-
-fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
-    // An absent selector selects nothing, an empty one everything.
-    let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-    selector.is_some_and(|selector| labels::matches(selector, pod.labels()))
-}
 
 fn matters(old: &Pod, new: &Pod) -> bool {
     old.deleting() != new.deleting()
@@ -156,7 +153,9 @@ fn on_resize<K>(
     control.on(workloads, move |queue, change| {
         let Change::Updated { old, new } = change else { return };
         if replicas(old) != replicas(new) || old.controller() != new.controller() {
-            for budget in budgets.list_namespace(new.namespace()) {
+            for budget in
+                budgets.list_namespace(new.namespace()).iter().filter(|budget| needs_workloads(budget))
+            {
                 queue.add(ObjectKey::of(budget.as_ref()));
             }
         }
@@ -173,20 +172,17 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "disruption", "disruption-controller");
     control.component("controllermanager");
     control.of(&budgets);
-    let all = budgets.store();
+    let (selectors, by_labels) = (Selectors::of(&budgets), PodsByLabels::of(context));
     control.on(&pods, move |queue, change| {
-        let mut touched = vec![change.object().clone()];
         if let Change::Updated { old, new } = change {
             if !matters(old, new) {
                 return;
             }
-            touched.push(old.clone());
-        }
-        for budget in all.list_namespace(change.object().namespace()) {
-            if touched.iter().any(|pod| selects(&budget, pod)) {
-                queue.add(ObjectKey::of(budget.as_ref()));
+            if old.labels() != new.labels() {
+                selectors.wake(queue, old.as_ref());
             }
         }
+        selectors.wake(queue, change.object().as_ref());
     });
     on_resize(&mut control, &deployments, budgets.store(), |w| w.spec.as_ref()?.replicas);
     on_resize(&mut control, &sets, budgets.store(), |w| w.spec.as_ref()?.replicas);
@@ -199,15 +195,19 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         controllers: controllers.store(),
         mapper: Mapper::default(),
     });
-    let (budgets, pods, context) = (budgets.store(), pods.store(), context.clone());
+    let (budgets, pods, context) = (budgets.store(), by_labels, context.clone());
+    let pacing = control.pacing();
     let pod_checks = register_pod_checks(&context);
     let main = control.run_with_reads(move |key, _, client| {
         let (budgets, pods, finder, context) =
             (budgets.clone(), pods.clone(), finder.clone(), context.clone());
+        let pacing = pacing.clone();
         async move {
             let Some(budget) = budgets.get(&key) else { return Ok(Plan::nothing()) };
-            let mut selected = pods.list_namespace(budget.namespace());
-            selected.retain(|pod| selects(&budget, pod));
+            let selector = LabelSelector::of(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+            let selected = pods.select(budget.namespace(), &selector);
+            // Evictions wait for the status, and are allowed by it.
+            pacing.stepped(&key, selected.len());
             let sized = if needs_workloads(&budget) { selected.as_slice() } else { &[] };
             let found = finder.workloads(sized, &client).await;
             let resync = !matches!(found, Ok((_, false)));
@@ -231,12 +231,8 @@ fn register_pod_checks(context: &Context) -> Running {
     control.component("controllermanager");
     control.workers(1);
     control.needs(&budgets);
-    let budgets = budgets.store();
-    let selecting = move |pod: &Pod| {
-        let mut all = budgets.list_namespace(pod.namespace());
-        all.retain(|budget| selects(budget, pod));
-        all
-    };
+    let budgets = Selectors::of(&budgets);
+    let selecting = move |pod: &Pod| budgets.selecting(pod);
     let of = selecting.clone();
     control.on(&pods, move |queue, change| {
         let pod: &Pod = change.object();

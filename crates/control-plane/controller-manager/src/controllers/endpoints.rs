@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
+use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey, Store};
 use isopod_controller_manager_core::endpointslice::zones::{self, ZONE};
 use isopod_controller_manager_core::endpointslice::{self, MANAGED_BY, SERVICE_NAME, View, selector};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::{
-    endpoints, endpointslice_mirroring as mirroring, labels, pods as podview,
-};
+use isopod_controller_manager_core::{endpoints, endpointslice_mirroring as mirroring, pods as podview};
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
@@ -18,72 +17,17 @@ use parking_lot::Mutex;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::metrics::endpoint_slices::ServiceGauges;
+use crate::projection::{NodeSummaries, PodsByLabels};
+use crate::selectors::Selectors;
 
-/// Index of pods by `namespace/label=value`.
-const BY_LABEL: &str = "label";
-/// Index of Services by one pair of their selector, in the same form.
-const BY_SELECTOR: &str = "selector";
 /// Index of slices by `namespace/service`.
 pub(super) const BY_SERVICE: &str = "service";
 /// Index of the Services with Topology Aware Routing.
 const BY_MODE: &str = "mode";
-/// Labels whose value differs per revision or pod, so that no Service selects by them alone.
-const UNSELECTIVE: [&str; 5] = [
-    "pod-template-hash",
-    "controller-revision-hash",
-    "pod-template-generation",
-    "statefulset.kubernetes.io/pod-name",
-    "apps.kubernetes.io/pod-index",
-];
 
-fn pair(namespace: &str, key: &str, value: &str) -> String {
-    format!("{namespace}/{key}={value}")
-}
-
-fn index_pods(pods: &Informer<Pod>) {
-    pods.add_index(BY_LABEL, |pod: &Pod| {
-        let selective = pod.labels().iter().filter(|(key, _)| !UNSELECTIVE.contains(&key.as_str()));
-        selective.map(|(key, value)| pair(pod.namespace(), key, value)).collect()
-    });
-}
-
-/// The label pair of a selector by which its pods are looked up.
-fn lead(service: &Service) -> Option<(&String, &String)> {
-    selector(service)?.iter().find(|(key, _)| !UNSELECTIVE.contains(&key.as_str()))
-}
-
-fn index_services(services: &Informer<Service>) {
-    services.add_index(BY_SELECTOR, |service: &Service| {
-        let by = lead(service).map(|(key, value)| pair(service.namespace(), key, value));
-        // A Service without a usable pair is indexed by namespace, and checked for every pod there.
-        match (by, selector(service)) {
-            (Some(by), _) => vec![by],
-            (None, Some(_)) => vec![service.namespace().to_owned()],
-            (None, None) => vec![],
-        }
-    });
-}
-
-fn selected_pods(pods: &Store<Pod>, service: &Service) -> Vec<Arc<Pod>> {
+fn selected_pods(pods: &PodsByLabels, service: &Service) -> Vec<Arc<Pod>> {
     let Some(selector) = selector(service) else { return Vec::new() };
-    let mut found = match lead(service) {
-        Some((key, value)) => pods.by_index(BY_LABEL, &pair(service.namespace(), key, value)),
-        None => pods.list_namespace(service.namespace()),
-    };
-    found.retain(|pod| labels::includes(pod.labels(), selector));
-    found
-}
-
-/// Services that select a pod.
-fn services_of(services: &Store<Service>, pod: &Pod) -> Vec<ObjectKey> {
-    let mut values = vec![pod.namespace().to_owned()];
-    values.extend(pod.labels().iter().map(|(key, value)| pair(pod.namespace(), key, value)));
-    values
-        .iter()
-        .flat_map(|value| services.by_index(BY_SELECTOR, value))
-        .filter(|service| selector(service).is_some_and(|s| labels::includes(pod.labels(), s)))
-        .map(|service| ObjectKey::of(service.as_ref()))
-        .collect()
+    pods.select(service.namespace(), &LabelSelector::from_map(selector))
 }
 
 /// Whether a pod changed in a way that endpoints show.
@@ -99,28 +43,22 @@ fn matters(old: &Pod, new: &Pod) -> bool {
             != new.spec.as_ref().map(|s| (&s.hostname, &s.subdomain))
 }
 
-fn feed_pods(control: &mut ControlLoop, context: &Context) -> (Store<Service>, Store<Pod>) {
+fn feed_pods(control: &mut ControlLoop, context: &Context) -> (Store<Service>, PodsByLabels) {
     let services = context.informers.get::<Service>();
-    let pods = context.informers.get::<Pod>();
-    index_services(&services);
-    index_pods(&pods);
+    let (selectors, pods) = (Selectors::of(&services), PodsByLabels::of(context));
     control.of(&services);
-    let all = services.store();
-    control.on(&pods, move |queue, change| {
-        let mut pods = vec![change.object().clone()];
+    control.on(&context.informers.get::<Pod>(), move |queue, change| {
         if let Change::Updated { old, new } = change {
             if !matters(old, new) {
                 return;
             }
             if old.labels() != new.labels() {
-                pods.push(old.clone());
+                selectors.wake(queue, old.as_ref());
             }
         }
-        for pod in pods {
-            services_of(&all, &pod).into_iter().for_each(|key| queue.add(key));
-        }
+        selectors.wake(queue, change.object().as_ref());
     });
-    (services.store(), pods.store())
+    (services.store(), pods)
 }
 
 pub(super) fn index_slices(slices: &Informer<EndpointSlice>) {
@@ -161,12 +99,18 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
     control.owns::<Service, EndpointSlice>(&slices, |_, _| {});
     queue_by_label(&mut control, &slices, endpointslice::CONTROLLER);
     let nodes = context.informers.get::<Node>();
-    let (by_node, all_services) = (pods.clone(), services.clone());
+    let summaries = NodeSummaries::of(context);
+    let (by_node, all_services) = (context.informers.get::<Pod>().store(), services.clone());
+    let (selectors, listed) = (Selectors::of(&context.informers.get::<Service>()), nodes.clone());
     super::index_pods_by_node(&context.informers.get::<Pod>());
     context.informers.get::<Service>().add_index(BY_MODE, |service: &Service| {
         zones::wanted(service).then(String::new).into_iter().collect()
     });
     control.on(&nodes, move |queue, change| {
+        if !listed.has_synced() {
+            // No Service has had its first pass yet.
+            return;
+        }
         let is_same = matches!(change, Change::Updated { old, new } if zones::part(old) == zones::part(new));
         if !is_same {
             let shared = all_services.by_index(BY_MODE, "");
@@ -179,10 +123,10 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
             return;
         }
         for pod in by_node.by_index(super::BY_NODE, change.object().name()) {
-            services_of(&all_services, &pod).into_iter().for_each(|key| queue.add(key));
+            selectors.wake(queue, pod.as_ref());
         }
     });
-    let (slices, nodes) = (slices.store(), nodes.store());
+    let (slices, nodes, pacing) = (slices.store(), summaries, control.pacing());
     // The Services that had Topology Aware Routing at their last pass.
     let topology_aware: Mutex<HashSet<ObjectKey>> = Mutex::default();
     let gauges = Mutex::new(ServiceGauges::default());
@@ -196,13 +140,14 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
             return Plan::nothing();
         }
         let pods = selected_pods(&pods, &service);
+        pacing.read(key, pods.len());
         let mut zones = BTreeMap::new();
         for pod in &pods {
             let name = podview::node(pod);
             if !zones.contains_key(name)
-                && let Some(node) = nodes.find("", name)
+                && let Some(node) = nodes.get(name)
             {
-                zones.insert(name.to_owned(), node.labels().get(ZONE).cloned());
+                zones.insert(name.to_owned(), node.labels.get(ZONE).cloned());
             }
         }
         let slices = slices_of(&slices, key, endpointslice::CONTROLLER);
@@ -224,7 +169,7 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
     let (services, pods) = feed_pods(&mut control, context);
     let endpoints = context.informers.get::<Endpoints>();
     control.of_remembering(&endpoints);
-    let endpoints = endpoints.store();
+    let (endpoints, pacing) = (endpoints.store(), control.pacing());
     // The UIDs of the Endpoints that existed at the start, whose Services may have been deleted unnoticed.
     let at_start: OnceLock<HashSet<String>> = OnceLock::new();
     Some(control.run(move |key, settled| {
@@ -234,6 +179,7 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
             (None, Some(current)) if at_start.contains(current.uid()) => endpoints::delete_leftover(&current),
             (service, current) => {
                 let pods = service.as_ref().map(|service| selected_pods(&pods, service)).unwrap_or_default();
+                pacing.read(key, pods.len());
                 endpoints::reconcile(service.as_deref(), &pods, current.as_deref())
             }
         }

@@ -5,23 +5,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_backoff::Exponential;
-use isopod_client::store::BY_CONTROLLER_UID;
+use isopod_client::store::controller_uid;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::job::{
     Backoff, TRACKING, View, finished, is_tracked, reconcile, release_orphan,
 };
-use isopod_controller_manager_core::labels;
-use isopod_controller_manager_core::meta::{Meta, key};
+use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Plan, Resource, Write};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
-use super::replicaset::{candidates, index_owners};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running, owner_key};
 use crate::metrics;
+use crate::selectors::{candidates, index_owners, wake_adopters};
 
+/// Index of the pods with the tracking finalizer, by the UID of their controller.
+const TRACKED_BY_JOB: &str = "trackedByJob";
 /// Upstream's back-off after a failed request, so that a Job resumes soon after a quota or a webhook lets it.
 const API_BACKOFF: Exponential = Exponential::new(Duration::from_secs(1), Duration::from_secs(60));
 
@@ -45,15 +46,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     control.of_remembering(&jobs);
     control.remembers(&pods);
     control.retry(API_BACKOFF);
-    let all = jobs.store();
-    control.owns::<Job, Pod>(&pods, move |queue, orphan| {
-        for job in all.list_namespace(orphan.namespace()) {
-            let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-            if selector.is_some_and(|s| !labels::is_empty(s) && labels::matches(s, orphan.labels())) {
-                queue.add(ObjectKey::from(key(job.as_ref()).as_str()));
-            }
-        }
-    });
+    control.owns::<Job, Pod>(&pods, wake_adopters(&jobs));
     // Pods whose finalizer was removed but which the cache still shows with it: they must not be counted again.
     let released: Arc<Mutex<HashSet<String>>> = Arc::default();
     let seen = released.clone();
@@ -78,6 +71,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let (jobs, pods, context) = (jobs.store(), pods.store(), context.clone());
     // With the UID of the Job, since its name can be used again.
     let backoffs: Mutex<HashMap<ObjectKey, (String, Backoff)>> = Mutex::default();
+    let pacing = control.pacing();
     let main = control.run(move |key, settled| {
         let remembered = backoffs.lock().remove(key);
         let Some(job) = jobs.get(key).filter(|job| finished(job).is_none()) else { return Plan::nothing() };
@@ -90,7 +84,9 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             (pods, released)
         };
         let mut backoff = remembered.filter(|(uid, _)| uid == job.uid()).unwrap_or_default().1;
+        let objects = pods.len();
         let plan = reconcile(&job, View { pods, released, settled }, &mut backoff, context.now());
+        pacing.planned(key, objects, settled, &plan);
         backoffs.lock().insert(key.clone(), (job.uid().to_owned(), backoff));
         plan
     });
@@ -118,6 +114,7 @@ fn register_orphans(context: &Context) -> Running {
             queue.add(change.key());
         }
     });
+    pods.add_index(TRACKED_BY_JOB, |pod: &Pod| if is_tracked(pod) { controller_uid(pod) } else { vec![] });
     let owned = pods.store();
     control.on(&jobs, move |queue, change| {
         let over = match change {
@@ -126,7 +123,7 @@ fn register_orphans(context: &Context) -> Running {
             _ if finished(change.object()).is_some() => change.object(),
             _ => return,
         };
-        for pod in owned.by_index(BY_CONTROLLER_UID, over.uid()).iter().filter(|pod| is_tracked(pod)) {
+        for pod in owned.by_index(TRACKED_BY_JOB, over.uid()) {
             queue.add(ObjectKey::of(pod.as_ref()));
         }
     });

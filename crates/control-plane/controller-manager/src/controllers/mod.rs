@@ -188,6 +188,7 @@ mod tests {
             clock: Arc::new(SystemClock),
             shutdown: shutdown.clone(),
             deletions: Deletions::default(),
+            projections: crate::projection::Projections::default(),
         };
         let policy = isopod_apiserver_core::rbac::bootstrap::policy();
         let roles: BTreeSet<&str> = (policy.cluster_roles.iter().chain(&policy.roles))

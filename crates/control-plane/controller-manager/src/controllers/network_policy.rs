@@ -11,6 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use crate::config::Scope;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
+use crate::projection::NodeSummaries;
 
 /// A namespace as the owner of slices in it.
 fn key(namespace: &str) -> ObjectKey {
@@ -22,6 +23,7 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
     let namespaces = context.informers.get::<Namespace>();
     let pods = context.informers.get::<Pod>();
     let slices = context.informers.get::<EndpointSlice>();
+    let summaries = NodeSummaries::of(context);
     let mut control = ControlLoop::new(context, "network_policy_peers", "network-policy-peers");
     control.on(&namespaces, |queue, change| {
         if !matches!(change, Change::Updated { .. }) {
@@ -47,7 +49,7 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
             all.for_each(|namespace| queue.add(key(namespace.name())));
         }
     });
-    let (nodes, present) = (nodes.store(), policies.store());
+    let present = policies.store();
     control.on(&pods, move |queue, change| {
         let shown = !matches!(change, Change::Updated { old, new } if !matters(old, new));
         if shown && !present.is_empty() {
@@ -61,13 +63,19 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
     });
     let (policies, namespaces, pods, slices) =
         (policies.store(), namespaces.store(), pods.store(), slices.store());
+    let pacing = control.pacing();
     Some(control.run(move |key, settled| {
         let Some(namespace) = namespaces.find("", key.name()).filter(|_| settled) else {
             return Plan::nothing();
         };
-        let is_read = || scope == Scope::AllNodes || nodes.list().iter().any(|node| scope.includes(node));
+        let is_read = || {
+            scope == Scope::AllNodes
+                || summaries.list().iter().any(|node| scope.includes_kubelet(&node.kubelet_version))
+        };
         let (wanted, name) = (!policies.is_empty() && is_read(), key.name());
-        let view = View { wanted, pods: pods.list_namespace(name), slices: slices.list_namespace(name) };
+        let pods = if wanted { pods.list_namespace(name) } else { Vec::new() };
+        pacing.read(key, pods.len());
+        let view = View { wanted, pods, slices: slices.list_namespace(name) };
         reconcile(&namespace, &view)
     }))
 }

@@ -1,6 +1,6 @@
 //! Runs the node controllers: pod CIDR allocation, health monitoring, taints, eviction and the cache TTL.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,7 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, Unobserved};
 use crate::metrics::{self, nodes::ZoneGauges};
+use crate::projection::NodeSummaries;
 
 /// Service account of all node controllers.
 const ACCOUNT: &str = "node-controller";
@@ -120,11 +121,41 @@ pub(crate) fn register_lifecycle(context: &Context) -> Option<Running> {
     }))
 }
 
+/// When each node last renewed its Lease.
+#[derive(Default)]
+struct Renewals(HashMap<String, Timestamp>);
+
+impl Renewals {
+    fn update(&mut self, old: Option<&Lease>, new: Option<&Lease>) {
+        let Some(lease) = new.or(old).filter(|lease| lease.namespace() == LEASES) else { return };
+        match new.and_then(|new| new.spec.as_ref()?.renew_time.as_ref()) {
+            Some(time) => self.0.insert(lease.name().to_owned(), time.0),
+            None => self.0.remove(lease.name()),
+        };
+    }
+}
+
+/// The nodes that got a pod since the monitor's last pass.
+#[derive(Default)]
+struct Arrivals(HashSet<String>);
+
+impl Arrivals {
+    fn update(&mut self, old: Option<&Pod>, new: Option<&Pod>) {
+        let Some(new) = new else { return };
+        let node = podview::node(new);
+        if !old.is_some_and(|old| old.uid() == new.uid() && podview::node(old) == node) {
+            self.0.insert(node.to_owned());
+        }
+    }
+}
+
 async fn monitor(context: Context) {
     let nodes = context.informers.get::<Node>();
     let pods = context.informers.get::<Pod>();
     let leases = context.informers.get::<Lease>();
     index_pods_by_node(&pods);
+    let summaries = NodeSummaries::of(&context);
+    let (renewals, arrivals) = (context.projection(Renewals::update), context.projection(Arrivals::update));
     let synced = async {
         tokio::join!(nodes.wait_synced(), pods.wait_synced(), leases.wait_synced());
     };
@@ -132,7 +163,7 @@ async fn monitor(context: Context) {
         () = context.shutdown.cancelled() => return,
         () = synced => {}
     }
-    let (nodes, pods, leases) = (nodes.store(), pods.store(), leases.store());
+    let (nodes, pods) = (nodes.store(), pods.store());
     let executor = Executor::new(context.client(ACCOUNT), "node-controller");
     let seconds = |time: Duration| jiff::SignedDuration::try_from(time).unwrap_or(jiff::SignedDuration::MAX);
     let config = &context.config;
@@ -153,9 +184,16 @@ async fn monitor(context: Context) {
             _ = ticks.tick() => {}
         }
         let plans = {
-            let lease = |name: &str| leases.find(LEASES, name);
+            let arrived = std::mem::take(&mut arrivals.write().0);
+            arrived.iter().for_each(|node| state.pod_arrived(node));
+            let node = |name: &str| nodes.find("", name);
+            let renewed = |name: &str| renewals.read().0.get(name).copied();
             let on_node = |name: &str| pods.by_index(BY_NODE, name);
-            state.pass(&nodes.list(), &Sources { lease: &lease, pods: &on_node }, context.now())
+            state.pass(
+                &summaries.list(),
+                &Sources { node: &node, renewed: &renewed, pods: &on_node },
+                context.now(),
+            )
         };
         gauges.set(state.zones());
         for batch in chunks(plans, NODES_IN_FLIGHT) {
@@ -192,7 +230,7 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     index_pods_by_node(&pods);
     let mut control = ControlLoop::new(context, "noexec_taint_pod", ACCOUNT);
     control.component("taint-eviction-controller");
-    let store = nodes.store();
+    let summaries = NodeSummaries::of(context);
     // The time of each scheduled eviction, with the UID of the pod, since its name can be used again.
     let scheduled: Arc<Mutex<HashMap<ObjectKey, (String, Timestamp)>>> = Arc::default();
     let announced = scheduled.clone();
@@ -208,8 +246,7 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
                 return;
             }
         }
-        let node = store.find("", podview::node(pod));
-        if node.is_some_and(|node| taints::of(&node).iter().any(|taint| taint.effect == "NoExecute")) {
+        if summaries.get(podview::node(pod)).is_some_and(|node| node.has_no_execute_taint()) {
             queue.add(change.key());
         }
     });
@@ -239,4 +276,40 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
         scheduled.lock().extend(at.map(|at| (key.clone(), (pod.uid().to_owned(), at))));
         plan
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+    use isopod_api::object::typed;
+
+    use super::*;
+
+    #[test]
+    fn only_the_leases_of_nodes_count_as_heartbeats() {
+        let lease = |namespace: &str, second: u32| -> Lease {
+            let spec = json!({"renewTime": format!("1970-01-01T00:00:0{second}.000000Z")});
+            typed(&json!({"metadata": {"namespace": namespace, "name": "n"}, "spec": spec})).unwrap()
+        };
+        let mut renewals = Renewals::default();
+        renewals.update(None, Some(&lease(LEASES, 1)));
+        renewals.update(None, Some(&lease("other", 2)));
+        renewals.update(Some(&lease("other", 2)), None);
+        assert_eq!(renewals.0["n"].as_second(), 1);
+        renewals.update(Some(&lease(LEASES, 1)), None);
+        assert!(renewals.0.is_empty());
+    }
+
+    #[test]
+    fn a_pod_arrives_when_it_is_created_bound_or_replaced() {
+        let pod = |uid: &str, node: &str| -> Pod {
+            typed(&json!({"metadata": {"uid": uid}, "spec": {"containers": [], "nodeName": node}})).unwrap()
+        };
+        let arrives = [None, Some(pod("a", "")), Some(pod("b", "n")), Some(pod("a", "n"))].map(|old| {
+            let mut arrivals = Arrivals::default();
+            arrivals.update(old.as_ref(), Some(&pod("a", "n")));
+            arrivals.0.contains("n")
+        });
+        assert_eq!(arrives, [true, true, true, false]);
+    }
 }

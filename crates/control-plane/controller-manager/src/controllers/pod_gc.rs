@@ -1,17 +1,18 @@
-//! Runs the pod garbage collector, which scans all cached pods every 20 seconds.
+//! Runs the pod garbage collector, which looks at its candidates every 20 seconds.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
-use isopod_controller_manager_core::meta::Meta;
+use isopod_client::ObjectKey;
 use isopod_controller_manager_core::plan::{Plan, Resource, Target};
-use isopod_controller_manager_core::pod_gc::{MissingNodes, orphaned, pass};
+use isopod_controller_manager_core::pod_gc::{Candidates, MissingNodes, View, orphaned, pass};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
+use super::{BY_NODE, index_pods_by_node};
 use crate::context::Context;
 use crate::control_loop::Running;
 use crate::executor::{Executor, Unobserved};
+use crate::projection::NodeSummaries;
 use crate::request;
 
 const PERIOD: Duration = Duration::from_secs(20);
@@ -33,24 +34,34 @@ async fn run(context: Context) {
     let executor = Executor::new(context.client("pod-garbage-collector"), "pod-garbage-collector");
     let pods = context.informers.get::<Pod>();
     let nodes = context.informers.get::<Node>();
+    index_pods_by_node(&pods);
+    let (candidates, summaries) = (context.projection(Candidates::update), NodeSummaries::of(&context));
     tokio::join!(pods.wait_synced(), nodes.wait_synced());
-    let (pods, nodes) = (pods.store(), nodes.store());
+    let pods = pods.store();
     let mut missing = MissingNodes::default();
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let all = pods.list();
-        let by_name: BTreeMap<String, _> =
-            nodes.list().into_iter().map(|node| (node.name().to_owned(), node)).collect();
-        let threshold = context.config.terminated_pod_gc_threshold;
-        let found = pass(&all, &by_name, threshold, &mut missing, context.now());
+        let found = {
+            let (surplus, terminating, used_nodes) = {
+                let all = candidates.read();
+                (all.surplus(context.config.terminated_pod_gc_threshold), all.terminating(), all.nodes())
+            };
+            let read = |keys: Vec<String>| {
+                keys.iter().filter_map(|key| pods.get(&ObjectKey::from(key.as_str()))).collect()
+            };
+            let node = |name: &str| summaries.get(name);
+            let view =
+                View { surplus: read(surplus), terminating: read(terminating), used_nodes, node: &node };
+            pass(view, &mut missing, context.now())
+        };
         run_all(&executor, found.plans).await;
         for name in found.suspects {
             let target = Target { resource: Resource::of::<Node>(), namespace: None, name: name.clone() };
             let absent = request::metadata(executor.client(), &target).await;
             if absent.is_err_and(|error| error.is_not_found()) {
-                run_all(&executor, orphaned(&all, &name, context.now())).await;
+                run_all(&executor, orphaned(&pods.by_index(BY_NODE, &name), &name, context.now())).await;
             }
         }
     }

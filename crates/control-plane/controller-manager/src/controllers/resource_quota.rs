@@ -25,6 +25,7 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::discovery::{ServedResource, discover};
 use crate::executor::{Executor, SyncResult, Unobserved};
+use crate::pacing::Pacing;
 use crate::request;
 
 const RESYNC: Duration = Duration::from_secs(300);
@@ -118,6 +119,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         device_claims,
         device_classes,
         watched: Mutex::default(),
+        pacing: control.pacing(),
     });
     Some(control.run_async(move |key, executor| {
         let sources = sources.clone();
@@ -170,6 +172,7 @@ struct Sources {
     device_classes: Informer<DeviceClass>,
     /// The resources, by group and plural, that are watched here because the garbage collector does not run.
     watched: Mutex<BTreeMap<(String, String), ApiResource>>,
+    pacing: Pacing,
 }
 
 impl Sources {
@@ -184,7 +187,7 @@ impl Sources {
         let mut used = quota::Amounts::new();
         let mut failed = Vec::new();
         for resource in counted {
-            match self.total(current.namespace(), spec, resource).await {
+            match self.total(key, spec, resource).await {
                 Ok(total) => quota::add(&mut used, &total),
                 Err(error) => failed.push((resource, error)),
             }
@@ -215,17 +218,19 @@ impl Sources {
     /// What the namespace's objects of one resource use of a quota.
     async fn total(
         &self,
-        namespace: &str,
+        key: &ObjectKey,
         spec: &Value,
         resource: (&str, &str),
     ) -> Result<quota::Amounts, CountError> {
-        let (objects, devices) = match resource {
+        let namespace = key.namespace();
+        let (objects, devices): (Vec<Value>, _) = match resource {
             RESOURCE_CLAIMS => {
                 let devices = self.devices(namespace).await?;
                 (devices.claims.iter().map(|claim| Value::clone(claim)).collect(), devices)
             }
             (group, plural) => (self.objects(namespace, group, plural).await?, Devices::default()),
         };
+        self.pacing.read(key, objects.len());
         Ok(Evaluator { resource, now: self.context.now(), devices: &devices }.total(spec, &objects))
     }
 

@@ -64,11 +64,12 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         }
     });
     let (services, nodes, slices) = (services.store(), nodes.store(), slices.store());
-    let context = context.clone();
+    let (context, pacing) = (context.clone(), control.pacing());
     Some(control.run(move |key, _| {
         let Some(service) = services.get(key) else { return Plan::nothing() };
         let others = ports(&service).iter().flat_map(|port| services.by_index(BY_NODES_PORT, port)).collect();
         let slices = slices.by_index(BY_SERVICE, key.as_str());
+        pacing.read(key, nodes.len());
         reconcile(&service, &View { nodes: nodes.list(), slices, others, now: context.now() })
     }))
 }

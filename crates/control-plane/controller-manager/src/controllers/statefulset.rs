@@ -2,30 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use isopod_client::{ObjectKey, Store, WorkQueue};
-use isopod_controller_manager_core::labels;
+use isopod_client::ObjectKey;
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::statefulset::{View, claim_names, reconcile, uses_claim};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-use super::replicaset::{candidates, index_owners};
 use super::revisions::confirm;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-
-/// Queues the sets whose selector matches an object without a controller.
-fn wake_adopters<K: Meta>(sets: Store<StatefulSet>) -> impl Fn(&WorkQueue<ObjectKey>, &K) {
-    move |queue, orphan| {
-        for set in sets.list_namespace(orphan.namespace()) {
-            let selector = set.spec.as_ref().map(|spec| &spec.selector);
-            if selector.is_some_and(|s| !labels::is_empty(s) && labels::matches(s, orphan.labels())) {
-                queue.add(ObjectKey::of(set.as_ref()));
-            }
-        }
-    }
-}
+use crate::selectors::{candidates, index_owners, wake_adopters};
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let sets = context.informers.get::<StatefulSet>();
@@ -37,8 +24,8 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
     let mut control = ControlLoop::new(context, "statefulset", "statefulset-controller");
     control.of_remembering(&sets);
-    control.owns::<StatefulSet, Pod>(&pods, wake_adopters(sets.store()));
-    control.owns::<StatefulSet, ControllerRevision>(&revisions, wake_adopters(sets.store()));
+    control.owns::<StatefulSet, Pod>(&pods, wake_adopters(&sets));
+    control.owns::<StatefulSet, ControllerRevision>(&revisions, wake_adopters(&sets));
     control.remembers(&pods);
     control.remembers(&claims);
     let all = sets.store();
@@ -49,14 +36,15 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         }
     });
     let (sets, pods, claims) = (sets.store(), pods.store(), claims.store());
-    let (revisions, context) = (revisions.store(), context.clone());
+    let (revisions, context, pacing) = (revisions.store(), context.clone(), control.pacing());
     Some(control.run_with_reads(move |key, settled, client| {
         let (sets, pods, claims) = (sets.clone(), pods.clone(), claims.clone());
-        let (revisions, context) = (revisions.clone(), context.clone());
+        let (revisions, context, pacing) = (revisions.clone(), context.clone(), pacing.clone());
         async move {
             let Some(set) = sets.get(&key) else { return Ok(Plan::nothing()) };
             let decide = |revisions| {
                 let pods = candidates(&pods, set.as_ref());
+                pacing.stepped(&key, pods.len());
                 let claims: BTreeMap<_, _> = claim_names(&set, &pods)
                     .into_iter()
                     .filter_map(|name| Some((name.clone(), claims.find(set.namespace(), &name)?)))

@@ -81,7 +81,11 @@ pub(crate) fn register_binder(context: &Context) -> Option<Running> {
         if !key.namespace().is_empty() {
             let Some(claim) = claims.get(key) else { return Plan::nothing() };
             let users = pods.by_index(BY_CLAIM, key.as_str());
-            return volume_binding::claim(&claim, &volumes.list(), &classes.list(), &users);
+            let offered = match volume_name(&claim) {
+                "" => volumes.list(),
+                name => volumes.find("", name).into_iter().collect(),
+            };
+            return volume_binding::claim(&claim, &offered, &classes.list(), &users);
         }
         let Some(volume) = volumes.get(key) else { return Plan::nothing() };
         let claim = holder(&volume).and_then(|key| claims.get(&key));

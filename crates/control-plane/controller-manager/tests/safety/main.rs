@@ -9,6 +9,8 @@ mod disruption;
 mod garbage;
 mod jobs;
 mod live_reads;
+mod selectors;
+mod serving_certificates;
 mod status;
 mod triggers;
 mod workloads;

@@ -113,6 +113,10 @@ impl Cluster {
         self.controllers = Controllers::start_with(&self.server, change, |client| lag.wrap(client));
     }
 
+    pub fn client_of(&self, name: &str, groups: &[&str]) -> Client {
+        self.server.in_process(user(name, groups))
+    }
+
     pub fn api(
         &self,
         api_version: &str,

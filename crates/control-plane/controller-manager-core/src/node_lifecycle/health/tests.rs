@@ -1,9 +1,11 @@
 //! Scripts of heartbeats and their consequences.
 
+use super::conditions::WATCHED;
 use super::*;
 use crate::meta::plus_seconds;
 use crate::plan::{Write, describe};
 use expect_test::{Expect, expect};
+use isopod_api::json;
 
 const START: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -81,20 +83,30 @@ fn write(nodes: &mut [Arc<Node>], write: &Write) -> isopod_api::Value {
     isopod_api::object::value_of(node.as_ref())
 }
 
+fn summaries(nodes: &[Arc<Node>]) -> Vec<Arc<NodeSummary>> {
+    nodes.iter().map(|node| Arc::new(NodeSummary::of(node))).collect()
+}
+
+fn pass_over(
+    monitor: &mut Monitor,
+    nodes: &[Arc<Node>],
+    renewed: &dyn Fn(&str) -> Option<Timestamp>,
+    pods: &dyn Fn(&str) -> Vec<Arc<Pod>>,
+    now: Timestamp,
+) -> Vec<(String, Plan)> {
+    let node = |name: &str| nodes.iter().find(|node| node.name() == name).cloned();
+    monitor.pass(&summaries(nodes), &Sources { node: &node, renewed, pods }, now)
+}
+
 fn check(silent: &[&str], seconds: &[i64], want: Expect) {
     let mut monitor = Monitor::new(settings());
     let mut nodes = vec![node("a", "True"), node("b", "True"), node("c", "True"), node("d", "True")];
     let mut text = String::new();
     for second in seconds {
         let now = plus_seconds(START, *second);
-        let lease = |name: &str| {
-            let at = if silent.contains(&name) { START } else { now };
-            let lease: Lease =
-                isopod_api::object::typed(&json!({"spec": {"renewTime": format!("{at:.6}")}})).unwrap();
-            Some(Arc::new(lease))
-        };
+        let renewed = |name: &str| Some(if silent.contains(&name) { START } else { now });
         let pods = |name: &str| if name == "a" { vec![pod()] } else { vec![] };
-        let plans = monitor.pass(&nodes, &Sources { lease: &lease, pods: &pods }, now);
+        let plans = pass_over(&mut monitor, &nodes, &renewed, &pods, now);
         text += &format!("at {second}s\n{}", apply(&mut nodes, plans));
     }
     want.assert_eq(&text);
@@ -185,12 +197,9 @@ fn pass(
     second: i64,
 ) -> Vec<(String, Plan)> {
     let now = plus_seconds(START, second);
-    let lease = |name: &str| {
-        let lease: Lease = typed(&json!({"spec": {"renewTime": format!("{now:.6}")}})).unwrap();
-        (name != silent).then(|| Arc::new(lease))
-    };
+    let renewed = |name: &str| (name != silent).then_some(now);
     let pods = |name: &str| if name == "a" { pods.to_vec() } else { vec![] };
-    monitor.pass(nodes, &Sources { lease: &lease, pods: &pods }, now)
+    pass_over(monitor, nodes, &renewed, &pods, now)
 }
 
 fn count(plans: &[(String, Plan)], text: &str) -> usize {
@@ -207,6 +216,7 @@ fn pods_are_marked_once_unless_that_fails() {
     assert_eq!(count(&pass(&mut monitor, &nodes, "", &[pod()], 10), "patch pods"), 1);
     let late = json!({"metadata": {"name": "late", "uid": "late"},
         "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    monitor.pod_arrived("a");
     let plans = pass(&mut monitor, &nodes, "", &[pod(), Arc::new(typed(&late).unwrap())], 15);
     assert_eq!((count(&plans, "patch pods"), count(&plans, "patch pods/late")), (1, 1));
 }
@@ -250,15 +260,59 @@ fn the_deprecated_zone_label_takes_precedence() {
     let node: Node = typed(&json!({"metadata": {"labels": {
         "failure-domain.beta.kubernetes.io/zone": "old", "topology.kubernetes.io/zone": "new"}}}))
     .unwrap();
-    assert_eq!(zone(&node), ":\0:old");
+    assert_eq!(zone(node.labels()), ":\0:old");
 }
 
 #[test]
 fn the_event_for_a_removed_node_has_its_uid() {
-    let (mut monitor, sources) =
-        (Monitor::new(settings()), Sources { lease: &|_| None, pods: &|_| Vec::new() });
-    monitor.pass(&[node("a", "True")], &sources, START);
-    let plans = monitor.pass(&[], &sources, START);
+    let mut monitor = Monitor::new(settings());
+    pass(&mut monitor, &[node("a", "True")], "", &[], 0);
+    let plans = pass(&mut monitor, &[], "", &[], 0);
     let Step::Note(event) = &plans[0].1.steps[0] else { panic!() };
     assert_eq!((event.reason, event.regarding.uid.as_deref()), ("RemovingNode", Some("a")));
+}
+
+#[test]
+fn after_a_restart_every_node_has_its_full_grace_period() {
+    let mut undated = node("b", "True").as_ref().clone();
+    undated.metadata.creation_timestamp = Some(crate::meta::time(START));
+    undated.status = typed(&json!({"conditions": [{"type": "Ready", "status": "True"}]})).ok();
+    let (nodes, mut monitor) = ([node("a", "True"), Arc::new(undated)], Monitor::new(settings()));
+    let old_lease = |name: &str| (name == "a").then_some(START);
+    let unknown = [3600, 3650, 3651].map(|second| {
+        let now = plus_seconds(START, second);
+        count(&pass_over(&mut monitor, &nodes, &old_lease, &|_| Vec::new(), now), "update nodes")
+    });
+    assert_eq!(unknown, [0, 0, 2]);
+}
+
+#[test]
+fn healthy_nodes_and_marked_pods_are_not_read() {
+    let (nodes, mut monitor) = ([node("a", "False"), node("b", "True")], Monitor::new(settings()));
+    let reads = std::cell::RefCell::new(Vec::new());
+    let node = |name: &str| {
+        reads.borrow_mut().push(format!("node {name}"));
+        nodes.iter().find(|node| node.name() == name).cloned()
+    };
+    let pods = |name: &str| {
+        reads.borrow_mut().push(format!("pods {name}"));
+        vec![pod()]
+    };
+    for _ in 0..2 {
+        monitor.pass(&summaries(&nodes), &Sources { node: &node, renewed: &|_| None, pods: &pods }, START);
+    }
+    assert_eq!(*reads.borrow(), ["node a", "pods a", "node a"]);
+    assert_eq!(monitor.zones()[""], (1, 1));
+}
+
+#[test]
+fn a_heartbeat_that_the_summary_lacks_counts() {
+    let (old, mut monitor) = ([node("a", "True")], Monitor::new(settings()));
+    pass(&mut monitor, &old, "a", &[], 0);
+    let mut new = old[0].as_ref().clone();
+    let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": "1970-01-01T00:00:55Z"});
+    new.status = typed(&json!({"conditions": [ready]})).ok();
+    let sources =
+        Sources { node: &|_| Some(Arc::new(new.clone())), renewed: &|_| None, pods: &|_| Vec::new() };
+    assert!(monitor.pass(&summaries(&old), &sources, plus_seconds(START, 55)).is_empty());
 }

@@ -1,0 +1,167 @@
+//! Indexes that connect the objects with a label selector and the objects that they select, own or may adopt.
+//!
+//! Both sides are filed under `namespace/key=value` for the first pair that the selector requires. A selector without
+//! such a pair is filed under its namespace.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
+use isopod_client::{Informer, ObjectKey, Store, WorkQueue};
+use isopod_controller_manager_core::meta::Meta;
+use isopod_controller_manager_core::plan::Object;
+use isopod_controller_manager_core::{endpointslice, labels};
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ReplicationController, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+/// Index of the objects with a selector.
+const BY_SELECTOR: &str = "selector";
+/// Index of the objects without a controller.
+const ORPHANS: &str = "orphans";
+
+/// The two forms of a selector.
+pub(crate) enum Selector<'a> {
+    Pairs(&'a BTreeMap<String, String>),
+    Terms(&'a LabelSelector),
+}
+
+impl Selector<'_> {
+    fn matches(&self, of: &BTreeMap<String, String>) -> bool {
+        match self {
+            Self::Pairs(pairs) => labels::includes(of, pairs),
+            Self::Terms(terms) => labels::matches(terms, of),
+        }
+    }
+
+    /// An index value that every selected object has among its [`values`].
+    fn value(&self, namespace: &str) -> String {
+        let first = match self {
+            Self::Pairs(pairs) => pairs.first_key_value(),
+            Self::Terms(terms) => terms.match_labels.as_ref().and_then(BTreeMap::first_key_value),
+        };
+        first.map_or_else(|| namespace.to_owned(), |label| pair(namespace, label))
+    }
+}
+
+fn pair(namespace: &str, (key, value): (&String, &String)) -> String {
+    [namespace, "/", key, "=", value].concat()
+}
+
+fn values(object: &impl Meta) -> Vec<String> {
+    let pairs = object.labels().iter().map(|label| pair(object.namespace(), label));
+    pairs.chain([object.namespace().to_owned()]).collect()
+}
+
+/// A kind that selects other objects by their labels.
+pub(crate) trait Selecting: Object + Send + Sync + 'static {
+    /// `None` if it selects nothing.
+    fn selector(&self) -> Option<Selector<'_>>;
+}
+
+/// A workload with an empty selector adopts nothing.
+fn of_workload(selector: &LabelSelector) -> Option<Selector<'_>> {
+    (!labels::is_empty(selector)).then_some(Selector::Terms(selector))
+}
+
+macro_rules! workloads {
+    ($($kind:ty),*) => {$(
+        impl Selecting for $kind {
+            fn selector(&self) -> Option<Selector<'_>> {
+                of_workload(&self.spec.as_ref()?.selector)
+            }
+        }
+    )*};
+}
+workloads!(DaemonSet, Deployment, ReplicaSet, StatefulSet);
+
+impl Selecting for Job {
+    fn selector(&self) -> Option<Selector<'_>> {
+        of_workload(self.spec.as_ref()?.selector.as_ref()?)
+    }
+}
+
+impl Selecting for ReplicationController {
+    fn selector(&self) -> Option<Selector<'_>> {
+        self.spec.as_ref()?.selector.as_ref().filter(|pairs| !pairs.is_empty()).map(Selector::Pairs)
+    }
+}
+
+impl Selecting for Service {
+    fn selector(&self) -> Option<Selector<'_>> {
+        endpointslice::selector(self).map(Selector::Pairs)
+    }
+}
+
+impl Selecting for PodDisruptionBudget {
+    /// An absent selector selects nothing, an empty one everything.
+    fn selector(&self) -> Option<Selector<'_>> {
+        self.spec.as_ref()?.selector.as_ref().map(Selector::Terms)
+    }
+}
+
+/// Finds the objects of a kind by what they select.
+pub(crate) struct Selectors<O>(Store<O>);
+
+impl<O> Clone for Selectors<O> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<O: Selecting> Selectors<O> {
+    pub(crate) fn of(informer: &Informer<O>) -> Self {
+        informer.add_index(BY_SELECTOR, |owner: &O| {
+            owner.selector().map(|selector| selector.value(owner.namespace())).into_iter().collect()
+        });
+        Self(informer.store())
+    }
+
+    /// Those that select `object`, sorted by name.
+    pub(crate) fn selecting(&self, object: &impl Meta) -> Vec<Arc<O>> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let mut found: Vec<_> =
+            values(object).iter().flat_map(|value| self.0.by_index(BY_SELECTOR, value)).collect();
+        found.retain(|owner| owner.selector().is_some_and(|selector| selector.matches(object.labels())));
+        found.sort_by(|a, b| a.name().cmp(b.name()));
+        found
+    }
+
+    /// Queues those that select `object`.
+    pub(crate) fn wake(&self, queue: &WorkQueue<ObjectKey>, object: &impl Meta) {
+        for owner in self.selecting(object) {
+            queue.add(ObjectKey::new(owner.namespace(), owner.name()));
+        }
+    }
+}
+
+/// Queues the owners whose selector matches an object without a controller.
+pub(crate) fn wake_adopters<O: Selecting, K: Meta>(
+    owners: &Informer<O>,
+) -> impl Fn(&WorkQueue<ObjectKey>, &K) + use<O, K> {
+    let owners = Selectors::of(owners);
+    move |queue, orphan| owners.wake(queue, orphan)
+}
+
+/// Adds the indexes that [`candidates`] needs.
+pub(crate) fn index_owners<K: kube::Resource + Object + Send + Sync + 'static>(informer: &Informer<K>) {
+    informer.add_index(BY_CONTROLLER_UID, controller_uid);
+    informer
+        .add_index(ORPHANS, |object: &K| if object.controller().is_none() { values(object) } else { vec![] });
+}
+
+/// What an owner controls, and the orphans of its namespace that its selector may match.
+pub(crate) fn candidates<K: Object + Send + Sync + 'static, O: Selecting>(
+    store: &Store<K>,
+    owner: &O,
+) -> Vec<Arc<K>> {
+    let mut found = store.by_index(BY_CONTROLLER_UID, owner.uid());
+    if let Some(selector) = owner.selector() {
+        found.extend(store.by_index(ORPHANS, &selector.value(owner.namespace())));
+    }
+    found
+}
