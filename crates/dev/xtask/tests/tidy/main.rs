@@ -99,6 +99,7 @@ fn layer(name: &str) -> u8 {
         "isopod-api"
         | "isopod-atomic-file"
         | "isopod-backoff"
+        | "isopod-delta"
         | "isopod-go-regex"
         | "isopod-jwt"
         | "isopod-metrics"
