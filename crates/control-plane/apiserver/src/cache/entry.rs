@@ -1,13 +1,20 @@
 //! Cached objects and watch events.
+//!
+//! An entry holds its encodings [packed](encoded) against those of similar objects, and shares equal labels and fields
+//! with them.
+
+mod encoded;
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use isopod_api::codec::proto::encode_message;
 use isopod_api::schema::Schema;
 use isopod_api::value::write_text;
 use isopod_api::{Map, Text, Value};
+use isopod_delta::Family;
 
+use self::encoded::{Encoded, Format, Selectable};
 use super::ordered::Keyed;
 use crate::registry::Form;
 
@@ -66,10 +73,10 @@ impl Template {
         out.push(b'"');
         out.extend_from_slice(&self.bytes[self.revision_at..]);
         Json {
-            bytes: out.into(),
-            revision_at: self.revision_at + REVISION_KEY.len(),
-            revision_len: digits.len(),
-            head: self.head,
+            text: Encoded::plain(out.into()),
+            revision_at: (self.revision_at + REVISION_KEY.len()) as u32,
+            revision_len: digits.len() as u32,
+            head: self.head as u32,
         }
     }
 }
@@ -83,35 +90,41 @@ fn write_pair(out: &mut Vec<u8>, key: &str, value: &Value) {
 /// The pre-encoded JSON of an object, with the position of its resourceVersion.
 #[derive(Debug, Clone)]
 pub struct Json {
-    bytes: Bytes,
-    revision_at: usize,
-    revision_len: usize,
-    head: usize,
+    text: Encoded,
+    revision_at: u32,
+    revision_len: u32,
+    head: u32,
 }
 
 impl Json {
-    /// The whole object.
-    pub fn bytes(&self) -> &Bytes {
-        &self.bytes
+    /// The whole object. This may have to unpack it.
+    pub fn bytes(&self) -> Bytes {
+        self.text.bytes()
+    }
+
+    /// The length of [`Json::bytes`].
+    pub fn size(&self) -> usize {
+        self.text.size()
     }
 
     /// The object as a value.
     pub fn value(&self) -> Value {
-        Value::from_json(&self.bytes).expect("the cache serialised this itself")
+        Value::from_json(&self.bytes()).expect("the cache serialised this itself")
     }
 
     /// The JSON after kind and apiVersion, which list items omit, including the closing brace.
-    pub fn untyped(&self) -> &[u8] {
-        &self.bytes[self.head..]
+    pub fn untyped(&self) -> Bytes {
+        let mut bytes = self.bytes();
+        bytes.advance(self.head as usize);
+        bytes
     }
 
     /// The same object with another resourceVersion.
     pub fn with_revision(&self, revision: i64) -> Bytes {
-        let mut out = Vec::with_capacity(self.bytes.len() + 8);
-        out.extend_from_slice(&self.bytes[..self.revision_at]);
-        out.extend_from_slice(revision.to_string().as_bytes());
-        out.extend_from_slice(&self.bytes[self.revision_at + self.revision_len..]);
-        out.into()
+        let (bytes, at) = (self.bytes(), self.revision_at as usize);
+        [&bytes[..at], revision.to_string().as_bytes(), &bytes[at + self.revision_len as usize..]]
+            .concat()
+            .into()
     }
 }
 
@@ -128,7 +141,8 @@ pub struct Entry {
     /// Values of the form's selectable fields, in its order.
     fields: Box<[Text]>,
     /// The protobuf encoding, computed on first use.
-    proto: OnceLock<Box<[u8]>>,
+    proto: OnceLock<Box<Encoded>>,
+    family: Family,
 }
 
 impl Keyed for Entry {
@@ -143,20 +157,27 @@ pub struct Prepared {
     template: Template,
     labels: Map,
     fields: Box<[Text]>,
+    family: Family,
 }
 
 impl Prepared {
     /// Serializes an object and extracts its labels and selectable fields.
     pub fn new(object: &Value, form: &Form) -> Prepared {
         let labels = object["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-        Prepared { template: Template::new(object), labels, fields: form.selected(object) }
+        let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+        let controller = owners.find(|owner| owner["controller"].as_bool() == Some(true));
+        let family = Family::new(form.gvk(), controller.and_then(|owner| owner["uid"].as_str()));
+        Prepared { template: Template::new(object), labels, fields: form.selected(object), family }
     }
 
     /// The entry at a revision. `key` is `namespace/name`, or `name` alone.
     pub fn entry(self, key: &str, revision: i64) -> Entry {
-        let json = self.template.at(revision);
-        let Prepared { labels, fields, .. } = self;
-        Entry { key: key.into(), revision, json, labels, fields, proto: OnceLock::new() }
+        let Prepared { template, labels, fields, family } = self;
+        let (mut json, mut selectable) = (template.at(revision), Selectable { labels, fields });
+        json.text = Encoded::pack(Format::Json, family, json.bytes(), || selectable.clone());
+        json.text.share(&mut selectable);
+        let Selectable { labels, fields } = selectable;
+        Entry { key: key.into(), revision, json, labels, fields, proto: OnceLock::new(), family }
     }
 
     /// The JSON without a resourceVersion.
@@ -186,8 +207,15 @@ impl Entry {
     }
 
     /// The object in protobuf, without envelope; `schema` is that of the storage version.
-    pub fn proto(&self, schema: &Schema) -> &[u8] {
-        self.proto.get_or_init(|| encode_message(schema, &self.object()).as_slice().into())
+    pub fn proto(&self, schema: &Schema) -> Bytes {
+        // Copied to drop the encoder's spare capacity.
+        let encode = || Bytes::copy_from_slice(&encode_message(schema, &self.object()));
+        self.proto.get_or_init(|| Box::new(self.pack(Format::Protobuf, encode()))).bytes()
+    }
+
+    fn pack(&self, format: Format, text: Bytes) -> Encoded {
+        let selectable = || Selectable { labels: self.labels.clone(), fields: self.fields.clone() };
+        Encoded::pack(format, self.family, text, selectable)
     }
 }
 
@@ -201,7 +229,7 @@ pub struct Event {
     /// The object before; `None` if it is new.
     pub before: Option<Arc<Entry>>,
     /// The JSON of `before` with this event's revision, computed on first use.
-    gone: OnceLock<Bytes>,
+    gone: OnceLock<Box<Encoded>>,
 }
 
 impl Event {
@@ -216,36 +244,18 @@ impl Event {
     }
 
     /// The object's last state, with the revision of this change, for a DELETED event.
-    pub fn gone(&self) -> &Bytes {
-        self.gone.get_or_init(|| {
-            self.before.as_ref().map_or_else(Bytes::new, |b| b.json.with_revision(self.revision))
-        })
+    pub fn gone(&self) -> Bytes {
+        let Some(before) = &self.before else { return Bytes::new() };
+        let pack = || Box::new(before.pack(Format::Json, before.json.with_revision(self.revision)));
+        self.gone.get_or_init(pack).bytes()
     }
 
-    /// Bytes that this event keeps alive, roughly.
+    /// The unpacked size of its objects, roughly: what it keeps alive if they are unlike all others.
     pub fn weight(&self) -> usize {
-        let of = |e: &Option<Arc<Entry>>| e.as_ref().map_or(0, |e| e.json.bytes().len() + 128);
+        let of = |e: &Option<Arc<Entry>>| e.as_ref().map_or(0, |e| e.json.size() + 128);
         of(&self.now) + of(&self.before)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use isopod_api::json;
-
-    #[test]
-    fn revision_is_put_in_and_replaced() {
-        let object = json!({"apiVersion": "v1", "kind": "A", "data": {"x": "y"},
-            "metadata": {"name": "n", "resourceVersion": "7"}});
-        let json = Template::new(&object).at(12);
-        assert_eq!(
-            std::str::from_utf8(json.bytes()).unwrap(),
-            r#"{"kind":"A","apiVersion":"v1","metadata":{"resourceVersion":"12","name":"n"},"data":{"x":"y"}}"#
-        );
-        let item: Value = serde_json::from_slice(&[b"{", json.untyped()].concat()).unwrap();
-        assert_eq!(item, json!({"metadata": {"name": "n", "resourceVersion": "12"}, "data": {"x": "y"}}));
-        let later: Value = serde_json::from_slice(&json.with_revision(1234)).unwrap();
-        assert_eq!(later["metadata"]["resourceVersion"], "1234");
-    }
-}
+mod tests;
