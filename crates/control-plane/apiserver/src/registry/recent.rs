@@ -31,7 +31,7 @@ impl Recent {
             return Arc::clone(value);
         }
         let value = Arc::new(entry.object());
-        if entry.json.bytes().len() <= BYTES_MAX {
+        if entry.json.size() <= BYTES_MAX {
             let mut known = self.0.lock();
             if known.len() >= OBJECTS_MAX {
                 known.clear();

@@ -243,17 +243,19 @@ impl Encoder {
     }
 
     /// The cached encoding of an object, if it is in the format that the client wants.
-    fn stored<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
+    fn stored(&self, entry: &Entry) -> Option<Bytes> {
         if self.is_stored(Media::Protobuf) {
             return Some(entry.proto(&self.resource.stored.form.schema));
         }
-        self.is_stored(Media::Json).then(|| &entry.json.bytes()[..])
+        self.is_stored(Media::Json).then(|| entry.json.bytes())
     }
 
     fn event(&self, out: &mut Vec<u8>, change: Change, event: &crate::cache::Event) {
         match (change, &event.now) {
-            (Change::Deleted, _) if self.is_stored(Media::Json) => self.raw(out, change.name(), event.gone()),
-            (Change::Deleted, _) => match serde_json::from_slice(event.gone()) {
+            (Change::Deleted, _) if self.is_stored(Media::Json) => {
+                self.raw(out, change.name(), &event.gone())
+            }
+            (Change::Deleted, _) => match serde_json::from_slice(&event.gone()) {
                 Ok(object) => self.value(out, change.name(), object),
                 Err(error) => tracing::error!(%error, "failed to encode deleted object for watch event"),
             },
@@ -263,7 +265,7 @@ impl Encoder {
     }
 
     fn entry(&self, out: &mut Vec<u8>, change: Change, entry: &Entry) {
-        match (self.stored(entry), self.accept.media) {
+        match (self.stored(entry).as_deref(), self.accept.media) {
             (Some(message), Media::Protobuf) => self.envelope.event(out, change.name(), message),
             (Some(json), _) => self.raw(out, change.name(), json),
             (None, _) => self.value(out, change.name(), entry.object()),

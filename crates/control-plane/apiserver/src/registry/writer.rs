@@ -229,7 +229,7 @@ impl Objects for Writer {
             .objects
             .with_prefix(&prefix)
             .filter(|entry| search.node.is_none_or(|node| entry.field(&stored.form, "spec.nodeName") == node))
-            .filter(|entry| text.find(entry.json.bytes()).is_some())
+            .filter(|entry| text.find(&entry.json.bytes()).is_some())
             .cloned()
             .collect();
         Ok(Box::new(entries.into_iter().map(|entry| entry.object())))

@@ -106,11 +106,19 @@ enum Items {
 
 impl Items {
     /// What is copied of an entry.
-    fn of<'e>(&self, entry: &'e Entry) -> &'e [u8] {
+    fn of(&self, entry: &Entry) -> Bytes {
         match self {
-            Items::Json { typed: true, .. } => &entry.json.bytes()[1..],
+            Items::Json { typed: true, .. } => entry.json.bytes().slice(1..),
             Items::Json { typed: false, .. } => entry.json.untyped(),
             Items::Proto(schema) => entry.proto(schema),
+        }
+    }
+
+    /// An upper bound on the length of [`Items::of`], which does not unpack JSON.
+    fn size(&self, entry: &Entry) -> usize {
+        match self {
+            Items::Json { .. } => entry.json.size(),
+            Items::Proto(schema) => entry.proto(schema).len(),
         }
     }
 
@@ -161,7 +169,7 @@ impl Chunks {
     fn proto(resource: &Resource, list: &Schema, entries: Vec<Arc<Entry>>, metadata: Value) -> Chunks {
         let items = Items::Proto(resource.stored.form.schema.clone());
         let metadata = encode_message(list, &json!({"metadata": metadata}));
-        let length: usize = entries.iter().map(|entry| frame::item_len(items.of(entry))).sum();
+        let length: usize = entries.iter().map(|entry| frame::item_len(&items.of(entry))).sum();
         let mut head = Vec::new();
         Envelope::new(&resource.api_version(), &resource.form.list_kind)
             .open(&mut head, metadata.len() + length);
@@ -170,7 +178,7 @@ impl Chunks {
     }
 
     fn new(head: &[u8], entries: Vec<Arc<Entry>>, items: Items) -> Chunks {
-        let size: usize = entries.iter().map(|entry| items.of(entry).len() + ITEM_FRAME_BYTES).sum();
+        let size: usize = entries.iter().map(|entry| items.size(entry) + ITEM_FRAME_BYTES).sum();
         let size = head.len() + size + items.end().len();
         let mut buffer = room(size);
         buffer.extend_from_slice(head);
@@ -196,7 +204,7 @@ impl Iterator for Chunks {
         let finished = |buffer: Vec<u8>| Some(Bytes::from(buffer).slice(SKEW_BYTES..));
         let mut buffer = self.buffer.take()?;
         for entry in self.entries.by_ref() {
-            let item = self.items.of(&entry);
+            let item = &self.items.of(&entry);
             // A chunk that had to grow would be copied once more.
             if buffer.len() + item.len() + ITEM_FRAME_BYTES > buffer.capacity() {
                 self.items.write(self.buffer.insert(room(limits::LIST_CHUNK_BYTES)), item);

@@ -184,10 +184,10 @@ pub(crate) fn object(ctx: &Ctx, resource: &Resource, code: u16, shown: ResponseO
     let accept = accept_of(ctx, resource)?;
     let is_copied = |media| is_copied(ctx, &accept, resource, media);
     if let Some(json) = shown.json().filter(|_| is_copied(Media::Json)) {
-        return Ok(with_body(code, "application/json", Body::full(json.bytes().clone())));
+        return Ok(with_body(code, "application/json", Body::full(json.bytes())));
     }
     if let (ResponseObject::Entry(entry), true) = (&shown, is_copied(Media::Protobuf)) {
-        let document = envelope(resource).wrap(entry.proto(&resource.stored.form.schema));
+        let document = envelope(resource).wrap(&entry.proto(&resource.stored.form.schema));
         return Ok(compressed(
             with_body(code, accept.media.as_str(), Body::empty()),
             document.into(),
