@@ -118,7 +118,8 @@ impl Informers {
         scope: Scope,
     ) -> Informer<PartialObjectMeta<DynamicObject>> {
         self.shared(slot_name(resource), scope, |client, scope, stop| {
-            Informer::spawn(scope.watch(client, DynamicObject::url_path(resource, None)), slim_metadata, stop)
+            let watch = scope.watch(client, DynamicObject::url_path(resource, None));
+            Informer::spawn(watch.metadata_only(), slim, stop)
         })
     }
 
@@ -159,9 +160,4 @@ fn slot_name(resource: &ApiResource) -> String {
 /// `managedFields` is the largest part of many objects, and no component reads it.
 fn slim<K: Resource>(object: &mut K) {
     object.meta_mut().managed_fields = None;
-}
-
-fn slim_metadata(object: &mut PartialObjectMeta<DynamicObject>) {
-    object.metadata.managed_fields = None;
-    object.metadata.annotations = None;
 }

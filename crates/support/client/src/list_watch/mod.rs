@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use crate::failure_log::FailureLog;
 
 pub use read::Document;
+pub(crate) use read::read;
 
 /// Objects per page of a list.
 const PAGE_SIZE: u32 = 500;
@@ -115,6 +116,7 @@ pub struct ListWatch {
     /// When to retry after a failure.
     resume: Option<Instant>,
     failures: FailureLog,
+    is_metadata_only: bool,
 }
 
 #[derive(Deserialize)]
@@ -190,7 +192,13 @@ impl ListWatch {
             backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             resume: None,
             failures: FailureLog::default(),
+            is_metadata_only: false,
         }
+    }
+
+    /// Reduces each object to its type and its metadata without annotations, so that the rest is not parsed or kept.
+    pub(crate) fn metadata_only(self) -> Self {
+        Self { is_metadata_only: true, ..self }
     }
 
     /// Returns the next event. Cancel safe.
@@ -199,7 +207,13 @@ impl ListWatch {
     /// When a list or watch fails. The next call retries after a back-off.
     pub async fn next(&mut self) -> Result<Event<Document>, Error> {
         loop {
-            if let Some(event) = self.events.pop_front() {
+            if let Some(mut event) = self.events.pop_front() {
+                if self.is_metadata_only
+                    && let Event::Listed(object) | Event::Changed(object) | Event::Deleted(object) =
+                        &mut event
+                {
+                    object.keep_metadata();
+                }
                 return Ok(event);
             }
             if let Some(resume) = self.resume {

@@ -4,6 +4,8 @@
 //! required: in `metav1.Condition` and in an Event's series. Anyone who can write a status can omit it, and one such
 //! object would break the watch of its whole kind.
 
+use std::borrow::Cow;
+
 use isopod_api::Value;
 use isopod_api::codec::outline;
 use serde::de::DeserializeOwned;
@@ -19,7 +21,7 @@ pub struct Document(String);
 impl Document {
     /// Extracts an object from a response, and returns it with its resource version. The JSON is validated only when it
     /// is decoded.
-    pub(super) fn of(text: &str) -> (Self, Option<String>) {
+    pub(crate) fn of(text: &str) -> (Self, Option<String>) {
         let (mut version, mut record) = (None, None);
         for (name, value) in outline::field(text, "metadata").into_iter().flat_map(outline::fields) {
             match name {
@@ -33,14 +35,36 @@ impl Document {
         (Self([&text[..start], "null", &text[start + record.len()..]].concat()), version)
     }
 
+    /// Reduces the object to its type and its metadata without annotations.
+    pub(super) fn keep_metadata(&mut self) {
+        let fields = outline::fields(&self.0).filter_map(|(name, value)| match name {
+            "apiVersion" | "kind" => Some((name, Cow::Borrowed(value))),
+            "metadata" => {
+                let kept = outline::fields(value).filter(|(name, _)| *name != "annotations");
+                Some((name, Cow::Owned(object_of(kept))))
+            }
+            _ => None,
+        });
+        self.0 = object_of(fields);
+    }
+
     /// The object's JSON.
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.0
     }
 }
 
+/// The JSON object with these raw names and values.
+fn object_of<'n>(fields: impl Iterator<Item = (&'n str, impl AsRef<str>)>) -> String {
+    let mut object = String::from("{");
+    for (at, (name, value)) in fields.enumerate() {
+        object.extend([if at == 0 { "\"" } else { ",\"" }, name, "\":", value.as_ref()]);
+    }
+    object + "}"
+}
+
 /// Reads an object; a required time that is not set is the zero time.
-pub(super) fn read<K: DeserializeOwned>(text: &str) -> serde_json::Result<K> {
+pub(crate) fn read<K: DeserializeOwned>(text: &str) -> serde_json::Result<K> {
     serde_json::from_str(text).or_else(|error| match with_times(text) {
         Some(text) => serde_json::from_str(&text),
         None => Err(error),
@@ -107,6 +131,19 @@ mod tests {
             let (document, found) = Document::of(object);
             assert_eq!((document.text(), found.as_deref()), (kept, version));
         }
+    }
+
+    #[test]
+    fn metadata_is_kept_without_annotations_and_contents() {
+        let (mut document, _) = Document::of(
+            r#"{"data": {"metadata": "c2VjcmV0"}, "kind": "Secret", "apiVersion": "v1", "type": "Opaque",
+                "metadata": {"annotations": {"a": "}"}, "name": "a", "labels": {"annotations": "b"}}}"#,
+        );
+        document.keep_metadata();
+        assert_eq!(
+            document.text(),
+            r#"{"kind":"Secret","apiVersion":"v1","metadata":{"name":"a","labels":{"annotations": "b"}}}"#
+        );
     }
 
     #[test]

@@ -180,3 +180,23 @@ async fn what_cannot_be_read_is_asked_for_less_and_less() {
     assert_eq!(told(&mut watch, 40).await, ["listing", "error"].repeat(20));
     assert!(begun.elapsed() > RETRY_MAX * 5);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_metadata_informer_gets_no_annotations() {
+    let annotated = |name: &str| {
+        let mut object = object(name, "8");
+        object["metadata"]["annotations"] = json!({"a": "b"});
+        object
+    };
+    let script = Script::default();
+    script.answer(200, &json!({"metadata": {"resourceVersion": "7"}, "items": [annotated("a")]}).to_string());
+    script.watch(&[("ADDED", annotated("b"))]);
+    let informers = crate::Informers::new(script.client(), Default::default());
+    let resource = kube::core::ApiResource::erase::<ConfigMap>(&());
+    let informer = informers.metadata(&resource, crate::Scope::default());
+    let mut changed = informer.subscribe();
+    for name in ["a", "b"] {
+        let metadata = informer.store().get(&changed.next().await).unwrap().metadata.clone();
+        assert_eq!((metadata.name.as_deref(), metadata.annotations), (Some(name), None));
+    }
+}

@@ -14,8 +14,8 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::key::ObjectKey;
-use crate::list_watch::{Document, Event, ListWatch};
-use crate::store::Store;
+use crate::list_watch::{Document, Event, ListWatch, read};
+use crate::store::{EXPIRY_PERIOD, Source, Store};
 
 /// What happened to an object.
 #[derive(Debug)]
@@ -95,9 +95,7 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
     /// task, in order, and must neither block nor call this informer's `on_change`.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         let mut handlers = self.0.handlers.lock();
-        for object in self.0.store.list() {
-            handler(&Change::Added(object));
-        }
+        self.0.store.for_each(|object| handler(&Change::Added(object.clone())));
         handlers.push(Box::new(handler));
     }
 
@@ -137,10 +135,13 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         known.is_some_and(|known| known.meta().resource_version == object.meta().resource_version)
     }
 
-    fn apply(&self, key: &ObjectKey, object: K) {
+    fn apply(&self, key: &ObjectKey, object: K, document: &Document) {
         let handlers = self.0.handlers.lock();
         let new = Arc::new(object);
-        let change = match self.0.store.insert(key, new.clone()) {
+        let controller =
+            new.meta().owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
+        let source = Source { text: document.text(), owner: controller.map(|owner| owner.uid.as_str()) };
+        let change = match self.0.store.insert(key, new.clone(), &source) {
             None => Change::Added(new),
             Some(old) => Change::Updated { old, new },
         };
@@ -160,13 +161,25 @@ trait Sink: Send {
     fn take(&mut self, event: &Event<Document>) -> serde_json::Result<()>;
     /// The API server does not serve the kind.
     fn absent(&mut self);
+    /// Whether `expire` has to be called. Small stores cause no wake-ups.
+    fn is_large(&self) -> bool;
+    fn expire(&mut self);
 }
 
 async fn run(mut watch: ListWatch, mut sink: Box<dyn Sink>, shutdown: CancellationToken) {
+    let mut expiry = tokio::time::interval(EXPIRY_PERIOD);
+    expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let event = tokio::select! {
-            () = shutdown.cancelled() => return,
-            event = watch.next() => event,
+        // `ListWatch::next` is cancel safe, but would start a slow request again after every tick.
+        let event = {
+            let mut next = std::pin::pin!(watch.next());
+            loop {
+                tokio::select! {
+                    () = shutdown.cancelled() => return,
+                    _ = expiry.tick(), if sink.is_large() => sink.expire(),
+                    event = &mut next => break event,
+                }
+            }
         };
         match event {
             Ok(event) => {
@@ -194,36 +207,14 @@ struct Reflect<K> {
 
 impl<K: Resource + DeserializeOwned + Send + Sync + 'static> Sink for Reflect<K> {
     fn take(&mut self, event: &Event<Document>) -> serde_json::Result<()> {
-        self.handle(event.parse()?);
-        Ok(())
-    }
-
-    /// A disabled kind has no objects, so the informer counts as synced. If the kind was served earlier, its objects
-    /// may return.
-    fn absent(&mut self) {
-        self.informer.0.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
-    }
-}
-
-impl<K: Resource + Send + Sync + 'static> Reflect<K> {
-    fn new(slim: fn(&mut K)) -> Self {
-        let informer = Informer(Arc::new(Shared {
-            store: Store::default(),
-            handlers: Mutex::new(Vec::new()),
-            synced: watch::channel(false).0,
-        }));
-        Self { informer, slim, listed: HashSet::new() }
-    }
-
-    fn handle(&mut self, event: Event<K>) {
         match event {
             Event::Listing => self.listed.clear(),
-            Event::Listed(mut object) => {
-                (self.slim)(&mut object);
+            Event::Listed(document) => {
+                let object = decode(document.text(), self.slim)?;
                 let key = ObjectKey::of(&object);
                 // Unlike a watch, a list also returns unchanged objects.
                 if !self.informer.knows(&key, &object) {
-                    self.informer.apply(&key, object);
+                    self.informer.apply(&key, object, document);
                 }
                 self.listed.insert(key);
             }
@@ -236,16 +227,48 @@ impl<K: Resource + Send + Sync + 'static> Reflect<K> {
                 }
                 self.informer.0.synced.send_replace(true);
             }
-            Event::Changed(mut object) => {
-                (self.slim)(&mut object);
-                self.informer.apply(&ObjectKey::of(&object), object);
+            Event::Changed(document) => {
+                let object = decode(document.text(), self.slim)?;
+                self.informer.apply(&ObjectKey::of(&object), object, document);
             }
-            Event::Deleted(mut object) => {
-                (self.slim)(&mut object);
+            Event::Deleted(document) => {
+                let object = decode(document.text(), self.slim)?;
                 self.informer.delete(&ObjectKey::of(&object), Some(object));
             }
         }
+        Ok(())
     }
+
+    fn is_large(&self) -> bool {
+        self.informer.0.store.is_large()
+    }
+
+    fn expire(&mut self) {
+        self.informer.0.store.expire();
+    }
+
+    /// A disabled kind has no objects, so the informer counts as synced. If the kind was served earlier, its objects
+    /// may return.
+    fn absent(&mut self) {
+        self.informer.0.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
+    }
+}
+
+impl<K: DeserializeOwned + Send + Sync + 'static> Reflect<K> {
+    fn new(slim: fn(&mut K)) -> Self {
+        let informer = Informer(Arc::new(Shared {
+            store: Store::packing(move |text| decode(text, slim).expect("this text was decoded once")),
+            handlers: Mutex::new(Vec::new()),
+            synced: watch::channel(false).0,
+        }));
+        Self { informer, slim, listed: HashSet::new() }
+    }
+}
+
+fn decode<K: DeserializeOwned>(text: &str, slim: fn(&mut K)) -> serde_json::Result<K> {
+    let mut object = read(text)?;
+    slim(&mut object);
+    Ok(object)
 }
 
 #[derive(Default)]
@@ -270,17 +293,20 @@ impl Subscription {
 }
 
 #[cfg(test)]
+mod memory_tests;
+
+#[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::ConfigMap;
 
     use super::*;
 
-    fn object(name: &str, version: &str) -> ConfigMap {
+    fn object(name: &str, version: &str) -> Document {
         let mut map = ConfigMap::default();
         map.metadata.namespace = Some("ns".into());
         map.metadata.name = Some(name.into());
         map.metadata.resource_version = Some(version.into());
-        map
+        Document::of(&serde_json::to_string(&map).unwrap()).0
     }
 
     #[tokio::test]
@@ -297,17 +323,17 @@ mod tests {
             };
             sink.lock().push(format!("{what} {}", change.key()));
         });
-        reflect.handle(Event::Listing);
-        reflect.handle(Event::Listed(object("one", "1")));
+        reflect.take(&Event::Listing).unwrap();
+        reflect.take(&Event::Listed(object("one", "1"))).unwrap();
         assert!(!informer.has_synced());
-        reflect.handle(Event::Listed(object("two", "1")));
-        reflect.handle(Event::Complete);
+        reflect.take(&Event::Listed(object("two", "1"))).unwrap();
+        reflect.take(&Event::Complete).unwrap();
         informer.wait_synced().await;
         let mut changed = informer.subscribe();
-        reflect.handle(Event::Changed(object("one", "2")));
-        reflect.handle(Event::Listing);
-        reflect.handle(Event::Listed(object("one", "2")));
-        reflect.handle(Event::Complete);
+        reflect.take(&Event::Changed(object("one", "2"))).unwrap();
+        reflect.take(&Event::Listing).unwrap();
+        reflect.take(&Event::Listed(object("one", "2"))).unwrap();
+        reflect.take(&Event::Complete).unwrap();
         assert_eq!(
             [changed.next().await.to_string(), changed.next().await.to_string()],
             ["ns/one", "ns/two"]
@@ -322,5 +348,34 @@ mod tests {
         assert!(!reflect.informer.has_synced());
         reflect.absent();
         assert!(reflect.informer.has_synced());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn expiry_does_not_restart_a_slow_list() {
+        struct ExpiryCounter(watch::Sender<usize>);
+        impl Sink for ExpiryCounter {
+            fn take(&mut self, _: &Event<Document>) -> serde_json::Result<()> {
+                Ok(())
+            }
+            fn absent(&mut self) {}
+            fn is_large(&self) -> bool {
+                true
+            }
+            fn expire(&mut self) {
+                self.0.send_modify(|count| *count += 1);
+            }
+        }
+        let requests = Arc::new(Mutex::new(0));
+        let counter = requests.clone();
+        let server = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            *counter.lock() += 1;
+            std::future::pending::<Result<http::Response<kube::client::Body>, std::convert::Infallible>>()
+        });
+        let list =
+            ListWatch::new(kube::Client::new(server, "default"), "/api/v1/pods".into(), Default::default());
+        let (sender, mut expiries) = watch::channel(0);
+        tokio::spawn(run(list, Box::new(ExpiryCounter(sender)), CancellationToken::new()));
+        expiries.wait_for(|count| *count >= 4).await.unwrap();
+        assert_eq!(*requests.lock(), 1);
     }
 }

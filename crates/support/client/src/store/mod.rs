@@ -2,6 +2,12 @@
 //!
 //! Objects are shared (`Arc`) and immutable; a newer version replaces the older one. The maps are type-erased, so that
 //! they are compiled once rather than per kind; [`Store`] is the typed wrapper.
+//!
+//! A large store keeps each object it receives as packed JSON, and decodes it on demand. Reading an object that was not
+//! used recently then costs as much as parsing it, so code that runs per event looks objects up by key or index.
+
+mod decoded;
+mod slot;
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -12,7 +18,18 @@ use std::sync::Arc;
 use kube::Resource;
 use parking_lot::RwLock;
 
+use self::slot::{Caching, Codec, Slot};
 use crate::key::ObjectKey;
+
+pub(crate) use self::decoded::EXPIRY_PERIOD;
+pub(crate) use self::slot::Source;
+
+/// The size from which a store drops decoded objects that are not used. A smaller one never decodes an object again.
+pub(crate) const LARGE_FROM: usize = 1000;
+/// The size from which a store keeps the JSON of the objects that it receives. Earlier objects stay decoded until they
+/// change, even if the store becomes large; this many pods take 2 MiB.
+pub(crate) const PACKED_FROM: usize = 100;
+const _: () = assert!(LARGE_FROM <= decoded::RECENT_MAX);
 
 /// A type-erased object.
 type Object = Arc<dyn Any + Send + Sync>;
@@ -48,76 +65,110 @@ impl Index {
 
 #[derive(Default)]
 struct Content {
-    objects: BTreeMap<ObjectKey, Object>,
+    objects: BTreeMap<ObjectKey, Slot>,
     indexes: BTreeMap<String, Index>,
 }
 
 impl Content {
-    fn list(&self) -> Vec<Object> {
+    fn list(&self) -> Vec<Slot> {
         self.objects.values().cloned().collect()
     }
 
-    fn list_namespace(&self, namespace: &str) -> Vec<Object> {
+    fn list_namespace(&self, namespace: &str) -> Vec<Slot> {
         // Fast path: every pod change queries several kinds, most of which are usually empty.
         if self.objects.is_empty() {
             return Vec::new();
         }
         let (from, to) = namespace_range(namespace);
         let range = (Bound::Included(from.as_str()), Bound::Excluded(to.as_str()));
-        self.objects.range::<str, _>(range).map(|(_, object)| object.clone()).collect()
+        self.objects.range::<str, _>(range).map(|(_, slot)| slot.clone()).collect()
     }
 
-    fn by_index(&self, name: &str, value: &str) -> Vec<Object> {
+    fn by_index(&self, name: &str, value: &str) -> Vec<Slot> {
         let index = self.indexes.get(name).unwrap_or_else(|| panic!("index {name:?} was never added"));
         let Some(keys) = index.keys.get(value) else { return Vec::new() };
         let mut found: Vec<_> = keys.iter().filter_map(|key| self.objects.get_key_value(key)).collect();
         found.sort_unstable_by(|left, right| left.0.cmp(right.0));
-        found.into_iter().map(|(_, object)| object.clone()).collect()
+        found.into_iter().map(|(_, slot)| slot.clone()).collect()
     }
 
-    fn add_index(&mut self, name: &str, values: IndexFn) {
-        if self.indexes.contains_key(name) {
+    fn refile(&mut self, key: &ObjectKey, old: Option<&Object>, new: Option<&Object>) {
+        for index in self.indexes.values_mut() {
+            index.refile(key, old, new);
+        }
+    }
+}
+
+#[derive(Default)]
+struct ErasedStore {
+    content: RwLock<Content>,
+    codec: Codec,
+}
+
+impl ErasedStore {
+    fn get(&self, key: &ObjectKey) -> Option<Object> {
+        let slot = self.content.read().objects.get(key).cloned()?;
+        Some(self.codec.object(slot, Caching::Keep))
+    }
+
+    /// Decodes the selected objects after releasing the lock, so that a large read does not hold up the informer.
+    fn select(&self, select: &dyn Fn(&Content) -> Vec<Slot>) -> Vec<Object> {
+        let slots = select(&self.content.read());
+        self.codec.objects(slots).collect()
+    }
+
+    fn for_each(&self, each: &mut dyn FnMut(Object)) {
+        let slots = self.content.read().list();
+        self.codec.objects(slots).for_each(each);
+    }
+
+    fn add_index(&self, name: &str, values: IndexFn) {
+        let mut content = self.content.write();
+        if content.indexes.contains_key(name) {
             return;
         }
         let mut index = Index { values, keys: HashMap::new() };
-        for (key, object) in &self.objects {
-            index.refile(key, None, Some(object));
+        for (key, object) in content.objects.keys().zip(self.codec.objects(content.list())) {
+            index.refile(key, None, Some(&object));
         }
-        self.indexes.insert(name.to_owned(), index);
+        content.indexes.insert(name.to_owned(), index);
     }
 
-    fn insert(&mut self, key: &ObjectKey, object: Object) -> Option<Object> {
-        let old = self.objects.insert(key.clone(), object.clone());
-        for index in self.indexes.values_mut() {
-            index.refile(key, old.as_ref(), Some(&object));
-        }
+    fn insert(&self, key: &ObjectKey, object: Object, source: &Source<'_>) -> Option<Object> {
+        let is_packed = self.content.read().objects.len() >= PACKED_FROM;
+        let slot =
+            if is_packed { self.codec.pack(object.clone(), source) } else { Slot::Decoded(object.clone()) };
+        let mut content = self.content.write();
+        // The indexes share the allocation of the map's key.
+        let key = content.objects.get_key_value(key).map_or(key, |(known, _)| known).clone();
+        let old = content.objects.insert(key.clone(), slot).map(|old| self.codec.release(old));
+        content.refile(&key, old.as_ref(), Some(&object));
         old
     }
 
-    fn remove(&mut self, key: &ObjectKey) -> Option<Object> {
-        let old = self.objects.remove(key)?;
-        for index in self.indexes.values_mut() {
-            index.refile(key, Some(&old), None);
-        }
+    fn remove(&self, key: &ObjectKey) -> Option<Object> {
+        let mut content = self.content.write();
+        let old = self.codec.release(content.objects.remove(key)?);
+        content.refile(key, Some(&old), None);
         Some(old)
     }
 }
 
 /// A read handle on the cache of one kind; clones share it.
 pub struct Store<K> {
-    content: Arc<RwLock<Content>>,
+    erased: Arc<ErasedStore>,
     kind: PhantomData<fn() -> K>,
 }
 
 impl<K> Clone for Store<K> {
     fn clone(&self) -> Self {
-        Self { content: self.content.clone(), kind: PhantomData }
+        Self { erased: self.erased.clone(), kind: PhantomData }
     }
 }
 
 impl<K> Default for Store<K> {
     fn default() -> Self {
-        Self { content: Arc::default(), kind: PhantomData }
+        Self { erased: Arc::default(), kind: PhantomData }
     }
 }
 
@@ -131,9 +182,15 @@ fn all_typed<K: Send + Sync + 'static>(objects: Vec<Object>) -> Vec<Arc<K>> {
 }
 
 impl<K: Send + Sync + 'static> Store<K> {
+    /// A store that packs objects once it is large. `decode` must turn the [`Source`] of an object into an equal one.
+    pub(crate) fn packing(decode: impl Fn(&str) -> K + Send + Sync + 'static) -> Self {
+        let codec = Codec::new(Box::new(move |text| Arc::new(decode(text))));
+        Self { erased: Arc::new(ErasedStore { content: RwLock::default(), codec }), kind: PhantomData }
+    }
+
     /// The object of that key.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.content.read().objects.get(key).cloned().map(typed)
+        self.erased.get(key).map(typed)
     }
 
     /// The object of that namespace (empty when cluster-scoped) and name.
@@ -143,17 +200,17 @@ impl<K: Send + Sync + 'static> Store<K> {
 
     /// All objects, by namespace and name.
     pub fn list(&self) -> Vec<Arc<K>> {
-        all_typed(self.content.read().list())
+        all_typed(self.erased.select(&Content::list))
     }
 
     /// All keys, in order.
     pub fn keys(&self) -> Vec<ObjectKey> {
-        self.content.read().objects.keys().cloned().collect()
+        self.erased.content.read().objects.keys().cloned().collect()
     }
 
     /// The objects of a namespace, by name.
     pub fn list_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        all_typed(self.content.read().list_namespace(namespace))
+        all_typed(self.erased.select(&|content| content.list_namespace(namespace)))
     }
 
     /// The objects with `value` in the index `name`.
@@ -161,12 +218,12 @@ impl<K: Send + Sync + 'static> Store<K> {
     /// # Panics
     /// When the index was never added, which is a bug.
     pub fn by_index(&self, name: &str, value: &str) -> Vec<Arc<K>> {
-        all_typed(self.content.read().by_index(name, value))
+        all_typed(self.erased.select(&|content| content.by_index(name, value)))
     }
 
     /// How many objects there are.
     pub fn len(&self) -> usize {
-        self.content.read().objects.len()
+        self.erased.content.read().objects.len()
     }
 
     /// Whether there are none.
@@ -174,26 +231,36 @@ impl<K: Send + Sync + 'static> Store<K> {
         self.len() == 0
     }
 
-    /// Calls `each` for every object under the read lock; `each` must not call the store.
+    /// Calls `each` for every object. Unlike [`Store::list`], it decodes them one at a time.
     pub fn for_each(&self, mut each: impl FnMut(&Arc<K>)) {
-        self.content.read().objects.values().for_each(|object| each(&typed(object.clone())));
+        self.erased.for_each(&mut |object| each(&typed(object)));
     }
 
     /// Adds an index, or does nothing when there is one of that name.
     pub fn add_index(&self, name: &str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
         let values: IndexFn =
             Box::new(move |object| values(object.downcast_ref().expect("an object of the store's kind")));
-        self.content.write().add_index(name, values);
+        self.erased.add_index(name, values);
     }
 
     /// Inserts an object and returns the one it replaces.
-    pub(crate) fn insert(&self, key: &ObjectKey, object: Arc<K>) -> Option<Arc<K>> {
-        self.content.write().insert(key, object).map(typed)
+    pub(crate) fn insert(&self, key: &ObjectKey, object: Arc<K>, source: &Source<'_>) -> Option<Arc<K>> {
+        self.erased.insert(key, object, source).map(typed)
     }
 
     /// Removes an object.
     pub(crate) fn remove(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.content.write().remove(key).map(typed)
+        self.erased.remove(key).map(typed)
+    }
+
+    /// Whether [`Store::expire`] has to be called every [`EXPIRY_PERIOD`].
+    pub(crate) fn is_large(&self) -> bool {
+        self.len() >= LARGE_FROM
+    }
+
+    /// Drops the decoded copies of packed objects that were not used since the previous call.
+    pub(crate) fn expire(&self) {
+        self.erased.codec.expire();
     }
 }
 
@@ -231,8 +298,8 @@ mod tests {
 
     #[test]
     fn indexes_follow_replacement_and_removal() {
-        let store = Store::default();
-        let put = |o: Arc<ConfigMap>| store.insert(&ObjectKey::of(&*o), o);
+        let store = Store::<ConfigMap>::default();
+        let put = |o: Arc<ConfigMap>| store.insert(&ObjectKey::of(&*o), o, &Source { text: "", owner: None });
         put(object("a", "one", "x"));
         store.add_index("app", |map: &ConfigMap| {
             map.metadata.labels.iter().flat_map(|labels| labels.get("app").cloned()).collect()

@@ -1,0 +1,122 @@
+//! How a store holds an object: decoded, or as packed JSON that is decoded on demand.
+//!
+//! Invariant: a packed text has been decoded once, by the pure function that decodes it again. So decoding cannot fail,
+//! and gives an equal object.
+
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use isopod_delta::{Bases, Family, Packed};
+use parking_lot::Mutex;
+
+use super::Object;
+use super::decoded::{DecodedCache, VersionId};
+
+/// Decodes an object of a store's kind.
+pub(super) type DecodeFn = Box<dyn Fn(&str) -> Object + Send + Sync>;
+
+/// The JSON that an object was decoded from.
+pub(crate) struct Source<'a> {
+    pub(crate) text: &'a str,
+    /// The UID of its controller, whose other objects are similar.
+    pub(crate) owner: Option<&'a str>,
+}
+
+#[derive(Clone)]
+pub(super) enum Slot {
+    Decoded(Object),
+    Packed(Arc<PackedObject>),
+}
+
+pub(super) struct PackedObject {
+    id: VersionId,
+    text: Packed,
+}
+
+/// Whether an object that has to be decoded is cached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caching {
+    Keep,
+    Skip,
+}
+
+/// Packs and decodes the objects of one store. No lock is held while it decodes.
+#[derive(Default)]
+pub(super) struct Codec {
+    /// Without it, nothing is packed.
+    decode: Option<DecodeFn>,
+    /// Allocated for the first packed object.
+    state: OnceLock<Box<PackingState>>,
+}
+
+#[derive(Default)]
+struct PackingState {
+    bases: Bases,
+    cache: Mutex<DecodedCache>,
+}
+
+impl Codec {
+    pub(super) fn new(decode: DecodeFn) -> Codec {
+        Codec { decode: Some(decode), state: OnceLock::new() }
+    }
+
+    fn state(&self) -> &PackingState {
+        self.state.get_or_init(Box::default)
+    }
+
+    /// Packs an object, which stays decoded too for the handlers and workers that are about to read it.
+    pub(super) fn pack(&self, object: Object, source: &Source<'_>) -> Slot {
+        if self.decode.is_none() {
+            return Slot::Decoded(object);
+        }
+        let PackingState { bases, cache } = self.state();
+        let text = Bytes::copy_from_slice(source.text.as_bytes());
+        let text = bases.pack(Family::new((), source.owner), text, || ());
+        Slot::Packed(Arc::new(PackedObject { id: cache.lock().add(object), text }))
+    }
+
+    pub(super) fn object(&self, slot: Slot, caching: Caching) -> Object {
+        let packed = match slot {
+            Slot::Decoded(object) => return object,
+            Slot::Packed(packed) => packed,
+        };
+        let cache = &self.state().cache;
+        if let Some(object) = cache.lock().get(packed.id) {
+            return object;
+        }
+        let object = self.decode(&packed);
+        match caching {
+            Caching::Keep => cache.lock().insert(packed.id, object),
+            Caching::Skip => object,
+        }
+    }
+
+    /// The objects of one read, each decoded when the iterator reaches it.
+    pub(super) fn objects(&self, slots: Vec<Slot>) -> impl Iterator<Item = Object> {
+        let fits = self.state.get().is_none_or(|state| state.cache.lock().reserve(slots.len()));
+        let caching = if fits { Caching::Keep } else { Caching::Skip };
+        slots.into_iter().map(move |slot| self.object(slot, caching))
+    }
+
+    /// The object of a slot that has left the store.
+    pub(super) fn release(&self, slot: Slot) -> Object {
+        match slot {
+            Slot::Decoded(object) => object,
+            Slot::Packed(packed) => {
+                let cached = self.state().cache.lock().remove(packed.id);
+                cached.unwrap_or_else(|| self.decode(&packed))
+            }
+        }
+    }
+
+    pub(super) fn expire(&self) {
+        if let Some(state) = self.state.get() {
+            state.cache.lock().expire();
+        }
+    }
+
+    fn decode(&self, packed: &PackedObject) -> Object {
+        let decode = self.decode.as_ref().expect("only a store with a decoder packs objects");
+        decode(str::from_utf8(&packed.text.unpack()).expect("a string was packed"))
+    }
+}
