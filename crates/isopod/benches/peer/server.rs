@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// An address in the network namespace; upstream refuses to advertise loopback.
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 99, 1);
+pub(crate) const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 99, 1);
 /// The first of the three ports that the next server has.
 static PORTS: AtomicU16 = AtomicU16::new(6443);
 /// Connections of the client.
@@ -40,15 +40,22 @@ pub(crate) fn ours() -> Program {
     Program { name: "isopod", etcd: (binary.into(), &["etcd"]), api: (binary.into(), &["kube-apiserver"]) }
 }
 
-/// The same, and upstream's from `target/tools/kubernetes-server`, where `scripts/install-peer` puts it.
-pub(crate) fn programs() -> Result<[Program; 2]> {
-    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
-    let theirs = tools.join("kubernetes-server/bin/kube-apiserver");
-    ensure!(theirs.exists(), "no kube-apiserver to compare with: run scripts/install-peer");
-    let etcd = [tools.join("etcd-3.5/usr/bin/etcd"), PathBuf::from("/usr/bin/etcd")];
+fn tool(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools").join(path)
+}
+
+/// Upstream's etcd.
+pub(crate) fn etcd() -> Result<PathBuf> {
+    let etcd = [tool("etcd-3.5/usr/bin/etcd"), PathBuf::from("/usr/bin/etcd")];
     let etcd = etcd.into_iter().find(|path| path.exists());
-    let etcd = etcd.context("no etcd to compare with: run scripts/install-deps test")?;
-    Ok([ours(), Program { name: "upstream", etcd: (etcd, &[]), api: (theirs, &[]) }])
+    etcd.context("no etcd to compare with: run scripts/install-deps test")
+}
+
+/// isopod's, and upstream's from `target/tools/kubernetes-server`, where `scripts/install-peer` puts it.
+pub(crate) fn programs() -> Result<[Program; 2]> {
+    let theirs = tool("kubernetes-server/bin/kube-apiserver");
+    ensure!(theirs.exists(), "no kube-apiserver to compare with: run scripts/install-peer");
+    Ok([ours(), Program { name: "upstream", etcd: (etcd()?, &[]), api: (theirs, &[]) }])
 }
 
 /// A store and an API server. Dropping it stops them and removes their data.
@@ -72,7 +79,7 @@ impl Drop for Processes {
     }
 }
 
-fn certificates(directory: &Path) -> Result<()> {
+pub(crate) fn certificates(directory: &Path) -> Result<()> {
     let config = isopod_pki::Config {
         directory: directory.to_owned(),
         node_name: "server".into(),
@@ -82,6 +89,26 @@ fn certificates(directory: &Path) -> Result<()> {
         cluster_domain: "cluster.local".into(),
     };
     isopod_pki::ensure(&config, SystemClock.now()).context("certificates").map(drop)
+}
+
+/// The flags of either API server, for the files that [`certificates`] writes to `pki`.
+pub(crate) fn api_flags(pki: &Path, store: String, port: u16) -> Vec<String> {
+    let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
+    let flags = [
+        ("etcd-servers", store),
+        ("bind-address", ADDRESS.to_string()),
+        ("advertise-address", ADDRESS.to_string()),
+        ("secure-port", port.to_string()),
+        ("tls-cert-file", file("apiserver.crt")),
+        ("tls-private-key-file", file("apiserver.key")),
+        ("client-ca-file", file("client-ca.crt")),
+        ("service-account-issuer", "https://kubernetes.default.svc.cluster.local".to_owned()),
+        ("service-account-signing-key-file", file("sa.key")),
+        ("service-account-key-file", file("sa.pub")),
+        ("service-cluster-ip-range", "10.43.0.0/16".to_owned()),
+        ("authorization-mode", "Node,RBAC".to_owned()),
+    ];
+    flags.map(|(name, value)| format!("--{name}={value}")).into()
 }
 
 impl Server {
@@ -110,7 +137,6 @@ impl Server {
                 processes.0.push(command.spawn().with_context(|| format!("start {command:?}"))?);
                 Ok(())
             };
-        let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
         let data = directory.path().join("etcd").to_string_lossy().into_owned();
         let port = PORTS.fetch_add(3, Ordering::Relaxed);
         let [store, peers] = [1, 2].map(|next| format!("http://127.0.0.1:{}", port + next));
@@ -121,21 +147,7 @@ impl Server {
             ("listen-peer-urls", &peers),
         ];
         start(&program.etcd, "etcd", flags.map(|(name, value)| format!("--{name}={value}")).into())?;
-        let flags = [
-            ("etcd-servers", store),
-            ("bind-address", ADDRESS.to_string()),
-            ("advertise-address", ADDRESS.to_string()),
-            ("secure-port", port.to_string()),
-            ("tls-cert-file", file("apiserver.crt")),
-            ("tls-private-key-file", file("apiserver.key")),
-            ("client-ca-file", file("client-ca.crt")),
-            ("service-account-issuer", "https://kubernetes.default.svc.cluster.local".to_owned()),
-            ("service-account-signing-key-file", file("sa.key")),
-            ("service-account-key-file", file("sa.pub")),
-            ("service-cluster-ip-range", "10.43.0.0/16".to_owned()),
-            ("authorization-mode", "Node,RBAC".to_owned()),
-        ];
-        let flags = flags.into_iter().map(|(name, value)| format!("--{name}={value}"));
+        let flags = api_flags(&pki, store, port).into_iter();
         start(&program.api, "api", flags.chain(more.iter().map(ToString::to_string)).collect())?;
         let begin = Instant::now();
         let client = loop {

@@ -25,7 +25,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 128 << 10;
 
 /// What client-go allows a server: bytes under way on a stream and on a connection, and in one frame.
-const STREAM_WINDOW: u32 = 4 << 20;
+pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 1 << 30;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 
@@ -37,30 +37,76 @@ pub(crate) fn binary() -> &'static Path {
     isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
 }
 
+/// One connection, which a task of the runtime that opened it drives.
+#[derive(Clone)]
+pub(crate) struct Connection {
+    address: SocketAddr,
+    sender: SendRequest<Bytes>,
+    task: tokio::task::AbortHandle,
+}
+
+impl Connection {
+    /// `stream_window` is the number of bytes of a response that the server may send before any is read.
+    pub(crate) async fn open(
+        address: SocketAddr,
+        tls: &Arc<rustls::ClientConfig>,
+        stream_window: u32,
+    ) -> Result<Self> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        // TLS reads only a few kilobytes at a time.
+        let stream = BufReader::with_capacity(READ_BYTES, stream);
+        let name = ServerName::IpAddress(address.ip().into());
+        let stream = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, stream).await?;
+        let handshake = h2::client::Builder::new()
+            .enable_push(false)
+            .initial_window_size(stream_window)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME_BYTES_MAX)
+            .handshake(stream);
+        let (sender, connection) = handshake.await?;
+        Ok(Connection { address, sender, task: tokio::spawn(connection).abort_handle() })
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.task.is_finished()
+    }
+
+    /// Sends a request whose body, if it has one, is of the type `media`.
+    pub(crate) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        media: &str,
+        body: Bytes,
+    ) -> Result<ApiResponse> {
+        ensure!(!self.is_closed(), "the connection to {} is closed", self.address);
+        let mut request =
+            http::Request::builder().method(method).uri(format!("https://{}{path}", self.address));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        if !body.is_empty() {
+            request = request.header("content-type", media).header("content-length", body.len());
+        }
+        let mut sender = self.sender.clone().ready().await?;
+        let (response, mut rest) = sender.send_request(request.body(())?, body.is_empty())?;
+        if !body.is_empty() {
+            rest.send_data(body, true)?;
+        }
+        let (head, body) = response.await?.into_parts();
+        Ok(ApiResponse { status: head.status.as_u16(), body })
+    }
+}
+
 /// The administrator's connections to an API server, used in turn.
 #[derive(Clone)]
 pub(crate) struct Client {
+    #[allow(dead_code, reason = "the differential test reads it")]
     pub(crate) address: SocketAddr,
-    connections: Arc<[SendRequest<Bytes>]>,
+    connections: Arc<[Connection]>,
     next: Arc<AtomicUsize>,
-}
-
-async fn connect(address: SocketAddr, tls: &Arc<rustls::ClientConfig>) -> Result<SendRequest<Bytes>> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    // TLS reads only a few kilobytes at a time.
-    let stream = BufReader::with_capacity(READ_BYTES, stream);
-    let name = ServerName::IpAddress(address.ip().into());
-    let stream = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, stream).await?;
-    let handshake = h2::client::Builder::new()
-        .enable_push(false)
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .handshake(stream);
-    let (sender, connection) = handshake.await?;
-    tokio::spawn(connection);
-    Ok(sender)
 }
 
 impl Client {
@@ -80,7 +126,8 @@ impl Client {
         let mut opened = Vec::new();
         for _ in 0..connections {
             // A server without a store yet may accept the connection and never respond.
-            let connected = tokio::time::timeout(CONNECT_MAX, connect(address, &tls)).await;
+            let connected =
+                tokio::time::timeout(CONNECT_MAX, Connection::open(address, &tls, STREAM_WINDOW)).await;
             opened.push(connected.context("no handshake")?.context("connect")?);
         }
         Ok(Client { address, connections: opened.into(), next: Arc::default() })
@@ -94,32 +141,13 @@ impl Client {
         body: Bytes,
     ) -> Result<ApiResponse> {
         let media = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
-        let mut request =
-            http::Request::builder().method(method).uri(format!("https://{}{path}", self.address));
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        if !body.is_empty() {
-            request = request.header("content-type", media).header("content-length", body.len());
-        }
         let at = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
-        let mut connection = self.connections[at].clone().ready().await?;
-        let (response, mut rest) = connection.send_request(request.body(())?, body.is_empty())?;
-        if !body.is_empty() {
-            rest.send_data(body, true)?;
-        }
-        let (head, body) = response.await?.into_parts();
-        Ok(ApiResponse { status: head.status.as_u16(), body })
+        self.connections[at].send(method, path, headers, media, body).await
     }
 
     /// Sends a request, and returns the status and the body.
     pub(crate) async fn ask(&self, method: &str, path: &str, body: Bytes) -> Result<(u16, Bytes)> {
-        let mut answer = self.send(method, path, JSON, body).await?;
-        let mut pieces = Vec::new();
-        while let Some(piece) = answer.next().await? {
-            pieces.push(piece);
-        }
-        Ok((answer.status, if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }))
+        self.send(method, path, JSON, body).await?.collect().await
     }
 
     /// A request that must succeed.
@@ -139,11 +167,20 @@ impl Client {
 
 /// A response with a streamed body.
 pub(crate) struct ApiResponse {
-    status: u16,
+    pub(crate) status: u16,
     body: h2::RecvStream,
 }
 
 impl ApiResponse {
+    /// The status and the whole body.
+    pub(crate) async fn collect(mut self) -> Result<(u16, Bytes)> {
+        let mut pieces = Vec::new();
+        while let Some(piece) = self.next().await? {
+            pieces.push(piece);
+        }
+        Ok((self.status, if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }))
+    }
+
     /// The next piece of the body; none at its end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
         let piece = match self.body.data().await.transpose() {
