@@ -116,7 +116,7 @@ audit:
 bench: build
 	@scripts/install-deps test
 	@scripts/install-peer
-	$(CARGO) bench --workspace --bench system --bench local --bench scheduler --bench peer --bench envtest --bench store --bench services --bench forward --bench ingress --bench ingresses --bench policies --bench definitions --bench webhooks --bench rules --bench decisions
+	$(CARGO) bench --workspace --bench system --bench local --bench scheduler --bench peer --bench scale --bench envtest --bench store --bench services --bench forward --bench ingress --bench ingresses --bench policies --bench definitions --bench webhooks --bench rules --bench decisions
 	$(CARGO) run --release --package isopod-etcd --example bench_store -- $(or $(CARGO_TARGET_DIR),target)
 
 clean:
