@@ -6,6 +6,7 @@
 //! In a user namespace only a delegated cgroup v2 subtree is used, and limits that its controllers cannot enforce are
 //! left out. Without one, [`pinned`] finds the processes of a container.
 
+mod enter;
 mod limits;
 mod pinned;
 mod process_table;
@@ -22,6 +23,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::error::{Context, Error};
+pub(crate) use enter::V1Resources;
 pub use limits::Limits;
 use pinned::PinnedGroups;
 use process_table::ProcessTable;

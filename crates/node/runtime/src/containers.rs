@@ -26,9 +26,11 @@ use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
 use crate::sandboxes::modes;
 use crate::selinux;
 use crate::shim::protocol::Start;
-use crate::shim::{BARE_ROOT, BareRoot, STAGED, STAGING};
+use crate::shim::{BARE_ROOT, BareRoot, COMPILED_FILTER, STAGED, STAGING};
 use crate::snapshot::{Layers, Snapshot, make_dir_inside};
-use crate::spec::{CgroupMounts, Input, Namespaces, PidNamespace, Staging, build, pid_mode, security};
+use crate::spec::{
+    CgroupMounts, Input, Namespaces, PidNamespace, Staging, build, has_default_seccomp, pid_mode, security,
+};
 use crate::userns::Mapping;
 
 /// How long to wait for a killed process to exit; after that it is assumed to be stuck in the kernel.
@@ -222,6 +224,12 @@ impl Inner {
         let cwd = spec["process"]["cwd"].as_str().unwrap_or("/");
         make_dir_inside(&snapshot.rootfs(), cwd, users.as_ref())?;
         write_json(&bundle.join("config.json"), &spec)?;
+        let profile = &spec["linux"]["seccomp"];
+        if oci_runtime.is_none() && !profile.is_null() && has_default_seccomp(&security) {
+            let path = bundle.join(COMPILED_FILTER);
+            std::fs::write(&path, self.filters.program(profile)?)
+                .what(|| format!("write {}", path.display()))?;
+        }
         if users.is_some() {
             write_json(&bundle.join(BARE_ROOT), &BareRoot { userns: sandbox.userns(), staged })?;
         } else if !staged.is_empty() {

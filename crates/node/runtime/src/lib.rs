@@ -15,6 +15,7 @@ mod clock;
 mod containers;
 mod copies;
 mod error;
+mod filter_cache;
 mod handlers;
 mod image_mounts;
 mod image_service;

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cgroup::Cgroups;
 use crate::client::ShimClient;
 use crate::error::{Context, Error};
+use crate::filter_cache::FilterCache;
 use crate::handlers::Handlers;
 use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
 use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save};
@@ -83,6 +84,7 @@ pub(crate) struct Inner {
     pub(crate) images: NodeImages,
     pub(crate) cgroups: Cgroups,
     pub(crate) node: Node,
+    pub(crate) filters: FilterCache,
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
     pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
     pub(crate) events: broadcast::Sender<ContainerEventResponse>,
@@ -164,6 +166,7 @@ impl Runtime {
                 images,
                 cgroups,
                 node,
+                filters: FilterCache::default(),
                 sandboxes: RwLock::default(),
                 containers: RwLock::default(),
                 events: broadcast::channel(EVENTS_MAX).0,

@@ -22,6 +22,7 @@ use super::error::{FailedTo, ShimError};
 use super::init::clone_flag;
 use super::process::{self, PreparedProcess};
 use super::protocol::Exec;
+use super::seccomp::Filter;
 use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
 
@@ -41,6 +42,7 @@ pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &Owned
     let spec = Spec::load(Path::new(target.bundle).join("config.json"))
         .failed_to("read the container's configuration")?;
     let process = spec.process().as_ref().ok_or(ShimError::NoProcess)?;
+    let filter = Filter::of(&spec, Path::new(target.bundle))?;
     let cgroups = Cgroups::detect()?;
     cgroups.join(target.cgroup, target.pid, std::process::id()).failed_to("join the container's cgroup")?;
     if let Some(score) = process.oom_score_adj() {
@@ -63,7 +65,7 @@ pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &Owned
         -1 => Err(nix::Error::last()).failed_to("fork"),
         0 => {
             drop(status_in);
-            let Err(error) = become_process(request, &spec, stdio, to);
+            let Err(error) = become_process(request, &spec, filter.as_ref(), stdio, to);
             let message = error.to_string();
             let _ = File::from(status_out).write_all(message.as_bytes());
             // SAFETY: ends the child.
@@ -102,11 +104,17 @@ fn enter_namespaces(spec: &Spec, pid: i32) -> Result<(), ShimError> {
 }
 
 /// Returns only if it fails.
-fn become_process(request: &Exec, spec: &Spec, stdio: Stdio, to: &OwnedFd) -> Result<Infallible, Error> {
+fn become_process(
+    request: &Exec,
+    spec: &Spec,
+    filter: Option<&Filter>,
+    stdio: Stdio,
+    to: &OwnedFd,
+) -> Result<Infallible, Error> {
     setsid().what(|| "start a session".to_owned())?;
     match request.tty {
         true => drop(process::connect_terminal(process::process_of(spec)?.user().uid(), to)?),
         false => process::connect_streams(stdio)?,
     }
-    Err(PreparedProcess::new(spec, request.tty)?.execute(&request.args))
+    Err(PreparedProcess::new(spec, filter, request.tty)?.execute(&request.args))
 }

@@ -32,7 +32,8 @@ use super::device_filter;
 use super::process::{self, PreparedProcess, process_of};
 use super::protocol::{Start, receive};
 use super::rootfs::Rootfs;
-use crate::cgroup::Cgroups;
+use super::seccomp::Filter;
+use crate::cgroup::{Cgroups, V1Resources};
 use crate::error::{Context, Error};
 
 /// Longest error that is passed on, in characters: a message must fit what `receive` reads at once.
@@ -60,6 +61,7 @@ struct Container<'a> {
     bundle: &'a Path,
     spec: &'a Spec,
     linux: &'a Linux,
+    filter: Option<Filter>,
 }
 
 /// Starts the container of a bundle, and returns its pid once its program runs. The caller is the creator.
@@ -67,7 +69,7 @@ pub(super) fn start(start: &Start, bundle: &Path, stdio: Stdio, shim: &OwnedFd) 
     let spec = Spec::load(bundle.join("config.json"))
         .map_err(|e| Error::Invalid(format!("failed to read the OCI spec: {}", chain(&e))))?;
     let linux = spec.linux().as_ref().ok_or_else(|| Error::invalid("the OCI spec has no linux section"))?;
-    let container = Container { start, bundle, spec: &spec, linux };
+    let container = Container { start, bundle, spec: &spec, linux, filter: Filter::of(&spec, bundle)? };
     nix::sys::prctl::set_dumpable(false).what(|| "make the process non-dumpable".to_owned())?;
     let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
         .what(|| "create a socket pair".to_owned())?;
@@ -157,6 +159,12 @@ impl Container<'_> {
         let group = &self.start.cgroup;
         let failed =
             |e: &dyn std::error::Error| Error::Shim(format!("failed to set up cgroup {group}: {}", chain(e)));
+        let cgroups = Cgroups::detect()?;
+        if cgroups.has_standard_v1()
+            && let Some(resources) = self.linux.resources().as_ref().and_then(V1Resources::of)
+        {
+            return cgroups.enter_v1(group, &resources).map_err(|e| failed(&e));
+        }
         let config = CgroupConfig {
             cgroup_path: group.into(),
             systemd_cgroup: false,
@@ -173,7 +181,6 @@ impl Container<'_> {
         if nested.is_some() {
             return Ok(());
         }
-        let cgroups = Cgroups::detect()?;
         let rules = resources.devices().as_deref().unwrap_or_default();
         match cgroups.dir("", group).filter(|_| cgroups.is_v2() && !device_filter::allows_all(rules)) {
             Some(dir) => device_filter::attach(&dir, rules).map_err(|e| {
@@ -204,7 +211,7 @@ impl Container<'_> {
             false => process::connect_streams(stdio)?,
         }
         rootfs.finish()?;
-        let prepared = PreparedProcess::new(self.spec, self.start.tty)?;
+        let prepared = PreparedProcess::new(self.spec, self.filter.as_ref(), self.start.tty)?;
         self.run_hooks("startContainer", Hooks::start_container, ContainerStatus::Created, pid)?;
         send(creator, &Message::Executing)?;
         Err(prepared.execute(process.args().as_deref().unwrap_or_default()))

@@ -37,6 +37,7 @@ pub(crate) use bare_root::{BARE_ROOT, BareRoot};
 pub(crate) use container::set_nonblocking;
 use error::{FailedTo, ShimError};
 use protocol::{PID_FILE, Ready, SETUP, SOCKET, Setup, USERNS};
+pub(crate) use seccomp::{COMPILED_FILTER, compile_filter};
 pub(crate) use stage::{STAGED, STAGING};
 
 /// Runs a shim. `args` are the arguments after `shim`, and contain the shim's directory. `main` must call this before

@@ -23,17 +23,15 @@ use crate::selinux::label_next_program;
 /// A process that has the container's user and environment, and has yet to load its filter and run its program.
 pub(super) struct PreparedProcess<'a> {
     process: &'a Process,
-    filter: Option<Filter>,
+    filter: Option<&'a Filter>,
     /// It still has CAP_SYS_ADMIN, since loading a filter needs that or `no_new_privs`.
     keeps_admin: bool,
 }
 
 impl<'a> PreparedProcess<'a> {
     /// Takes the labels, user, capabilities, working directory and environment of the spec's process.
-    pub(super) fn new(spec: &'a Spec, tty: bool) -> Result<Self, Error> {
+    pub(super) fn new(spec: &'a Spec, filter: Option<&'a Filter>, tty: bool) -> Result<Self, Error> {
         let process = process_of(spec)?;
-        let profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
-        let filter = profile.map(Filter::compile).transpose()?;
         umask(Mode::from_bits_truncate(process.user().umask().unwrap_or(0o022)));
         if let Some(profile) = process.apparmor_profile() {
             libcontainer::apparmor::apply_profile(profile)
@@ -75,7 +73,7 @@ impl<'a> PreparedProcess<'a> {
         let confine = || {
             let permitted = wanted(self.process, LinuxCapabilities::permitted);
             let effective = wanted(self.process, LinuxCapabilities::effective);
-            self.filter.as_ref().map_or(Ok(()), Filter::load)?;
+            self.filter.map_or(Ok(()), Filter::load)?;
             if self.keeps_admin {
                 set(CapSet::Effective, &effective)?;
                 set(CapSet::Permitted, &permitted)?;

@@ -9,10 +9,11 @@
 
 use std::fs::File;
 use std::io::{Read, Seek};
+use std::path::Path;
 
 use libcontainer::oci_spec::runtime::{
     LinuxSeccomp, LinuxSeccompAction as Action, LinuxSeccompArg, LinuxSeccompFilterFlag as Flag,
-    LinuxSeccompOperator as Operator,
+    LinuxSeccompOperator as Operator, Spec,
 };
 use libseccomp::error::SeccompError;
 use libseccomp::{ScmpAction, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
@@ -20,6 +21,9 @@ use nix::libc::{self, sock_filter};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use crate::error::{Context, Error};
+
+/// The file in a bundle that holds the result of [`compile_filter`] for its profile.
+pub(crate) const COMPILED_FILTER: &str = "seccomp.bpf";
 
 /// `AUDIT_ARCH_*` of this program.
 #[cfg(target_arch = "x86_64")]
@@ -42,13 +46,16 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    pub(super) fn compile(profile: &LinuxSeccomp) -> Result<Self, Error> {
-        let default = action(profile.default_action(), profile.default_errno_ret());
-        let (context, last) = rules(profile, default)
-            .map_err(|e| Error::Invalid(format!("failed to compile the seccomp profile: {e}")))?;
-        let is_allowlist = !matches!(default, ScmpAction::Allow | ScmpAction::Log | ScmpAction::Trace(_));
-        let mut program = last.filter(|_| is_allowlist).map(enosys_above).unwrap_or_default();
-        program.extend(export(&context).what(|| "compile the seccomp profile".to_owned())?);
+    /// The filter of a container, if it has one. It is compiled here unless the server has left it in the bundle.
+    pub(super) fn of(spec: &Spec, bundle: &Path) -> Result<Option<Self>, Error> {
+        let Some(profile) = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref()) else {
+            return Ok(None);
+        };
+        let bytes = match std::fs::read(bundle.join(COMPILED_FILTER)) {
+            Err(e) if e.kind() == std::io::ErrorKind::NotFound => compile_filter(profile)?,
+            read => read.what(|| format!("read {COMPILED_FILTER}"))?,
+        };
+        let program = bytes.as_chunks().0.iter().map(decode).collect();
         let flags = profile.flags().iter().flatten().map(|flag| match flag {
             Flag::SeccompFilterFlagLog => libc::SECCOMP_FILTER_FLAG_LOG,
             Flag::SeccompFilterFlagSpecAllow => libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW,
@@ -56,7 +63,7 @@ impl Filter {
             // It concerns notifications alone, and profiles that ask for those are refused.
             Flag::SeccompFilterFlagWaitKillableRecv => 0,
         });
-        Ok(Self { program, flags: flags.fold(0, |all, flag| all | flag) })
+        Ok(Some(Self { program, flags: flags.fold(0, |all, flag| all | flag) }))
     }
 
     /// Filters the calling process, which needs `no_new_privs` or CAP_SYS_ADMIN.
@@ -72,6 +79,18 @@ impl Filter {
         };
         nix::Error::result(answer).map(drop).what(|| "load the seccomp filter".to_owned())
     }
+}
+
+/// Compiles a profile to BPF instructions in the kernel's layout.
+pub(crate) fn compile_filter(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
+    let default = action(profile.default_action(), profile.default_errno_ret());
+    let (context, last) = rules(profile, default)
+        .map_err(|e| Error::Invalid(format!("failed to compile the seccomp profile: {e}")))?;
+    let is_allowlist = !matches!(default, ScmpAction::Allow | ScmpAction::Log | ScmpAction::Trace(_));
+    let first = last.filter(|_| is_allowlist).map(enosys_above).unwrap_or_default();
+    let mut program: Vec<u8> = first.iter().flat_map(encode).collect();
+    program.extend(export(&context).what(|| "compile the seccomp profile".to_owned())?);
+    Ok(program)
 }
 
 /// The profile's rules, and the highest number of a call that it names.
@@ -134,19 +153,27 @@ fn condition(arg: &LinuxSeccompArg) -> ScmpArgCompare {
     ScmpArgCompare::new(u32::try_from(arg.index()).unwrap_or(u32::MAX), operator, value)
 }
 
-fn export(context: &ScmpFilterContext) -> std::io::Result<Vec<sock_filter>> {
+fn export(context: &ScmpFilterContext) -> std::io::Result<Vec<u8>> {
     let mut file = File::from(memfd_create(c"seccomp", MFdFlags::MFD_CLOEXEC)?);
     context.export_bpf(&file).map_err(std::io::Error::other)?;
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
-    let instruction = |b: &[u8; 8]| sock_filter {
+    Ok(bytes)
+}
+
+fn encode(instruction: &sock_filter) -> [u8; 8] {
+    let (code, k) = (instruction.code.to_ne_bytes(), instruction.k.to_ne_bytes());
+    [code[0], code[1], instruction.jt, instruction.jf, k[0], k[1], k[2], k[3]]
+}
+
+fn decode(b: &[u8; 8]) -> sock_filter {
+    sock_filter {
         code: u16::from_ne_bytes([b[0], b[1]]),
         jt: b[2],
         jf: b[3],
         k: u32::from_ne_bytes([b[4], b[5], b[6], b[7]]),
-    };
-    Ok(bytes.as_chunks().0.iter().map(instruction).collect())
+    }
 }
 
 /// Instructions that fail calls above the native call `last`, and leave all others to what follows.
@@ -174,4 +201,25 @@ fn enosys_between(audit_arch: u32, last: u32, end: u32) -> Vec<sock_filter> {
     ]
     .map(|(code, k, jt, jf)| sock_filter { code, jt, jf, k })
     .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_profile_is_compiled_only_if_the_bundle_has_no_program() {
+        let profile = |call: &str| json!({"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [{"names": [call], "action": "SCMP_ACT_ALLOW"}]});
+        let compiled = |call| compile_filter(&serde_json::from_value(profile(call)).unwrap()).unwrap();
+        let spec = json!({"ociVersion": "1.2.0", "linux": {"seccomp": profile("read")}});
+        let (spec, bundle) = (serde_json::from_value(spec).unwrap(), tempfile::tempdir().unwrap());
+        let loaded = || -> Vec<u8> {
+            Filter::of(&spec, bundle.path()).unwrap().unwrap().program.iter().flat_map(encode).collect()
+        };
+        assert_eq!(loaded(), compiled("read"));
+        std::fs::write(bundle.path().join(COMPILED_FILTER), compiled("write")).unwrap();
+        assert_eq!(loaded(), compiled("write"));
+    }
 }

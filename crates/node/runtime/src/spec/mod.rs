@@ -23,6 +23,7 @@ pub(crate) use devices::Node;
 pub(crate) use devices::rules as device_rules;
 pub(crate) use namespaces::{Namespaces, PidNamespace};
 pub(crate) use resources::{limits, update_resources};
+pub(crate) use seccomp::has_default_seccomp;
 
 use crate::Error;
 use crate::images::{ImageConfig, User};

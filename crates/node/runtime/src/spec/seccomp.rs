@@ -109,6 +109,11 @@ pub(super) fn profile(security: &LinuxContainerSecurityContext, node: &Node) -> 
     }
 }
 
+/// Whether the profile is the runtime's own.
+pub(crate) fn has_default_seccomp(security: &LinuxContainerSecurityContext) -> bool {
+    requested(security).is_ok_and(|profile| profile.profile_type == ProfileType::RuntimeDefault as i32)
+}
+
 /// The profile that a container asks for, in `seccomp` or else in the older `seccomp_profile_path`.
 #[allow(deprecated, reason = "CRI clients other than the kubelet may set only the old field")]
 fn requested(security: &LinuxContainerSecurityContext) -> Result<SecurityProfile, Error> {
