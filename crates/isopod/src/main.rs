@@ -29,6 +29,7 @@ mod kubeconfig;
 mod lifecycle;
 mod local;
 mod manual;
+mod memory;
 mod monitoring;
 mod node_ip;
 mod parts;
@@ -276,7 +277,7 @@ fn main() -> ExitCode {
         container::enter(&command)?;
         // Only a process with one thread can enter a user namespace.
         let session = rootless::enter(&command)?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let runtime = memory::runtime()?;
         // `status` keeps its deadline also if a DNS lookup hangs.
         let left_over =
             if matches!(command, Command::Status(_)) { Duration::ZERO } else { LEFT_OVER_TIME_MAX };

@@ -1,8 +1,10 @@
 //! `make bench`: whole-system measurements next to their budgets. Timings are only reported.
 //!
 //! The server is the release binary in its own network namespace. This program re-executes itself in that namespace to
-//! generate the load. With the argument `metrics`, only the cost of metrics is measured.
+//! generate the load. With the argument `metrics`, only the cost of metrics is measured; with `crds`, only the memory of
+//! a server with pods and CRDs.
 
+mod crds;
 mod load;
 mod node;
 
@@ -96,6 +98,9 @@ fn main() -> Result<()> {
     println!("isopod on {} cores; server and client share them", std::thread::available_parallelism()?);
     if arguments.iter().any(|argument| argument == "metrics") {
         return node::metrics(&with_images()?, &mut report);
+    }
+    if arguments.iter().any(|argument| argument == "crds") {
+        return crds::memory_with_crds(with_images()?, &mut report);
     }
     size(&mut report)?;
     start_times(&mut report)?;

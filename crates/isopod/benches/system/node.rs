@@ -14,7 +14,7 @@ const IDLE_SECONDS: u64 = 60;
 const SETTLE_SECONDS: u64 = 10;
 
 #[allow(clippy::disallowed_methods, reason = "measures what happens while nothing is done")]
-fn wait(seconds: u64) {
+pub(crate) fn wait(seconds: u64) {
     std::thread::sleep(Duration::from_secs(seconds));
 }
 
@@ -33,6 +33,12 @@ fn field(path: &str, name: &str) -> Result<u64> {
     Ok(line.trim_start_matches(':').split_whitespace().next().context("a number")?.parse()?)
 }
 
+/// Resident memory and its anonymous part. The rest is the executable, whose pages the server unmaps after startup.
+pub(crate) fn memory(pid: u32) -> Result<String> {
+    let mebibytes = |name| field(&format!("/proc/{pid}/status"), name).map(|kib| kib as f64 / 1024.0);
+    Ok(format!("{:.1} MiB, {:.1} anonymous", mebibytes("VmRSS")?, mebibytes("RssAnon")?))
+}
+
 /// Memory, CPU and disk writes of an idle server.
 pub(crate) fn idle(cluster: &Cluster, report: &mut Report) -> Result<()> {
     wait(SETTLE_SECONDS);
@@ -41,8 +47,7 @@ pub(crate) fn idle(cluster: &Cluster, report: &mut Report) -> Result<()> {
     wait(IDLE_SECONDS);
     let cpu = (cpu_seconds(pid)? - cpu) / IDLE_SECONDS as f64 * 100.0;
     let written = (field(&format!("/proc/{pid}/io"), "write_bytes")? - written) * 3600 / IDLE_SECONDS;
-    let memory = field(&format!("/proc/{pid}/status"), "VmRSS")?;
-    report.add("idle, resident memory", format!("{:.1} MiB", memory as f64 / 1024.0), "40 MiB");
+    report.add("idle, resident memory", memory(pid)?, "40 MiB");
     report.add(format!("idle, CPU over {IDLE_SECONDS} s"), format!("{cpu:.2} % of a core"), "0.05 %");
     report.add("idle, disk writes", format!("{:.1} MB an hour", written as f64 / 1e6), "1 MB an hour");
     Ok(())

@@ -1,0 +1,192 @@
+//! Returns unused memory to the system after startup and after each burst of work.
+//!
+//! mimalloc purges freed pages only while threads allocate, so a process that falls idle would keep its peak. A worker
+//! that is about to sleep checks whether the process has worked since the last release, and if so wakes a task that
+//! releases memory as soon as the process is quiet. An idle process has no timer for this.
+#![allow(unsafe_code, reason = "mimalloc's Rust crate does not export mi_collect")]
+
+mod executable;
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Notify;
+
+/// How long after the start of the process its components have usually listed everything and reconciled it once.
+const STARTUP: Duration = Duration::from_secs(5);
+/// The CPU time after which a release is due. Less work frees too little to pay for the page faults that follow.
+const BURST_CPU_MIN: Duration = Duration::from_millis(200);
+/// How often CPU time is read at most, since that is a system call. It is also mimalloc's own purge delay.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The most CPU time in one sample of a quiet process: a twentieth of a core.
+const QUIET_CPU_MAX: Duration = Duration::from_millis(50);
+/// Samples after which memory is released although the process is not quiet, since some of its workers may be.
+const BUSY_SAMPLES_MAX: u32 = 30;
+
+// SAFETY: the signature is that of mimalloc.h, and any thread may call the function at any time.
+unsafe extern "C" {
+    /// Frees the calling thread's empty pages. With `force`, also purges the free pages of all threads.
+    safe fn mi_collect(force: bool);
+}
+
+thread_local! {
+    /// The number of the last release in which this worker took part.
+    static COLLECTED: Cell<u64> = const { Cell::new(0) };
+    /// When this worker last read the CPU time.
+    static SAMPLED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Builds the runtime of the process.
+pub(crate) fn runtime() -> std::io::Result<Runtime> {
+    let reclaimer = Arc::new(Reclaimer::new(cpu_time));
+    let of_workers = Arc::clone(&reclaimer);
+    let runtime =
+        Builder::new_multi_thread().enable_all().on_thread_park(move || of_workers.before_park()).build()?;
+    runtime.spawn(async move {
+        tokio::time::sleep(STARTUP).await;
+        reclaimer.release_when_quiet().await;
+        if let Err(error) = executable::drop_clean_pages() {
+            tracing::debug!(%error, "failed to drop the executable's pages");
+        }
+        loop {
+            reclaimer.release_after_burst().await;
+        }
+    });
+    Ok(runtime)
+}
+
+fn cpu_time() -> Duration {
+    let micros = getrusage(UsageWho::RUSAGE_SELF)
+        .map_or(0, |usage| (usage.user_time() + usage.system_time()).num_microseconds());
+    Duration::from_micros(micros.unsigned_abs())
+}
+
+/// Decides when memory is released.
+struct Reclaimer<C> {
+    /// Reads the CPU time of the process.
+    cpu_time: C,
+    /// The number of releases so far.
+    releases: AtomicU64,
+    /// The CPU time at the last release.
+    released_at_millis: AtomicU64,
+    burst: Notify,
+}
+
+impl<C: Fn() -> Duration> Reclaimer<C> {
+    fn new(cpu_time: C) -> Self {
+        Self { cpu_time, releases: 0.into(), released_at_millis: 0.into(), burst: Notify::new() }
+    }
+
+    fn before_park(&self) {
+        collect_once(self.releases.load(Relaxed));
+        let now = Instant::now();
+        if SAMPLED_AT.get().is_none_or(|at| now - at >= SAMPLE_INTERVAL) {
+            SAMPLED_AT.set(Some(now));
+            self.report_burst();
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        (self.cpu_time)() >= Duration::from_millis(self.released_at_millis.load(Relaxed)) + BURST_CPU_MIN
+    }
+
+    fn report_burst(&self) {
+        if self.is_due() {
+            self.burst.notify_one();
+        }
+    }
+
+    async fn release_after_burst(&self) {
+        // A notification may be left from the burst that was just handled.
+        while !self.is_due() {
+            self.burst.notified().await;
+        }
+        self.release_when_quiet().await;
+    }
+
+    async fn release_when_quiet(&self) {
+        for _ in 0..BUSY_SAMPLES_MAX {
+            let before = (self.cpu_time)();
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            if (self.cpu_time)().saturating_sub(before) <= QUIET_CPU_MAX {
+                break;
+            }
+        }
+        let millis = u64::try_from((self.cpu_time)().as_millis()).unwrap_or(u64::MAX);
+        self.released_at_millis.store(millis, Relaxed);
+        let release = self.releases.fetch_add(1, Relaxed) + 1;
+        // Only its own thread can collect a heap. These tasks wake sleeping workers; one that is not woken collects
+        // when it next parks.
+        for _ in 0..Handle::current().metrics().num_workers() {
+            tokio::spawn(async move { collect_once(release) });
+        }
+    }
+}
+
+/// Collects the calling thread's heap, unless it has done so for this release.
+fn collect_once(release: u64) {
+    if COLLECTED.get() < release {
+        COLLECTED.set(release);
+        mi_collect(true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Simulated = Arc<Reclaimer<Box<dyn Fn() -> Duration + Send + Sync>>>;
+
+    /// A running reclaimer in a process that uses a whole core in these seconds of paused time, and no CPU otherwise.
+    fn busy_during(seconds: std::ops::Range<u64>) -> Simulated {
+        let start = tokio::time::Instant::now();
+        let [from, to] = [seconds.start, seconds.end].map(Duration::from_secs);
+        let reclaimer: Simulated =
+            Arc::new(Reclaimer::new(Box::new(move || start.elapsed().clamp(from, to) - from)));
+        let running = Arc::clone(&reclaimer);
+        tokio::spawn(async move {
+            loop {
+                running.release_after_burst().await;
+            }
+        });
+        reclaimer
+    }
+
+    /// The number of releases after more seconds, in each of which a worker parks.
+    async fn releases_after(reclaimer: &Simulated, seconds: u32) -> u64 {
+        for _ in 0..seconds {
+            reclaimer.report_burst();
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+        reclaimer.releases.load(Relaxed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn memory_is_released_once_after_a_burst() {
+        let reclaimer = busy_during(100..110);
+        assert_eq!(releases_after(&reclaimer, 109).await, 0);
+        assert_eq!(releases_after(&reclaimer, 5).await, 1);
+        assert_eq!(COLLECTED.get(), 1);
+        assert_eq!(releases_after(&reclaimer, 1000).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn memory_is_released_under_constant_load() {
+        let reclaimer = busy_during(0..1000);
+        assert_eq!(releases_after(&reclaimer, BUSY_SAMPLES_MAX - 1).await, 0);
+        assert_eq!(releases_after(&reclaimer, 5).await, 1);
+    }
+
+    #[test]
+    fn a_worker_that_missed_a_release_collects_before_it_parks() {
+        let reclaimer = Reclaimer::new(cpu_time);
+        reclaimer.releases.store(3, Relaxed);
+        reclaimer.before_park();
+        assert_eq!(COLLECTED.get(), 3);
+    }
+}
