@@ -20,6 +20,8 @@ impl State {
         }
         self.compacted = revision;
         self.usage.compact(revision);
+        // Otherwise the list of recent values would keep compacted versions alive.
+        self.evict_through(revision - 1);
         Ok(CompactionResponse { header: self.header() })
     }
 
@@ -58,24 +60,24 @@ impl State {
     /// that they superseded may have left it at an earlier compaction, when they were still visible.
     fn forget_before_the_boundary(&mut self) {
         let boundary: Vec<Arc<Record>> =
-            self.log.iter().take_while(|r| r.kv.mod_revision == self.compacted).cloned().collect();
+            self.log.iter().take_while(|r| r.mod_revision == self.compacted).cloned().collect();
         for record in boundary {
             self.forget(&record);
         }
     }
 
     fn is_compacted(&self, record: &Arc<Record>) -> bool {
-        record.kv.mod_revision < self.compacted
+        record.mod_revision < self.compacted
     }
 
     /// Drops the versions that the key of a compacted change no longer needs.
     fn forget(&mut self, record: &Record) {
-        let Some(history) = self.keys.get_mut(&record.kv.key) else { return };
+        let Some(history) = self.keys.get_mut(&record.key) else { return };
         let versions = history.versions();
         let dead = history.dead(self.compacted);
         let freed: usize = versions[..dead].iter().map(|record| record.size()).sum();
         if dead == versions.len() {
-            self.keys.remove(&record.kv.key);
+            self.keys.remove(&record.key);
         } else {
             history.drop_oldest(dead);
         }

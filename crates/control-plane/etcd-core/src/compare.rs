@@ -3,38 +3,51 @@
 use std::cmp::Ordering;
 
 use isopod_kv::compare::{CompareResult, CompareTarget, TargetUnion};
-use isopod_kv::{Compare, KeyValue};
+use isopod_kv::{Compare, Error, KeyValue};
 
-use crate::history::History;
+use crate::history::{History, Record};
 use crate::range::bounds;
 use crate::state::State;
 
 impl State {
-    pub(crate) fn holds_all(&self, compares: &[Compare]) -> bool {
-        compares.iter().all(|compare| self.holds(compare))
+    pub(crate) fn holds_all(&self, compares: &[Compare]) -> Result<bool, Error> {
+        for compare in compares {
+            if !self.holds(compare)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Whether all keys of the range satisfy the comparison.
     ///
     /// A key that does not exist compares as one whose numbers are all 0, but has no value to compare. An empty
     /// range counts as one such key.
-    fn holds(&self, compare: &Compare) -> bool {
+    fn holds(&self, compare: &Compare) -> Result<bool, Error> {
         if compare.range_end.is_empty() {
             return match self.live(&compare.key) {
-                Some(record) => satisfies(compare, &record.kv),
-                None => satisfies_absent(compare),
+                Some(record) => record_satisfies(compare, record),
+                None => Ok(satisfies_absent(compare)),
             };
         }
         let mut any = false;
-        let Some(bounds) = bounds(&compare.key, &compare.range_end) else { return satisfies_absent(compare) };
+        let Some(bounds) = bounds(&compare.key, &compare.range_end) else {
+            return Ok(satisfies_absent(compare));
+        };
         for record in self.keys.range::<[u8], _>(bounds).filter_map(|(_, history)| History::live(history)) {
             any = true;
-            if !satisfies(compare, &record.kv) {
-                return false;
+            if !record_satisfies(compare, record)? {
+                return Ok(false);
             }
         }
-        any || satisfies_absent(compare)
+        Ok(any || satisfies_absent(compare))
     }
+}
+
+/// Only a comparison of values reads one.
+fn record_satisfies(compare: &Compare, record: &Record) -> Result<bool, Error> {
+    let of_value = compare.target == CompareTarget::Value as i32;
+    Ok(satisfies(compare, &if of_value { record.key_value()? } else { record.without_value() }))
 }
 
 fn satisfies_absent(compare: &Compare) -> bool {

@@ -6,9 +6,8 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use isopod_kv::Error;
+use isopod_kv::{Error, KeyValue};
 
-use crate::history::Record;
 use crate::state::State;
 
 /// An incremental checksum; see [`crate::RangeCursor`] for why.
@@ -34,7 +33,8 @@ impl HashCursor {
     /// Hashes at most `budget` keys. Returns true when done.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if a compaction intervened or a snapshot replaced the state.
+    /// [`Error::Compacted`] if a compaction intervened or a snapshot replaced the state; `DataLoss` if a value cannot
+    /// be read.
     pub fn advance(&mut self, state: &State, budget: usize) -> Result<bool, Error> {
         self.advance_by(state, budget, usize::MAX)
     }
@@ -60,8 +60,8 @@ impl HashCursor {
         for (key, history) in state.keys.range::<[u8], _>((start, Bound::Unbounded)).take(keys) {
             let dead = history.dead(self.compacted);
             for record in &history.versions()[dead..] {
-                if record.kv.mod_revision <= self.revision {
-                    crc = append(crc, record);
+                if record.mod_revision <= self.revision {
+                    crc = append(crc, &record.key_value()?, record.sub);
                 }
                 taken += record.size();
             }
@@ -94,12 +94,11 @@ impl State {
     }
 }
 
-fn append(crc: u32, record: &Record) -> u32 {
-    let kv = &record.kv;
+fn append(crc: u32, kv: &KeyValue, sub: u32) -> u32 {
     let mut fixed = [0u8; 6 * 8];
     let numbers = [
         kv.mod_revision,
-        i64::from(record.sub),
+        i64::from(sub),
         kv.create_revision,
         kv.version,
         kv.lease,

@@ -6,7 +6,7 @@
 //!
 //! - Every change creates a revision (main, sub); a transaction is one main revision. The store starts at revision 1.
 //! - A key keeps its versions until compaction; reads may specify any uncompacted revision.
-//! - Values are reference-counted and shared with readers, watchers and checkpoints.
+//! - Keys and revisions are in memory. A value is there too, or at a [`Location`] in a file, whose reader is passed in.
 //! - A watch is a cursor into history ([`State::events`]); [`WatchIndex`] finds the watchers that match a change.
 //!   Undelivered events are never queued, so a slow watcher costs nothing and loses nothing.
 //! - Leases are plain entries in the state. [`Lessor`] decides when one expires, from timestamps passed in, and expiry
@@ -28,6 +28,7 @@ mod state;
 mod txn;
 mod usage;
 mod validate;
+mod value;
 mod watch;
 
 pub use auth::{Auth, Authenticate, Caller, ROOT, Session, StoredAuth, StoredUser, TOKEN_TTL, Tokens};
@@ -43,4 +44,5 @@ pub use usage::Growth;
 pub use validate::{
     MAX_TXN_OPS, txn_writes, validate_delete_range, validate_put, validate_range, validate_txn,
 };
-pub use watch::{EventBatch, Filters, KeyRange, WatchIndex};
+pub use value::{Location, ReadAt, ValueFile};
+pub use watch::{EventBatch, Filters, KeyRange, UnreadEvents, WatchIndex};

@@ -30,17 +30,18 @@ impl State {
     /// Reads a range.
     ///
     /// # Errors
-    /// A revision that is compacted or not reached.
+    /// A revision that is compacted or not reached; a value that cannot be read.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let revision = self.check_revision(request.revision)?;
-        Ok(self.range_at(request, revision))
+        self.range_at(request, revision)
     }
 
     /// Reads a range at a revision that may be that of a transaction under way.
-    pub(crate) fn range_at(&self, request: &RangeRequest, revision: i64) -> RangeResponse {
+    pub(crate) fn range_at(&self, request: &RangeRequest, revision: i64) -> Result<RangeResponse, Error> {
         let mut cursor = RangeCursor::at(request, revision);
         cursor.scan(self, usize::MAX);
-        cursor.into_response(self.revision)
+        cursor.header_revision = self.revision;
+        cursor.finish()
     }
 
     /// The revision that a request means: its own, or the current one for 0 and below.
@@ -66,6 +67,10 @@ pub struct RangeCursor<'a> {
     /// The read resumes after this key.
     after: Option<Bytes>,
     found: Vec<Arc<Record>>,
+    /// Set once `found` is sorted and cut to the limit: whether there were more.
+    more: Option<bool>,
+    /// The first of `found`, with their values.
+    kvs: Vec<KeyValue>,
     count: i64,
     done: bool,
     header_revision: i64,
@@ -88,6 +93,8 @@ impl<'a> RangeCursor<'a> {
             revision,
             after: None,
             found: Vec::new(),
+            more: None,
+            kvs: Vec::new(),
             count: 0,
             done: false,
             header_revision: 0,
@@ -106,11 +113,35 @@ impl<'a> RangeCursor<'a> {
         Ok(self.done)
     }
 
-    /// Returns the response after the last step.
-    pub fn finish(self) -> RangeResponse {
+    /// Reads at most `budget` values once the range is exhausted. True when all are read. It does not need the state,
+    /// so the disk keeps no writer waiting.
+    ///
+    /// # Errors
+    /// A value that cannot be read.
+    pub fn read_values(&mut self, budget: usize) -> Result<bool, Error> {
         debug_assert!(self.done, "the range is exhausted");
-        let revision = self.header_revision;
-        self.into_response(revision)
+        let request = self.request;
+        if self.more.is_none() {
+            sort(request, &mut self.found)?;
+            let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+            self.more = Some(limit.is_some_and(|limit| self.found.len() > limit));
+            self.found.truncate(limit.unwrap_or(usize::MAX));
+            self.kvs.reserve_exact(self.found.len());
+        }
+        for record in self.found[self.kvs.len()..].iter().take(budget) {
+            self.kvs.push(if request.keys_only { record.without_value() } else { record.key_value()? });
+        }
+        Ok(self.kvs.len() == self.found.len())
+    }
+
+    /// Reads the remaining values, and returns the response.
+    ///
+    /// # Errors
+    /// A value that cannot be read.
+    pub fn finish(mut self) -> Result<RangeResponse, Error> {
+        self.read_values(usize::MAX)?;
+        let header = Some(ResponseHeader { revision: self.header_revision, ..Default::default() });
+        Ok(RangeResponse { header, kvs: self.kvs, more: self.more == Some(true), count: self.count })
     }
 
     fn scan(&mut self, state: &State, budget: usize) {
@@ -149,7 +180,7 @@ impl<'a> RangeCursor<'a> {
     fn visit(&mut self, record: &Arc<Record>) {
         self.count += 1;
         let request = self.request;
-        if request.count_only || !selects(request, &record.kv) {
+        if request.count_only || !selects(request, record) {
             return;
         }
         // In key order, one key beyond the limit is enough to set `more`; the rest are only counted.
@@ -158,30 +189,12 @@ impl<'a> RangeCursor<'a> {
         }
         self.found.push(record.clone());
     }
-
-    fn into_response(mut self, revision: i64) -> RangeResponse {
-        let request = self.request;
-        sort(request, &mut self.found);
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let more = limit.is_some_and(|limit| self.found.len() > limit);
-        self.found.truncate(limit.unwrap_or(usize::MAX));
-        let kvs = self.found.iter().map(|record| copy(&record.kv, request.keys_only)).collect();
-        let header = Some(ResponseHeader { revision, ..Default::default() });
-        RangeResponse { header, kvs, more, count: self.count }
-    }
 }
 
-fn copy(kv: &KeyValue, keys_only: bool) -> KeyValue {
-    if !keys_only {
-        return kv.clone();
-    }
-    KeyValue { key: kv.key.clone(), value: Bytes::new(), ..*kv }
-}
-
-fn selects(request: &RangeRequest, kv: &KeyValue) -> bool {
+fn selects(request: &RangeRequest, record: &Record) -> bool {
     let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
-    within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
-        && within(kv.create_revision, request.min_create_revision, request.max_create_revision)
+    within(record.mod_revision, request.min_mod_revision, request.max_mod_revision)
+        && within(record.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
 /// The order that the request asks for: a target without an order means ascending, as in etcd.
@@ -198,21 +211,29 @@ fn in_key_order(request: &RangeRequest) -> bool {
 }
 
 /// Sorts by the target; ties stay in key order.
-fn sort(request: &RangeRequest, found: &mut [Arc<Record>]) {
+fn sort(request: &RangeRequest, found: &mut [Arc<Record>]) -> Result<(), Error> {
     let (order, target) = order(request);
     if order == SortOrder::None || in_key_order(request) {
-        return;
+        return Ok(());
     }
     let number = |record: &Record| match target {
-        SortTarget::Version => record.kv.version,
-        SortTarget::Create => record.kv.create_revision,
-        _ => record.kv.mod_revision,
+        SortTarget::Version => record.version,
+        SortTarget::Create => record.create_revision,
+        _ => record.mod_revision,
     };
     match (target, order) {
         (SortTarget::Key, _) => found.reverse(),
-        (SortTarget::Value, SortOrder::Descend) => found.sort_by(|a, b| b.kv.value.cmp(&a.kv.value)),
-        (SortTarget::Value, _) => found.sort_by(|a, b| a.kv.value.cmp(&b.kv.value)),
+        (SortTarget::Value, _) => sort_by_value(found, order)?,
         (_, SortOrder::Descend) => found.sort_by_key(|record| Reverse(number(record))),
         _ => found.sort_by_key(|record| number(record)),
     }
+    Ok(())
+}
+
+fn sort_by_value(found: &mut [Arc<Record>], order: SortOrder) -> Result<(), Error> {
+    let read = found.iter().map(|record| Ok((record.value()?, record.clone())));
+    let mut read = read.collect::<Result<Vec<_>, Error>>()?;
+    read.sort_by(|(a, _), (b, _)| if order == SortOrder::Descend { b.cmp(a) } else { a.cmp(b) });
+    found.iter_mut().zip(read).for_each(|(place, (_, record))| *place = record);
+    Ok(())
 }

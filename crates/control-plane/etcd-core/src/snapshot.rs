@@ -8,13 +8,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use isopod_kv::{AlarmMember, KeyValue};
+use isopod_kv::{AlarmMember, Error, KeyValue};
 
 use crate::auth::{Auth, StoredAuth};
 use crate::history::{History, Record};
 use crate::lease::{Lease, MAX_TTL_S};
 use crate::state::State;
 use crate::usage::{Usage, obsoleted_bytes};
+use crate::value::{Location, Value};
 
 /// All of the state but its records.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -82,18 +83,13 @@ pub struct StoredRecord {
     pub sub: u32,
 }
 
-impl From<&Record> for StoredRecord {
-    fn from(record: &Record) -> StoredRecord {
-        let kv = &record.kv;
-        StoredRecord {
-            key: kv.key.clone(),
-            value: kv.value.clone(),
-            mod_revision: kv.mod_revision,
-            create_revision: kv.create_revision,
-            version: kv.version,
-            lease: kv.lease,
-            sub: record.sub,
-        }
+impl TryFrom<&Record> for StoredRecord {
+    type Error = Error;
+
+    /// Fails if the value cannot be read.
+    fn try_from(record: &Record) -> Result<StoredRecord, Error> {
+        let KeyValue { key, create_revision, mod_revision, version, value, lease } = record.key_value()?;
+        Ok(StoredRecord { key, value, mod_revision, create_revision, version, lease, sub: record.sub })
     }
 }
 
@@ -127,14 +123,14 @@ impl SnapshotCursor {
         let (mut records, mut size, mut after) = (Vec::new(), 0, None);
         for (key, history) in state.keys.range::<[u8], _>((start, Bound::Unbounded)).take(keys) {
             let versions = history.versions();
-            let end = versions.partition_point(|record| record.kv.mod_revision <= self.header.revision);
+            let end = versions.partition_point(|record| record.mod_revision <= self.header.revision);
             let mut begin = history.dead(self.header.compacted).min(end);
             if let Some(done) = done.take() {
                 begin = begin.max(versions[..end].partition_point(|record| record.revision() <= done));
             }
             let left = &versions[begin..end];
             let taken = left.iter().position(|record| {
-                size += record.kv.key.len() + record.kv.value.len();
+                size += record.key.len() + record.value_len();
                 size >= bytes
             });
             let taken = taken.map_or(left.len(), |last| last + 1);
@@ -208,9 +204,15 @@ impl Restore {
     /// corrupt.
     #[must_use]
     pub fn push(&mut self, stored: StoredRecord) -> bool {
+        self.push_located(stored, None)
+    }
+
+    /// Like [`Restore::push`]. If there is a `location`, the value is there, and `stored.value` is ignored.
+    #[must_use]
+    pub fn push_located(&mut self, stored: StoredRecord, location: Option<Location>) -> bool {
         let StoredRecord { key, value, mod_revision, create_revision, version, lease, sub } = stored;
         let mut kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
-        let tombstone = version == 0;
+        let on_disk = location.map(Value::Disk);
         // A version counts the revisions that have written the key.
         if mod_revision > self.header.revision || !(0..=mod_revision).contains(&version) {
             return false;
@@ -221,14 +223,14 @@ impl Restore {
                     return false;
                 }
                 kv.key = key.clone();
-                let record = self.count(Record { kv, sub, tombstone });
+                let record = self.count(Record::new(kv, sub, on_disk));
                 let (_, history) = self.keys.last_mut().expect("matched above");
                 history.push(record);
             }
             Some((key, _)) if *key > kv.key => return false,
             _ => {
-                let record = self.count(Record { kv, sub, tombstone });
-                self.keys.push((record.kv.key.clone(), History::One(record)));
+                let record = self.count(Record::new(kv, sub, on_disk));
+                self.keys.push((record.key.clone(), History::One(record)));
             }
         }
         true
@@ -236,13 +238,13 @@ impl Restore {
 
     fn count(&mut self, record: Record) -> Arc<Record> {
         self.size += record.size();
-        if record.kv.mod_revision > self.header.compacted {
-            let same_key = self.keys.last().filter(|(key, _)| *key == record.kv.key);
+        if record.mod_revision > self.header.compacted {
+            let same_key = self.keys.last().filter(|(key, _)| *key == record.key);
             let bytes = obsoleted_bytes(same_key.map(|(_, history)| &**history.latest()), &record);
-            self.obsoleted.extend((bytes > 0).then_some((record.kv.mod_revision, bytes)));
+            self.obsoleted.extend((bytes > 0).then_some((record.mod_revision, bytes)));
         }
         let record = Arc::new(record);
-        if record.kv.mod_revision >= self.header.compacted {
+        if record.mod_revision >= self.header.compacted {
             self.log.push(record.clone());
         }
         record
@@ -276,7 +278,7 @@ impl Restore {
         for record in state.keys.values().filter_map(History::live) {
             live_bytes += record.size();
             state.live_keys += 1;
-            state.leases.attach(record.kv.lease, &record.kv.key);
+            state.leases.attach(record.lease, &record.key);
         }
         state.usage = Usage::restored(live_bytes, self.obsoleted);
         state

@@ -15,6 +15,7 @@ use crate::command::{Command, Op};
 use crate::history::{History, Record};
 use crate::lease::Leases;
 use crate::usage::Usage;
+use crate::value::RecentValues;
 
 /// The revision of an empty store, as etcd counts.
 pub(crate) const FIRST_REVISION: i64 = 1;
@@ -35,6 +36,7 @@ pub struct State {
     pub(crate) live_keys: usize,
     pub(crate) size: usize,
     pub(crate) usage: Usage,
+    pub(crate) recent: RecentValues,
     /// Open snapshot cursors, which keep compacted history from being freed.
     pub(crate) scrub_holds: usize,
     /// Incremented when a snapshot replaces the state, which invalidates cursors.
@@ -56,6 +58,7 @@ impl Default for State {
             live_keys: 0,
             size: 0,
             usage: Usage::default(),
+            recent: RecentValues::default(),
             scrub_holds: 0,
             epoch: 0,
             index: 0,
@@ -82,7 +85,8 @@ pub enum Reply {
     Authenticate(Session),
 }
 
-/// The outcome of one command. An error is an outcome too: the same on every member.
+/// The outcome of one command. An error is an outcome too: the same on every member. The exception is `DataLoss` for a
+/// value that only the response needs; the command has then taken effect as on the other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The response to the proposer.
@@ -92,28 +96,42 @@ pub struct Applied {
 }
 
 impl State {
+    /// Applies the entry at `index` to a state whose values are all in memory.
+    ///
+    /// # Panics
+    /// Where [`State::try_apply`] panics or fails.
+    pub fn apply(&mut self, index: u64, term: u64, command: Command) -> Applied {
+        self.try_apply(index, term, command).expect("values in memory can be read")
+    }
+
     /// Applies the entry at `index`.
+    ///
+    /// # Errors
+    /// A comparison needs a value that cannot be read. Nothing has changed, not even the applied index: the outcome is
+    /// unknown to this member, which must not go on.
     ///
     /// # Panics
     /// When an index is skipped or repeated: the caller's log is broken, and going on would serve wrong data.
-    pub fn apply(&mut self, index: u64, term: u64, command: Command) -> Applied {
+    pub fn try_apply(&mut self, index: u64, term: u64, command: Command) -> Result<Applied, Error> {
         assert_eq!(index, self.index + 1, "entries are applied in order, each once");
         assert!(term >= self.term, "terms never go back");
+        let allowed = command.op.as_ref().map_or(Ok(()), |op| {
+            command.caller.as_ref().map_or(Ok(()), |caller| self.check_caller(caller, op))?;
+            self.check_alarms(op)
+        });
+        let mut path = Vec::new();
+        if let (Ok(()), Some(Op::Txn(request))) = (&allowed, &command.op) {
+            self.choose(request, &mut path)?;
+        }
         self.index = index;
         self.term = term;
         let before = self.revision;
-        let reply = match command.op {
-            None => Ok(Reply::Empty),
-            Some(op) => {
-                let allowed = command.caller.map_or(Ok(()), |caller| self.check_caller(&caller, &op));
-                allowed.and_then(|()| self.apply_op(op))
-            }
-        };
+        let reply = allowed.and_then(|()| command.op.map_or(Ok(Reply::Empty), |op| self.apply_op(op, path)));
         debug_assert!(
             self.revision == before || self.revision == before + 1,
             "a command makes one revision at most"
         );
-        Applied { reply, changed: (self.revision > before).then_some(before + 1) }
+        Ok(Applied { reply, changed: (self.revision > before).then_some(before + 1) })
     }
 
     /// Replaces this state with a later one of the same history, received as a snapshot. Snapshots being read are
@@ -127,12 +145,12 @@ impl State {
         *self = State { epoch, scrub_holds: 0, ..other };
     }
 
-    fn apply_op(&mut self, op: Op) -> Result<Reply, Error> {
-        self.check_alarms(&op)?;
+    /// `path` has the branches that a transaction takes.
+    fn apply_op(&mut self, op: Op, path: Vec<bool>) -> Result<Reply, Error> {
         match op {
             Op::Put(request) => self.put(request).map(Reply::Put),
-            Op::DeleteRange(request) => Ok(Reply::DeleteRange(self.delete_range(&request))),
-            Op::Txn(request) => self.txn(request).map(Reply::Txn),
+            Op::DeleteRange(request) => self.delete_range(&request).map(Reply::DeleteRange),
+            Op::Txn(request) => self.txn(request, path).map(Reply::Txn),
             Op::Compact(request) => self.compact(request.revision).map(Reply::Compact),
             Op::LeaseGrant(request) => self.lease_grant(request).map(Reply::LeaseGrant),
             Op::LeaseRevoke(request) => self.lease_revoke(request.id).map(Reply::LeaseRevoke),
@@ -231,7 +249,7 @@ impl State {
         self.live_keys
     }
 
-    /// Bytes that keys and values with all their versions take, history included.
+    /// Bytes that keys and values with all their versions take, in memory or on disk, history included.
     pub fn size_bytes(&self) -> usize {
         self.size
     }

@@ -2,6 +2,9 @@
 //!
 //! A transaction checks everything that can fail before it changes anything, so it is atomic. Reads inside it see its
 //! own earlier writes.
+//!
+//! A value that only the response needs (`prev_kv`, or a range in a transaction) may be unreadable on one member. That
+//! member still makes every change, as the others do, and replaces the response with the error.
 
 use std::sync::Arc;
 
@@ -16,14 +19,29 @@ use isopod_kv::{
 use crate::history::{History, Record};
 use crate::range::bounds;
 use crate::state::State;
+use crate::value::Value;
 
 /// The revision being written.
 pub(crate) struct Writer {
     main: i64,
     sub: u32,
+    /// Why the response is incomplete.
+    unreadable: Option<Error>,
 }
 
 impl Writer {
+    /// Takes what was read for the response; a placeholder if that failed, which [`Writer::respond`] never returns.
+    fn for_response<T: Default>(&mut self, read: Result<T, Error>) -> T {
+        read.unwrap_or_else(|error| {
+            self.unreadable.get_or_insert(error);
+            T::default()
+        })
+    }
+
+    fn respond<T>(self, response: T) -> Result<T, Error> {
+        self.unreadable.map_or(Ok(response), Err)
+    }
+
     /// The revision for response headers: the new one once something has changed.
     fn revision(&self) -> i64 {
         if self.sub == 0 { self.main - 1 } else { self.main }
@@ -36,7 +54,7 @@ impl Writer {
 
 impl State {
     pub(crate) fn writer(&self) -> Writer {
-        Writer { main: self.revision + 1, sub: 0 }
+        Writer { main: self.revision + 1, sub: 0, unreadable: None }
     }
 
     pub(crate) fn finish(&mut self, writer: &Writer) {
@@ -48,35 +66,37 @@ impl State {
         let mut writer = self.writer();
         let response = self.write_put(&mut writer, request);
         self.finish(&writer);
-        Ok(response)
+        writer.respond(response)
     }
 
-    pub(crate) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+    pub(crate) fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Error> {
         let mut writer = self.writer();
         let response = self.write_delete(&mut writer, request);
         self.finish(&writer);
-        response
+        writer.respond(response)
     }
 
-    pub(crate) fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        let mut path = Vec::new();
-        self.choose(&request, &mut path);
+    /// Runs the branches in `path`, which comes from [`State::choose`].
+    pub(crate) fn txn(&mut self, request: TxnRequest, path: Vec<bool>) -> Result<TxnResponse, Error> {
         self.check_ops(&request, &mut path.iter().copied())?;
         let mut writer = self.writer();
         let response = self.write_txn(&mut writer, request, &mut path.into_iter());
         self.finish(&writer);
-        Ok(response)
+        writer.respond(response)
     }
 
     /// A transaction that only reads, without a command.
     ///
     /// # Errors
-    /// A revision that is compacted or not reached.
+    /// A revision that is compacted or not reached; a value that cannot be read.
     ///
     /// # Panics
     /// When the transaction contains a write.
     pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let succeeded = self.holds_all(&request.compare);
+        let succeeded = self.holds_all(&request.compare)?;
         let ops = if succeeded { &request.success } else { &request.failure };
         let mut responses = Vec::with_capacity(ops.len());
         for op in ops {
@@ -92,14 +112,15 @@ impl State {
 
     /// Evaluates the comparisons of a transaction and of those nested in the branches taken, outermost first. All
     /// of them look at the state before the first write.
-    fn choose(&self, request: &TxnRequest, path: &mut Vec<bool>) {
-        let succeeded = self.holds_all(&request.compare);
+    pub(crate) fn choose(&self, request: &TxnRequest, path: &mut Vec<bool>) -> Result<(), Error> {
+        let succeeded = self.holds_all(&request.compare)?;
         path.push(succeeded);
         for op in branch(request, succeeded) {
             if let Some(Request::RequestTxn(inner)) = &op.request {
-                self.choose(inner, path);
+                self.choose(inner, path)?;
             }
         }
+        Ok(())
     }
 
     fn check_ops(&self, request: &TxnRequest, path: &mut impl Iterator<Item = bool>) -> Result<(), Error> {
@@ -154,17 +175,21 @@ impl State {
         TxnResponse { header: writer.header(), succeeded, responses }
     }
 
-    fn range_in_txn(&self, writer: &Writer, request: &RangeRequest) -> isopod_kv::RangeResponse {
+    fn range_in_txn(&self, writer: &mut Writer, request: &RangeRequest) -> isopod_kv::RangeResponse {
         let revision = if request.revision > 0 { request.revision } else { i64::MAX };
-        let mut response = self.range_at(request, revision);
+        let mut response = writer.for_response(self.range_at(request, revision));
         response.header = writer.header();
         response
     }
 
     fn write_put(&mut self, writer: &mut Writer, request: PutRequest) -> PutResponse {
         let previous = self.live(&request.key).cloned();
+        // A copy, because the request's key may be a slice that keeps the whole request in memory.
+        let key =
+            previous.as_ref().map_or_else(|| Bytes::copy_from_slice(&request.key), |old| old.key.clone());
+        let kept_value = previous.as_ref().filter(|_| request.ignore_value).map(|previous| previous.slot());
         let mut kv = KeyValue {
-            key: request.key,
+            key,
             create_revision: writer.main,
             mod_revision: writer.main,
             version: 1,
@@ -172,23 +197,21 @@ impl State {
             lease: request.lease,
         };
         if let Some(previous) = &previous {
-            kv.create_revision = previous.kv.create_revision;
-            kv.version = previous.kv.version + 1;
-            if request.ignore_value {
-                kv.value = previous.kv.value.clone();
-            }
+            kv.create_revision = previous.create_revision;
+            kv.version = previous.version + 1;
             if request.ignore_lease {
-                kv.lease = previous.kv.lease;
+                kv.lease = previous.lease;
             }
         }
-        let old_lease = previous.as_ref().map_or(0, |previous| previous.kv.lease);
+        let old_lease = previous.as_ref().map_or(0, |previous| previous.lease);
         if old_lease != kv.lease {
             self.leases.detach(old_lease, &kv.key);
             self.leases.attach(kv.lease, &kv.key);
         }
         self.live_keys += usize::from(previous.is_none());
-        self.append(writer, kv, false);
-        let prev_kv = previous.filter(|_| request.prev_kv).map(|previous| previous.kv.clone());
+        self.append(writer, kv, kept_value);
+        let prev_kv =
+            previous.filter(|_| request.prev_kv).map(|previous| writer.for_response(previous.key_value()));
         PutResponse { header: writer.header(), prev_kv }
     }
 
@@ -198,7 +221,7 @@ impl State {
             self.delete_record(writer, record);
         }
         let prev_kvs = if request.prev_kv {
-            doomed.iter().map(|record| record.kv.clone()).collect()
+            writer.for_response(doomed.iter().map(|record| record.key_value()).collect())
         } else {
             Vec::new()
         };
@@ -207,19 +230,19 @@ impl State {
 
     /// Deletes a key that exists.
     pub(crate) fn delete_record(&mut self, writer: &mut Writer, record: &Record) {
-        self.leases.detach(record.kv.lease, &record.kv.key);
+        self.leases.detach(record.lease, &record.key);
         self.live_keys -= 1;
-        let kv = KeyValue { key: record.kv.key.clone(), mod_revision: writer.main, ..Default::default() };
-        self.append(writer, kv, true);
+        let kv = KeyValue { key: record.key.clone(), mod_revision: writer.main, ..Default::default() };
+        self.append(writer, kv, None);
     }
 
-    fn append(&mut self, writer: &mut Writer, mut kv: KeyValue, tombstone: bool) {
+    fn append(&mut self, writer: &mut Writer, mut kv: KeyValue, value: Option<Value>) {
         // All versions of a key share one allocation for the key.
         let history = self.keys.get_mut(&kv.key);
         if let Some(history) = &history {
-            kv.key = history.latest().kv.key.clone();
+            kv.key = history.latest().key.clone();
         }
-        let record = Arc::new(Record { kv, sub: writer.sub, tombstone });
+        let record = Arc::new(Record::new(kv, writer.sub, value));
         writer.sub += 1;
         self.size += record.size();
         self.usage.append(history.as_ref().map(|history| &**history.latest()), &record);
@@ -227,7 +250,7 @@ impl State {
         match history {
             Some(history) => history.push(record),
             None => {
-                self.keys.insert(record.kv.key.clone(), History::One(record));
+                self.keys.insert(record.key.clone(), History::One(record));
             }
         }
     }

@@ -23,11 +23,11 @@ pub(crate) struct Usage {
 
 /// Bytes that `record` turns into history when it follows `previous`.
 pub(crate) fn obsoleted_bytes(previous: Option<&Record>, record: &Record) -> usize {
-    previous.map_or(0, live_size) + if record.tombstone { record.size() } else { 0 }
+    previous.map_or(0, live_size) + if record.is_tombstone() { record.size() } else { 0 }
 }
 
 fn live_size(record: &Record) -> usize {
-    if record.tombstone { 0 } else { record.size() }
+    if record.is_tombstone() { 0 } else { record.size() }
 }
 
 impl Usage {
@@ -42,7 +42,7 @@ impl Usage {
     /// Counts a new version of a key whose latest record was `previous`.
     pub(crate) fn append(&mut self, previous: Option<&Record>, record: &Record) {
         self.live_bytes = self.live_bytes + live_size(record) - previous.map_or(0, live_size);
-        self.add_history(record.kv.mod_revision, obsoleted_bytes(previous, record));
+        self.add_history(record.mod_revision, obsoleted_bytes(previous, record));
     }
 
     fn add_history(&mut self, revision: i64, bytes: usize) {
@@ -95,7 +95,7 @@ impl State {
     /// What `put` would add to [`State::live_bytes`].
     pub fn growth(&self, put: &PutRequest) -> Growth {
         match self.live(&put.key) {
-            Some(old) => Growth { bytes: put.value.len().saturating_sub(old.kv.value.len()), creates: false },
+            Some(old) => Growth { bytes: put.value.len().saturating_sub(old.value_len()), creates: false },
             None => Growth { bytes: put.key.len() + put.value.len() + RECORD_OVERHEAD_BYTES, creates: true },
         }
     }
@@ -123,7 +123,7 @@ mod tests {
         let mut cursor = state.begin_snapshot();
         let mut restore = Restore::new(cursor.header().clone());
         while let Some(records) = cursor.next(state, 2, usize::MAX) {
-            assert!(records.iter().all(|record| restore.push(StoredRecord::from(&**record))));
+            assert!(records.iter().all(|record| restore.push(StoredRecord::try_from(&**record).unwrap())));
         }
         state.end_snapshot(cursor);
         restore.finish()

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::Hash;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use isopod_kv::event::EventType;
 use isopod_kv::watch_create_request::FilterType;
-use isopod_kv::{Event, keys};
+use isopod_kv::{Error, Event, keys};
 
 use crate::history::Record;
 use crate::state::State;
+
+/// Bytes to be read from disk at which a batch ends. They are a copy for one watcher, unlike values in memory.
+const EVICTED_BYTES_PER_BATCH: usize = 1 << 20;
 
 /// A range of keys, as on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +50,7 @@ impl Filters {
     }
 
     fn wants(self, record: &Record) -> bool {
-        if record.tombstone { !self.no_delete } else { !self.no_put }
+        if record.is_tombstone() { !self.no_delete } else { !self.no_put }
     }
 }
 
@@ -57,6 +61,30 @@ pub struct EventBatch {
     pub events: Vec<Event>,
     /// Where to resume: every event before this revision has been delivered.
     pub next_revision: i64,
+}
+
+/// A step of a watch before its values are read. Reading does not need the state, so the disk keeps no writer waiting.
+#[derive(Debug)]
+pub struct UnreadEvents {
+    /// Each change, with the version that it replaced if that is wanted.
+    changes: Vec<(Arc<Record>, Option<Arc<Record>>)>,
+    next_revision: i64,
+}
+
+impl UnreadEvents {
+    /// Reads the values.
+    ///
+    /// # Errors
+    /// A value that cannot be read.
+    pub fn read(self) -> Result<EventBatch, Error> {
+        let mut events = Vec::with_capacity(self.changes.len());
+        for (record, previous) in self.changes {
+            let kind = if record.is_tombstone() { EventType::Delete } else { EventType::Put };
+            let prev_kv = previous.map(|previous| previous.key_value()).transpose()?;
+            events.push(Event { r#type: kind as i32, kv: Some(record.key_value()?), prev_kv });
+        }
+        Ok(EventBatch { events, next_revision: self.next_revision })
+    }
 }
 
 impl State {
@@ -73,26 +101,31 @@ impl State {
         from: i64,
         max_events: usize,
         max_scanned: usize,
-    ) -> Result<EventBatch, i64> {
+    ) -> Result<UnreadEvents, i64> {
         if from < self.compacted {
             return Err(self.compacted);
         }
-        let mut batch = EventBatch { events: Vec::new(), next_revision: from.max(self.revision + 1) };
+        let mut batch = UnreadEvents { changes: Vec::new(), next_revision: from.max(self.revision + 1) };
         if from > self.revision {
             return Ok(batch);
         }
-        let start = self.log.partition_point(|record| record.kv.mod_revision < from);
-        let mut last = from;
+        let start = self.log.partition_point(|record| record.mod_revision < from);
+        let (mut last, mut evicted) = (from, 0);
         for (scanned, record) in self.log.range(start..).enumerate() {
-            let revision = record.kv.mod_revision;
+            let revision = record.mod_revision;
             // A batch ends only between revisions.
-            if revision != last && (batch.events.len() >= max_events || scanned >= max_scanned) {
+            let full = batch.changes.len() >= max_events || evicted >= EVICTED_BYTES_PER_BATCH;
+            if revision != last && (full || scanned >= max_scanned) {
                 batch.next_revision = revision;
                 return Ok(batch);
             }
             last = revision;
-            if range.contains(&record.kv.key) && filters.wants(record) {
-                batch.events.push(self.event(record, filters.prev_kv));
+            if range.contains(&record.key) && filters.wants(record) {
+                let history = filters.prev_kv.then(|| self.keys.get(&record.key)).flatten();
+                let previous = history.and_then(|history| history.before(record));
+                let on_disk = previous.into_iter().chain([record]).filter(|record| record.is_evicted());
+                evicted += on_disk.map(|record| record.value_len()).sum::<usize>();
+                batch.changes.push((record.clone(), previous.cloned()));
             }
         }
         Ok(batch)
@@ -100,18 +133,8 @@ impl State {
 
     /// The key of every change from a revision on, for waking watchers.
     pub fn changed_keys(&self, from: i64) -> impl Iterator<Item = (&Bytes, i64)> {
-        let start = self.log.partition_point(|record| record.kv.mod_revision < from);
-        self.log.range(start..).map(|record| (&record.kv.key, record.kv.mod_revision))
-    }
-
-    fn event(&self, record: &Record, prev_kv: bool) -> Event {
-        let previous = || self.keys.get(&record.kv.key).and_then(|history| history.before(record));
-        let kind = if record.tombstone { EventType::Delete } else { EventType::Put };
-        Event {
-            r#type: kind as i32,
-            kv: Some(record.kv.clone()),
-            prev_kv: if prev_kv { previous().map(|previous| previous.kv.clone()) } else { None },
-        }
+        let start = self.log.partition_point(|record| record.mod_revision < from);
+        self.log.range(start..).map(|record| (&record.key, record.mod_revision))
     }
 }
 

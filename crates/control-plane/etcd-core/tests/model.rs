@@ -139,10 +139,10 @@ fn restore(state: &mut State) {
     let mut restore = Restore::new(cursor.header().clone());
     // Small batches, so that a key's versions are split across them.
     while let Some(records) = cursor.next(state, 3, 4) {
-        let sizes = records.iter().map(|record| record.kv.key.len() + record.kv.value.len());
+        let sizes = records.iter().map(|record| record.key.len() + record.value_len());
         assert!(sizes.rev().skip(1).sum::<usize>() < 4, "no more than was asked for but the last");
         for record in records {
-            assert!(restore.push(StoredRecord::from(&*record)));
+            assert!(restore.push(StoredRecord::try_from(&*record).unwrap()));
         }
     }
     state.end_snapshot(cursor);
@@ -153,7 +153,8 @@ fn range_of(state: &State, revision: i64, budget: usize) -> Result<Vec<KeyValue>
     let request = RangeRequest { revision, ..RangeRequest::prefix("") };
     let mut cursor = RangeCursor::new(state, &request)?;
     while !cursor.advance(state, budget)? {}
-    let response = cursor.finish();
+    while !cursor.read_values(budget)? {}
+    let response = cursor.finish()?;
     assert_eq!(response.count, response.kvs.len() as i64);
     Ok(response.kvs)
 }
@@ -180,7 +181,7 @@ fn check_events(state: &State, model: &Model, from: i64) {
     let mut map = model.revisions[from as usize - 1].clone();
     while next <= state.revision() {
         let batch = match state.events(&range, filters, next, 2, 3) {
-            Ok(batch) => batch,
+            Ok(batch) => batch.read().unwrap(),
             Err(compacted) => {
                 assert!(from < model.compacted && compacted == model.compacted);
                 return;

@@ -8,6 +8,10 @@ use crate::token::AuthToken;
 
 /// As in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// A value that is no larger than its entry in the index is not worth a read.
+const INLINE_VALUE_BYTES: usize = 128;
+/// Enough for watchers that keep up, which would otherwise wait for the disk: small WAL writes bypass the page cache.
+const RECENT_VALUE_BYTES: usize = 4 << 20;
 
 /// Member configuration. [`Config::new`] gives etcd's defaults.
 #[derive(Clone, Debug)]
@@ -40,6 +44,10 @@ pub struct Config {
     /// Bytes written to the WAL since the last checkpoint that trigger the next one. The threshold grows with the
     /// state, so that checkpoints never cost more than a fixed fraction of client writes.
     pub checkpoint_log_bytes: u64,
+    /// Values up to this size always stay in memory, in bytes. Larger ones are read from disk unless they are recent.
+    pub inline_value_bytes: usize,
+    /// Bytes of the most recently written values that stay in memory; 0 for none.
+    pub recent_value_bytes: usize,
     /// Interval between progress notifications on an idle watch that requested them.
     pub progress_interval: Duration,
     /// The bcrypt cost, from 4 to 31. Each increment doubles the hashing time.
@@ -120,6 +128,8 @@ impl Config {
             max_txn_ops: isopod_etcd_core::MAX_TXN_OPS,
             segment_bytes: 64 << 20,
             checkpoint_log_bytes: 64 << 20,
+            inline_value_bytes: INLINE_VALUE_BYTES,
+            recent_value_bytes: RECENT_VALUE_BYTES,
             progress_interval: Duration::from_secs(600),
             bcrypt_cost: 10,
             auth_token: AuthToken::Simple,

@@ -10,8 +10,8 @@
 //! - [`Engine`] is the in-process store, and [`serve`] exposes it through etcd's gRPC API.
 //! - An idle single-member store neither writes nor wakes up.
 //!
-//! The state is kept in memory, in purpose-built structures. An embedded database would add a second log and a second
-//! cache for data that must be in memory anyway to be served quickly.
+//! Keys and revisions are indexed in memory. Values, except small and recent ones, are read on demand from the WAL
+//! segment or checkpoint that contains them. An embedded database would add a second log and a second copy of each.
 
 pub mod bbolt;
 mod bootstrap;

@@ -98,8 +98,13 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A store on a disk with little space, written to until it takes no more.
 async fn nearly_full(storage: &SimStorage, when_full: WhenFull) -> Arc<Engine> {
-    let config =
-        Config { segment_bytes: 16 << 10, checkpoint_log_bytes: 32 << 10, when_full, ..Config::new("sim") };
+    let config = Config {
+        segment_bytes: 16 << 10,
+        checkpoint_log_bytes: 32 << 10,
+        recent_value_bytes: 0,
+        when_full,
+        ..Config::new("sim")
+    };
     let engine = open_in(Arc::new(storage.clone()), config).unwrap();
     storage.set_capacity(Some(storage.used() + (300 << 10)));
     for n in 0..1000 {

@@ -237,3 +237,33 @@ async fn limits_are_enforced() {
     assert!(!engine.txn(guarded(0)).await.unwrap().succeeded);
     assert!(engine.txn(guarded(2)).await.unwrap().succeeded);
 }
+
+/// Reads go through the page cache while direct writes extend the same blocks, and checkpoints replace the files.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_are_read_from_files_that_are_being_written_and_replaced() {
+    const WRITES: usize = 300;
+    let value = |number: usize| format!("{number:0700}");
+    let dir = tempfile::tempdir().unwrap();
+    let (segment_bytes, checkpoint_log_bytes) = (32 << 10, 48 << 10);
+    let settings = Config { segment_bytes, checkpoint_log_bytes, recent_value_bytes: 0, ..config(&dir) };
+    let engine = open(settings).unwrap();
+    let mut watch = engine.watch(&WatchCreateRequest::prefix("k", 2));
+    let watched = tokio::spawn(async move {
+        let mut values = Vec::new();
+        while values.len() < WRITES {
+            let events = watch.next().await.unwrap().unwrap().events;
+            values.extend(events.into_iter().map(|event| event.kv.unwrap().value));
+        }
+        values
+    });
+    for number in 0..WRITES {
+        put(&engine, "k", &value(number)).await;
+        assert_eq!(get(&engine, "k").await, Some(value(number)));
+    }
+    assert_eq!(watched.await.unwrap(), (0..WRITES).map(value).collect::<Vec<_>>());
+    engine.checkpoint().await.unwrap();
+    for (revision, number) in (2..).zip(0..WRITES) {
+        let old = engine.range(&RangeRequest { revision, ..RangeRequest::key("k") }).await.unwrap();
+        assert_eq!(old.kvs[0].value, value(number));
+    }
+}

@@ -36,7 +36,13 @@ async fn member(dir: &Path) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     // Small segments, so that kills also hit segment rotations and checkpoints.
-    let config = Config { segment_bytes: 64 << 10, checkpoint_log_bytes: 128 << 10, ..Config::new(dir) };
+    let config = Config {
+        segment_bytes: 64 << 10,
+        checkpoint_log_bytes: 128 << 10,
+        inline_value_bytes: 0,
+        recent_value_bytes: 0,
+        ..Config::new(dir)
+    };
     let engine = open(config).unwrap();
     println!("{address}");
     let listeners = Listeners { client: vec![listener], metrics: Vec::new() };

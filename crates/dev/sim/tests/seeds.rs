@@ -50,6 +50,7 @@ fn a_seed_is_one_exact_run() {
         let (first, second) = (run(&options(seed)), run(&options(seed)));
         assert_eq!(first.trace, second.trace, "seed {seed}");
         assert_eq!(first.stats, second.stats, "seed {seed}");
+        assert!(first.stats.evicted_bytes > 0, "seed {seed}: values are read from disk");
         assert!(first.stats.answered > 50, "seed {seed}: {:?}", first.stats);
     }
     assert_ne!(run(&options(3)).trace, run(&options(5)).trace);

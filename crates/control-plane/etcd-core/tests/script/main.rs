@@ -185,6 +185,7 @@ impl World {
         match self.state.events(&range, filters, args.number("from"), max, usize::MAX) {
             Err(compacted) => format!("compacted at {compacted}"),
             Ok(batch) => {
+                let batch = batch.read().unwrap();
                 let mut lines = Vec::new();
                 for event in &batch.events {
                     let kind = if event.r#type == 0 { "put" } else { "delete" };
@@ -204,7 +205,7 @@ impl World {
         let mut restore = Restore::new(cursor.header().clone());
         while let Some(records) = cursor.next(&self.state, 1, usize::MAX) {
             for record in records {
-                assert!(restore.push(StoredRecord::from(&*record)));
+                assert!(restore.push(StoredRecord::try_from(&*record).unwrap()));
             }
         }
         self.state.end_snapshot(cursor);

@@ -5,6 +5,8 @@
 //! in key order, and a trailer with the record count.
 //!
 //! It is fsynced incrementally, so that a [`Pace`] can yield the disk to writers in between.
+//!
+//! The state reads its values from the checkpoint that it was loaded from or last wrote.
 
 mod read;
 mod write;
@@ -90,7 +92,7 @@ mod tests {
         let written = written.expect("not stopped");
         assert!(written.bytes > read::READ_AHEAD_BYTES);
         let name = file_name(written.index);
-        let loaded = load_file(&storage, &name).expect("it is whole");
+        let loaded = load_file(&storage, &name, 0).expect("it is whole");
         assert_eq!((loaded.state.hash(0), loaded.bytes), (hash, written.bytes));
         let all = loaded.state.range(&RangeRequest::prefix("")).expect("a range");
         assert_eq!(all.count, 40);
@@ -99,9 +101,9 @@ mod tests {
             let mut damaged = content.clone();
             damaged[at] ^= 1;
             storage.create(&name).and_then(|mut file| file.write_at(0, &damaged)).expect("written");
-            assert!(matches!(load_file(&storage, &name), Err(OpenError::Corrupt { .. })), "at {at}");
+            assert!(matches!(load_file(&storage, &name, 0), Err(OpenError::Corrupt { .. })), "at {at}");
         }
         storage.create(&name).and_then(|mut file| file.write_at(0, &content[..17 << 20])).expect("written");
-        assert!(matches!(load_file(&storage, &name), Err(OpenError::Corrupt { .. })), "cut off");
+        assert!(matches!(load_file(&storage, &name, 0), Err(OpenError::Corrupt { .. })), "cut off");
     }
 }

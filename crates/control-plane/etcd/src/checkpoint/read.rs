@@ -1,8 +1,9 @@
-//! Loads the state from a checkpoint file.
+//! Loads the state from a checkpoint file. Every block is verified, and large values are then left in the file.
 
 use std::sync::{Arc, mpsc};
 
-use isopod_etcd_core::{Restore, State, StoredRecord};
+use bytes::{Buf, Bytes};
+use isopod_etcd_core::{Location, Restore, State, StoredRecord, ValueFile};
 use prost::Message;
 use prost::encoding::decode_varint;
 
@@ -10,7 +11,7 @@ use super::{CHECKPOINT_VERSION, FileEnd, FileHeader, MAGIC, parse_name};
 use crate::config::{MAX_RECORD_BYTES, POSITION_MAX};
 use crate::error::OpenError;
 use crate::member::Membership;
-use crate::storage::{File, Storage};
+use crate::storage::{File, Storage, offset_in, open_values};
 use crate::wal::{PRELUDE_BYTES, RECORD_OVERHEAD_BYTES, check_prelude, kind, parse_record};
 
 /// How much is read at a time at start, in bytes.
@@ -31,12 +32,15 @@ pub(crate) struct LoadedCheckpoint {
 }
 
 /// Reads the newest checkpoint; none if there is none. Changes nothing.
-pub(crate) fn load(storage: &Arc<dyn Storage>) -> Result<Option<LoadedCheckpoint>, OpenError> {
+pub(crate) fn load(
+    storage: &Arc<dyn Storage>,
+    inline_bytes: usize,
+) -> Result<Option<LoadedCheckpoint>, OpenError> {
     let names = storage.list().map_err(OpenError::io("list", storage.path("")))?;
     let Some((name, index)) = names.iter().rev().find_map(|name| Some((name, parse_name(name)?))) else {
         return Ok(None);
     };
-    let loaded = load_file(storage, name)?;
+    let loaded = load_file(storage, name, inline_bytes)?;
     if loaded.state.applied_index() != index {
         let reason = "the file's name and its header disagree";
         return Err(OpenError::corrupt(storage.path(name), 0, reason));
@@ -44,12 +48,18 @@ pub(crate) fn load(storage: &Arc<dyn Storage>) -> Result<Option<LoadedCheckpoint
     Ok(Some(loaded))
 }
 
-/// Reads a checkpoint, whatever its name. Changes nothing.
-pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<LoadedCheckpoint, OpenError> {
+/// Reads a checkpoint, whatever its name, with the values up to `inline_bytes`. Changes nothing.
+pub(crate) fn load_file(
+    storage: &Arc<dyn Storage>,
+    name: &str,
+    inline_bytes: usize,
+) -> Result<LoadedCheckpoint, OpenError> {
     let path = storage.path(name);
     let file = storage.open(name).map_err(OpenError::io("open", &path))?;
     let size = file.size().map_err(OpenError::io("read", &path))?;
-    let mut reader = Reader { file, path: path.clone(), bytes: Vec::new(), start: 0, offset: 0 };
+    let values = open_values(&**storage, name, name).map_err(OpenError::io("open", &path))?;
+    let mut reader =
+        Reader { file, values, inline_bytes, path: path.clone(), bytes: Vec::new(), start: 0, offset: 0 };
     if size < READ_AHEAD_BYTES {
         return load_from(&path, &mut || reader.next_piece());
     }
@@ -76,7 +86,7 @@ pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<Loaded
 /// What a record of the file holds.
 enum CheckpointRecord {
     Header(Box<FileHeader>),
-    Records(Vec<StoredRecord>),
+    Records(Vec<(StoredRecord, Option<Location>)>),
     End(FileEnd),
 }
 
@@ -102,7 +112,7 @@ fn load_from(
         match next()? {
             (offset, CheckpointRecord::Records(block)) => {
                 records += block.len() as u64;
-                if !block.into_iter().all(|record| restore.push(record)) {
+                if !block.into_iter().all(|(record, location)| restore.push_located(record, location)) {
                     return Err(corrupt(offset, "the records are out of order"));
                 }
             }
@@ -121,6 +131,8 @@ fn load_from(
 /// Reads a checkpoint front to back with bounded memory.
 struct Reader {
     file: Box<dyn File>,
+    values: ValueFile,
+    inline_bytes: usize,
     path: String,
     /// Bytes read and not yet consumed, from `start` on.
     bytes: Vec<u8>,
@@ -141,7 +153,7 @@ impl Reader {
             kind::CHECKPOINT => FileHeader::decode(payload)
                 .map(|header| CheckpointRecord::Header(Box::new(header)))
                 .map_err(PayloadError::Decode),
-            kind::RECORDS => decode_block(payload).map(CheckpointRecord::Records),
+            kind::RECORDS => self.decode_block(payload).map(CheckpointRecord::Records),
             kind::END => FileEnd::decode(payload).map(CheckpointRecord::End).map_err(PayloadError::Decode),
             kind => Err(PayloadError::UnexpectedKind(kind)),
         };
@@ -149,6 +161,30 @@ impl Reader {
         let begin = self.offset;
         self.consume(end - self.start);
         Ok((if matches!(piece, CheckpointRecord::End(_)) { self.offset } else { begin }, piece))
+    }
+
+    /// Decodes the payload of the record at `offset`. A record whose value is left in the file has its location.
+    fn decode_block(&self, payload: &[u8]) -> Result<Vec<(StoredRecord, Option<Location>)>, PayloadError> {
+        let block = Bytes::copy_from_slice(payload);
+        let block_offset = self.offset + RECORD_OVERHEAD_BYTES as u64 - 1;
+        let (mut rest, mut records) = (block.clone(), Vec::new());
+        while rest.has_remaining() {
+            let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
+            if length > rest.len() {
+                return Err(PayloadError::Truncated);
+            }
+            // Key and value are slices of the block. What is kept is copied, or it would keep the block alive.
+            let mut record = StoredRecord::decode(rest.split_to(length))?;
+            let value = std::mem::take(&mut record.value);
+            let offset = offset_in(&block, &value).filter(|_| value.len() > self.inline_bytes);
+            let location = offset.map(|offset| self.values.locate(block_offset + offset, &value));
+            record.key = Bytes::copy_from_slice(&record.key);
+            if location.is_none() {
+                record.value = Bytes::copy_from_slice(&value);
+            }
+            records.push((record, location));
+        }
+        Ok(records)
     }
 
     fn prelude(&mut self) -> Result<(), OpenError> {
@@ -210,19 +246,4 @@ enum PayloadError {
     UnexpectedKind(u8),
     #[error("truncated record at the end of a block")]
     Truncated,
-}
-
-fn decode_block(mut payload: &[u8]) -> Result<Vec<StoredRecord>, PayloadError> {
-    let mut records = Vec::new();
-    while !payload.is_empty() {
-        let length = decode_varint(&mut payload)?;
-        let length = usize::try_from(length).unwrap_or(usize::MAX);
-        let Some((record, rest)) = payload.split_at_checked(length) else {
-            return Err(PayloadError::Truncated);
-        };
-        // Decoding from a slice copies key and value: the block is not kept alive by its records.
-        records.push(StoredRecord::decode(record)?);
-        payload = rest;
-    }
-    Ok(records)
 }

@@ -1,14 +1,17 @@
 //! Writes a checkpoint of the live state.
+//!
+//! Once the file is durable, the state reads its values from there, which closes the files that it replaces. A value
+//! that cannot be read fails the checkpoint, and those files stay.
 
 use std::io;
 use std::sync::Arc;
 
-use isopod_etcd_core::{Record, SnapshotCursor, StoredRecord};
+use isopod_etcd_core::{Location, Record, SnapshotCursor, StoredRecord, ValueFile};
 use prost::Message;
 
 use super::{CHECKPOINT_VERSION, CheckpointInfo, FileEnd, FileHeader, MAGIC, file_name, parse_name};
 use crate::member::{Shared, StoredMembership};
-use crate::storage::Storage;
+use crate::storage::{Storage, open_values};
 use crate::wal::{self, RECORD_OVERHEAD_BYTES, append_prelude, append_record, kind};
 
 const TEMPORARY: &str = "checkpoint.tmp";
@@ -28,6 +31,14 @@ pub(crate) struct Producer {
     records: u64,
     offset: u64,
     stage: Stage,
+    /// Set if the chunks go to a file of this member.
+    moves: Option<Moves>,
+}
+
+/// The values that have been written to a file, which is not durable yet.
+struct Moves {
+    file: ValueFile,
+    values: Vec<(Arc<Record>, Location)>,
 }
 
 enum Stage {
@@ -50,6 +61,7 @@ impl Producer {
             records: 0,
             offset: 0,
             stage: Stage::Header,
+            moves: None,
         }
     }
 
@@ -64,7 +76,7 @@ impl Producer {
     /// The next piece, appended to an empty buffer. False at the end.
     ///
     /// # Errors
-    /// The state was replaced by a snapshot from another member.
+    /// The state was replaced by a snapshot from another member, or a value cannot be read.
     pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> io::Result<bool> {
         let batch = self.offset as u32;
         match self.stage {
@@ -82,11 +94,9 @@ impl Producer {
                 self.stage = Stage::Records;
             }
             Stage::Records => {
-                let mut valid = true;
-                append_record(buffer, kind::RECORDS, batch, |payload| valid = self.fill(payload));
-                if !valid {
-                    return Err(io::Error::other("the state was replaced by a snapshot"));
-                }
+                let mut filled = Ok(());
+                append_record(buffer, kind::RECORDS, batch, |payload| filled = self.fill(payload));
+                filled?;
                 if buffer.len() == RECORD_OVERHEAD_BYTES {
                     buffer.clear();
                     let end = FileEnd { records: self.records };
@@ -102,23 +112,39 @@ impl Producer {
         Ok(true)
     }
 
-    /// Returns false if the state was replaced by a snapshot.
-    fn fill(&mut self, payload: &mut Vec<u8>) -> bool {
+    /// Appends records to `payload`, which is the chunk from its first byte on.
+    fn fill(&mut self, payload: &mut Vec<u8>) -> io::Result<()> {
         while payload.len() < BLOCK_BYTES {
             let cursor = self.cursor.as_mut().expect("there until dropped");
             let state = self.shared.state.read();
             if !cursor.is_valid(&state) {
-                return false;
+                return Err(io::Error::other("the state was replaced by a snapshot"));
             }
             let room = BLOCK_BYTES - payload.len();
             let Some(records) = cursor.next(&state, KEYS_PER_STEP, room) else { break };
             drop(state);
-            for record in &records {
-                encode_record(record, payload);
-            }
             self.records += records.len() as u64;
+            for record in records {
+                let stored = StoredRecord::try_from(&*record).map_err(io::Error::other)?;
+                let at = encode_record(&stored, payload);
+                let is_large = stored.value.len() > self.shared.config.inline_value_bytes;
+                if let Some(moves) = self.moves.as_mut().filter(|_| is_large) {
+                    assert!(payload[at..].starts_with(&stored.value), "the value is where it is said to be");
+                    moves.values.push((record, moves.file.locate(self.offset + at as u64, &stored.value)));
+                }
+            }
         }
-        true
+        Ok(())
+    }
+
+    /// Makes the state read its values from the new file.
+    fn move_values(&mut self) {
+        // First, because the list of recent values has their locations in the WAL.
+        let revision = self.cursor().header().revision;
+        self.shared.state.write().evict_through(revision);
+        for (record, location) in self.moves.take().map(|moves| moves.values).unwrap_or_default() {
+            record.relocate(location);
+        }
     }
 }
 
@@ -130,8 +156,13 @@ impl Drop for Producer {
     }
 }
 
-fn encode_record(record: &Arc<Record>, payload: &mut Vec<u8>) {
-    StoredRecord::from(&**record).encode_length_delimited(payload).expect("a vector grows");
+/// Appends a record, and returns where its value begins if it has one: the value follows the key.
+fn encode_record(record: &StoredRecord, payload: &mut Vec<u8>) -> usize {
+    let before_data = |length| 1 + prost::length_delimiter_len(length);
+    let key = if record.key.is_empty() { 0 } else { before_data(record.key.len()) + record.key.len() };
+    let fields = payload.len() + prost::length_delimiter_len(record.encoded_len());
+    record.encode_length_delimited(payload).expect("a vector grows");
+    fields + key + before_data(record.value.len())
 }
 
 /// Writes a checkpoint of the current state, and removes the files that it replaces. Returns `None` if it was aborted.
@@ -145,6 +176,7 @@ pub(crate) fn write(
     let result = write_file(storage, &mut producer, pace);
     match result {
         Ok(Some(written)) => {
+            producer.move_values();
             // Done on this thread, since removing a large file can be slow. Leftovers are removed after the next
             // checkpoint.
             if let Err(error) = remove_replaced(storage, written.index) {
@@ -163,6 +195,8 @@ fn write_file(
     pace: &mut dyn Pace,
 ) -> io::Result<Option<CheckpointInfo>> {
     let mut file = storage.create(TEMPORARY)?;
+    let values = open_values(&**storage, TEMPORARY, &file_name(producer.index()))?;
+    producer.moves = Some(Moves { file: values, values: Vec::new() });
     let mut buffer = Vec::new();
     let (mut offset, mut synced) = (0, 0);
     while producer.next(&mut buffer)? {

@@ -43,7 +43,7 @@ impl Engine {
     }
 
     /// Backs up everything on this member's disk, for use after quorum is lost. This includes entries not known to be
-    /// committed, since the members that knew may be gone. Needs memory for a second copy of the state.
+    /// committed, since the members that knew may be gone. Needs memory for a second copy of the index.
     ///
     /// # Errors
     /// As [`Engine::backup_with`], or an I/O error.
@@ -92,9 +92,12 @@ fn write_backup(
     tokio::task::spawn_blocking(move || {
         let (header, records) = collect();
         begun(header.revision);
-        crate::snapshot::write_snapshot(&header, records, notes, &mut |piece| {
+        let written = crate::snapshot::write_snapshot(&header, records, notes, &mut |piece| {
             pieces.blocking_send(piece.into()).is_ok()
         });
+        if let Err(error) = written {
+            tracing::error!(%error, "failed to write a backup");
+        }
     });
     receiver
 }

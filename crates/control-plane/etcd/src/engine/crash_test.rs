@@ -88,7 +88,7 @@ impl Core {
 
 impl World {
     fn new(seed: u64) -> World {
-        let config = Config { segment_bytes: 16 << 10, ..Config::new("sim") };
+        let config = Config { segment_bytes: 16 << 10, recent_value_bytes: 4 << 10, ..Config::new("sim") };
         World {
             storage: SimStorage::new(seed),
             log: Vec::new(),

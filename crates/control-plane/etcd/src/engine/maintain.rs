@@ -36,7 +36,7 @@ impl Engine {
         StatusResponse {
             header: self.shared.header_at(state.revision()),
             version: VERSION.to_owned(),
-            // Short keys take more space in memory than on disk, but clients expect the total size to be at least the
+            // Short keys count for more than they take on disk, but clients expect the total size to be at least the
             // size in use.
             db_size: in_use.max(self.shared.disk_bytes() as i64),
             leader: self.shared.leader(),

@@ -6,7 +6,7 @@ use isopod_kv::{Error, HashKVResponse, RangeRequest, RangeResponse};
 
 use super::Engine;
 
-/// Keys visited per acquisition of the state lock.
+/// Keys visited per acquisition of the state lock, and values read before other tasks get a turn.
 const KEYS_PER_STEP: usize = 1000;
 
 impl Engine {
@@ -33,7 +33,10 @@ impl Engine {
         while !cursor.advance(&self.shared.state.read(), KEYS_PER_STEP)? {
             tokio::task::yield_now().await;
         }
-        Ok(cursor.finish())
+        while !cursor.read_values(KEYS_PER_STEP)? {
+            tokio::task::yield_now().await;
+        }
+        cursor.finish()
     }
 
     /// Checksum of the state at a revision; 0 for the current one.

@@ -72,6 +72,7 @@ impl WatchState {
                     });
                 }
                 Step::Compacted(compact_revision) => return Ok(compacted(&self.shared, compact_revision)),
+                Step::Failed(error) => return Err(error),
                 Step::Idle { revision } if wanted => return Ok(self.progress(revision)),
                 Step::Idle { revision } => {
                     if self.wait().await {

@@ -24,7 +24,7 @@ pub fn checkpoint(data: &[u8]) {
     let name = "checkpoint-0000000000000001";
     storage.create(name).and_then(|mut created| created.write_at(0, &file)).expect("a disk in memory");
     let storage: Arc<dyn Storage> = Arc::new(storage);
-    if let Ok(mut loaded) = load_file(&storage, name) {
+    if let Ok(mut loaded) = load_file(&storage, name, 0) {
         exercise(&mut loaded.state);
         if let Some(membership) = loaded.membership {
             let stored = membership.store();

@@ -46,7 +46,8 @@ fn again(state: &mut State) {
     let mut restore = Restore::new(header);
     while let Some(records) = cursor.next(state, 3, 64) {
         for record in records {
-            assert!(restore.push(StoredRecord::from(&*record)), "a state's own records are in order");
+            let stored = StoredRecord::try_from(&*record).expect("a value that was loaded can be read");
+            assert!(restore.push(stored), "a state's own records are in order");
         }
     }
     state.end_snapshot(cursor);

@@ -9,10 +9,19 @@ use raft::eraftpb::{Entry, EntryType};
 use super::hub::Signal;
 use super::membership::{Change, StoredChange};
 use super::proposal::{EntryError, Payload, Proposal, content, reconfiguration};
-use super::{Member, Outcome, Output};
+use super::{Member, Outcome, Output, values};
 
 /// Entries applied per acquisition of the state lock, which bounds how long readers are blocked.
 const APPLY_STEP: usize = 64;
+
+/// Why a committed entry cannot be applied. Skipping it would make this member differ from the others.
+#[derive(Debug, thiserror::Error)]
+enum ApplyError {
+    #[error(transparent)]
+    Entry(#[from] EntryError),
+    #[error("failed to evaluate a comparison: {0}")]
+    Comparison(Error),
+}
 
 impl Member {
     pub(super) fn apply(&mut self, entries: Vec<Entry>, out: &mut dyn FnMut(Output)) {
@@ -30,6 +39,10 @@ impl Member {
             drop(state);
             wake.into_iter().for_each(|signal| signal.wake());
             outputs.into_iter().for_each(&mut *out);
+            if self.failed.is_some() {
+                // A single-member cluster may not be stepped again, and its clients would wait.
+                self.refuse_all(out);
+            }
         }
         if self.removed.is_some() && self.is_leader() {
             // Raft expects the leader to be a member. The others were sent the removal when it was committed.
@@ -46,14 +59,17 @@ impl Member {
         entry: Entry,
         wake: &mut Vec<Arc<Signal>>,
         outputs: &mut Vec<Output>,
-    ) -> Result<(), EntryError> {
+    ) -> Result<(), ApplyError> {
         let (index, term) = (entry.index, entry.term);
         let (command, change, sequence) = self.open_entry(&entry)?;
         let revoked = match &command.op {
             Some(Op::LeaseRevoke(request)) => Some(request.id),
             _ => None,
         };
-        let applied = state.apply(index, term, command);
+        let applied = state.try_apply(index, term, command).map_err(ApplyError::Comparison)?;
+        if let Some(position) = self.wal.positions.take(index, term).filter(|_| applied.changed.is_some()) {
+            values::locate(state, &entry, &position, &self.shared.config);
+        }
         self.raft.mut_store().set_applied(index, term);
         crate::metrics::COMMITTED.inc();
         crate::metrics::APPLIED.inc();

@@ -66,6 +66,8 @@ impl Group {
         let config = Config {
             catch_up_entries: 20,
             segment_bytes: 16 << 10,
+            inline_value_bytes: 0,
+            recent_value_bytes: 0,
             health_interval: Duration::ZERO,
             ..Config::new("sim")
         };

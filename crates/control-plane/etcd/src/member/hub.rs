@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use isopod_etcd_core::{Filters, KeyRange, State, WatchIndex};
-use isopod_kv::{Event, WatchCreateRequest};
+use isopod_kv::{Error, Event, WatchCreateRequest};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -114,6 +114,8 @@ pub(crate) enum Step {
     Idle { revision: i64 },
     /// Events that the watcher has not seen were compacted; the compact revision.
     Compacted(i64),
+    /// A value of the next events cannot be read.
+    Failed(Error),
 }
 
 impl Watcher {
@@ -163,10 +165,19 @@ impl Watcher {
             }
             // Between the cursor and the first mark nothing concerns this watcher.
             let from = if self.synced { self.cursor.max(marked) } else { self.cursor };
-            let batch = match state.events(&self.range, self.filters, from, EVENTS_PER_STEP, CHANGES_PER_STEP)
-            {
+            let unread =
+                match state.events(&self.range, self.filters, from, EVENTS_PER_STEP, CHANGES_PER_STEP) {
+                    Ok(unread) => unread,
+                    Err(compacted) => return Step::Compacted(compacted),
+                };
+            drop(state);
+            let batch = match unread.read() {
                 Ok(batch) => batch,
-                Err(compacted) => return Step::Compacted(compacted),
+                Err(error) => {
+                    // The mark is taken, so another step would otherwise skip these events.
+                    (self.cursor, self.synced) = (from, false);
+                    return Step::Failed(error);
+                }
             };
             self.cursor = batch.next_revision;
             self.synced = batch.next_revision > current;

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, StorageError};
 
@@ -64,6 +65,15 @@ impl Log {
             self.bytes += entry.data.len();
             self.entries.push_back(entry);
         }
+    }
+
+    /// Gives its data to an entry that was appended without it.
+    pub(crate) fn fill(&mut self, index: u64, data: Bytes) {
+        let at = (index - self.first()) as usize;
+        let entry = &mut self.entries[at];
+        debug_assert!(entry.data.is_empty(), "an entry is filled once");
+        self.bytes += data.len();
+        entry.data = data;
     }
 
     /// Discards all entries and continues after `base`.

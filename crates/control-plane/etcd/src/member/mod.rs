@@ -48,6 +48,9 @@ mod snapshot;
 mod space;
 mod step;
 mod succession;
+mod values;
+#[cfg(test)]
+mod values_test;
 #[cfg(test)]
 mod version_1_test;
 pub(crate) mod wire;

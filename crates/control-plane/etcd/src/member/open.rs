@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_etcd_core::{Command, State};
+use isopod_etcd_core::{Command, Location, State};
 use isopod_kv::Member as Info;
 use raft::RawNode;
 use raft::eraftpb::Entry;
@@ -19,12 +19,12 @@ use super::proposal::{EntryError, Payload, Proposal, content};
 use super::read::Reads;
 use super::shared::Shared;
 use super::space::Space;
-use super::{Member, mix, ready, snapshot};
+use super::{Member, mix, ready, snapshot, values};
 use crate::checkpoint::{self, CheckpointInfo, LoadedCheckpoint};
 use crate::config::Config;
 use crate::error::OpenError;
 use crate::storage::Storage;
-use crate::wal::{HardState, Item, Meta, Origin, Scan, Wal, WalOptions, read_all};
+use crate::wal::{HardState, Item, Meta, Origin, Position, Positions, Scan, Wal, WalOptions, read_all};
 
 /// The index and term of the empty entry that starts every cluster. It is never replicated, so a member that joins
 /// always gets the membership from a snapshot.
@@ -85,6 +85,8 @@ enum ReplayError {
     TermDecreases { previous: u64, term: u64 },
     #[error(transparent)]
     Entry(#[from] EntryError),
+    #[error(transparent)]
+    Unreadable(#[from] isopod_kv::Error),
 }
 
 impl Member {
@@ -100,7 +102,7 @@ impl Member {
         seed: u64,
         now: Duration,
     ) -> Result<Member, OpenError> {
-        let loaded = checkpoint::load(&storage)?;
+        let loaded = checkpoint::load(&storage, config.inline_value_bytes)?;
         let mut replay = Replay::new(loaded, config.clone());
         let scan = read_all(&storage, &mut |item| replay.take(item))?;
         let path = storage.path("");
@@ -136,7 +138,7 @@ impl Member {
 /// # Errors
 /// The storage is unreadable or corrupt.
 pub(crate) fn read_whole(storage: &Arc<dyn Storage>, config: &Config) -> Result<State, OpenError> {
-    let mut replay = Replay::new(checkpoint::load(storage)?, config.clone());
+    let mut replay = Replay::new(checkpoint::load(storage, config.inline_value_bytes)?, config.clone());
     if let Some(scan) = read_all(storage, &mut |item| replay.take(item))? {
         let corrupt = |reason| OpenError::corrupt(storage.path(""), 0, reason);
         check(&scan, &replay).map_err(corrupt)?;
@@ -223,6 +225,11 @@ struct Replay {
     state: State,
     membership: Option<Membership>,
     log: Log,
+    /// By index, the data of entries that are in `log` without it. The WAL can be half as large as the store, so it is
+    /// read again one entry at a time.
+    unread: BTreeMap<u64, Location>,
+    /// The entries that are left for the member to apply.
+    positions: Positions,
     checkpoint: CheckpointInfo,
     cluster_id: Option<u64>,
     began: bool,
@@ -241,7 +248,19 @@ impl Replay {
         let checkpoint = CheckpointInfo { index: base.0, bytes };
         let began = base.0 > 0;
         let log = Log::new(base, Default::default());
-        Replay { config, state, membership, log, checkpoint, cluster_id, began, replaced: None }
+        let (unread, positions) = Default::default();
+        Replay {
+            config,
+            state,
+            membership,
+            log,
+            unread,
+            positions,
+            checkpoint,
+            cluster_id,
+            began,
+            replaced: None,
+        }
     }
 
     /// Initializes the state from the cluster's origin if there is no checkpoint.
@@ -264,17 +283,17 @@ impl Replay {
             Item::Install(index) if index == self.checkpoint.index => self.reset(),
             Item::Install(_) => {}
             // It overwrote all later entries.
-            Item::Entry(entry) if entry.index < self.log.first() => self.reset(),
+            Item::Entry(entry, _) if entry.index < self.log.first() => self.reset(),
             // Part of the stale tail that `replaced` marks.
-            Item::Entry(entry) if entry.index > self.log.last() + 1 && self.replaced.is_some() => {}
-            Item::Entry(entry) if entry.index > self.log.last() + 1 => {
+            Item::Entry(entry, _) if entry.index > self.log.last() + 1 && self.replaced.is_some() => {}
+            Item::Entry(entry, _) if entry.index > self.log.last() + 1 => {
                 return Err(ReplayError::Gap { index: entry.index });
             }
-            Item::Entry(entry) => {
+            Item::Entry(entry, position) => {
                 let before = self.log.term_of(entry.index - 1).unwrap_or(0);
                 if entry.term >= before {
                     self.replaced = None;
-                    self.log.append([entry]);
+                    self.append(entry, position);
                     return Ok(());
                 }
                 let reason = ReplayError::TermDecreases { previous: before, term: entry.term };
@@ -287,6 +306,15 @@ impl Replay {
             }
         }
         Ok(())
+    }
+
+    fn append(&mut self, mut entry: Entry, position: Option<Position>) {
+        self.unread.remove(&entry.index);
+        if let Some(position) = position.filter(|_| entry.data.len() > self.config.inline_value_bytes) {
+            let data = std::mem::take(&mut entry.data);
+            self.unread.insert(entry.index, position.file.locate(position.offset, &data));
+        }
+        self.log.append([entry]);
     }
 
     fn reset(&mut self) {
@@ -307,23 +335,32 @@ impl Replay {
         }
         loop {
             let index = self.state.applied_index() + 1;
-            let Some(entry) = self.log.get(index) else { break };
             // What the only voter has on disk is committed.
             let decisive =
                 membership.voters().all(|voter| voter.id == id) && membership.voters().count() == 1;
-            if index > hard.commit && !decisive {
+            if index > self.log.last() || (index > hard.commit && !decisive) {
                 break;
             }
-            apply(&mut self.state, membership, entry)?;
+            let position = read_data(&mut self.log, &mut self.unread, index)?;
+            let entry = self.log.get(index).expect("within the log");
+            let changed = apply(&mut self.state, membership, entry)?;
+            if let Some(position) = position.filter(|_| changed) {
+                values::locate(&mut self.state, entry, &position, config);
+            }
             // Otherwise a restart would need more memory than the running store did.
             if self.state.needs_scrub() {
                 self.state.scrub(usize::MAX);
             }
-            if membership.is_alone(id) {
-                // No follower will need the entry, so free it.
-                let (index, term) = (entry.index, entry.term);
-                self.log.set_applied(index, term);
-                self.log.trim(0, 0, u64::MAX);
+            // Free the entry unless a follower may need it.
+            self.log.set_applied(index, self.state.applied_term());
+            match membership.is_alone(id) {
+                true => self.log.trim(0, 0, u64::MAX),
+                false => self.log.trim(config.catch_up_entries, ready::CATCH_UP_BYTES, u64::MAX),
+            }
+        }
+        for index in self.state.applied_index() + 1..=self.log.last() {
+            if let Some(position) = read_data(&mut self.log, &mut self.unread, index)? {
+                self.positions.insert(index, self.log.term_of(index).expect("within the log"), position);
             }
         }
         while self.state.scrub(usize::MAX) {}
@@ -341,8 +378,19 @@ impl Replay {
     }
 }
 
-/// Applies an entry during replay, when there are no watchers or clients.
-fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Result<(), ReplayError> {
+/// Completes an entry that is in the log without its data, and returns where that is.
+fn read_data(
+    log: &mut Log,
+    unread: &mut BTreeMap<u64, Location>,
+    index: u64,
+) -> Result<Option<Position>, ReplayError> {
+    let Some(data) = unread.remove(&index) else { return Ok(None) };
+    log.fill(index, data.read()?);
+    Ok(Some(Position { file: data.file().clone(), offset: data.offset() }))
+}
+
+/// Applies an entry during replay, when there are no watchers or clients. Returns whether it made a revision.
+fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Result<bool, ReplayError> {
     let command = match content(entry)? {
         None => Command::default(),
         Some(Proposal { payload: Payload::Command(command), .. }) => command,
@@ -354,9 +402,9 @@ fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Resul
             Command::default()
         }
     };
-    state.apply(entry.index, entry.term, command);
+    let applied = state.try_apply(entry.index, entry.term, command)?;
     state.scrub(usize::MAX);
-    Ok(())
+    Ok(applied.changed.is_some())
 }
 
 /// The initial corruption check, if it is enabled and there are both data and other members.
@@ -393,13 +441,14 @@ fn raft_node(config: &Config, id: u64, replay: &mut Replay) -> Result<RawNode<Lo
 fn assemble(
     storage: Arc<dyn Storage>,
     config: Config,
-    wal: Wal,
+    mut wal: Wal,
     raft: RawNode<Log>,
     replay: Replay,
     seed: u64,
     now: Duration,
 ) -> Member {
-    let Replay { state, membership, checkpoint, .. } = replay;
+    let Replay { state, membership, checkpoint, positions, .. } = replay;
+    wal.positions = positions;
     let membership = membership.expect("set when the replay was finished");
     let identity = wal.identity();
     let id = identity.1;

@@ -85,6 +85,12 @@ impl Proposal {
         Ok(Proposal { origin, sequence, payload })
     }
 
+    /// Decodes a command whose keys and values are slices of `data`.
+    pub(super) fn borrowed_command(data: &Bytes) -> Option<Command> {
+        let is_command = data.len() >= HEAD_BYTES && data[0] == COMMAND;
+        is_command.then(|| Command::decode(data.slice(HEAD_BYTES..)).ok()).flatten()
+    }
+
     /// Converts an entry of a version 1 WAL, which was a bare command.
     pub(crate) fn of_version_1(command: &[u8]) -> Vec<u8> {
         let mut data = vec![0; HEAD_BYTES];

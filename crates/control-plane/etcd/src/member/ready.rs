@@ -9,7 +9,7 @@ use super::{Member, OutgoingSnapshot, Output, unavailable_error};
 use crate::wal::{AppendError, HardState};
 
 /// Bytes of entries kept for followers. Beyond this, a snapshot is not much more expensive.
-const CATCH_UP_BYTES: usize = 64 << 20;
+pub(super) const CATCH_UP_BYTES: usize = 64 << 20;
 
 /// A `Ready` that must be persisted before the member can continue.
 pub(super) struct UnpersistedReady {

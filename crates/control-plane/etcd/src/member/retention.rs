@@ -1,6 +1,6 @@
 //! Compaction by size ([`AutoCompaction::Size`]): keeps history within a byte budget, however fast clients write.
 //!
-//! Every member watches its own memory and disk, and proposes an ordinary compaction, which members of every version
+//! Every member watches its own quota and disk, and proposes an ordinary compaction, which members of every version
 //! apply. The target is chosen [`GRACE`] before it is proposed, so that watchers that keep up are not cancelled by a
 //! burst of large writes. Writers that outrun compaction wait for it ([`is_overrun`]) instead of failing.
 
@@ -33,8 +33,8 @@ pub(super) enum Retention {
     },
 }
 
-/// History allowed in memory: what the live data leave of the quota, between a sixteenth and a quarter of it.
-fn memory_budget(state: &State, quota: u64) -> u64 {
+/// History allowed: what the live data leave of the quota, between a sixteenth and a quarter of it.
+fn quota_budget(state: &State, quota: u64) -> u64 {
     quota.saturating_sub(state.live_bytes() as u64).clamp(quota / 16, quota / 4)
 }
 
@@ -43,7 +43,7 @@ fn memory_budget(state: &State, quota: u64) -> u64 {
 pub(crate) fn is_overrun(state: &State, quota: u64, slack: u64) -> bool {
     let limit = quota.max(state.live_bytes() as u64).saturating_add(slack);
     state.size_bytes() as u64 > limit
-        && (state.holds_compacted() || state.history_bytes() > memory_budget(state, quota))
+        && (state.holds_compacted() || state.history_bytes() > quota_budget(state, quota))
 }
 
 impl Member {
@@ -67,7 +67,7 @@ impl Member {
         let state = self.shared.state.read();
         // History is on the disk three times: in the log, in the checkpoint, and in the one that replaces it.
         let disk_budget = (self.space.usable_bytes() / 8).max(DISK_BUDGET_BYTES_MIN);
-        let budget = memory_budget(&state, self.shared.quota()).min(disk_budget);
+        let budget = quota_budget(&state, self.shared.quota()).min(disk_budget);
         let due = state.history_bytes() > budget && !state.has_alarm(AlarmType::Corrupt);
         self.retention = match due.then(|| state.revision_keeping(budget / 2)).flatten() {
             Some(revision) => Retention::Planned { at: self.now + GRACE, revision },
@@ -97,7 +97,7 @@ impl Member {
         }
     }
 
-    /// Whether a checkpoint should wait: it would write history that is about to go, and pin it in memory meanwhile.
+    /// Whether a checkpoint should wait: it would write history that is about to go, and pin it meanwhile.
     pub(super) fn defers_checkpoint(&self) -> bool {
         let quota = self.shared.quota();
         self.compacts_by_size()

@@ -51,13 +51,17 @@ impl OutgoingSnapshot {
         match producer.next(&mut buffer) {
             Ok(true) => return Some(buffer.into()),
             Ok(false) => {}
-            Err(_) => self.failed = true,
+            Err(error) => {
+                tracing::warn!(%error, "failed to produce a snapshot");
+                self.failed = true;
+            }
         }
         self.producer = None;
         None
     }
 
-    /// Whether all chunks were produced. A snapshot is aborted if the sender itself installs one meanwhile.
+    /// Whether all chunks were produced. A snapshot is aborted if the sender itself installs one meanwhile,
+    /// or cannot read a value.
     pub fn is_whole(&self) -> bool {
         self.producer.is_none() && !self.failed
     }
@@ -131,7 +135,8 @@ impl SnapshotReceiver {
         let path = self.storage.path(&temporary.name);
         file.sync().map_err(OpenError::io("sync", &path))?;
         drop(file);
-        let loaded = checkpoint::load_file(&self.storage, &temporary.name)?;
+        let loaded =
+            checkpoint::load_file(&self.storage, &temporary.name, self.shared.config.inline_value_bytes)?;
         let position = (loaded.state.applied_index(), loaded.state.applied_term());
         let told = message.snapshot().map(|snapshot| (snapshot.index, snapshot.term));
         let group = loaded.membership.as_ref().zip(message.snapshot());

@@ -62,7 +62,7 @@ impl Space {
 impl Member {
     /// The free space needed for the next checkpoint and the WAL until it is written.
     fn needed_bytes(&self) -> u64 {
-        // The in-memory size is an upper bound on the size of a checkpoint.
+        // The state's size is an upper bound on the size of a checkpoint.
         let own = self.shared.state.read().size_bytes() as u64;
         // A member that is far behind needs room for the leader's snapshot instead.
         let checkpoint = own.max(self.shared.unplaced_snapshot_bytes());

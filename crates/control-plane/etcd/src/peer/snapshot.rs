@@ -63,8 +63,7 @@ pub(super) async fn send(
             next = snapshot.next_chunk();
         }
         if !snapshot.is_whole() {
-            let _ =
-                body.blocking_send(Err(std::io::Error::other("the state was replaced during the transfer")));
+            let _ = body.blocking_send(Err(std::io::Error::other("the snapshot was aborted")));
         }
     });
     let request = client::request(SNAPSHOT_PATH, shared.cluster_id, shared.member_id, to, request_body);

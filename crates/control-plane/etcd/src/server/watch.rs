@@ -275,6 +275,10 @@ impl Watch {
                     let _ = self.common.report_progress().await;
                     return;
                 }
+                Step::Failed(error) => {
+                    let _ = self.common.responses.send(Err(error.into())).await;
+                    return;
+                }
                 Step::Idle { revision } => {
                     let going = self.common.report_progress().await;
                     if self.wait(interval.map(|interval| quiet_since + interval)).await {

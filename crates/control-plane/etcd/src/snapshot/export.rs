@@ -3,10 +3,11 @@
 //! `cluster`, `members` and `members_removed` stay empty, since a restore starts a new cluster. No storage version is
 //! recorded, so that etcd 3.4 and later accept the file. Auth tokens are omitted: clients authenticate again.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use isopod_etcd_core::{Header, Record, StoredAuth};
-use isopod_kv::KeyValue;
+use isopod_kv::{Error, KeyValue};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -14,34 +15,45 @@ use super::buckets::{self, Lease, REVISION_BYTES};
 use crate::bbolt::{Entries, Layout};
 
 /// What a bucket holds.
-enum Content {
-    /// Versions of keys, by revision.
-    Records(Vec<Arc<Record>>),
+enum Content<'a> {
+    /// Versions of keys, by revision, and where to report the first value that cannot be read.
+    Records(Vec<Arc<Record>>, &'a OnceCell<Error>),
     /// Keys and values, in order.
     List(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
-/// The stored value of a version. A tombstone has only the key.
-fn stored(record: &Record) -> std::borrow::Cow<'_, KeyValue> {
-    match record.tombstone {
-        true => std::borrow::Cow::Owned(KeyValue { key: record.kv.key.clone(), ..KeyValue::default() }),
-        false => std::borrow::Cow::Borrowed(&record.kv),
+/// The stored form of a version. A tombstone has only the key.
+fn stored(record: &Record) -> Result<KeyValue, Error> {
+    if record.is_tombstone() { Ok(tombstone(record)) } else { record.key_value() }
+}
+
+fn tombstone(record: &Record) -> KeyValue {
+    KeyValue { key: record.key.clone(), ..KeyValue::default() }
+}
+
+/// The encoded length of [`stored`], without reading the value.
+fn stored_len(record: &Record) -> usize {
+    match record.value_len() {
+        _ if record.is_tombstone() => tombstone(record).encoded_len(),
+        0 => record.without_value().encoded_len(),
+        // The field's tag takes one byte.
+        length => record.without_value().encoded_len() + 1 + prost::length_delimiter_len(length) + length,
     }
 }
 
-impl Entries for Content {
+impl Entries for Content<'_> {
     fn len(&self) -> usize {
         match self {
-            Content::Records(records) => records.len(),
+            Content::Records(records, _) => records.len(),
             Content::List(list) => list.len(),
         }
     }
 
     fn sizes(&self, index: usize) -> (usize, usize) {
         match self {
-            Content::Records(records) => {
+            Content::Records(records, _) => {
                 let record = &records[index];
-                (REVISION_BYTES + usize::from(record.tombstone), stored(record).encoded_len())
+                (REVISION_BYTES + usize::from(record.is_tombstone()), stored_len(record))
             }
             Content::List(list) => (list[index].0.len(), list[index].1.len()),
         }
@@ -49,9 +61,9 @@ impl Entries for Content {
 
     fn key(&self, index: usize, out: &mut Vec<u8>) {
         match self {
-            Content::Records(records) => {
+            Content::Records(records, _) => {
                 let record = &records[index];
-                buckets::revision_key(record.kv.mod_revision, record.sub, record.tombstone, out);
+                buckets::revision_key(record.mod_revision, record.sub, record.is_tombstone(), out);
             }
             Content::List(list) => out.extend_from_slice(&list[index].0),
         }
@@ -59,7 +71,14 @@ impl Entries for Content {
 
     fn value(&self, index: usize, out: &mut Vec<u8>) {
         match self {
-            Content::Records(records) => stored(&records[index]).encode(out).expect("a vector grows"),
+            Content::Records(records, failure) => match stored(&records[index]) {
+                Ok(kv) => kv.encode(out).expect("a vector grows"),
+                Err(error) => {
+                    // The page is completed, but never passed on.
+                    out.resize(out.len() + stored_len(&records[index]), 0);
+                    failure.get_or_init(|| error);
+                }
+            },
             Content::List(list) => out.extend_from_slice(&list[index].1),
         }
     }
@@ -67,13 +86,17 @@ impl Entries for Content {
 
 /// Passes a state's snapshot file, with its checksum, to `take` in chunks, until that returns false. `records` are all
 /// versions of all keys, in any order. `notes`, if any, go into their own bucket.
+///
+/// # Errors
+/// A value cannot be read. The file then ends before it, without a checksum.
 pub(crate) fn write(
     header: &Header,
     mut records: Vec<Arc<Record>>,
     notes: Vec<super::Note>,
     take: &mut dyn FnMut(Vec<u8>) -> bool,
-) {
-    records.sort_unstable_by_key(|record| (record.kv.mod_revision, record.sub));
+) -> Result<(), Error> {
+    let failure = OnceCell::new();
+    records.sort_unstable_by_key(|record| (record.mod_revision, record.sub));
     let auth = header.auth.clone().unwrap_or_default();
     let list = |mut list: Vec<(Vec<u8>, Vec<u8>)>| {
         list.sort_unstable();
@@ -86,7 +109,7 @@ pub(crate) fn write(
         (buckets::AUTH_ROLES, list(roles(&auth))),
         (buckets::AUTH_USERS, list(users(&auth))),
         (buckets::CLUSTER, list(Vec::new())),
-        (buckets::KEY, Content::Records(records)),
+        (buckets::KEY, Content::Records(records, &failure)),
         (buckets::LEASE, list(leases(header))),
         (buckets::MEMBERS, list(Vec::new())),
         (buckets::MEMBERS_REMOVED, list(Vec::new())),
@@ -101,12 +124,13 @@ pub(crate) fn write(
     let mut going = true;
     layout.write(&mut |piece| {
         hash.update(&piece);
-        going = take(piece);
+        going = failure.get().is_none() && take(piece);
         going
     });
     if going {
         take(hash.finalize().to_vec());
     }
+    failure.get().cloned().map_or(Ok(()), Err)
 }
 
 fn meta(header: &Header) -> Vec<(Vec<u8>, Vec<u8>)> {

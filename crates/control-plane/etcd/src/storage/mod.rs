@@ -7,11 +7,13 @@
 mod direct;
 mod disk;
 mod sim;
+mod values;
 
 use std::io;
 
 pub use disk::DiskStorage;
 pub use sim::{Fault, SimStorage};
+pub(crate) use values::{offset_in, open_values};
 
 /// A directory of files.
 pub trait Storage: Send + Sync + 'static {
@@ -40,8 +42,8 @@ pub trait Storage: Send + Sync + 'static {
     fn path(&self, name: &str) -> String;
 }
 
-/// An open file.
-pub trait File: Send {
+/// An open file. It stays readable when it is renamed or removed.
+pub trait File: Send + Sync {
     /// Size in bytes.
     fn size(&self) -> io::Result<u64>;
 

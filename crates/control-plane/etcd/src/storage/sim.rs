@@ -73,6 +73,8 @@ struct Content {
     unsynced: BTreeMap<usize, Vec<Vec<u8>>>,
     /// Lengths since the last sync.
     lengths: Vec<usize>,
+    /// Each open file has a clone.
+    handles: Arc<()>,
 }
 
 /// A small generator (splitmix64): the sequence of a seed never changes.
@@ -110,6 +112,13 @@ impl SimStorage {
     /// Bytes that all files take.
     pub fn used(&self) -> usize {
         self.disk.lock().used()
+    }
+
+    /// The number of removed files that are still open, whose space a real disk would not have freed.
+    pub fn removed_but_open(&self) -> usize {
+        let disk = self.disk.lock();
+        let removed = (0..disk.files.len()).filter(|file| !disk.names.values().any(|named| named == file));
+        removed.filter(|file| Arc::strong_count(&disk.files[*file].handles) > 1).count()
     }
 
     /// Simulates a power failure: unsynced data survives only in part, and open files become invalid.
@@ -156,6 +165,11 @@ impl SimStorage {
     /// A number below `below` from the storage's own sequence.
     pub fn random(&self, below: usize) -> usize {
         self.disk.lock().random.next(below)
+    }
+
+    fn handle(&self, disk: &Disk, file: usize) -> Box<dyn File> {
+        let _open = disk.files[file].handles.clone();
+        Box::new(SimFile { disk: self.disk.clone(), file, epoch: disk.epoch, _open })
     }
 }
 
@@ -283,12 +297,12 @@ impl Storage for SimStorage {
         disk.files.push(Content::default());
         let file = disk.files.len() - 1;
         disk.change(NameChange::Create(name.to_owned(), file));
-        Ok(Box::new(SimFile { disk: self.disk.clone(), file, epoch: disk.epoch }))
+        Ok(self.handle(&disk, file))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
         let disk = self.disk.lock();
-        Ok(Box::new(SimFile { disk: self.disk.clone(), file: disk.find(name)?, epoch: disk.epoch }))
+        Ok(self.handle(&disk, disk.find(name)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -329,6 +343,7 @@ struct SimFile {
     disk: Arc<Mutex<Disk>>,
     file: usize,
     epoch: u64,
+    _open: Arc<()>,
 }
 
 impl SimFile {

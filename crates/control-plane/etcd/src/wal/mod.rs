@@ -12,13 +12,15 @@
 //!
 //! The last valid record is followed by nothing, by a torn batch, which is truncated, or by corruption, which prevents
 //! the member from starting; `record.rs` distinguishes them. Segments are never recycled, because a stale record would
-//! be mistaken for proof of a sync.
+//! be mistaken for proof of a sync, and because the state reads values from them.
 
 mod blocks;
+mod positions;
 mod read;
 mod record;
 mod write;
 
+pub(crate) use positions::{Position, Positions};
 pub(crate) use read::{Item, Scan, read_all};
 pub(crate) use record::{PRELUDE_BYTES, RECORD_OVERHEAD_BYTES};
 pub(crate) use record::{append_prelude, append_record, check_prelude, kind, parse_record};

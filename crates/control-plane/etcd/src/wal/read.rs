@@ -6,22 +6,23 @@ use std::sync::Arc;
 use prost::Message;
 use raft::eraftpb;
 
-use super::record::{RecordError, Tail, judge_tail};
+use super::record::{ENTRY_DATA_OFFSET, RecordError, Tail, judge_tail};
 use super::{
-    HardState, Meta, PRELUDE_BYTES, WAL_MAGIC, WAL_VERSION, check_prelude, kind, parse_record,
+    HardState, Meta, PRELUDE_BYTES, Position, WAL_MAGIC, WAL_VERSION, check_prelude, kind, parse_record,
     parse_segment_name,
 };
 use crate::config::POSITION_MAX;
 use crate::error::OpenError;
-use crate::storage::Storage;
+use crate::storage::{Storage, open_values};
 
 /// A WAL record, as passed to the replay.
 #[derive(Debug)]
 pub(crate) enum Item {
     /// The header of the oldest segment; always first.
     Begin(Meta),
-    /// The next entry, or one that overwrites the log from its index on.
-    Entry(eraftpb::Entry),
+    /// The next entry, or one that overwrites the log from its index on, with the position of its data if the
+    /// segment has that verbatim.
+    Entry(eraftpb::Entry, Option<Position>),
     /// A checkpoint of this index was about to replace the log up to here.
     Install(u64),
 }
@@ -130,6 +131,7 @@ fn read_segment<E: Display>(
     if position > 0 && scan.segments[position - 1].1 + 1 != sequence {
         return Err(OpenError::corrupt(path, 0, "the previous WAL segment is missing"));
     }
+    let values = open_values(&**storage, &name, &name).map_err(OpenError::io("open", &path))?;
     let bytes = read_file(storage, &name, buffer)?;
     let version = check_prelude(bytes, WAL_MAGIC).map_err(|reason| OpenError::corrupt(&path, 0, reason))?;
     if version > WAL_VERSION {
@@ -153,8 +155,9 @@ fn read_segment<E: Display>(
                 break;
             }
         };
-        let item =
-            read_record(&record, scan).map_err(|error| OpenError::corrupt(&path, offset as u64, error))?;
+        let data = Position { file: values.clone(), offset: (offset + ENTRY_DATA_OFFSET) as u64 };
+        let item = read_record(&record, data, scan)
+            .map_err(|error| OpenError::corrupt(&path, offset as u64, error))?;
         if let Some(item) = item {
             visit(item).map_err(|error| OpenError::corrupt(&path, offset as u64, error))?;
         }
@@ -201,7 +204,11 @@ fn read_meta(
     Ok(record.end)
 }
 
-fn read_record(record: &super::record::Record<'_>, scan: &mut Scan) -> Result<Option<Item>, SegmentError> {
+fn read_record(
+    record: &super::record::Record<'_>,
+    position: Position,
+    scan: &mut Scan,
+) -> Result<Option<Item>, SegmentError> {
     let number = |at: usize| {
         let bytes = record.payload.get(at..at + 8).ok_or(SegmentError::ShortRecord)?;
         Ok::<_, SegmentError>(u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
@@ -239,7 +246,10 @@ fn read_record(record: &super::record::Record<'_>, scan: &mut Scan) -> Result<Op
                 // was not persisted.
                 scan.hard = HardState { term, vote: 0, ..scan.hard };
             }
-            Ok(Some(Item::Entry(entry(record.kind, index, term, data))))
+            Ok(Some(Item::Entry(
+                entry(record.kind, index, term, data),
+                (record.kind == kind::PROPOSAL).then_some(position),
+            )))
         }
         kind => Err(SegmentError::UnexpectedKind(kind)),
     }

@@ -13,6 +13,11 @@ pub(crate) const PRELUDE_BYTES: usize = 16;
 /// Length of a record beyond its payload.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = HEADER_BYTES + 1;
 
+/// Length of the index and the term, with which an entry's payload begins.
+pub(super) const ENTRY_NUMBERS_BYTES: usize = 16;
+/// Where an entry's data begins in its record.
+pub(super) const ENTRY_DATA_OFFSET: usize = HEADER_BYTES + ENTRY_NUMBERS_BYTES;
+
 const HEADER_BYTES: usize = 16;
 const END: u8 = 0xe7;
 /// The unit that a disk writes whole or not at all.

@@ -4,15 +4,17 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use isopod_etcd_core::ValueFile;
 use prost::Message;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::blocks::Blocks;
+use super::record::{ENTRY_DATA_OFFSET, ENTRY_NUMBERS_BYTES};
 use super::{
-    HardState, Meta, Scan, WAL_MAGIC, WAL_VERSION, append_prelude, append_record, kind, parse_segment_name,
-    segment_name,
+    HardState, Meta, Position, Positions, RECORD_OVERHEAD_BYTES, Scan, WAL_MAGIC, WAL_VERSION,
+    append_prelude, append_record, kind, parse_segment_name, segment_name,
 };
-use crate::storage::{File, Storage, is_full};
+use crate::storage::{File, Storage, is_full, open_values};
 
 /// The name of a segment while it is being created.
 const TEMPORARY: &str = "wal.tmp";
@@ -49,6 +51,10 @@ pub(crate) struct Wal {
     /// Files, oldest first: name, sequence, first index. The last one is written.
     segments: VecDeque<(String, u64, u64)>,
     file: Box<dyn File>,
+    /// The same file, for the values in it.
+    values: ValueFile,
+    /// The entries that are not applied yet.
+    pub(crate) positions: Positions,
     /// Where the next record goes, and how far space is reserved.
     offset: u64,
     allocated: u64,
@@ -69,7 +75,7 @@ pub(crate) struct Wal {
 impl Wal {
     /// Begins a log whose first entry will have the index `meta.first_index`.
     pub(crate) fn create(storage: Arc<dyn Storage>, options: WalOptions, meta: Meta) -> io::Result<Wal> {
-        let (name, file, content) = new_segment(&storage, 1, &meta)?;
+        let NewSegment { name, file, values, content } = new_segment(&storage, 1, &meta)?;
         let offset = content.len() as u64;
         let last_index = meta.first_index - 1;
         Ok(Wal {
@@ -80,6 +86,8 @@ impl Wal {
             outdated: false,
             meta,
             file,
+            values,
+            positions: Positions::default(),
             offset,
             allocated: offset,
             allocations: 0,
@@ -94,6 +102,7 @@ impl Wal {
     pub(crate) fn resume(storage: Arc<dyn Storage>, options: WalOptions, scan: Scan) -> io::Result<Wal> {
         let (name, _, _) = scan.segments.last().expect("a log has a file");
         let mut file = storage.open(name)?;
+        let values = open_values(&*storage, name, name)?;
         let mut allocated = scan.length;
         if scan.torn {
             file.truncate(scan.end)?;
@@ -116,6 +125,8 @@ impl Wal {
             meta: scan.meta,
             segments: scan.segments.into(),
             file,
+            values,
+            positions: Positions::default(),
             offset: scan.end,
             allocated,
             allocations: 0,
@@ -134,7 +145,7 @@ impl Wal {
     /// # Errors
     /// Nothing of it is in the log then, or (after [`AppendError::Failed`]) it is unknown what is.
     pub(crate) fn append(&mut self, entries: &[Entry], hard: Option<HardState>) -> Result<(), AppendError> {
-        self.write(|buffer, batch| {
+        let mut record = self.write(|buffer, batch| {
             for entry in entries {
                 append_entry(buffer, batch, entry);
             }
@@ -142,6 +153,11 @@ impl Wal {
                 append_numbers(buffer, kind::HARD_STATE, batch, &[term, vote, commit]);
             }
         })?;
+        for entry in entries {
+            let position = Position { file: self.values.clone(), offset: record + ENTRY_DATA_OFFSET as u64 };
+            self.positions.insert(entry.index, entry.term, position);
+            record += (RECORD_OVERHEAD_BYTES + ENTRY_NUMBERS_BYTES + entry.data.len()) as u64;
+        }
         if let Some(last) = entries.last() {
             self.last_index = last.index;
         }
@@ -154,7 +170,7 @@ impl Wal {
     /// # Errors
     /// As [`Wal::append`].
     pub(crate) fn announce_install(&mut self, index: u64, term: u64) -> Result<(), AppendError> {
-        self.write(|buffer, batch| append_numbers(buffer, kind::INSTALL, batch, &[index, term]))
+        self.write(|buffer, batch| append_numbers(buffer, kind::INSTALL, batch, &[index, term])).map(drop)
     }
 
     /// Starts a new log after a received checkpoint, which covers the entries before `first_index`.
@@ -164,6 +180,7 @@ impl Wal {
     pub(crate) fn begin_at(&mut self, first_index: u64) -> Result<(), AppendError> {
         self.last_index = first_index - 1;
         self.meta.origin = None;
+        self.positions = Positions::default();
         let old: Vec<_> = self.segments.iter().map(|(name, ..)| name.clone()).collect();
         self.begin_segment()?;
         self.segments.drain(..old.len());
@@ -176,7 +193,8 @@ impl Wal {
         Ok(())
     }
 
-    fn write(&mut self, encode: impl Fn(&mut Vec<u8>, u32)) -> Result<(), AppendError> {
+    /// Returns the offset of the batch in the active segment.
+    fn write(&mut self, encode: impl Fn(&mut Vec<u8>, u32)) -> Result<u64, AppendError> {
         if let Some(error) = &self.failed {
             return Err(AppendError::Failed(error.clone()));
         }
@@ -206,7 +224,7 @@ impl Wal {
             crate::metrics::WAL_FSYNC.observe(started.elapsed().as_secs_f64());
         }
         self.offset += length;
-        Ok(())
+        Ok(self.offset - length)
     }
 
     fn encode(&mut self, encode: impl Fn(&mut Vec<u8>, u32)) {
@@ -219,7 +237,7 @@ impl Wal {
         let (_, sequence, _) = self.segments.back().expect("a log has a file");
         let sequence = sequence + 1;
         let meta = Meta { first_index: self.last_index + 1, ..self.meta.clone() }.with_hard_state(self.hard);
-        let (name, file, content) = match new_segment(&self.storage, sequence, &meta) {
+        let NewSegment { name, file, values, content } = match new_segment(&self.storage, sequence, &meta) {
             Ok(segment) => segment,
             // The old segment is untouched, and the new one is ignored until it is renamed.
             Err(error) if is_full(&error) => return Err(AppendError::Full),
@@ -233,7 +251,7 @@ impl Wal {
         self.segments.push_back((name, sequence, meta.first_index));
         self.blocks = Blocks::behind(&content, self.options.fsync);
         (self.offset, self.allocated) = (content.len() as u64, content.len() as u64);
-        (self.meta, self.file) = (meta, file);
+        (self.meta, self.file, self.values) = (meta, file, values);
         self.outdated = false;
         Ok(())
     }
@@ -362,13 +380,16 @@ fn append_numbers(buffer: &mut Vec<u8>, kind: u8, batch: u32, numbers: &[u64]) {
     });
 }
 
-/// Creates a segment with its header, and also returns the header. It is renamed only once it is durable, so that every
-/// segment has a header.
-fn new_segment(
-    storage: &Arc<dyn Storage>,
-    sequence: u64,
-    meta: &Meta,
-) -> io::Result<(String, Box<dyn File>, Vec<u8>)> {
+/// A segment that has only its header, which is `content`.
+struct NewSegment {
+    name: String,
+    file: Box<dyn File>,
+    values: ValueFile,
+    content: Vec<u8>,
+}
+
+/// Creates a segment. It is renamed only once it is durable, so that every segment has a header.
+fn new_segment(storage: &Arc<dyn Storage>, sequence: u64, meta: &Meta) -> io::Result<NewSegment> {
     let mut bytes = Vec::new();
     append_prelude(&mut bytes, WAL_MAGIC, WAL_VERSION);
     let batch = bytes.len() as u32;
@@ -379,7 +400,8 @@ fn new_segment(
     let mut file = storage.create(TEMPORARY)?;
     file.write_at(0, &bytes)?;
     file.sync()?;
+    let values = open_values(&**storage, TEMPORARY, &name)?;
     storage.rename(TEMPORARY, &name)?;
     storage.sync_dir()?;
-    Ok((name, file, bytes))
+    Ok(NewSegment { name, file, values, content: bytes })
 }

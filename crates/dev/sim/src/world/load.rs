@@ -293,6 +293,9 @@ impl World {
 fn answered(result: Result<CallResponse, Error>) -> Outcome {
     match result {
         Ok(answer) => Outcome::Answered(answer),
+        Err(Error::Other { code: isopod_kv::Code::DataLoss, message }) => {
+            panic!("on an intact disk: {message}")
+        }
         Err(error) if happened_not(&error) => Outcome::Refused(error.to_string()),
         Err(_) => Outcome::Unknown,
     }

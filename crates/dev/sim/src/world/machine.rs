@@ -25,6 +25,9 @@ const CATCH_UP_ENTRIES: usize = 40;
 const CORRUPT_CHECK: Duration = Duration::from_millis(700);
 /// Size of a log file, in bytes; small for the same reason.
 const SEGMENT_BYTES: u64 = 8 << 10;
+/// Bytes of recent values in memory, by member ID: from none to a few values, so that most reads go to the disk and
+/// members differ in which.
+const RECENT_VALUE_BYTES: [usize; 3] = [0, 200, 2000];
 
 /// The origin of a ticketed input.
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +101,8 @@ impl Machine {
         config.fsync = self.fsync;
         config.segment_bytes = SEGMENT_BYTES;
         config.checkpoint_log_bytes = CHECKPOINT_LOG_BYTES;
+        config.inline_value_bytes = 0;
+        config.recent_value_bytes = RECENT_VALUE_BYTES[self.id as usize % RECENT_VALUE_BYTES.len()];
         config.catch_up_entries = CATCH_UP_ENTRIES;
         config.health_interval = HEALTH_INTERVAL;
         config.initial_corrupt_check = true;

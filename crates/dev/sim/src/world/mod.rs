@@ -17,7 +17,7 @@ mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use isopod_etcd_core::{Filters, KeyRange};
+use isopod_etcd_core::KeyRange;
 use isopod_kv::{Event, keys};
 
 use crate::check::Violation;
@@ -306,6 +306,7 @@ impl World {
         let machine = self.machine(id);
         let Some(member) = machine.member.as_ref().filter(|_| !crashed) else { return };
         if let Some(reason) = member.failure() {
+            assert!(!reason.contains("failed to read a value"), "member {id:x} on an intact disk: {reason}");
             // As in the alarm, 0 means that there is no majority.
             let who = if reason.contains("no majority") { 0 } else { id };
             if reason.contains("data differ") {
@@ -435,10 +436,9 @@ impl World {
         }
         // What is older was compacted, and compared in others before.
         let from = (machine.compared + 1).max(state.compacted_revision() + 1);
-        let batch = state.events(&World::everything(), Filters::default(), from, usize::MAX, usize::MAX);
+        let events = watcher::events_from(&state, &World::everything(), from);
         machine.compared = revision;
-        for of_revision in batch.unwrap_or_default().events.chunk_by(|a, b| revision_of(a) == revision_of(b))
-        {
+        for of_revision in events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
             let revision = revision_of(&of_revision[0]);
             let slot = (revision - FIRST_REVISION - 1) as usize;
             match self.events.get(slot) {

@@ -85,6 +85,8 @@ pub struct Stats {
     pub altered: u64,
     /// Members found to be corrupt: by the CORRUPT alarm, or by their initial check.
     pub found_corrupt: u64,
+    /// Bytes of values that members had only on disk at the end.
+    pub evicted_bytes: u64,
 }
 
 impl Stats {
@@ -104,6 +106,7 @@ impl Stats {
         self.revisions += other.revisions;
         self.altered += other.altered;
         self.found_corrupt += other.found_corrupt;
+        self.evicted_bytes += other.evicted_bytes;
     }
 }
 

@@ -1,8 +1,8 @@
 //! The final phase: faults are healed, the cluster must recover, and the run is checked.
 
-use isopod_etcd_core::Filters;
 use isopod_kv::AlarmType;
 
+use super::watcher::events_from;
 use super::{Report, World, revision_of};
 use crate::check::{self, Violation};
 use crate::model::FIRST_REVISION;
@@ -79,7 +79,8 @@ impl World {
             let Some(member) = machine.member.as_ref().filter(|_| !machine.gone) else { continue };
             let state = member.state();
             let (revision, compacted) = (state.revision(), state.compacted_revision());
-            let hash = state.hash(0).unwrap_or_default();
+            let hash = state.hash(0).expect("the disk of a running member is not damaged");
+            self.stats.evicted_bytes += state.evicted_bytes() as u64;
             if let Err(found) = self.agreement.hash(machine.id, revision, compacted, hash) {
                 self.violations.push(found.into());
             }
@@ -91,8 +92,7 @@ impl World {
         let leader = self.leader().and_then(|leader| self.machines.get(&leader)?.member.as_ref());
         let Some(member) = leader else { return };
         let all = World::everything();
-        let batch = member.state().events(&all, Filters::default(), FIRST_REVISION, usize::MAX, usize::MAX);
-        let events = batch.unwrap_or_default().events;
+        let events = events_from(&member.state(), &all, FIRST_REVISION);
         self.events = events.chunk_by(|a, b| revision_of(a) == revision_of(b)).map(<[_]>::to_vec).collect();
     }
 }

@@ -66,7 +66,7 @@ impl Connection {
                 });
             }
             let batch = match state.events(range, filters, self.cursor, EVENTS_PER_STEP, CHANGES_PER_STEP) {
-                Ok(batch) => batch,
+                Ok(unread) => unread.read().expect("the disk of a running member is not damaged"),
                 Err(compacted) => return Some(WatchMessage::Compacted(compacted)),
             };
             self.cursor = batch.next_revision;
@@ -80,6 +80,19 @@ impl Connection {
             }
         }
     }
+}
+
+/// All events from a revision on; none if that is compacted.
+pub(crate) fn events_from(state: &State, range: &KeyRange, from: i64) -> Vec<Event> {
+    let mut events = Vec::new();
+    let mut next = from;
+    while next <= state.revision() {
+        let Ok(unread) = state.events(range, Filters::default(), next, usize::MAX, usize::MAX) else { break };
+        let batch = unread.read().expect("the disk of a running member is not damaged");
+        events.extend(batch.events);
+        next = batch.next_revision;
+    }
+    events
 }
 
 fn last_revision(event: &Event) -> i64 {

@@ -5,9 +5,11 @@
 //! since old revisions are immutable.
 
 use isopod_etcd_core::HashCursor;
+use isopod_kv::Error;
 
 use super::super::wire::{Body, ChecksumRequest, ChecksumResponse, PeerMessage};
 use super::super::{Member, Output};
+use crate::error::Divergence;
 
 /// Bytes of keys and values hashed per acquisition of the state lock.
 const SLICE_BYTES: usize = 2 << 20;
@@ -127,7 +129,15 @@ impl Member {
                 }
             }
             // A compaction intervened. The requester finds out when it retries.
-            Err(_) => self.corruption.job = None,
+            Err(Error::Compacted) => self.corruption.job = None,
+            // This member's data is damaged, whatever the others have.
+            Err(error) => {
+                self.corruption.job = None;
+                if self.is_checking() {
+                    self.shared.set_checked(Err(Divergence::Local(error.to_string())));
+                }
+                self.fail(format!("failed to compute the checksum: {error}"));
+            }
         }
     }
 

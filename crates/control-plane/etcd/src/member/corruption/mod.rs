@@ -111,12 +111,9 @@ impl Corruption {
     /// Starts the initial check of a member that has just been opened.
     pub(super) fn opened(state: &State, id: u64, members: impl Iterator<Item = u64>) -> Corruption {
         let mut round = Round::new(state, members, true, 0);
-        match state.hash(0) {
-            Ok(checksum) => {
-                round.members.insert(id, Progress::Found(Ok(checksum)));
-            }
-            // Unreachable: the current revision always exists.
-            Err(_) => return Corruption::default(),
+        // If a value cannot be read, the member is asked like the others, and fails when it tries again.
+        if let Ok(checksum) = state.hash(0) {
+            round.members.insert(id, Progress::Found(Ok(checksum)));
         }
         Corruption { round: Some(round), ..Corruption::default() }
     }
@@ -153,7 +150,9 @@ impl Member {
             self.corruption.round = Some(round);
         }
         self.ask_checksums(out);
-        self.end_round();
+        if self.failed.is_none() {
+            self.end_round();
+        }
     }
 
     fn is_comparison_due(&self) -> bool {

@@ -47,7 +47,7 @@ impl Group {
         let mut restore = Restore::new(header);
         while let Some(records) = cursor.next(&state, 3, usize::MAX) {
             for record in records {
-                let mut stored = StoredRecord::from(&*record);
+                let mut stored = StoredRecord::try_from(&*record).unwrap();
                 match damage {
                     Damage::Value if stored.mod_revision == last => stored.value = "other".into(),
                     Damage::Lost if stored.mod_revision == last => continue,
