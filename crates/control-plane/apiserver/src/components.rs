@@ -1,6 +1,6 @@
-//! `componentstatuses`: checks the health of the scheduler, the controller manager and the store on each request.
+//! `componentstatuses`: checks the health of the scheduler, the controller manager and the stores on each request.
 //!
-//! Matches upstream's pkg/registry/core/componentstatus, but the store is one component however many members it has.
+//! Matches upstream's pkg/registry/core/componentstatus, but a store is one component however many overrides name it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,8 +25,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a reported response body.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// In the order of upstream's tables.
-const NAMES: [&str; 3] = ["scheduler", "controller-manager", "etcd-0"];
+/// In the order of upstream's tables, where the stores follow.
+const CONTROLLERS: [&str; 2] = ["scheduler", "controller-manager"];
 
 /// A failed request to the health endpoint of a component.
 #[derive(Debug, thiserror::Error)]
@@ -41,19 +41,21 @@ enum ProbeError {
 
 /// Serves a get or list.
 pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> HandlerResult {
+    let stores = server.registry().stores.all().iter().map(|feed| feed.name());
+    let names: Vec<&str> = CONTROLLERS.into_iter().chain(stores).collect();
     if ctx.info.verb == Verb::Get {
-        let Some(name) = NAMES.iter().find(|name| **name == ctx.info.name) else {
+        let Some(name) = names.iter().find(|name| **name == ctx.info.name) else {
             return Err(resource.not_found(&ctx.info.name));
         };
         return respond::object(ctx, resource, 200, ResponseObject::Value(component(server, name).await));
     }
     let filter = handlers::filter(ctx, resource, &ListOptions::parse(&ctx.query, false)?)?;
-    let revision = server.registry().feed.progress();
+    let revision = resource.stored.feed.progress();
     let form = &resource.stored.form;
-    let components = futures::future::join_all(NAMES.map(|name| component(server, name))).await;
+    let components = futures::future::join_all(names.iter().map(|name| component(server, name))).await;
     let entries = components
         .iter()
-        .zip(NAMES)
+        .zip(names)
         .map(|(component, name)| Arc::new(Prepared::new(component, form).entry(name, revision)));
     let entries = entries.filter(|entry| filter.matches(entry, form)).collect();
     respond::list(ctx, resource, Page { entries, revision, continue_token: String::new(), remaining: None })
@@ -64,11 +66,12 @@ async fn component(server: &ApiServer, name: &str) -> Value {
         let error = probe(address).await.err()?;
         Some(format!("Get \"https://{address}/healthz\": {error}"))
     };
-    let failure = match (name, server.config.controllers) {
-        ("etcd-0", _) => health::store(server).await.err().map(|error| error.to_string()),
-        (_, Controllers::Here) => None,
-        ("scheduler", Controllers::Apart { scheduler, .. }) => probe(scheduler).await,
-        (_, Controllers::Apart { controller_manager, .. }) => probe(controller_manager).await,
+    let store = server.registry().stores.all().iter().find(|feed| feed.name() == name);
+    let failure = match (store, server.config.controllers) {
+        (Some(feed), _) => health::store(feed).await.err().map(|error| error.to_string()),
+        (None, Controllers::Here) => None,
+        (None, Controllers::Apart { scheduler, .. }) if name == "scheduler" => probe(scheduler).await,
+        (None, Controllers::Apart { controller_manager, .. }) => probe(controller_manager).await,
     };
     let (status, message) = failure.map_or_else(|| ("True", "ok".to_owned()), |message| ("False", message));
     json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": name},

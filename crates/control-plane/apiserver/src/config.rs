@@ -12,6 +12,7 @@ use isopod_apiserver_core::kinds::gates::Gates;
 
 use crate::registry::resource::StorageConfig;
 use crate::runtime_config::RuntimeConfig;
+use crate::stores::StoreOverride;
 
 /// Configuration of an [`ApiServer`](crate::ApiServer).
 #[derive(Clone, Debug)]
@@ -39,6 +40,8 @@ pub struct Config {
     pub admission: crate::admission::Config,
     /// The key prefix in the store, without slashes; upstream's default is `registry`.
     pub storage_prefix: String,
+    /// The built-in resources that are not in the default store.
+    pub store_overrides: Vec<StoreOverride>,
     /// Store objects as JSON and not as protobuf.
     pub storage_json: bool,
     /// Encryption at rest; `None` stores everything unencrypted.
@@ -128,6 +131,7 @@ impl Config {
             authorization: crate::authz::Config::default(),
             admission: crate::admission::Config::default(),
             storage_prefix: "registry".to_owned(),
+            store_overrides: Vec::new(),
             storage_json: false,
             encryption: None,
             audit: None,

@@ -4,11 +4,13 @@
 //! or `/healthz`, and the deletes that free space must get through. It appears as a warning in verbose output, and
 //! fails `/readyz/etcd-space` and `/healthz/etcd-space`, which are meant for alerts.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use http::Response;
 
 use crate::body::Body;
+use crate::cache::Feed;
 use crate::context::Ctx;
 use crate::registry::encryption::PluginErrors;
 use crate::server::ApiServer;
@@ -22,8 +24,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 enum Check {
     /// Always passes while the server runs.
     Running,
-    Store,
-    /// The store watch is established.
+    /// The store at this position answers; 0 is the default store.
+    Store(usize),
+    /// The watches of all stores are established.
     CacheSynced,
     /// The built-in objects have been created.
     Bootstrapped,
@@ -37,8 +40,8 @@ enum Check {
 const CHECKS: &[(&str, Check)] = &[
     ("ping", Check::Running),
     ("log", Check::Running),
-    ("etcd", Check::Store),
-    ("etcd-readiness", Check::Store),
+    (STORE, Check::Store(0)),
+    (STORE_READY, Check::Store(0)),
     ("informer-sync", Check::CacheSynced),
     ("poststarthook/start-apiserver-admission-initializer", Check::Running),
     ("poststarthook/generic-apiserver-start-informers", Check::Running),
@@ -72,12 +75,15 @@ const CHECKS: &[(&str, Check)] = &[
     (PLUGINS, Check::Kms),
     ("shutdown", Check::Shutdown),
 ];
+/// The checks of the default store. Excluding one also excludes its counterparts for the other stores.
+const STORE: &str = "etcd";
+const STORE_READY: &str = "etcd-readiness";
 /// Present only if KMS plugins are or may become configured. Not in `livez`: a restart would lose the cached keys.
 const PLUGINS: &str = "kms-providers";
 /// Not in [`CHECKS`]: it fails only when it is asked for by name.
 const SPACE: &str = "etcd-space";
 /// Checks that only `readyz` has, because a restart would not fix them.
-const READY_ONLY: &[&str] = &["etcd-readiness", "informer-sync", "shutdown"];
+const READY_ONLY: &[&str] = &[STORE_READY, "informer-sync", "shutdown"];
 
 /// A failed health check.
 #[derive(Debug, thiserror::Error)]
@@ -96,9 +102,35 @@ pub(crate) enum CheckError {
     ShuttingDown,
 }
 
-/// Whether the store answers.
-pub(crate) async fn store(server: &ApiServer) -> Result<(), CheckError> {
-    match tokio::time::timeout(STORE_TIMEOUT, server.registry().feed.current()).await {
+/// A check of one server.
+struct NamedCheck {
+    name: Cow<'static, str>,
+    /// The entry of [`CHECKS`] that it stems from.
+    group: &'static str,
+    what: Check,
+}
+
+/// [`CHECKS`], with those of the stores of overrides after the default store's, as in upstream.
+fn all_checks(server: &ApiServer) -> Vec<NamedCheck> {
+    let mut all = Vec::with_capacity(CHECKS.len());
+    for &(name, what) in CHECKS {
+        all.push(NamedCheck { name: name.into(), group: name, what });
+        if name != STORE_READY {
+            continue;
+        }
+        for at in 1..server.registry().stores.all().len() {
+            for (stem, group) in [("etcd-override", STORE), ("etcd-override-readiness", STORE_READY)] {
+                let name = format!("{stem}-{}", at - 1).into();
+                all.push(NamedCheck { name, group, what: Check::Store(at) });
+            }
+        }
+    }
+    all
+}
+
+/// Whether a store answers.
+pub(crate) async fn store(feed: &Feed) -> Result<(), CheckError> {
+    match tokio::time::timeout(STORE_TIMEOUT, feed.current()).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(CheckError::Store(error)),
         Err(_) => Err(CheckError::StoreTimeout),
@@ -114,13 +146,14 @@ async fn observed(server: &ApiServer, endpoint: &str, name: &str, what: Check) -
 
 async fn check(server: &ApiServer, what: Check) -> Result<(), CheckError> {
     let stops = server.draining.is_cancelled();
+    let feeds = server.registry().stores.all();
     match what {
-        Check::Store => store(server).await,
+        Check::Store(at) => store(&feeds[at]).await,
         Check::Kms => match &server.config.encryption {
             Some(encryption) => encryption.check().await.map_err(CheckError::Kms),
             None => Ok(()),
         },
-        Check::CacheSynced if server.registry().feed.progress() == 0 => Err(CheckError::NotSynced),
+        Check::CacheSynced if feeds.iter().any(|feed| feed.progress() == 0) => Err(CheckError::NotSynced),
         Check::Bootstrapped if !server.ready() && !stops => Err(CheckError::NotBootstrapped),
         Check::Shutdown if stops => Err(CheckError::ShuttingDown),
         _ => Ok(()),
@@ -136,9 +169,10 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
     let is_there = move |name: &str| {
         (endpoint == "readyz" || !READY_ONLY.contains(&name)) && (has_plugins || name != PLUGINS)
     };
-    let checks = || CHECKS.iter().filter(move |(name, _)| is_there(name));
+    let mut checks = all_checks(server);
+    checks.retain(|check| is_there(check.group));
     let shows_space = endpoint != "livez";
-    let space_alarm = || store_space::alarm(&*server.registry().store);
+    let space_alarm = || store_space::alarm(&server.registry().stores);
     if shows_space && segments[1..] == [SPACE] {
         return match space_alarm().await {
             None => respond::text(200, "ok"),
@@ -149,7 +183,7 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
     }
     if segments.len() > 1 {
         let name = segments[1..].join("/");
-        let Some((_, what)) = checks().find(|(known, _)| *known == name) else {
+        let Some(NamedCheck { what, .. }) = checks.iter().find(|check| check.name == name) else {
             return respond::text(404, "404 page not found\n");
         };
         return match observed(server, endpoint, &name, *what).await {
@@ -160,15 +194,20 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
     let excluded: Vec<&str> = ctx.query.all("exclude").collect();
     let mut lines = String::new();
     let mut failed = false;
-    for (name, what) in checks() {
-        if excluded.contains(name) {
+    for NamedCheck { name, group, what } in &checks {
+        let name: &str = name;
+        if excluded.contains(&name) {
             lines.push_str(&format!("[+]{name} excluded: ok\n"));
+            continue;
+        }
+        if excluded.contains(group) {
+            lines.push_str(&format!("[+]{name} excluded with {group}: ok\n"));
             continue;
         }
         match observed(server, endpoint, name, *what).await {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(why) => {
-                if matches!(what, Check::Store | Check::Kms) {
+                if matches!(what, Check::Store(_) | Check::Kms) {
                     tracing::warn!(endpoint, check = name, %why, "health check failed");
                 } else {
                     // The other checks fail only while the server starts or shuts down.
@@ -181,7 +220,7 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
     }
     let unknown: Vec<String> = excluded
         .iter()
-        .filter(|name| !checks().any(|(known, _)| known == *name))
+        .filter(|name| !checks.iter().any(|check| check.name == **name))
         .map(|name| format!("{name:?}"))
         .collect();
     if !unknown.is_empty() {

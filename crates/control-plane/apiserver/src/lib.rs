@@ -46,6 +46,7 @@ mod server;
 mod services;
 mod signing_requests;
 mod store_space;
+mod stores;
 mod subresources;
 mod table;
 mod traces;
@@ -65,6 +66,7 @@ pub use isopod_apiserver_core::admission::is_forbidden_node_label;
 pub use isopod_apiserver_core::kinds::gates::{Gate, Gates};
 pub use runtime_config::RuntimeConfig;
 pub use server::{ApiServer, Error};
+pub use stores::{StoreOverride, Stores};
 pub use version::GIT_VERSION;
 pub use webhook::KubeconfigError;
 

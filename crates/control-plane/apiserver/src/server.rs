@@ -21,6 +21,7 @@ use crate::registry::hooks::Hook;
 use crate::registry::writer::Writer;
 use crate::services::Allocator;
 use crate::signing_requests::SignatureCheck;
+use crate::stores::Stores;
 use crate::{authn, authz, bootstrap};
 
 /// Why the server cannot start.
@@ -75,8 +76,8 @@ impl std::fmt::Debug for ApiServer {
 }
 
 impl ApiServer {
-    /// Creates a server and starts watching the store. It serves requests immediately; [`ApiServer::ready`] becomes
-    /// true when [`ApiServer::start`] completes.
+    /// Creates a server and starts watching `store` and those of the overrides. It serves requests immediately;
+    /// [`ApiServer::ready`] becomes true when [`ApiServer::start`] completes.
     pub async fn new(config: Config, store: Arc<dyn Store>) -> Result<Arc<ApiServer>, Error> {
         ApiServer::with_layers(config, store, Box::new(|layers| layers)).await
     }
@@ -93,12 +94,13 @@ impl ApiServer {
             if let Some(encryption) = &config.encryption {
                 encryption.start().await;
             }
-            let registry = Registry::new(store, config.storage(), &config.runtime_config);
+            let stores = Stores::new(store, &config.store_overrides, &config.storage_prefix);
+            let registry = Registry::new(stores, config.storage(), &config.runtime_config);
             let (config, registry) = (Arc::new(config), Arc::new(registry));
             // IPAddresses are objects too, and their writes need no hooks.
             let plain = Writer::new(&config, &registry, &clock, Vec::new());
             let allocator = Allocator::new(&config, &registry, Arc::new(plain));
-            let events = EventLeases::new(&registry.store, config.event_ttl_seconds);
+            let events = EventLeases::new(&registry.stores, config.event_ttl_seconds);
             let hooks: Vec<Arc<dyn Hook>> =
                 vec![Arc::new(allocator.clone()), Arc::new(events), Arc::new(SignatureCheck)];
             let writer = Arc::new(Writer::new(&config, &registry, &clock, hooks));
@@ -143,10 +145,12 @@ impl ApiServer {
                 audit,
                 allocator,
             });
-            let (started, has_started) = tokio::sync::oneshot::channel();
-            let feed = Arc::clone(&server.registry.feed);
-            tokio::spawn(feed.run(server.shutdown.clone(), started));
-            has_started.await.map_err(|_| Error::Store)?;
+            let watches = server.registry.stores.all().iter().map(|feed| {
+                let (started, has_started) = tokio::sync::oneshot::channel();
+                tokio::spawn(Arc::clone(feed).run(server.shutdown.clone(), started));
+                has_started
+            });
+            futures::future::try_join_all(watches).await.map_err(|_| Error::Store)?;
             Ok(server)
         })
     }

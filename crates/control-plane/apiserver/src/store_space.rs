@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
-use isopod_kv::{Error, LOG_FULL, Store};
+use isopod_kv::{Error, LOG_FULL, StatusResponse};
+
+use crate::stores::Stores;
 
 const CODE: u16 = 507;
 /// How long the store may take to report its status.
@@ -24,16 +26,27 @@ pub(crate) fn is_insufficient_storage(status: &Status) -> bool {
     status.code == CODE
 }
 
-/// The size of the store's database, unless the store is unresponsive.
-pub(crate) async fn size_bytes(store: &dyn Store) -> Option<i64> {
-    Some(tokio::time::timeout(STATUS_TIMEOUT, store.status()).await.ok()?.ok()?.db_size)
+/// The name and database size of each store that answers.
+pub(crate) async fn sizes_bytes(stores: &Stores) -> Vec<(&str, i64)> {
+    statuses(stores).await.into_iter().map(|(name, status)| (name, status.db_size)).collect()
 }
 
-/// The store's out-of-space alarm, if any. An unresponsive store reports none, since other checks cover that.
-pub(crate) async fn alarm(store: &dyn Store) -> Option<String> {
-    let status = tokio::time::timeout(STATUS_TIMEOUT, store.status()).await.ok()?.ok()?;
-    let errors = status.errors.iter().map(|error| error.trim());
-    let about_space: Vec<&str> =
-        errors.filter(|error| error.contains("NOSPACE") || *error == LOG_FULL).collect();
-    (!about_space.is_empty()).then(|| about_space.join(", "))
+/// The stores' out-of-space alarms, if any. An unresponsive store reports none, since other checks cover that.
+pub(crate) async fn alarm(stores: &Stores) -> Option<String> {
+    let mut alarms = Vec::new();
+    for (name, status) in statuses(stores).await {
+        let errors = status.errors.iter().map(|error| error.trim());
+        for error in errors.filter(|error| error.contains("NOSPACE") || *error == LOG_FULL) {
+            alarms.push(if stores.all().len() > 1 { format!("{name}: {error}") } else { error.to_owned() });
+        }
+    }
+    (!alarms.is_empty()).then(|| alarms.join(", "))
+}
+
+/// The name and status of each store that answers in time.
+async fn statuses(stores: &Stores) -> Vec<(&str, StatusResponse)> {
+    let all = stores.all();
+    let requests = all.iter().map(|feed| tokio::time::timeout(STATUS_TIMEOUT, feed.store().status()));
+    let responses = futures::future::join_all(requests).await;
+    all.iter().zip(responses).filter_map(|(feed, status)| Some((feed.name(), status.ok()?.ok()?))).collect()
 }

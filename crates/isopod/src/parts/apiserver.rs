@@ -1,6 +1,7 @@
 //! `isopod kube-apiserver`.
 
 use super::envtest::Components;
+use super::etcd_overrides::{self, EtcdOverride};
 use super::serving_certificate::CertificateSource;
 use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
@@ -24,6 +25,10 @@ pub(crate) struct Flags {
     /// URLs of the etcd servers
     #[arg(long, value_delimiter = ',', required = true, value_name = "URL", help_heading = "etcd")]
     etcd_servers: Vec<String>,
+    /// Other etcd clusters for built-in resources, each as GROUP/RESOURCE#URL;URL, e.g. /events#https://192.0.2.20:2379
+    #[arg(long, value_delimiter = ',', value_parser = EtcdOverride::parse)]
+    #[arg(value_name = "LIST", help_heading = "etcd")]
+    etcd_servers_overrides: Vec<EtcdOverride>,
     /// CA bundle that verifies etcd's serving certificate
     #[arg(long, value_name = "FILE", help_heading = "etcd")]
     etcd_cafile: Option<PathBuf>,
@@ -289,7 +294,7 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
             flags.bind_address
         }
     });
-    let config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
+    let mut config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
     let hint = format!("{}{}", config.authentication.client_ca_pem, config.authentication.front_proxy_ca_pem);
     let clients = if hint.is_empty() { Clients::Anonymous } else { Clients::Optional { hint_pem: hint } };
     let options = flags.api.tls.options()?;
@@ -297,13 +302,12 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let source = CertificateSource { files, directory: flags.cert_dir.as_deref(), stem: "apiserver" };
     let shown = source.load(&identity(&flags, advertised))?;
     let tls = server_config_with(shown, &clients, &["h2", "http/1.1"], &options)?;
-    let store = super::etcd_client(
-        &flags.etcd_servers,
-        flags.etcd_cafile.as_deref(),
-        flags.etcd_certfile.as_deref(),
-        flags.etcd_keyfile.as_deref(),
-    )
-    .await?;
+    let (ca, cert, key) = (&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile);
+    let client = async |servers: &[String]| {
+        super::etcd_client(servers, ca.as_deref(), cert.as_deref(), key.as_deref()).await
+    };
+    let store = client(&flags.etcd_servers).await?;
+    config.store_overrides = etcd_overrides::connect(&flags.etcd_servers_overrides, client).await?;
     let api = ApiServer::new(config.clone(), store).await.context("failed to start the API server")?;
     crate::shutdown::until_signal(async |shutdown| {
         let closing = CancellationToken::new();

@@ -9,6 +9,7 @@ mod election;
 pub(crate) mod envtest;
 pub(crate) mod etcd;
 mod etcd_features;
+mod etcd_overrides;
 pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
 pub(crate) mod kubelet;

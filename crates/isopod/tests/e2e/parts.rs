@@ -122,6 +122,45 @@ impl<'a> Parts<'a> {
 }
 
 #[test]
+fn events_and_leases_in_a_second_etcd() -> Result<()> {
+    sandbox!();
+    let options = ClusterOptions { flags: vec!["--disable-agent".into()] };
+    let mut cluster = Cluster::start(binary(), &options)?;
+    cluster.terminate()?;
+    let mut parts = Parts::new(&cluster);
+    let (first, second) = ("https://127.0.0.1:2379", "https://127.0.0.1:2479");
+    let [ca, cert, key] = ["etcd/ca.crt", "etcd/server.crt", "etcd/server.key"].map(|f| parts.pki(f));
+    let mut etcd = cluster.host.command(&binary().to_string_lossy());
+    etcd.args(["etcd", "--listen-client-urls", second, "--listen-peer-urls=http://127.0.0.1:2480"]);
+    etcd.args(["--cert-file", &cert, "--key-file", &key, "--trusted-ca-file", &ca, "--client-cert-auth"]);
+    parts.running.push(etcd.arg("--data-dir").arg(parts.at("second-etcd")).stdin(Stdio::null()).spawn()?);
+    let overrides = format!("--etcd-servers-overrides=/events#{second},coordination.k8s.io/leases#{second}");
+    parts.start_store_and_api(None, &[&overrides])?;
+    parts.start("kube-controller-manager", &["--kubeconfig", &parts.kubeconfig("admin")?])?;
+
+    let objects = r#"
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "split"}}
+        {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "namespace": "split"}}
+        {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "a", "namespace": "split"}}
+        {"apiVersion": "v1", "kind": "Event", "metadata": {"name": "a", "namespace": "split"},
+         "involvedObject": {"kind": "Secret", "name": "a", "namespace": "split"}}"#;
+    let created = run(&mut cluster.kubectl_command(&["create", "-f", "-"]), Some(objects))?;
+    ensure!(created.ok, "{created:?}");
+    let [cert, key] = ["apiserver-etcd-client.crt", "apiserver-etcd-client.key"].map(|f| parts.pki(f));
+    let keys = |url: &str| -> Result<Vec<String>> {
+        let mut etcdctl = cluster.host.command("etcdctl");
+        etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", url, "--cacert", &ca, "--cert", &cert]);
+        let all = run_ok(etcdctl.args(["--key", &key, "get", "--prefix", "--keys-only", "/registry/"]))?;
+        Ok(all.lines().filter(|key| key.ends_with("/split/a")).map(str::to_owned).collect())
+    };
+    ensure!(keys(first)? == ["/registry/secrets/split/a"]);
+    ensure!(keys(second)? == ["/registry/events/split/a", "/registry/leases/split/a"]);
+    cluster.kubectl(&["delete", "namespace", "split", "--timeout=2m"])?;
+    ensure!(keys(first)?.is_empty() && keys(second)?.is_empty());
+    Ok(())
+}
+
+#[test]
 fn etcd_apiserver_controllers_and_scheduler_apart() -> Result<()> {
     sandbox!();
     // The certificates of a server that ran once; then every part is a process of its own.

@@ -120,7 +120,7 @@ impl Aggregator {
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         let remotes = self.remotes.load_full();
         let stored = self.registry.stored(GROUP, PLURAL).ok();
-        let services = stored.and_then(|stored| stored.cache.snapshot(self.registry.feed.progress()));
+        let services = stored.and_then(|stored| stored.cache.snapshot(stored.feed.progress()));
         out.family(
             "aggregator_unavailable_apiservice",
             Type::Gauge,

@@ -1,4 +1,4 @@
-//! Compacts the store and the event history of the watch caches.
+//! Compacts a store and the event history of its watch caches.
 //!
 //! As in upstream, every five minutes the store is compacted to the revision of five minutes ago; clients that lag
 //! further must relist. API servers on one store coordinate through `compact_rev_key`: the one that finds it unchanged
@@ -11,7 +11,7 @@ use std::time::Duration;
 use isopod_kv::{Compare, PutRequest, RangeRequest, Store, TxnRequest};
 use tokio_util::sync::CancellationToken;
 
-use crate::registry::Registry;
+use crate::cache::Feed;
 use crate::registry::storage::get_kv;
 
 /// The compaction interval, and the minimum age of compacted revisions.
@@ -28,7 +28,7 @@ struct CompactionMark {
 }
 
 /// Compacts until the server stops.
-pub(super) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
+pub(super) async fn run(feed: Arc<Feed>, shutdown: CancellationToken) {
     let mut turn = CompactionMark::default();
     loop {
         tokio::select! {
@@ -36,11 +36,11 @@ pub(super) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
             () = tokio::time::sleep(INTERVAL) => {}
         }
         let before = turn.revision;
-        if let Err(error) = step(&*registry.store, &mut turn).await {
-            tracing::warn!(%error, "failed to compact the store");
+        if let Err(error) = step(feed.store(), &mut turn).await {
+            tracing::warn!(%error, store = feed.name(), "failed to compact the store");
         }
         // Done last; otherwise a page requested in between would be retained again until the next round.
-        for cache in registry.feed.caches() {
+        for cache in feed.caches() {
             cache.forget(before);
         }
     }

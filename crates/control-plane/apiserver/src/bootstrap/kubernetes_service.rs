@@ -14,6 +14,7 @@ use super::Tools;
 use crate::objects::Objects;
 use crate::registry::storage::store_error;
 use crate::services::addresses::first_address;
+use crate::stores::SERVER_ADDRESSES;
 
 /// The TTL of a server's lease key (upstream's 15 s).
 const LEASE_SECONDS: i64 = 15;
@@ -87,7 +88,7 @@ pub(super) async fn keep(tools: Tools) {
 
 /// Gives up this server's key. The last server stays listed, since its clients have no other.
 async fn leave(tools: &Tools, lease: i64) -> Result<(), Status> {
-    tools.registry.store.lease_revoke(lease).await.map_err(|e| store_error(&e))?;
+    store(tools).lease_revoke(lease).await.map_err(|e| store_error(&e))?;
     // Once the watch cache has stopped, the other servers update the endpoints.
     if tools.shutdown.is_cancelled() {
         return Ok(());
@@ -96,12 +97,16 @@ async fn leave(tools: &Tools, lease: i64) -> Result<(), Status> {
     if others.is_empty() { Ok(()) } else { reconcile(tools, &others).await }
 }
 
+fn store(tools: &Tools) -> &dyn isopod_kv::Store {
+    tools.registry.stores.of("", SERVER_ADDRESSES).store()
+}
+
 fn key_prefix(tools: &Tools) -> String {
     format!("/{}/masterleases/", tools.config.storage_prefix)
 }
 
 async fn sign_of_life(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
-    let store = &*tools.registry.store;
+    let store = store(tools);
     let prefix = key_prefix(tools);
     let failed = |e: isopod_kv::Error| store_error(&e);
     if *lease != 0 && store.lease_keep_alive(*lease).await.is_err() {
@@ -132,7 +137,7 @@ async fn sign_of_life(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
 /// Deletes the keys that this machine wrote for other addresses, so that no client is sent there until they expire.
 async fn remove_former_addresses(tools: &Tools) -> Result<(), Status> {
     let Some(hostname) = tools.config.hostname.as_deref() else { return Ok(()) };
-    let (store, own) = (&*tools.registry.store, tools.config.advertise_address.to_string());
+    let (store, own) = (store(tools), tools.config.advertise_address.to_string());
     let found = store.range(RangeRequest::prefix(key_prefix(tools))).await.map_err(|e| store_error(&e))?;
     for kv in &found.kvs {
         // Upstream's API servers write protobuf.
@@ -150,7 +155,7 @@ async fn live_addresses(tools: &Tools) -> Result<BTreeSet<String>, Status> {
     let prefix = key_prefix(tools);
     let mut request = RangeRequest::prefix(prefix.clone());
     request.keys_only = true;
-    let found = tools.registry.store.range(request).await.map_err(|e| store_error(&e))?;
+    let found = store(tools).range(request).await.map_err(|e| store_error(&e))?;
     Ok(found
         .kvs
         .iter()

@@ -74,7 +74,9 @@ pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     tokio::spawn(identity_lease::keep(tools.clone()));
     tokio::spawn(keep_present(tools.clone()));
     tokio::spawn(kubernetes_service::keep(tools));
-    tokio::spawn(compact::run(registry, shutdown));
+    for feed in registry.stores.all() {
+        tokio::spawn(compact::run(Arc::clone(feed), shutdown.clone()));
+    }
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use isopod_api::status::Status;
 use isopod_kv::KeyValue;
 
 use super::entry::Prepared;
+use super::parallel;
 use super::resource::{Cache, Decoded, Raw, Read, State};
 use crate::limits;
 
@@ -76,11 +77,13 @@ impl Cache {
     async fn entries(&self, raws: &[Raw]) -> Result<Vec<Decoded>, Status> {
         let mut entries = Vec::with_capacity(raws.len());
         let (mut places, mut foreign): (Vec<usize>, Vec<Value>) = Default::default();
-        for raw in raws {
-            if let Some(value) = &raw.value {
+        // A value that needs a KMS plugin comes back as locked, and is read again below.
+        for (raw, mut read) in raws.iter().zip(parallel::map(raws, |raw| self.read(raw))) {
+            if let (Read::Locked, Some(value)) = (&read, &raw.value) {
                 self.spec.unlock(value).await?;
+                read = self.read(raw);
             }
-            match self.read(raw) {
+            match read {
                 Read::Locked => return Err(Status::internal("the key of a stored object was forgotten")),
                 Read::Ready(entry) => entries.push(entry),
                 Read::Foreign(object) => {

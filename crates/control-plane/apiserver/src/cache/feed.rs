@@ -1,8 +1,8 @@
-//! The feed: a single watch on the whole store that updates every cache.
+//! The feed: a single watch on a whole store that updates the cache of every resource in it.
 //!
-//! Since one stream carries all resources, its revision is the progress of every cache. A consistent read fetches the
-//! store's current revision and waits for the feed to reach it, so API servers on one store agree. When the stream
-//! breaks, the caches are reset and their watches are closed.
+//! Since one stream carries all these resources, its revision is the progress of all their caches. A consistent read
+//! fetches the store's current revision and waits for the feed to reach it, so API servers on one store agree. When the
+//! stream breaks, the caches are reset and their watches are closed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,8 +26,9 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// missing revision is a change outside the prefix.
 const PROGRESS_AFTER: Duration = Duration::from_millis(20);
 
-/// The store watch and its progress.
+/// A store, its watch and the progress of that watch.
 pub struct Feed {
+    name: String,
     store: Arc<dyn Store>,
     newest: RevisionFetcher,
     prefix: String,
@@ -38,14 +39,15 @@ pub struct Feed {
 
 impl std::fmt::Debug for Feed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Feed({} at {})", self.prefix, *self.progress.borrow())
+        write!(f, "Feed({} in {} at {})", self.prefix, self.name, *self.progress.borrow())
     }
 }
 
 impl Feed {
     /// A feed of all keys under `prefix` (with a final slash), not running yet.
-    pub fn new(store: Arc<dyn Store>, prefix: String) -> Feed {
+    pub fn new(name: String, store: Arc<dyn Store>, prefix: String) -> Feed {
         Feed {
+            name,
             newest: RevisionFetcher::new(Arc::clone(&store), prefix.clone()),
             store,
             prefix,
@@ -53,6 +55,16 @@ impl Feed {
             progress: watch::Sender::new(0),
             ask_progress: Notify::new(),
         }
+    }
+
+    /// The store's name in logs, metrics and component statuses.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The store.
+    pub fn store(&self) -> &dyn Store {
+        &*self.store
     }
 
     /// Adds a cache; before the feed has run, or before the cache is filled.
@@ -79,7 +91,7 @@ impl Feed {
         old.iter().filter(|cache| !is_in(new, cache)).for_each(|cache| cache.close());
     }
 
-    /// All caches.
+    /// All caches of this store.
     pub fn caches(&self) -> Vec<Arc<Cache>> {
         self.caches.read().clone()
     }
@@ -137,7 +149,7 @@ impl Feed {
                 backoff.reset();
             }
             if let Err(error) = result {
-                tracing::warn!(%error, "store watch failed, resetting watch caches");
+                tracing::warn!(%error, store = self.name, "store watch failed, resetting watch caches");
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,

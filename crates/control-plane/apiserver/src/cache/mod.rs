@@ -1,6 +1,6 @@
 //! The watch cache: every object of a resource in memory, already encoded.
 //!
-//! One [`feed`] watches the store and passes each change to the [`Cache`] of its resource, which holds an ordered
+//! One [`feed`] per store watches it and passes each change to the [`Cache`] of its resource, which holds an ordered
 //! immutable snapshot, a ring buffer of recent events for resuming watchers, and the watchers. Entries hold JSON, and
 //! protobuf once a client has requested it, so GET, LIST and WATCH only copy bytes.
 
@@ -12,6 +12,7 @@ pub mod filter;
 mod history;
 mod newest;
 pub mod ordered;
+mod parallel;
 pub mod resource;
 pub mod undecodable;
 

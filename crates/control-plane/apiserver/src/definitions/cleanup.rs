@@ -84,7 +84,7 @@ struct Cleanup<'a> {
 impl Cleanup<'_> {
     /// Deletes all objects and returns when there are none.
     async fn empty(&self) -> Result<(), CleanupError> {
-        let mut progress = self.registry.feed.subscribe();
+        let mut progress = self.registry.stores.default_feed().subscribe();
         let mut overdue_at = Some(tokio::time::Instant::now() + OVERDUE_AFTER);
         loop {
             let left = self.objects.list_latest(self.group, self.plural).await.map_err(CleanupError::List)?;

@@ -16,16 +16,18 @@ use crate::{reload, store_space};
 /// The API server's metrics as text, with those of a store and an ingress controller in the same process, which have no
 /// port of their own.
 pub(crate) async fn render(server: &ApiServer) -> String {
-    let size = store_space::size_bytes(&*server.registry.store).await;
+    let sizes = store_space::sizes_bytes(&server.registry.stores).await;
     super::register();
     let mut out = Target::ApiServer.scrape();
     Target::Etcd.write_own(&mut out);
     Target::Ingress.write_own(&mut out);
     write_requests(&mut out, server);
     write_storage(&mut out, &server.registry);
-    if let Some(size) = size {
+    if !sizes.is_empty() {
         out.family("apiserver_storage_size_bytes", Type::Gauge, "[STABLE] Size of the store's database.");
-        out.sample(&[("storage_cluster_id", "etcd-0")], size as f64);
+    }
+    for (store, size) in sizes {
+        out.sample(&[("storage_cluster_id", store)], size as f64);
     }
     admission::write(&mut out);
     server.flow.write_metrics(&mut out);
@@ -54,7 +56,7 @@ fn write_requests(out: &mut Exposition, server: &ApiServer) {
 
 /// Objects are counted in the watch caches, so a resource has no count until it is first read.
 fn write_storage(out: &mut Exposition, registry: &Registry) {
-    let caches = registry.feed.caches();
+    let caches: Vec<_> = registry.stores.all().iter().flat_map(|feed| feed.caches()).collect();
     // A kind that a webhook converts has a cache for each version.
     let (mut objects, mut events) = (BTreeMap::new(), BTreeMap::new());
     for cache in &caches {

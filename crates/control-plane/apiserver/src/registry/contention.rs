@@ -95,7 +95,7 @@ impl Retries {
         let stored = &write.resource.stored;
         let queue = write.writer.queues.of(stored.store_key(write.namespace, write.name));
         self.head = tokio::time::timeout(left, queue.reach_head()).await.map_err(|_| timed_out())?;
-        stored.current(&*write.writer.registry.store, write.namespace, write.name).await
+        stored.current(write.namespace, write.name).await
     }
 }
 

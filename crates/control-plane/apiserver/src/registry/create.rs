@@ -117,10 +117,9 @@ impl Write<'_> {
         self.allocate(&mut object, None, rollbacks).await?;
         stored.form.settle(&mut object);
         self.validate_for_store(Operation::Create, &mut object, &Value::Null, rollbacks).await?;
-        let store = &*self.writer.registry.store;
         let name = name_of(&object).to_owned();
         if self.options.dry_run {
-            return Ok(match stored.current(store, self.namespace, &name).await? {
+            return Ok(match stored.current(self.namespace, &name).await? {
                 None => Created::Done(WrittenObject::Value(object)),
                 current => Created::Exists { name, current },
             });

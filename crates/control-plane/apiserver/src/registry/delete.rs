@@ -38,7 +38,6 @@ pub enum Deleted {
 impl Write<'_> {
     /// Deletes the object named by the path.
     pub async fn delete(&self, options: &DeleteOptions) -> Result<Deleted, Status> {
-        let store = &*self.writer.registry.store;
         let stored = &self.resource.stored;
         if options.propagation.is_none() && (stored.group(), stored.kind()) == ("batch", "Job") {
             self.ctx.warn(PODS_STAY);
@@ -48,7 +47,7 @@ impl Write<'_> {
         {
             return Ok(deleted);
         }
-        let mut current = stored.current(store, self.namespace, self.name).await?;
+        let mut current = stored.current(self.namespace, self.name).await?;
         let mut retries = Retries::default();
         loop {
             let Some(found) = current else { return Err(self.resource.not_found(self.name)) };
@@ -67,9 +66,9 @@ impl Write<'_> {
     /// Removes the object if it cannot be decoded, without admission or finalizers, which would need its content.
     /// Returns `None` if it is absent or can be decoded. An unavailable KMS plugin or conversion webhook does not count.
     async fn delete_undecodable(&self, options: &DeleteOptions) -> Result<Option<Deleted>, Status> {
-        let (store, stored) = (&*self.writer.registry.store, &self.resource.stored);
+        let stored = &self.resource.stored;
         let key = stored.store_key(self.namespace, self.name);
-        let Some(kv) = get_kv(store, key.clone()).await? else { return Ok(None) };
+        let Some(kv) = get_kv(stored.store(), key.clone()).await? else { return Ok(None) };
         stored.cache.spec.unlock(&kv.value).await?;
         if (stored.cache.spec.decode)(&key, &kv.value).is_ok() {
             return Ok(None);
@@ -80,9 +79,7 @@ impl Write<'_> {
             return conflict("preconditions cannot be checked on an object that cannot be decoded");
         }
         if !options.dry_run {
-            if let Outcome::Conflict(_) =
-                stored.remove(store, self.namespace, self.name, kv.mod_revision).await?
-            {
+            if let Outcome::Conflict(_) = stored.remove(self.namespace, self.name, kv.mod_revision).await? {
                 return conflict("the object has been modified");
             }
             tracing::warn!(key, "deleted an object that could not be decoded");
@@ -112,7 +109,6 @@ impl Write<'_> {
         judged
             .admit(Operation::Delete, AdmissionPhase::Validating, &mut nothing, &current.object, rollbacks)
             .await?;
-        let store = &*self.writer.registry.store;
         let (name, mut object) = (name_of(&current.object).to_owned(), current.object.clone());
         if object["metadata"]["deletionTimestamp"].is_null() {
             let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
@@ -123,7 +119,7 @@ impl Write<'_> {
             if options.dry_run || object == current.object {
                 return Ok(Step::Done(Deleted::Marked(object)));
             }
-            return Ok(match stored.put(store, object, current.revision, 0, ResponseFormat::Value).await? {
+            return Ok(match stored.put(object, current.revision, 0, ResponseFormat::Value).await? {
                 Outcome::Done(marked) => Step::Done(Deleted::Marked(marked.into_value())),
                 Outcome::Conflict(now) => Step::Again(now),
             });
@@ -131,7 +127,7 @@ impl Write<'_> {
         if options.dry_run {
             return Ok(Step::Done(Deleted::Gone(object)));
         }
-        Ok(match stored.remove(store, self.namespace, &name, current.revision).await? {
+        Ok(match stored.remove(self.namespace, &name, current.revision).await? {
             Outcome::Done(revision) => {
                 set_revision(&mut object, revision);
                 self.writer.after_delete(stored, &object).await;

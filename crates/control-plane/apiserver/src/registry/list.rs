@@ -79,8 +79,8 @@ impl Registry {
         at_least: Option<i64>,
     ) -> Result<Option<Snapshot>, Status> {
         let cache = &resource.stored.cache;
-        cache.ensure(&*self.store).await?;
-        let feed = &self.feed;
+        cache.ensure(resource.stored.store()).await?;
+        let feed = &resource.stored.feed;
         let needed = match at_least {
             Some(revision) => revision,
             None => feed.current().await.map_err(|e| store_error(&e))?,
@@ -153,13 +153,13 @@ impl Registry {
     /// store.
     async fn snapshot_at(&self, resource: &Resource, revision: i64) -> Result<Snapshot, Status> {
         let stored = &resource.stored;
-        stored.cache.ensure(&*self.store).await?;
+        stored.cache.ensure(stored.store()).await?;
         if let Some(snapshot) = stored.cache.page(revision) {
             return Ok(snapshot);
         }
-        if !self.feed.wait(revision).await {
+        if !stored.feed.wait(revision).await {
             let message =
-                format!("Too large resource version: {revision}, current: {}", self.feed.progress());
+                format!("Too large resource version: {revision}, current: {}", stored.feed.progress());
             return Err(Status::timeout(message).cause(
                 "ResourceVersionTooLarge",
                 "Too large resource version",
@@ -170,10 +170,10 @@ impl Registry {
             // A compacted revision is expired even if nothing has changed since, and only the store knows that.
             let mut question = RangeRequest::key(stored.cache.spec.prefix.clone());
             question.revision = revision;
-            self.store.range(question).await.map_err(|e| store_error(&e))?;
+            stored.store().range(question).await.map_err(|e| store_error(&e))?;
             return Ok(now);
         }
-        stored.cache.read_store(&*self.store, revision, &|error| store_error(&error)).await
+        stored.cache.read_store(stored.store(), revision, &|error| store_error(&error)).await
     }
 }
 

@@ -31,22 +31,20 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, Guard};
 use isopod_api::facts::{self, Name, ResourceFacts};
 use isopod_api::status::Status;
-use isopod_kv::Store;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::cache::{Cache, Feed};
+use crate::cache::Cache;
 use crate::runtime_config::RuntimeConfig;
+use crate::stores::Stores;
 pub use form::Form;
 pub use resource::{Resource, StorageConfig, Stored};
 pub use served::Served;
 
 /// All served resources and where they are stored.
 pub struct Registry {
-    /// The store.
-    pub store: Arc<dyn Store>,
-    /// The store watch that updates the caches.
-    pub feed: Arc<Feed>,
+    /// The stores. That of a resource is [`Stored::store`].
+    pub stores: Stores,
     /// The served resources. Requests read them with one atomic load; changes replace the whole table.
     served: ArcSwap<Served>,
     changing: Mutex<()>,
@@ -65,9 +63,7 @@ impl std::fmt::Debug for Registry {
 
 impl Registry {
     /// The registry of the built-in resources.
-    pub fn new(store: Arc<dyn Store>, storage: StorageConfig, runtime_config: &RuntimeConfig) -> Registry {
-        let prefix = &storage.prefix;
-        let feed = Arc::new(Feed::new(Arc::clone(&store), format!("/{prefix}/")));
+    pub fn new(stores: Stores, storage: StorageConfig, runtime_config: &RuntimeConfig) -> Registry {
         let mut places: HashMap<(&Name, &Name), Arc<Stored>> = HashMap::new();
         let (mut resources, mut hidden) = (Vec::new(), Vec::new());
         for facts in facts::builtin().resources() {
@@ -77,7 +73,8 @@ impl Registry {
             }
             // All versions of a resource share one storage, as do its equivalents in other groups, such as Events.
             let stored = places.entry((&facts.storage_group, &facts.plural)).or_insert_with(|| {
-                let stored = Stored::built_in(facts, &storage);
+                let feed = stores.of(&facts.storage_group, &facts.plural);
+                let stored = Stored::built_in(facts, &storage, feed);
                 if facts.verbs.contains(&"get") && facts.verbs.contains(&"list") {
                     feed.add(Arc::clone(&stored.cache));
                 }
@@ -89,8 +86,7 @@ impl Registry {
             if is_served { &mut resources } else { &mut hidden }.push(Arc::new(resource));
         }
         Registry {
-            store,
-            feed,
+            stores,
             served: ArcSwap::from_pointee(Served::new(1, resources)),
             changing: Mutex::default(),
             changed: Notify::new(),
@@ -126,10 +122,10 @@ impl Registry {
         self.hidden.iter().find(|resource| resource.facts.plural == plural && resource.facts.group == group)
     }
 
-    /// Creates the storage of a custom resource, which is stored as JSON as in upstream. Its cache is fed once
-    /// [`Registry::replace`] serves it.
+    /// Creates the storage of a custom resource, which is stored as JSON in the default store, as in upstream. Its cache
+    /// is fed once [`Registry::replace`] serves it.
     pub fn add_storage(&self, facts: &ResourceFacts, form: Form) -> Arc<Stored> {
-        Arc::new(Stored::custom(facts, form, &self.storage.prefix, self.storage.encryption.as_ref()))
+        Arc::new(Stored::custom(facts, form, &self.storage, self.stores.default_feed()))
     }
 
     /// Replaces the custom resources named `plural` in `group` with `added`. Their caches are dropped and their watches
@@ -145,7 +141,7 @@ impl Registry {
         let new = caches(added.iter());
         let kept = all().filter(|resource| !is_gone(resource)).cloned();
         let after = Arc::new(Served::new(before.edition() + 1, kept.chain(added).collect()));
-        self.feed.exchange(&old, &new, || self.served.store(after));
+        self.stores.default_feed().exchange(&old, &new, || self.served.store(after));
         self.changed.notify_waiters();
     }
 }

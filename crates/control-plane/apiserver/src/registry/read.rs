@@ -27,9 +27,9 @@ impl Registry {
             // An object that the webhook cannot convert must not fail reads of the others.
             if !stored.cache.is_ready() && !stored.form.asks_webhook() {
                 // The first read of a resource fills its cache; later ones send pre-encoded bytes.
-                stored.cache.ensure(&*self.store).await?;
+                stored.cache.ensure(stored.store()).await?;
             }
-            stored.entry((&*self.store, &self.feed), namespace, name).await?
+            stored.entry(namespace, name).await?
         } else {
             let at_least = parse_resource_version(resource_version)?;
             let snapshot = self.snapshot(resource, Some(at_least)).await?;

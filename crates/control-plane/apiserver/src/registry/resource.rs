@@ -8,12 +8,13 @@ use isopod_api::facts::{Name, ResourceFacts, SubresourceFacts};
 use isopod_api::status::Status;
 use isopod_api::stored::{self, IpFamily};
 use isopod_apiserver_core::verb::Verb;
+use isopod_kv::Store;
 
 use super::Form;
 use super::encryption::{Encryption, EncryptionError, Sealing, is_encrypted};
 use crate::cache::resource::{Decode, Spec};
 use crate::cache::undecodable::{Cause, DecodeError};
-use crate::cache::{Cache, filter};
+use crate::cache::{Cache, Feed, filter};
 use crate::metrics::requests::RequestMetrics;
 
 /// How objects are stored.
@@ -126,6 +127,8 @@ pub struct Stored {
     pub namespaced: bool,
     /// The watch cache.
     pub cache: Arc<Cache>,
+    /// The watch of its store. Revisions of the resource can be compared only with those of this feed.
+    pub feed: Arc<Feed>,
     /// An object without content, as a decoder gives it.
     pub empty: Value,
     /// The revision of this server's newest write to the resource. Decisions based on the cache wait for it.
@@ -142,36 +145,32 @@ impl std::fmt::Debug for Stored {
 
 impl Stored {
     /// The storage of a built-in resource.
-    pub fn built_in(facts: &ResourceFacts, config: &StorageConfig) -> Stored {
+    pub fn built_in(facts: &ResourceFacts, config: &StorageConfig, feed: &Arc<Feed>) -> Stored {
         let form = Form::stored(facts);
         let primary = config.primary_family;
         let target = form.clone();
         let decode = Box::new(move |bytes: &[u8]| Ok(stored::decode(bytes, target.gvk(), primary)?));
-        Stored::new(facts, form, decode, &config.prefix, config.json, config.encryption.as_ref())
+        Stored::new(facts, form, decode, config, config.json, feed)
     }
 
     /// The storage of a custom resource, whose objects are JSON and have the given form there.
-    pub fn custom(
-        facts: &ResourceFacts,
-        form: Form,
-        prefix: &str,
-        encryption: Option<&Arc<Encryption>>,
-    ) -> Stored {
+    pub fn custom(facts: &ResourceFacts, form: Form, config: &StorageConfig, feed: &Arc<Feed>) -> Stored {
         let target = form.clone();
         let decode = Box::new(move |bytes: &[u8]| {
             target.revive(stored::decode_custom(bytes)?).map_err(|status| Cause::Crd(Box::new(status)))
         });
-        Stored::new(facts, form, decode, prefix, true, encryption)
+        Stored::new(facts, form, decode, config, true, feed)
     }
 
     fn new(
         facts: &ResourceFacts,
         form: Form,
         decode: DecodePlain,
-        prefix: &str,
+        config: &StorageConfig,
         json: bool,
-        encryption: Option<&Arc<Encryption>>,
+        feed: &Arc<Feed>,
     ) -> Stored {
+        let (prefix, encryption) = (&config.prefix, config.encryption.as_ref());
         let sealing = encryption.and_then(|e| Sealing::new(e, &facts.storage_group, &facts.plural));
         let cache = Cache::new(Spec {
             group: facts.storage_group.to_string(),
@@ -189,10 +188,16 @@ impl Stored {
             plural: facts.plural.clone(),
             namespaced: facts.namespaced,
             cache: Arc::new(cache),
+            feed: Arc::clone(feed),
             written: AtomicI64::new(0),
             json,
             sealing,
         }
+    }
+
+    /// The store that holds its objects.
+    pub fn store(&self) -> &dyn Store {
+        self.feed.store()
     }
 
     /// Storage group.

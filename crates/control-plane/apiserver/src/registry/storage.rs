@@ -14,7 +14,7 @@ use isopod_traces::Span;
 
 use super::Stored;
 use crate::cache::entry::Template;
-use crate::cache::{Entry, Feed, Json, Prepared};
+use crate::cache::{Entry, Json, Prepared};
 
 /// An object as the store has it now.
 #[derive(Debug, Clone)]
@@ -118,37 +118,27 @@ pub async fn get_kv(store: &dyn Store, key: String) -> Result<Option<KeyValue>, 
 
 impl Stored {
     /// The object as the store has it now; the cache saves decoding when it is up to date.
-    pub async fn current(
-        &self,
-        store: &dyn Store,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<CurrentObject>, Status> {
-        match get_kv(store, self.store_key(namespace, name)).await? {
+    pub async fn current(&self, namespace: &str, name: &str) -> Result<Option<CurrentObject>, Status> {
+        match get_kv(self.store(), self.store_key(namespace, name)).await? {
             Some(kv) => self.current_of(&kv).await.map(Some),
             None => Ok(None),
         }
     }
 
     /// The entry as the store has it now, ready to send.
-    pub async fn entry(
-        &self,
-        (store, feed): (&dyn Store, &Feed),
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<Arc<Entry>>, Status> {
+    pub async fn entry(&self, namespace: &str, name: &str) -> Result<Option<Arc<Entry>>, Status> {
         let key = self.key(namespace, name);
         // Concurrent readers share one fetch of the store's revision. Under write load the cache usually lags slightly,
         // and the object is read from the store; so is one missing from the cache, which may exist but be undecodable.
         if !self.cache.spec.asks_others() && self.cache.get(&key).is_some() {
-            let now = feed.current().await.map_err(|e| store_error(&e))?;
-            if feed.progress() >= now
+            let now = self.feed.current().await.map_err(|e| store_error(&e))?;
+            if self.feed.progress() >= now
                 && let Some(entry) = self.cache.get(&key)
             {
                 return Ok(Some(entry));
             }
         }
-        let Some(kv) = get_kv(store, self.store_key(namespace, name)).await? else { return Ok(None) };
+        let Some(kv) = get_kv(self.store(), self.store_key(namespace, name)).await? else { return Ok(None) };
         if let Some(entry) = self.cache.get(&key).filter(|e| e.revision == kv.mod_revision) {
             return Ok(Some(entry));
         }
@@ -172,7 +162,6 @@ impl Stored {
     /// Writes an object if its key is at `expected` (0: does not exist), and gives it with its new resourceVersion.
     pub async fn put(
         &self,
-        store: &dyn Store,
         mut object: Value,
         expected: i64,
         lease: i64,
@@ -202,7 +191,7 @@ impl Stored {
             self.cache.announce(&key, value.clone(), prepared);
         }
         let put = PutRequest { key: store_key.clone(), value, lease, ..PutRequest::default() };
-        let refused = match self.commit(store, store_key, expected, put.into()).await {
+        let refused = match self.commit(store_key, expected, put.into()).await {
             Ok(Outcome::Done(revision)) => return Ok(Outcome::Done(kept.at(revision))),
             Ok(Outcome::Conflict(now)) => Ok(Outcome::Conflict(now)),
             Err(status) => Err(status),
@@ -212,30 +201,18 @@ impl Stored {
     }
 
     /// Deletes an object if its key is at `expected`.
-    pub async fn remove(
-        &self,
-        store: &dyn Store,
-        namespace: &str,
-        name: &str,
-        expected: i64,
-    ) -> Result<Outcome<i64>, Status> {
+    pub async fn remove(&self, namespace: &str, name: &str, expected: i64) -> Result<Outcome<i64>, Status> {
         let key = Bytes::from(self.store_key(namespace, name));
         let delete = DeleteRangeRequest::key(key.clone());
-        self.commit(store, key, expected, delete.into()).await
+        self.commit(key, expected, delete.into()).await
     }
 
-    async fn commit(
-        &self,
-        store: &dyn Store,
-        key: Bytes,
-        expected: i64,
-        operation: RequestOp,
-    ) -> Result<Outcome<i64>, Status> {
+    async fn commit(&self, key: Bytes, expected: i64, operation: RequestOp) -> Result<Outcome<i64>, Status> {
         let compare = Compare::mod_revision_is(key.clone(), expected);
         let otherwise = RangeRequest::key(key);
         let request = TxnRequest::new(vec![compare], vec![operation], vec![otherwise.into()]);
         let span = Span::call(KV, "Txn");
-        let response = span.end(store.txn(request).await).map_err(|e| store_error(&e))?;
+        let response = span.end(self.store().txn(request).await).map_err(|e| store_error(&e))?;
         if response.succeeded {
             let revision = response.header.map_or(0, |h| h.revision);
             self.written.fetch_max(revision, Ordering::AcqRel);

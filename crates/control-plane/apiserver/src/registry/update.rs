@@ -40,9 +40,8 @@ impl Write<'_> {
         change: Change<'_>,
         mut absent: Option<&mut (dyn FnMut() -> Result<Value, Status> + Send)>,
     ) -> Result<Updated, Status> {
-        let store = &*self.writer.registry.store;
         let stored = &self.resource.stored;
-        let mut current = stored.current(store, self.namespace, self.name).await?;
+        let mut current = stored.current(self.namespace, self.name).await?;
         let mut retries = Retries::default();
         loop {
             let created = current.is_none();
@@ -140,9 +139,8 @@ impl Write<'_> {
         if self.options.dry_run {
             return Ok(Step::Done(WrittenObject::Value(new)));
         }
-        let store = &*self.writer.registry.store;
         if is_finished(&new, &stored.form) {
-            return match stored.remove(store, self.namespace, name_of(&new), current.revision).await? {
+            return match stored.remove(self.namespace, name_of(&new), current.revision).await? {
                 Outcome::Done(revision) => {
                     set_revision(&mut new, revision);
                     self.writer.after_delete(stored, &new).await;
@@ -174,11 +172,11 @@ impl Write<'_> {
         expected: i64,
         lease: i64,
     ) -> Result<Outcome<WrittenObject>, Status> {
-        let (store, stored) = (&*self.writer.registry.store, &self.resource.stored);
+        let stored = &self.resource.stored;
         let may_shrink = !self.manager.recorded && object["metadata"].get("managedFields").is_some();
         let mut spare = may_shrink.then(|| object.clone());
         loop {
-            let written = stored.put(store, object, expected, lease, self.wanted).await;
+            let written = stored.put(object, expected, lease, self.wanted).await;
             match spare.take() {
                 Some(again) if written.as_ref().is_err_and(|status| status.code == 413) => object = again,
                 _ => return written,

@@ -81,13 +81,13 @@ impl Registry {
             }
             (watch, snapshot.revision)
         } else {
-            cache.ensure(&*self.store).await?;
+            cache.ensure(resource.stored.store()).await?;
             let after = match options.resource_version {
                 Some(revision) if revision > 0 => revision,
                 _ => self.snapshot(resource, None).await?.revision,
             };
             let mut watch = cache.watch(filter.clone(), after);
-            if watch.is_err() && cache.recall(&*self.store, after).await {
+            if watch.is_err() && cache.recall(resource.stored.store(), after).await {
                 watch = cache.watch(filter.clone(), after);
             }
             (watch, after)
@@ -113,7 +113,7 @@ impl Registry {
             start,
             is_list,
             events: watch.events,
-            feed: Arc::clone(&self.feed),
+            feed: Arc::clone(&resource.stored.feed),
             deadline: Instant::now() + life,
             bookmarks: options.bookmarks,
             timer: Box::pin(sleep(if options.bookmarks { next_bookmark(life) } else { life })),

@@ -120,10 +120,10 @@ impl Registry {
     /// request. Other servers' writes may lag.
     pub(crate) async fn cached(&self, stored: &Stored) -> Result<Snapshot, Status> {
         for _ in 0..limits::CACHE_RETRIES_MAX {
-            stored.cache.ensure(&*self.store).await?;
+            stored.cache.ensure(stored.store()).await?;
             // If the store delivers events late, continue with a slightly stale cache.
             let written = stored.written.load(Ordering::Acquire);
-            self.feed.wait(written).await;
+            stored.feed.wait(written).await;
             stored.cache.settle(written).await;
             if let Some(snapshot) = stored.cache.snapshot(0) {
                 return Ok(snapshot);
@@ -159,7 +159,7 @@ impl Objects for Writer {
         name: &str,
     ) -> Result<Option<Value>, Status> {
         let stored = self.registry.stored(group, resource)?;
-        let current = stored.current(&*self.registry.store, namespace, name).await?;
+        let current = stored.current(namespace, name).await?;
         Ok(current.map(|c| c.object))
     }
 
@@ -251,10 +251,10 @@ impl Objects for Writer {
 
     async fn revision(&self, group: &str, resource: &str) -> Result<i64, Status> {
         let stored = self.registry.stored(group, resource)?;
-        stored.cache.ensure(&*self.registry.store).await?;
+        stored.cache.ensure(stored.store()).await?;
         // Local writes take effect immediately, unless the store delivers them late; the wait is short because every
         // request calls this.
-        let (feed, written) = (&self.registry.feed, stored.written.load(Ordering::Acquire));
+        let (feed, written) = (&stored.feed, stored.written.load(Ordering::Acquire));
         if feed.progress() < written {
             let _ = tokio::time::timeout(limits::OWN_WRITE_WAIT_MAX, feed.wait(written)).await;
         }

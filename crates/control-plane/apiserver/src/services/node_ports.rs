@@ -126,10 +126,15 @@ impl Allocator {
         format!("/{}/ranges/servicenodeports", self.config.storage_prefix)
     }
 
+    /// The bitmap is stored with the Services, as in upstream.
+    fn node_ports_store(&self) -> &dyn isopod_kv::Store {
+        self.registry.stores.of("", "services").store()
+    }
+
     /// The bitmap in the store, and the revision of its last change.
     pub(crate) async fn read_node_ports(&self) -> Result<(Bitmap, i64), Status> {
         let range = &self.config.node_ports;
-        Ok(match get_kv(&*self.registry.store, self.node_ports_key()).await? {
+        Ok(match get_kv(self.node_ports_store(), self.node_ports_key()).await? {
             Some(kv) => (stored_bitmap(&kv.value, range)?, kv.mod_revision),
             None => (Bitmap::new(range), 0),
         })
@@ -157,7 +162,7 @@ impl Allocator {
             let put = PutRequest::new(key.clone(), Bytes::from(proto::encode(facts, &object)));
             let compare = Compare::mod_revision_is(key.clone(), revision);
             let txn = TxnRequest::new(vec![compare], vec![put.into()], Vec::new());
-            if self.registry.store.txn(txn).await.map_err(|e| store_error(&e))?.succeeded {
+            if self.node_ports_store().txn(txn).await.map_err(|e| store_error(&e))?.succeeded {
                 return Ok(result);
             }
             time_left(deadline)?;

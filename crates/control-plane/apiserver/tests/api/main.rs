@@ -51,6 +51,7 @@ mod runtime_config;
 mod scale;
 mod services;
 mod storage_versions;
+mod store_overrides;
 mod stored_objects;
 mod support;
 mod token_webhook;
