@@ -10,6 +10,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, Response};
 use isopod_api::duration;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
+use isopod_api::selector::FieldSelector;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::InProcessIdentity;
@@ -201,14 +202,14 @@ impl ApiServer {
         let span = noted.span.child("priorityandfairness");
         let seat = self.queue(&mut ctx, noted, remote.is_some()).await;
         drop(span);
-        let _seat = seat.inspect_err(|_| {
+        let seat = seat.inspect_err(|_| {
             self.attribute(&noted.observation, &ctx.info, remote.is_some());
             noted.observation.rejected();
         })?;
         noted.span.child("authorization").scope(pin!(self.authorize(&ctx))).await?;
         self.attribute(&noted.observation, &ctx.info, remote.is_some());
         let span = traces::handler(&noted.span, &ctx.info);
-        let ctx = Arc::new(ctx);
+        let mut ctx = Arc::new(ctx);
         let answer = match remote {
             Some(remote) => span.scope(Box::pin(aggregator::proxy::serve(&self, &ctx, &remote, body))).await,
             None => span.scope(pin!(Arc::clone(&self).dispatch(Arc::clone(&ctx), body))).await,
@@ -228,7 +229,12 @@ impl ApiServer {
                 response.headers_mut().append(http::header::WARNING, value);
             }
         }
-        Ok(response)
+        flow::streaming::release_after(&mut response, seat);
+        // A watch keeps its permit and not the whole context. One that is proxied still shares the context.
+        Ok(match Arc::get_mut(&mut ctx).and_then(|ctx| ctx.watch.take()) {
+            Some(permit) => holding(response, permit),
+            None => response,
+        })
     }
 
     /// Decides under which labels a request is counted.
@@ -271,7 +277,7 @@ impl ApiServer {
     }
 
     /// Layer 2: API Priority and Fairness. Container streams and proxied requests are long-running and take no seat; a
-    /// watch holds one until its initial events are built. Requests to extension API servers take none, so that a
+    /// watch holds one until its initial events are sent. Requests to extension API servers take none, so that a
     /// hanging one blocks no others.
     async fn queue(
         &self,
@@ -306,10 +312,11 @@ impl ApiServer {
         let Some(resource) = self.registry().resource(&info.group, &info.version, &info.resource) else {
             return 1;
         };
-        if !lists {
+        if !lists || !info.name.is_empty() {
             return 1;
         }
-        let stored = resource.stored.cache.counts().0;
+        let fields = FieldSelector::parse(query.get("fieldSelector")).unwrap_or_default();
+        let stored = resource.stored.cache.count_read_by(&fields);
         let selects = query.has("labelSelector") || query.has("fieldSelector");
         let asked = query.get("limit").parse().ok().filter(|limit| *limit > 0 && !selects);
         flow::list_width(stored.min(asked.unwrap_or(stored)), nominal)
@@ -360,9 +367,14 @@ fn recorded(response: Response<Body>, record: Arc<Record>, long: bool) -> Respon
         return response;
     }
     record.started(code);
+    if record.wants_completion() { holding(response, record) } else { response }
+}
+
+/// Keeps a value alive as long as a streaming response.
+fn holding(response: Response<Body>, value: impl Send + 'static) -> Response<Body> {
     response.map(|body| match body {
         Body::Stream(stream) => Body::stream(stream.inspect(move |_| {
-            let _held = &record;
+            let _held = &value;
         })),
         other => other,
     })

@@ -7,12 +7,29 @@ use isopod_apiserver_core::kinds::{AGE, Column, age};
 use crate::context::Ctx;
 use crate::registry::Resource;
 use crate::registry::form::column_definition;
-use crate::registry::list::Page;
 use crate::respond::partial_metadata;
+
+/// What a row includes of its object: the `includeObject` parameter.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RowObject {
+    None,
+    Metadata,
+    Whole,
+}
+
+impl RowObject {
+    pub(crate) fn of(ctx: &Ctx) -> RowObject {
+        match ctx.query.get("includeObject") {
+            "None" => RowObject::None,
+            "Object" => RowObject::Whole,
+            _ => RowObject::Metadata,
+        }
+    }
+}
 
 /// One row. `stored` is the object in the storage version, which the kind's rules read. Ages are as of `now`.
 pub(crate) fn row(
-    ctx: &Ctx,
+    object: RowObject,
     resource: &Resource,
     stored: Value,
     version: &str,
@@ -23,25 +40,32 @@ pub(crate) fn row(
     if let Some(condition) = (resource.stored.form.strategy.row_condition)(&stored) {
         row["conditions"] = json!([condition]);
     }
-    match ctx.query.get("includeObject") {
-        "None" => {}
-        "Object" => row["object"] = resource.to_version(stored),
-        _ => row["object"] = partial_metadata(&stored, version),
+    match object {
+        RowObject::None => {}
+        RowObject::Whole => row["object"] = resource.to_version(stored),
+        RowObject::Metadata => row["object"] = partial_metadata(&stored, version),
     }
     row
 }
 
 /// A table of rows.
 pub(crate) fn table(resource: &Resource, rows: Vec<Value>, metadata: Value, version: &str) -> Value {
+    let mut table = without_rows(resource, metadata, version);
+    table["rows"] = rows.into();
+    table
+}
+
+/// The fields of a table other than its rows.
+pub(crate) fn without_rows(resource: &Resource, metadata: Value, version: &str) -> Value {
     json!({"kind": "Table", "apiVersion": api_version("meta.k8s.io", version), "metadata": metadata,
-        "columnDefinitions": resource.table_form().columns(), "rows": rows})
+        "columnDefinitions": resource.table_form().columns()})
 }
 
 /// A table of one object, given in the requested version.
 pub(crate) fn single(ctx: &Ctx, resource: &Resource, object: Value, version: &str) -> Value {
     let revision = object["metadata"]["resourceVersion"].clone();
     let stored = resource.to_storage(object.clone()).unwrap_or(object);
-    let row = row(ctx, resource, stored, version, ctx.now);
+    let row = row(RowObject::of(ctx), resource, stored, version, ctx.now);
     table(resource, vec![row], json!({"resourceVersion": revision}), version)
 }
 
@@ -64,23 +88,13 @@ pub(crate) fn scale(ctx: &Ctx, scale: Value, version: &str) -> Value {
     let columns: Vec<Value> = SCALE.iter().map(column_definition).collect();
     let revision = scale["metadata"]["resourceVersion"].clone();
     let mut row = json!({"cells": scale_cells(&scale, ctx.now)});
-    match ctx.query.get("includeObject") {
-        "None" => {}
-        "Object" => row["object"] = scale,
-        _ => row["object"] = partial_metadata(&scale, version),
+    match RowObject::of(ctx) {
+        RowObject::None => {}
+        RowObject::Whole => row["object"] = scale,
+        RowObject::Metadata => row["object"] = partial_metadata(&scale, version),
     }
     json!({"kind": "Table", "apiVersion": api_version("meta.k8s.io", version),
         "metadata": {"resourceVersion": revision}, "columnDefinitions": columns, "rows": [row]})
-}
-
-/// A table of a list.
-pub(crate) fn list(ctx: &Ctx, resource: &Resource, page: &Page, metadata: Value, version: &str) -> Value {
-    let mut objects: Vec<Value> = page.entries.iter().map(|entry| entry.object()).collect();
-    if let Some(order) = resource.stored.form.strategy.row_order {
-        objects.sort_by_key(order);
-    }
-    let rows = objects.into_iter().map(|object| row(ctx, resource, object, version, ctx.now)).collect();
-    table(resource, rows, metadata, version)
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Buffer limit. Larger writes go straight through, since the per-write cost no longer matters.
 const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// Buffer capacity that an idle connection keeps.
-const HELD_BYTES_KEPT: usize = 4 << 10;
+/// The initial capacity of the buffer. It is freed once it is written, since most connections are idle.
+const HELD_BYTES_USUAL: usize = 4 << 10;
 
 /// Padding before the data to write. TLS copies the data to offset five of a page, and AMD CPUs copy 30× slower when
 /// the source is just before that offset in its own page, as the start of a large allocation is.
@@ -62,7 +62,7 @@ impl<S: AsyncWrite + Unpin> BufferedStream<S> {
         let mut outgoing = self.0.lock();
         match outgoing.write_held(&mut Context::from_waker(connection)) {
             Poll::Pending => {}
-            Poll::Ready(Ok(())) => outgoing.held.shrink_to(HELD_BYTES_KEPT),
+            Poll::Ready(Ok(())) => outgoing.held = Vec::new(),
             Poll::Ready(Err(error)) => {
                 outgoing.failed = Some(error);
                 (outgoing.held, outgoing.written, outgoing.unflushed) = (Vec::new(), 0, false);
@@ -149,6 +149,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
             }
         }
         if outgoing.held.is_empty() {
+            outgoing.held.reserve(HELD_BYTES_USUAL.max(SKEW_BYTES + length));
             outgoing.held.resize(SKEW_BYTES, 0);
             outgoing.written = SKEW_BYTES;
         }

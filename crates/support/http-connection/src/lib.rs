@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -103,6 +104,8 @@ pub struct Connection<C, S: AsyncWrite + Unpin, T> {
     running: FuturesUnordered<BoxFuture<'static, ()>>,
     stream: BufferedStream<S>,
     turns: T,
+    /// The time after which no further round is started.
+    turn_max: Option<Duration>,
     task: Arc<Task>,
     /// The connection's own part, and that of all its requests; each with its waker.
     own: (Arc<Part>, Waker),
@@ -124,14 +127,22 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Connection<C, S, T> {
             running: FuturesUnordered::new(),
             stream,
             turns,
+            turn_max: None,
             task,
             own,
             requests,
         }
     }
 
-    /// Polls the woken parts until none is left.
-    fn take_turns(&mut self) -> Poll<C::Output> {
+    /// Ends a turn after this long, and lets the runtime poll for I/O before the next.
+    #[must_use]
+    pub fn yield_after(mut self, turn_max: Duration) -> Self {
+        self.turn_max = Some(turn_max);
+        self
+    }
+
+    /// Polls the woken parts until none is left, or the turn is over.
+    fn take_turns(&mut self, is_over: impl Fn() -> bool) -> Poll<C::Output> {
         self.turns.begin();
         for _ in 0..ROUNDS_MAX {
             let (own, mut requests) = (self.own.0.take(), self.requests.0.take());
@@ -156,6 +167,9 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Connection<C, S, T> {
                     while let Poll::Ready(Some(())) = self.running.poll_next_unpin(&mut cx) {}
                 });
             }
+            if is_over() {
+                break;
+            }
         }
         Poll::Pending
     }
@@ -174,7 +188,9 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Future for Connection<C, S,
         let this = &mut *self;
         this.task.waker.register(cx.waker());
         this.task.runs.store(true, Ordering::SeqCst);
-        if let Poll::Ready(ended) = this.take_turns() {
+        let end = this.turn_max.map(|max| Instant::now() + max);
+        let is_over = || end.is_some_and(|end| Instant::now() >= end);
+        if let Poll::Ready(ended) = this.take_turns(is_over) {
             // The stream's new owner may already have been notified.
             this.stream.let_go();
             return Poll::Ready(ended);
@@ -182,7 +198,12 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Future for Connection<C, S,
         this.stream.write_out(&this.own.1);
         this.task.runs.store(false, Ordering::SeqCst);
         if this.own.0.is_woken() || this.requests.0.is_woken() {
-            cx.waker().wake_by_ref();
+            if is_over() {
+                // Unlike a wakeup, this waits for the I/O driver, which otherwise runs only after dozens of turns.
+                let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
+            } else {
+                cx.waker().wake_by_ref();
+            }
         }
         Poll::Pending
     }
@@ -224,6 +245,22 @@ mod tests {
         go.send(()).unwrap();
         task.await.unwrap().unwrap();
         assert_eq!(polls.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test]
+    async fn a_busy_connection_yields_when_its_turn_is_over_and_continues() {
+        for (turn_max, rounds) in [(Duration::from_secs(86_400), ROUNDS_MAX), (Duration::ZERO, 1)] {
+            let polls = AtomicUsize::new(0);
+            let busy = std::future::poll_fn(|cx| {
+                cx.waker().wake_by_ref();
+                if polls.fetch_add(1, Ordering::Relaxed) < 100 { Poll::Pending } else { Poll::Ready(()) }
+            });
+            let stream = BufferedStream::new(duplex(1).0);
+            let mut connection = Connection::new(busy, Requests::default(), stream, ()).yield_after(turn_max);
+            assert!(futures::poll!(&mut connection).is_pending());
+            assert_eq!(polls.load(Ordering::Relaxed), rounds);
+            connection.await;
+        }
     }
 
     #[tokio::test]

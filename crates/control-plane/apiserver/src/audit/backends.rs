@@ -38,7 +38,7 @@ fn encode(event: &Event<'_>, format: Format, bytes_max: Option<usize>) -> Option
     };
     fitting(event).or_else(|| {
         let mut annotations = event.annotations.clone();
-        annotations.insert("audit.k8s.io/truncated".into(), "true".to_owned());
+        annotations.add("audit.k8s.io/truncated".into(), "true".to_owned());
         let line = fitting(&Event {
             request_object: None,
             response_object: None,

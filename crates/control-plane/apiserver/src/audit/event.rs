@@ -1,11 +1,39 @@
 //! Serializes an audit event, as an `audit.k8s.io/v1` `Event` on one JSON line or in upstream's legacy text format.
 
-use std::collections::BTreeMap;
-
 use isopod_api::Value;
 use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
 use serde::Serialize;
+
+/// A sorted map of a few entries. Every open watch has a record, and a `BTreeMap` takes half a kilobyte for one entry.
+#[derive(Debug, Clone)]
+pub(super) struct Pairs<K, V>(Vec<(K, V)>);
+
+impl<K, V> Default for Pairs<K, V> {
+    fn default() -> Self {
+        Pairs(Vec::new())
+    }
+}
+
+impl<K: Ord, V> Pairs<K, V> {
+    /// Adds an entry unless its key is present.
+    pub(super) fn add(&mut self, key: K, value: V) {
+        if let Err(at) = self.0.binary_search_by(|(other, _)| other.cmp(&key)) {
+            self.0.reserve_exact(1);
+            self.0.insert(at, (key, value));
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl<K: Serialize, V: Serialize> Serialize for Pairs<K, V> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(key, value)| (key, value)))
+    }
+}
 
 /// A user, as events show it.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -16,8 +44,8 @@ pub(super) struct User {
     pub uid: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub extra: BTreeMap<String, Vec<String>>,
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    pub extra: Pairs<String, Vec<String>>,
 }
 
 impl From<&UserInfo> for User {
@@ -26,7 +54,7 @@ impl From<&UserInfo> for User {
             username: user.name.clone(),
             uid: user.uid.clone(),
             groups: user.groups.clone(),
-            extra: user.extra.clone(),
+            extra: Pairs(user.extra.iter().map(|(key, values)| (key.clone(), values.clone())).collect()),
         }
     }
 }
@@ -92,8 +120,8 @@ pub(super) struct Event<'a> {
     pub response_object: Option<&'a Value>,
     pub request_received_timestamp: String,
     pub stage_timestamp: String,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub annotations: &'a BTreeMap<Name, String>,
+    #[serde(skip_serializing_if = "Pairs::is_empty")]
+    pub annotations: &'a Pairs<Name, String>,
 }
 
 /// A time with microseconds, as `metav1.MicroTime`.
@@ -153,7 +181,7 @@ mod tests {
             ObjectReference { resource: "pods".into(), namespace: "ns".into(), ..Default::default() };
         let status = isopod_api::json!({"metadata": {}, "code": 200});
         let time = micro_time("2026-01-02T03:04:05.678901234Z".parse().expect("a time"));
-        let none = BTreeMap::new();
+        let none = Pairs::default();
         let event = Event {
             kind: "Event",
             api_version: "audit.k8s.io/v1",

@@ -1,6 +1,5 @@
 //! Collects the audit data of one request and emits its events.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_api::facts::Name;
@@ -14,7 +13,7 @@ use isopod_client::Clock;
 use parking_lot::Mutex;
 
 use super::backends::Backends;
-use super::event::{AuthenticationMetadata, Event, ObjectReference, User, micro_time};
+use super::event::{AuthenticationMetadata, Event, ObjectReference, Pairs, User, micro_time};
 use crate::request_info::RequestInfo;
 
 /// The status code recorded when the client disconnects before the response, as in nginx.
@@ -41,13 +40,13 @@ pub(crate) struct Record {
 
 #[derive(Default)]
 struct State {
-    impersonated: Option<User>,
+    impersonated: Option<Box<User>>,
     authentication: Option<AuthenticationMetadata>,
     object: Option<ObjectReference>,
     request: Option<Value>,
     response: Option<Value>,
     status: Option<Value>,
-    annotations: BTreeMap<Name, String>,
+    annotations: Pairs<Name, String>,
     /// Nothing more is to be recorded.
     finished: bool,
 }
@@ -102,14 +101,14 @@ impl Record {
     /// Records the impersonated user, and the verb of the constrained mode that permitted it.
     pub(crate) fn impersonated(&self, user: &UserInfo, constraint: Option<String>) {
         let mut state = self.state.lock();
-        state.impersonated = Some(User::from(user));
+        state.impersonated = Some(Box::new(User::from(user)));
         state.authentication =
             constraint.map(|verb| AuthenticationMetadata { impersonation_constraint: verb });
     }
 
     /// Adds an annotation; the first value of a key wins.
     pub(crate) fn annotate(&self, name: impl Into<Name>, value: impl Into<String>) {
-        self.state.lock().annotations.entry(name.into()).or_insert_with(|| value.into());
+        self.state.lock().annotations.add(name.into(), value.into());
     }
 
     /// The object that was sent, in the version it was sent in.
@@ -139,6 +138,11 @@ impl Record {
     /// Whether the response body is recorded.
     pub(crate) fn wants_response(&self) -> bool {
         self.records(Level::RequestResponse)
+    }
+
+    /// Whether the end of the response is recorded.
+    pub(crate) fn wants_completion(&self) -> bool {
+        !self.judgement.omit.contains(Stage::ResponseComplete)
     }
 
     /// Records the response object. Its name is recorded at every level, since it may be generated.
@@ -192,7 +196,7 @@ impl Record {
             request_uri: &self.uri,
             verb: self.verb.as_str(),
             user: &self.user,
-            impersonated_user: state.impersonated.as_ref(),
+            impersonated_user: state.impersonated.as_deref(),
             authentication_metadata: state.authentication.as_ref(),
             source_ips: &self.source_ips,
             user_agent: &self.user_agent,

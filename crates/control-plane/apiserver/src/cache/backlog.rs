@@ -1,11 +1,24 @@
-//! Limits in bytes on the events that a cache keeps alive, for clients that resume and for watchers that lag.
+//! The events that a cache keeps alive, for clients that resume and for watchers that lag, and their limits.
+//!
+//! An event is shared by the ring and by all queues that hold it, so it is counted once, for as long as it lives.
 
+use std::collections::VecDeque;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+
+use parking_lot::Mutex;
+
+use super::entry::{Entry, Event};
+use super::filter::Change;
+use super::ordered::{Ordered, Position};
 use crate::limits;
 
 /// Weight of the ring beyond which even its last [`limits::EVENT_RING_MIN`] events are dropped.
 const RING_BYTES_HARD_MAX: usize = 4 * limits::EVENT_RING_BYTES_MAX;
-/// Weight of a watcher's queue beyond which the watcher is dropped: dozens of the largest updates.
-const QUEUE_BYTES_MAX: usize = 128 << 20;
+/// Slots that an empty queue keeps, so that single events allocate nothing and a burst leaves nothing behind.
+const IDLE_SLOTS_MAX: usize = 4;
 
 /// Whether a ring of this size must drop its oldest event.
 pub(super) fn ring_overflows(events: usize, bytes: usize) -> bool {
@@ -14,36 +27,216 @@ pub(super) fn ring_overflows(events: usize, bytes: usize) -> bool {
         || (events > 1 && bytes > RING_BYTES_HARD_MAX)
 }
 
-/// An upper bound on the weight of a watcher's queue, kept by the sender, which only sees the queue's length.
+/// The weight of all live events of a resource.
 #[derive(Debug, Default)]
-pub(super) struct QueueWeight {
-    bytes: usize,
-    /// The heaviest event since the queue was last empty.
-    heaviest: usize,
-}
+pub(super) struct LiveBytes(Arc<AtomicUsize>);
 
-impl QueueWeight {
-    /// Accounts for an event that follows `queued` others; false if the queue exceeds its weight limit.
-    pub(super) fn add(&mut self, queued: usize, weight: usize) -> bool {
-        self.bytes = self.bytes.min(queued * self.heaviest) + weight;
-        self.heaviest = if queued == 0 { weight } else { self.heaviest.max(weight) };
-        self.bytes <= QUEUE_BYTES_MAX
+impl LiveBytes {
+    pub(super) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Counts an event until its last reference is dropped.
+    pub(super) fn count(&self, event: Event) -> Arc<CountedEvent> {
+        let bytes = event.weight();
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+        Arc::new(CountedEvent { event, bytes, total: Arc::clone(&self.0) })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// An event that counts against the memory limit of its resource.
+#[derive(Debug)]
+pub struct CountedEvent {
+    event: Event,
+    pub(super) bytes: usize,
+    total: Arc<AtomicUsize>,
+}
 
-    const LARGE: usize = 2 << 20;
+impl Deref for CountedEvent {
+    type Target = Event;
 
-    #[test]
-    fn a_stalled_watcher_is_dropped_by_weight_and_one_that_reads_is_not() {
-        let mut stalled = QueueWeight::default();
-        assert_eq!((0..limits::WATCHER_QUEUE_MAX).position(|queued| !stalled.add(queued, LARGE)), Some(64));
-        let mut reading = QueueWeight::default();
-        assert!((0..10_000).all(|sent| reading.add(sent.min(10), LARGE)));
-        let mut mixed = QueueWeight::default();
-        assert!((0..1000).all(|queued| mixed.add(queued, if queued % 100 == 0 { LARGE } else { 1000 })));
+    fn deref(&self) -> &Event {
+        &self.event
+    }
+}
+
+impl Drop for CountedEvent {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// An event under a watcher's filter.
+pub type FilteredEvent = (Change, Arc<CountedEvent>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Open,
+    /// Nothing is added; what is queued is still delivered.
+    Closed,
+    /// Closed, and what was queued is gone.
+    Evicted,
+}
+
+/// What a watcher has yet to receive. An idle tokio channel takes a kilobyte, and its sender cannot empty it.
+#[derive(Debug)]
+struct Queue {
+    /// The objects that precede the events. They are kept here so that eviction releases their old versions too.
+    initial: Option<(Ordered<Entry>, Position)>,
+    events: VecDeque<FilteredEvent>,
+    /// Events allowed beyond [`limits::WATCHER_QUEUE_MAX`] until the watcher has caught up for the first time.
+    allowance: usize,
+    phase: Phase,
+    waker: Option<Waker>,
+}
+
+impl Queue {
+    fn evict(&mut self) {
+        (self.initial, self.events, self.phase) = (None, VecDeque::new(), Phase::Evicted);
+    }
+
+    fn close(&mut self) {
+        if self.phase == Phase::Open {
+            self.phase = Phase::Closed;
+        }
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn pop(&mut self) -> Option<FilteredEvent> {
+        let event = self.events.pop_front();
+        if self.events.is_empty() {
+            self.allowance = 0;
+            self.events.shrink_to(IDLE_SLOTS_MAX);
+        }
+        event
+    }
+}
+
+/// A queue that starts with the events that have already happened.
+pub(super) fn queue(events: VecDeque<FilteredEvent>) -> (EventSender, Events) {
+    let queue = Queue { initial: None, allowance: events.len(), events, phase: Phase::Open, waker: None };
+    let queue = Arc::new(Mutex::new(queue));
+    (EventSender(Arc::clone(&queue)), Events(queue))
+}
+
+/// The cache's end of a watcher's queue. Dropping it closes the queue.
+pub(super) struct EventSender(Arc<Mutex<Queue>>);
+
+impl EventSender {
+    /// Queues an event, or closes the queue if it is full: a watcher never blocks the others.
+    pub(super) fn send(&self, change: Change, event: &Arc<CountedEvent>) {
+        let mut queue = self.0.lock();
+        if queue.phase != Phase::Open {
+            return;
+        }
+        if queue.events.len() < limits::WATCHER_QUEUE_MAX + queue.allowance {
+            queue.events.push_back((change, Arc::clone(event)));
+        } else if queue.initial.is_some() {
+            queue.evict();
+        } else {
+            queue.close();
+        }
+        queue.wake();
+    }
+
+    /// The revision of the oldest queued event.
+    pub(super) fn oldest(&self) -> Option<i64> {
+        self.0.lock().events.front().map(|(_, event)| event.revision)
+    }
+
+    /// Ends the watch and releases everything that it has not received.
+    pub(super) fn evict(&self) {
+        let mut queue = self.0.lock();
+        queue.evict();
+        queue.wake();
+    }
+
+    /// Whether the receiver has been dropped.
+    pub(super) fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+}
+
+impl Drop for EventSender {
+    fn drop(&mut self) {
+        let mut queue = self.0.lock();
+        queue.close();
+        queue.wake();
+    }
+}
+
+/// A watcher's end of its queue, which ends when the watcher lags too far or the cache is reset.
+#[derive(Debug)]
+pub struct Events(Arc<Mutex<Queue>>);
+
+impl Events {
+    /// Puts objects before the events. The queue grows by as many slots, since changes pile up while they are sent.
+    pub fn start_with(&mut self, objects: Ordered<Entry>) {
+        let mut queue = self.0.lock();
+        if queue.phase != Phase::Evicted && !objects.is_empty() {
+            queue.allowance += objects.len();
+            queue.initial = Some((objects, Position::default()));
+        }
+    }
+
+    /// The next initial object. After the last, [`Events::is_evicted`] says whether some were left out.
+    pub fn next_initial(&mut self) -> Option<Arc<Entry>> {
+        let mut queue = self.0.lock();
+        let (objects, position) = queue.initial.as_mut()?;
+        let next = objects.next(position).cloned();
+        if next.is_none() {
+            queue.initial = None;
+        }
+        next
+    }
+
+    /// The next event; `None` at the end.
+    pub async fn recv(&mut self) -> Option<FilteredEvent> {
+        tokio::task::coop::cooperative(std::future::poll_fn(|context| self.poll_recv(context))).await
+    }
+
+    /// Polls for the next event; `None` at the end.
+    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<FilteredEvent>> {
+        let mut queue = self.0.lock();
+        let event = queue.pop();
+        if event.is_some() || queue.phase != Phase::Open {
+            return Poll::Ready(event);
+        }
+        queue.waker = Some(context.waker().clone());
+        Poll::Pending
+    }
+
+    /// The next event, if one is queued.
+    pub fn try_recv(&mut self) -> Option<FilteredEvent> {
+        self.0.lock().pop()
+    }
+
+    /// The number of queued events.
+    pub fn queued(&self) -> usize {
+        self.0.lock().events.len()
+    }
+
+    /// Whether every matching event so far has been received.
+    pub fn is_current(&self) -> bool {
+        let queue = self.0.lock();
+        queue.phase == Phase::Open && queue.events.is_empty()
+    }
+
+    /// Whether the watch was ended without delivering what was queued.
+    pub fn is_evicted(&self) -> bool {
+        self.0.lock().phase == Phase::Evicted
+    }
+}
+
+impl Drop for Events {
+    fn drop(&mut self) {
+        let mut queue = self.0.lock();
+        queue.evict();
+        queue.waker = None;
     }
 }

@@ -18,7 +18,7 @@ use crate::limits;
 /// Historical events of one resource, to be prepended to the ring.
 #[derive(Default)]
 struct EventLog {
-    events: Vec<Arc<Event>>,
+    events: Vec<Event>,
     bytes: usize,
     /// The newest state seen of each object: mostly the next event's "before".
     newest: HashMap<String, Arc<Entry>>,
@@ -114,7 +114,7 @@ impl Cache {
         }
         let event = Event::new(kv.mod_revision, now, before);
         past.bytes += event.weight();
-        past.events.push(Arc::new(event));
+        past.events.push(event);
         Some(())
     }
 }

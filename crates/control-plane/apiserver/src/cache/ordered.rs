@@ -64,6 +64,17 @@ impl<T: Keyed> Ordered<T> {
         chunk.binary_search_by(|e| e.key().cmp(key)).ok().map(|i| &chunk[i])
     }
 
+    /// The entry of a key, copied first if a snapshot shares it. The caller must not change its key.
+    pub fn get_mut(&mut self, key: &str) -> Option<&mut T>
+    where
+        T: Clone,
+    {
+        let index = self.chunk_of(key);
+        let at = self.chunks.get(index)?.binary_search_by(|e| e.key().cmp(key)).ok()?;
+        let chunk = Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[index]);
+        Some(Arc::make_mut(&mut chunk[at]))
+    }
+
     /// Puts an entry, returning the one it replaces.
     pub fn insert(&mut self, entry: Arc<T>) -> Option<Arc<T>> {
         let index = self.chunk_of(entry.key());
@@ -130,6 +141,20 @@ impl<T: Keyed> Ordered<T> {
         std::iter::from_fn(move || self.next(&mut position).filter(|e| e.key().starts_with(prefix)))
     }
 
+    /// The number of entries from a position to the end of the keys with `prefix`, which it must not precede.
+    pub fn count_from(&self, position: Position, prefix: &str) -> usize {
+        let is_inside = |entry: &Arc<T>| entry.key().starts_with(prefix);
+        let (mut count, mut at) = (0, position.at);
+        for chunk in self.chunks.iter().skip(position.chunk) {
+            let rest = &chunk[std::mem::take(&mut at)..];
+            if !rest.last().is_none_or(is_inside) {
+                return count + rest.partition_point(is_inside);
+            }
+            count += rest.len();
+        }
+        count
+    }
+
     /// Index of the chunk that holds or would hold a key.
     fn chunk_of(&self, key: &str) -> usize {
         let after = self.chunks.partition_point(|c| c.first().is_some_and(|e| e.key() <= key));
@@ -184,6 +209,9 @@ mod tests {
             let got: Vec<_> = map.with_prefix("ns3/").map(|i| i.0.clone()).collect();
             let want: Vec<_> = model.keys().filter(|k| k.starts_with("ns3/")).cloned().collect();
             assert_eq!(got, want);
+            for (before, key) in want.iter().enumerate() {
+                assert_eq!(map.count_from(map.seek(key), "ns3/"), want.len() - before);
+            }
             for (key, value) in model {
                 assert_eq!(map.get(key).unwrap().1, *value);
             }

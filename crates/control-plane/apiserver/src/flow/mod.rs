@@ -2,13 +2,15 @@
 //!
 //! Each request belongs to a flow of a FlowSchema, which maps to a priority level with its own seats. The algorithm is
 //! in `isopod_apiserver_core::flowcontrol`; this module does the waiting. In-process callers are classified like all
-//! others, and a request that finds a free seat costs one short lock. As in upstream, watches hold a seat until their
-//! initial events are built, and container streams and proxied requests hold none. The built-in configuration applies
-//! until [`configure::keep`] has read the stored one.
+//! others, and a request that finds a free seat costs one short lock. As in upstream, lists and the initial events of
+//! watches hold their seats while they are [produced](streaming), and container streams and proxied requests hold none.
+//! The built-in configuration applies until [`configure::keep`] has read the stored one.
 
 pub(crate) mod configure;
 mod level;
 mod metrics;
+pub(crate) mod streaming;
+mod unsent;
 mod watches;
 
 use std::collections::HashMap;
@@ -28,6 +30,7 @@ use isopod_api::status::Status;
 pub(crate) use level::{Kind, Seat};
 use level::{Level, Pool};
 use metrics::SchemaMetrics;
+use unsent::{UNSENT_BYTES_MAX, Unsent};
 pub(crate) use watches::{WatchPermit, Watches};
 
 use crate::context::Ctx;
@@ -82,6 +85,8 @@ pub(crate) struct Flow {
     hasher: RandomState,
     /// Watches of each client.
     pub(crate) watches: Arc<Watches>,
+    /// Response data that clients have not taken.
+    pub(crate) unsent: Arc<Unsent>,
 }
 
 impl Flow {
@@ -92,6 +97,7 @@ impl Flow {
             pool: Arc::new(Pool::new(total)),
             hasher: RandomState::new(),
             watches: Arc::default(),
+            unsent: Unsent::new(UNSENT_BYTES_MAX),
         };
         let levels = bootstrap::priority_levels().iter().map(PriorityLevel::of).collect();
         let schemas = bootstrap::flow_schemas().iter().map(FlowSchema::of).collect();

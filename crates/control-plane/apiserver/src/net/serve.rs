@@ -33,6 +33,12 @@ use crate::server::ApiServer;
 /// The delay after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
+/// Data of one HTTP/2 stream that may wait for the socket before its body is asked for more. It also bounds what a
+/// stream produces in one poll.
+const STREAM_BUFFER_BYTES: usize = 32 << 10;
+/// The time after which a busy connection lets the runtime serve the others.
+const TURN_MAX: std::time::Duration = std::time::Duration::from_millis(1);
+
 impl ApiServer {
     /// Serves connections until `shutdown`, then lets open requests finish for a while. `tls` should offer
     /// `h2` and `http/1.1` by ALPN and ask for (not require) client certificates.
@@ -65,13 +71,14 @@ impl ApiServer {
                 connections.spawn(async move {
                     let _place = place;
                     let opened = tokio::select! {
-                        opened = open(&acceptor, stream) => opened,
+                        // Boxed, or the task would keep the memory of the handshake.
+                        opened = Box::pin(open(&acceptor, stream)) => opened,
                         () = shutdown.cancelled() => return,
                     };
                     let Some(stream) = opened else { return };
                     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                     let peer = PeerCertificates(chain.iter().map(|c| c.clone().into_owned()).collect());
-                    server.connection_from(stream, peer, Some(from), shutdown).await;
+                    server.connection_from(Box::new(stream), peer, Some(from), shutdown).await;
                 });
             }
             drop(listener);
@@ -110,6 +117,8 @@ impl ApiServer {
         let stream = BufferedStream::new(Lingering::new(stream, Arc::clone(&left)));
         let closing = shutdown.child_token();
         let close = closing.clone();
+        let account = self.flow.unsent.open();
+        let unsent = Arc::clone(&account);
         let service = service_fn(move |mut request: http::Request<Incoming>| {
             let is_http2 = request.version() == http::Version::HTTP_2;
             let is_head = request.method() == http::Method::HEAD;
@@ -120,12 +129,13 @@ impl ApiServer {
             {
                 close.cancel();
             }
-            let (server, left) = (Arc::clone(&self), Arc::clone(&left));
+            let (server, left, unsent) = (Arc::clone(&self), Arc::clone(&left), Arc::clone(&unsent));
             request.extensions_mut().insert(peer.clone());
             if let Some(from) = from {
                 request.extensions_mut().insert(PeerAddress(from));
             }
-            async move {
+            // Boxed, or a watch would keep the memory of this future.
+            Box::pin(async move {
                 let request = request.map(|body| {
                     let body = TrackedBody { body, left, has_ended: false };
                     body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
@@ -138,12 +148,9 @@ impl ApiServer {
                         .entry(http::header::STRICT_TRANSPORT_SECURITY)
                         .or_insert(directives);
                 }
-                Ok::<_, std::convert::Infallible>(if is_http2 && is_head {
-                    without_body(response)
-                } else {
-                    response
-                })
-            }
+                let response = if is_http2 && is_head { without_body(response) } else { response };
+                Ok::<_, std::convert::Infallible>(response.map(|body| unsent.meter(body)))
+            })
         });
         let requests = Requests::default();
         let (builder, io) = (builder(requests.clone()), TokioIo::new(stream.clone()));
@@ -158,8 +165,14 @@ impl ApiServer {
                 }
             }
         };
-        if let Err(error) = Connection::new(served, requests, stream, ()).await {
-            tracing::debug!(%error, "client connection failed");
+        tokio::select! {
+            biased;
+            () = account.evicted() => {}
+            result = Connection::new(served, requests, stream, ()).yield_after(TURN_MAX) => {
+                if let Err(error) = result {
+                    tracing::debug!(%error, "client connection failed");
+                }
+            }
         }
     }
 }
@@ -203,6 +216,7 @@ fn builder(requests: Requests) -> auto::Builder<Requests> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(limits::HTTP2_STREAMS_MAX)
         .max_header_list_size(u32::try_from(limits::HEADER_BYTES_MAX).unwrap_or(u32::MAX))
+        .max_send_buf_size(STREAM_BUFFER_BYTES)
         .initial_stream_window_size(256 * 1024)
         .initial_connection_window_size(1024 * 1024)
         .keep_alive_interval(std::time::Duration::from_secs(30))

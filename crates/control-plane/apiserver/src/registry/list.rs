@@ -193,14 +193,10 @@ fn page(
         continue_token: String::new(),
         remaining: None,
     };
-    if let Some(key) = filter.exact_key(resource.stored.namespaced) {
-        let found = snapshot.objects.get(&key).filter(|e| filter.matches(e, form));
-        page.entries.extend(found.cloned());
-        return page;
-    }
+    let objects = snapshot.candidates(filter, resource.stored.namespaced);
     let plain = filter.is_plain();
-    let mut position = snapshot.objects.seek(start);
-    while let Some(entry) = snapshot.objects.next(&mut position) {
+    let mut position = objects.seek(start);
+    while let Some(entry) = objects.next(&mut position) {
         if !entry.key().starts_with(prefix) {
             break;
         }
@@ -211,11 +207,7 @@ fn page(
             let last = page.entries.last().map_or("", |e| e.key());
             page.continue_token = Token::encode(snapshot.revision, &format!("{last}\0"));
             if plain {
-                let mut rest = 1;
-                while snapshot.objects.next(&mut position).is_some_and(|e| e.key().starts_with(prefix)) {
-                    rest += 1;
-                }
-                page.remaining = Some(rest);
+                page.remaining = Some(1 + objects.count_from(position, prefix));
             }
             break;
         }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,25 +11,32 @@ use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use rand::Rng as _;
-use tokio::sync::mpsc;
+use tokio::task::coop;
 use tokio::time::{Instant, Sleep, sleep};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use super::{Registry, Resource};
 use crate::body::{Body, BoxError};
-use crate::cache::resource::FilteredEvent;
-use crate::cache::{Change, Entry, Feed, Filter};
+use crate::cache::ordered::Ordered;
+use crate::cache::resource::{Events, FilteredEvent};
+use crate::cache::{Change, Entry, Feed, Filter, Snapshot};
 use crate::context::Ctx;
+use crate::flow::streaming;
 use crate::limits;
+use crate::metrics::observation::Observation;
 use crate::negotiate::{self, Accept, Media, Target};
 use crate::options::ListOptions;
 use crate::respond::{self, HandlerResult};
-use crate::table;
+use crate::table::{self, RowObject};
 
 /// Annotation of the bookmark that ends the initial events of a streamed list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// Bookmarks are sent this long before a watch times out, so that the client can resume cheaply.
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
+/// The size of a chunk, unless one event is larger. A watcher that stops reading leaves a few chunks in memory.
+const CHUNK_BYTES: usize = 16 << 10;
+/// Initial events beyond which a watch keeps its seats while they are sent: what one seat stands for in a list.
+const INITIAL_EVENTS_UNSEATED_MAX: usize = 100;
 
 impl Registry {
     /// Serves a watch, until `shutdown` at the latest. Unless the client names a timeout, it lasts between
@@ -48,82 +56,78 @@ impl Registry {
         }
         let cache = &resource.stored.cache;
         let encoder = Encoder {
-            ctx,
             resource: Arc::clone(resource),
             accept,
             envelope: respond::envelope(resource),
+            row_object: RowObject::of(&ctx),
             has_sent_columns: Cell::new(false),
-            started: Instant::now(),
+            started: (ctx.now, Instant::now()),
         };
-        let (mut initial, mut start) = (Vec::new(), Vec::new());
+        let mut response = encoder.response();
         let from_scratch =
             options.send_initial_events.unwrap_or(options.resource_version.is_none_or(|v| v == 0));
-        let is_list = options.send_initial_events == Some(true) && options.bookmarks;
-        let (watch, mut seen) = if from_scratch {
-            let at_least = if options.resource_version == Some(0) { Some(0) } else { None };
-            let at_least = at_least.or(options.resource_version);
-            let snapshot = self.snapshot(resource, at_least).await?;
+        let (events, seen, objects) = if from_scratch {
+            let snapshot = self.snapshot(resource, options.resource_version).await?;
             snapshot.check_complete(&filter, resource.stored.namespaced)?;
-            let watch = cache.watch(filter.clone(), snapshot.revision);
-            let prefix = filter.key_prefix();
-            for entry in snapshot.objects.with_prefix(&prefix) {
-                if !filter.matches(entry, &resource.stored.form) {
-                    continue;
-                }
-                // Do any real encoding now, while the request has a seat and its own task.
-                match encoder.stored(entry) {
-                    Some(_) => initial.push(Arc::clone(entry)),
-                    None => encoder.entry(&mut start, Change::Added, entry),
-                }
-            }
-            if is_list {
-                encoder.bookmark(&mut start, snapshot.revision, true);
-            }
-            (watch, snapshot.revision)
+            let events = cache.subscribe(filter.clone(), snapshot.revision);
+            (events, snapshot.revision, Some(matching(resource, snapshot, &filter)))
         } else {
             cache.ensure(resource.stored.store()).await?;
             let after = match options.resource_version {
                 Some(revision) if revision > 0 => revision,
                 _ => self.snapshot(resource, None).await?.revision,
             };
-            let mut watch = cache.watch(filter.clone(), after);
-            if watch.is_err() && cache.recall(resource.stored.store(), after).await {
-                watch = cache.watch(filter.clone(), after);
+            let mut events = cache.subscribe(filter.clone(), after);
+            if events.is_err() && cache.recall(resource.stored.store(), after).await {
+                events = cache.subscribe(filter, after);
             }
-            (watch, after)
+            (events, after, None)
         };
-        let watch = match watch {
-            Ok(watch) => watch,
+        let mut events = match events {
+            Ok(events) => events,
             Err(status) => {
                 let mut bytes = Vec::new();
                 encoder.error(&mut bytes, &status);
-                return Ok(encoder.response(Body::full(bytes)));
+                return Ok(response.map(|_| Body::full(bytes)));
             }
         };
-        for (change, event) in &watch.backlog {
-            encoder.event(&mut start, *change, event);
-            seen = event.revision;
-        }
+        let initial = objects.map(|objects| {
+            let is_long = objects.len() > INITIAL_EVENTS_UNSEATED_MAX;
+            events.start_with(objects);
+            InitialEvents {
+                is_list: options.send_initial_events == Some(true) && options.bookmarks,
+                observation: ctx.observation.clone(),
+                _production: is_long.then(|| streaming::producing(&mut response)),
+            }
+        });
         let life = options.timeout_seconds.map_or_else(
             || timeout_min.mul_f64(1.0 + rand::rng().random_range(0.0..1.0)),
             Duration::from_secs,
         );
         let stream = Stream {
-            initial: initial.into_iter(),
-            start,
-            is_list,
-            events: watch.events,
+            initial,
+            events,
             feed: Arc::clone(&resource.stored.feed),
             deadline: Instant::now() + life,
             bookmarks: options.bookmarks,
             timer: Box::pin(sleep(if options.bookmarks { next_bookmark(life) } else { life })),
             shutdown: Box::pin(shutdown.cancelled_owned()),
             seen,
-            encoder: encoder.clone(),
+            encoder,
         };
-        let body = futures::stream::unfold(stream, Stream::next);
-        Ok(encoder.response(Body::stream(body)))
+        Ok(response.map(|_| Body::stream(stream)))
     }
+}
+
+/// The objects of a snapshot that match a filter.
+fn matching(resource: &Resource, snapshot: Snapshot, filter: &Filter) -> Ordered<Entry> {
+    if filter.is_plain() && filter.namespace.is_empty() {
+        return snapshot.objects;
+    }
+    let (candidates, prefix) = (snapshot.candidates(filter, resource.stored.namespaced), filter.key_prefix());
+    let matches =
+        candidates.with_prefix(&prefix).filter(|entry| filter.matches(entry, &resource.stored.form));
+    Ordered::from_sorted(matches.cloned().collect())
 }
 
 fn next_bookmark(left: Duration) -> Duration {
@@ -134,15 +138,18 @@ fn next_bookmark(left: Duration) -> Duration {
     }
 }
 
-/// A watch being served.
-struct Stream {
-    /// The initial objects, copied as the client reads them.
-    initial: std::vec::IntoIter<Arc<Entry>>,
-    /// The pre-encoded events that follow them.
-    start: Vec<u8>,
-    /// Whether those contain the bookmark that ends a streaming list.
+/// What a watch needs until its initial events are sent.
+struct InitialEvents {
+    /// Whether they end with the bookmark of a streaming list.
     is_list: bool,
-    events: mpsc::Receiver<FilteredEvent>,
+    observation: Option<Arc<Observation>>,
+    _production: Option<DropGuard>,
+}
+
+/// A watch being served. Objects and events are encoded as the client reads them.
+struct Stream {
+    initial: Option<InitialEvents>,
+    events: Events,
     feed: Arc<Feed>,
     deadline: Instant,
     /// Whether the client allows bookmarks.
@@ -156,62 +163,88 @@ struct Stream {
     encoder: Encoder,
 }
 
+impl futures::Stream for Stream {
+    type Item = Result<Bytes, BoxError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let budget = ready!(coop::poll_proceed(context));
+        let chunk = ready!(self.get_mut().poll_chunk(context));
+        budget.made_progress();
+        Poll::Ready(chunk.map(|chunk| Ok(chunk.into())))
+    }
+}
+
 impl Stream {
     /// The next chunk: all available events, up to a size limit.
-    async fn next(mut self) -> Option<(Result<Bytes, BoxError>, Stream)> {
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Option<Vec<u8>>> {
         let mut out = Vec::new();
-        if let Some(first) = self.initial.next() {
-            self.encoder.entry(&mut out, Change::Added, &first);
-            while out.len() < limits::RESPONSE_CHUNK_BYTES
-                && let Some(entry) = self.initial.next()
-            {
-                self.encoder.entry(&mut out, Change::Added, &entry);
+        if self.initial.is_some() {
+            self.write_initial(&mut out);
+            if !out.is_empty() {
+                return Poll::Ready(Some(out));
             }
-            if self.initial.len() == 0 {
-                // Free the allocation, which would otherwise live as long as the watch.
-                self.initial = Vec::new().into_iter();
-            }
-            return Some((Ok(out.into()), self));
         }
-        if !self.start.is_empty() {
-            if let Some(observation) = self.encoder.ctx.observation.as_ref().filter(|_| self.is_list) {
-                observation.listed();
+        loop {
+            if let Poll::Ready(event) = self.events.poll_recv(context) {
+                // Without more events the cache has dropped this watcher: the stream ends and the client resumes from
+                // the last revision it has seen.
+                let Some(event) = event else { return Poll::Ready(None) };
+                self.write_events(&mut out, event);
+                return Poll::Ready(Some(out));
             }
-            return Some((Ok(std::mem::take(&mut self.start).into()), self));
-        }
-        let seen = tokio::select! {
-            biased;
-            // Without more events the cache has dropped this watcher: the stream ends and the client resumes from the
-            // last revision it has seen.
-            seen = self.events.recv() => Some(seen?),
-            () = &mut self.shutdown => return None,
-            () = &mut self.timer => None,
-        };
-        let Some(seen) = seen else {
+            if self.shutdown.as_mut().poll(context).is_ready() {
+                return Poll::Ready(None);
+            }
+            ready!(self.timer.as_mut().poll(context));
             if !self.bookmarks {
-                return None;
+                return Poll::Ready(None);
             }
-            // All events up to the feed's progress are already queued: drain them, then send the bookmark.
+            // All events up to the feed's progress have been queued by the time it is read.
             let reached = self.encoder.resource.stored.cache.reached(self.feed.progress());
-            while let Ok(seen) = self.events.try_recv() {
-                self.take(&mut out, seen);
+            if self.events.is_current() {
+                self.write_bookmark(&mut out, reached);
+                return Poll::Ready(Some(out));
             }
-            self.seen = self.seen.max(reached);
-            self.encoder.bookmark(&mut out, self.seen, false);
-            let left = self.deadline.saturating_duration_since(Instant::now());
-            self.bookmarks = left > LAST_BOOKMARK;
-            let next = if self.bookmarks { Instant::now() + next_bookmark(left) } else { self.deadline };
-            self.timer.as_mut().reset(next);
-            return Some((Ok(out.into()), self));
-        };
-        self.take(&mut out, seen);
-        // The queued events are probably about as large as this one.
-        out.reserve((self.events.len() * out.len()).min(limits::RESPONSE_CHUNK_BYTES));
-        while out.len() < limits::RESPONSE_CHUNK_BYTES {
-            let Ok(seen) = self.events.try_recv() else { break };
-            self.take(&mut out, seen);
         }
-        Some((Ok(out.into()), self))
+    }
+
+    fn write_initial(&mut self, out: &mut Vec<u8>) {
+        while let Some(entry) = self.events.next_initial() {
+            let before = out.len();
+            self.encoder.entry(out, Change::Added, &entry);
+            if 2 * out.len() - before > CHUNK_BYTES {
+                return;
+            }
+            out.reserve_exact(CHUNK_BYTES - out.len());
+        }
+        if let Some(initial) = self.initial.take()
+            && initial.is_list
+            && !self.events.is_evicted()
+        {
+            self.encoder.bookmark(out, self.seen, true);
+            initial.observation.into_iter().for_each(|observation| observation.listed());
+        }
+    }
+
+    fn write_events(&mut self, out: &mut Vec<u8>, first: FilteredEvent) {
+        self.take(out, first);
+        // The queued events are probably about as large as this one.
+        let event_bytes = out.len();
+        out.reserve_exact((self.events.queued() * event_bytes).min(CHUNK_BYTES.saturating_sub(event_bytes)));
+        while out.len() + event_bytes <= CHUNK_BYTES
+            && let Some(event) = self.events.try_recv()
+        {
+            self.take(out, event);
+        }
+    }
+
+    fn write_bookmark(&mut self, out: &mut Vec<u8>, reached: i64) {
+        self.seen = self.seen.max(reached);
+        self.encoder.bookmark(out, self.seen, false);
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        self.bookmarks = left > LAST_BOOKMARK;
+        let next = if self.bookmarks { Instant::now() + next_bookmark(left) } else { self.deadline };
+        self.timer.as_mut().reset(next);
     }
 
     fn take(&mut self, out: &mut Vec<u8>, (change, event): FilteredEvent) {
@@ -221,33 +254,24 @@ impl Stream {
 }
 
 /// Turns changes into frames of the watch's media type.
-#[derive(Clone)]
 struct Encoder {
-    ctx: Arc<Ctx>,
     resource: Arc<Resource>,
     accept: Accept,
     envelope: Envelope,
+    row_object: RowObject,
     /// Only the first Table of a watch has column definitions.
     has_sent_columns: Cell<bool>,
     /// When the watch began; the ages in table rows advance from then on.
-    started: Instant,
+    started: (jiff::Timestamp, Instant),
 }
 
 impl Encoder {
-    fn response(&self, body: Body) -> http::Response<Body> {
-        respond::with_body(200, negotiate::watch_content_type(self.accept.media), body)
+    fn response(&self) -> http::Response<Body> {
+        respond::with_body(200, negotiate::watch_content_type(self.accept.media), Body::empty())
     }
 
     fn is_stored(&self, media: Media) -> bool {
         respond::is_stored(&self.accept, &self.resource, media)
-    }
-
-    /// The cached encoding of an object, if it is in the format that the client wants.
-    fn stored(&self, entry: &Entry) -> Option<Bytes> {
-        if self.is_stored(Media::Protobuf) {
-            return Some(entry.proto(&self.resource.stored.form.schema));
-        }
-        self.is_stored(Media::Json).then(|| entry.json.bytes())
     }
 
     fn event(&self, out: &mut Vec<u8>, change: Change, event: &crate::cache::Event) {
@@ -265,10 +289,12 @@ impl Encoder {
     }
 
     fn entry(&self, out: &mut Vec<u8>, change: Change, entry: &Entry) {
-        match (self.stored(entry).as_deref(), self.accept.media) {
-            (Some(message), Media::Protobuf) => self.envelope.event(out, change.name(), message),
-            (Some(json), _) => self.raw(out, change.name(), json),
-            (None, _) => self.value(out, change.name(), entry.object()),
+        if self.is_stored(Media::Protobuf) {
+            self.envelope.event(out, change.name(), &entry.proto(&self.resource.stored.form.schema));
+        } else if self.is_stored(Media::Json) {
+            self.raw(out, change.name(), &entry.json.bytes());
+        } else {
+            self.value(out, change.name(), entry.object());
         }
     }
 
@@ -288,8 +314,8 @@ impl Encoder {
             Target::Metadata(version) => respond::partial_metadata(&object, version),
             Target::Table(version) => {
                 let revision = object["metadata"]["resourceVersion"].clone();
-                let now = self.ctx.now + self.started.elapsed();
-                let row = table::row(&self.ctx, &self.resource, object, version, now);
+                let now = self.started.0 + self.started.1.elapsed();
+                let row = table::row(self.row_object, &self.resource, object, version, now);
                 self.table(row, json!({"resourceVersion": revision}), version)
             }
         };

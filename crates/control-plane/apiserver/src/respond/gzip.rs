@@ -7,6 +7,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderValue, Response, header};
 
+use super::producer;
 use crate::body::Body;
 use crate::limits;
 
@@ -18,7 +19,8 @@ pub(crate) fn compressed(mut response: Response<Body>, bytes: Bytes, gzip: bool)
     }
     let mut encoder = encoder();
     encoder.write_all(&bytes).expect("memory takes all");
-    with_packed(response, Body::full(encoder.finish().expect("memory takes all")))
+    *response.body_mut() = Body::full(encoder.finish().expect("memory takes all"));
+    marked(response)
 }
 
 /// Sets a streaming response body; each chunk is compressed when the client has read the previous ones.
@@ -26,7 +28,7 @@ pub(super) fn streamed(
     response: Response<Body>,
     chunks: impl Iterator<Item = Bytes> + Send + 'static,
 ) -> Response<Body> {
-    with_packed(response, Body::laborious(Gzipped { chunks, encoder: Some(encoder()) }))
+    producer::streamed(marked(response), Gzipped { chunks, encoder: Some(encoder()) })
 }
 
 fn encoder() -> GzEncoder<Vec<u8>> {
@@ -34,13 +36,13 @@ fn encoder() -> GzEncoder<Vec<u8>> {
     GzEncoder::new(Vec::with_capacity(limits::RESPONSE_CHUNK_BYTES), Compression::fast())
 }
 
-fn with_packed(mut response: Response<Body>, body: Body) -> Response<Body> {
+fn marked(mut response: Response<Body>) -> Response<Body> {
     response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-    *response.body_mut() = body;
     response
 }
 
+/// Compresses one chunk per step; the result is empty until there is enough to send.
 struct Gzipped<C> {
     chunks: C,
     encoder: Option<GzEncoder<Vec<u8>>>,
@@ -51,11 +53,10 @@ impl<C: Iterator<Item = Bytes>> Iterator for Gzipped<C> {
 
     fn next(&mut self) -> Option<Bytes> {
         let encoder = self.encoder.as_mut()?;
-        for chunk in self.chunks.by_ref() {
+        if let Some(chunk) = self.chunks.next() {
             encoder.write_all(&chunk).expect("memory takes all");
-            if encoder.get_ref().len() >= limits::RESPONSE_CHUNK_BYTES {
-                return Some(std::mem::take(encoder.get_mut()).into());
-            }
+            let is_full = encoder.get_ref().len() >= limits::RESPONSE_CHUNK_BYTES;
+            return Some(if is_full { std::mem::take(encoder.get_mut()).into() } else { Bytes::new() });
         }
         Some(self.encoder.take()?.finish().expect("memory takes all").into())
     }

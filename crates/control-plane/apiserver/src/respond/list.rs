@@ -1,5 +1,7 @@
-//! List responses. Full objects in the storage version are streamed from the cache, as JSON or protobuf; other lists
-//! are built before they are sent.
+//! List responses, which are streamed from the cache in every format.
+//!
+//! Whole objects in the storage version are copied, as JSON or protobuf. For other formats one object at a time is
+//! decoded. Only a short list of that sort is built as a value.
 
 use std::sync::Arc;
 
@@ -7,12 +9,15 @@ use bytes::Bytes;
 use http::Response;
 use isopod_api::codec::proto::encode_message;
 use isopod_api::codec::proto::frame::{self, Envelope};
-use isopod_api::object::api_version;
+use isopod_api::object::{api_version, split_api_version};
 use isopod_api::schema::Schema;
-use isopod_api::{Value, facts, json};
+use isopod_api::{Value, facts, json, yaml};
 use isopod_http_connection::SKEW_BYTES;
 
-use super::{HandlerResult, accept_of, gzip, is_stored, partial_metadata, value_response, with_body};
+use super::{
+    HandlerResult, accept_of, encode_json, gzip, is_stored, partial_metadata, producer, value_response,
+    with_body,
+};
 use crate::body::Body;
 use crate::cache::Entry;
 use crate::context::Ctx;
@@ -20,38 +25,36 @@ use crate::limits;
 use crate::negotiate::{Accept, Media, Target};
 use crate::registry::Resource;
 use crate::registry::list::Page;
-use crate::table;
+use crate::table::{self, RowObject};
+
+/// Objects that are decoded in one step: about a millisecond for pods.
+const DECODED_PER_STEP: usize = 32;
+/// Objects whose protobuf size is taken in one step. Most have been encoded for an earlier request.
+const MEASURED_PER_STEP: usize = 128;
 
 /// A list in the form the client accepts.
-pub(crate) fn list(ctx: &Ctx, resource: &Resource, page: Page) -> HandlerResult {
+pub(crate) fn list(ctx: &Ctx, resource: &Resource, mut page: Page) -> HandlerResult {
     let accept = accept_of(ctx, resource)?;
-    let metadata = metadata(&page);
+    let view = |target: &Target| View { target: target.clone(), object: RowObject::of(ctx), now: ctx.now };
     if let Some(record) = ctx.audit.as_ref().filter(|record| record.wants_response()) {
-        record.response_object(&list_value(resource, &page, metadata.clone()));
+        record.response_object(&view(&Target::Object).whole(resource, &page));
     }
-    if is_stored(&accept, resource, Media::Json) && !accept.pretty {
-        return Ok(Chunks::json(resource, page.entries, &metadata).response(&accept));
+    if let (Target::Table(_), Some(order)) = (&accept.target, resource.stored.form.strategy.row_order) {
+        page.entries.sort_by_cached_key(|entry| order(&entry.object()));
     }
-    if is_stored(&accept, resource, Media::Protobuf)
-        && let Some(list) =
-            facts::builtin().kind(&resource.facts.group, &resource.facts.version, &resource.form.list_kind)
-    {
-        return Ok(Chunks::proto(resource, &list.schema, page.entries, metadata).response(&accept));
-    }
-    let value = match &accept.target {
-        Target::Table(version) => table::list(ctx, resource, &page, metadata, version),
-        Target::Metadata(version) => {
-            let items: Vec<Value> = page
-                .entries
-                .iter()
-                .map(|e| partial_metadata(&resource.to_version(e.object()), version))
-                .collect();
-            json!({"kind": "PartialObjectMetadataList", "apiVersion": api_version("meta.k8s.io", version),
-                "metadata": metadata, "items": items})
+    let view = view(&accept.target);
+    let is_long = page.entries.len() > DECODED_PER_STEP;
+    let layout = match accept.media {
+        Media::Protobuf => Layout::proto(&accept, resource, &view, &page),
+        Media::Json if is_stored(&accept, resource, Media::Json) && !accept.pretty => {
+            Some(Layout::stored_json(resource, &page))
         }
-        Target::Object => list_value(resource, &page, metadata),
+        Media::Json | Media::Yaml => is_long.then(|| Layout::text(&accept, resource, &view, &page)),
     };
-    Ok(value_response(200, &value, &accept, resource))
+    Ok(match layout {
+        Some(layout) => Chunks::new(layout, page.entries).response(&accept),
+        None => value_response(200, &view.whole(resource, &page), &accept, resource),
+    })
 }
 
 fn metadata(page: &Page) -> Value {
@@ -65,134 +68,219 @@ fn metadata(page: &Page) -> Value {
     metadata
 }
 
-/// A list as one value.
-fn list_value(resource: &Resource, page: &Page, metadata: Value) -> Value {
-    let items: Vec<Value> = page
-        .entries
-        .iter()
-        .map(|entry| {
-            let mut item = resource.to_version(entry.object());
-            if !has_typed_items(resource)
-                && let Some(map) = item.as_object_mut()
-            {
-                map.remove("kind");
-                map.remove("apiVersion");
-            }
-            item
-        })
-        .collect();
-    json!({"kind": resource.form.list_kind, "apiVersion": resource.api_version(),
-        "metadata": metadata, "items": items})
-}
-
 /// Whether list items carry their kind. Those of custom resources do, since a client cannot infer it from a custom list
 /// kind.
 fn has_typed_items(resource: &Resource) -> bool {
     resource.form.definition().is_some()
 }
 
-/// Maximum framing around an item: its separator or header, and the end of the list.
-const ITEM_FRAME_BYTES: usize = 10;
-
-/// How entries become items.
-enum Items {
-    Json {
-        /// They keep their kind.
-        typed: bool,
-        first: bool,
-    },
-    Proto(Schema),
+/// How a list shows its objects.
+#[derive(Clone)]
+struct View {
+    target: Target,
+    object: RowObject,
+    now: jiff::Timestamp,
 }
 
-impl Items {
-    /// What is copied of an entry.
-    fn of(&self, entry: &Entry) -> Bytes {
-        match self {
-            Items::Json { typed: true, .. } => entry.json.bytes().slice(1..),
-            Items::Json { typed: false, .. } => entry.json.untyped(),
-            Items::Proto(schema) => entry.proto(schema),
-        }
-    }
-
-    /// An upper bound on the length of [`Items::of`], which does not unpack JSON.
-    fn size(&self, entry: &Entry) -> usize {
-        match self {
-            Items::Json { .. } => entry.json.size(),
-            Items::Proto(schema) => entry.proto(schema).len(),
-        }
-    }
-
-    fn write(&mut self, out: &mut Vec<u8>, item: &[u8]) {
-        match self {
-            Items::Json { first, .. } => {
-                out.extend_from_slice(if std::mem::take(first) { b"{" } else { b",{" });
-                out.extend_from_slice(item);
+impl View {
+    /// The list without its items, and the name of their field.
+    fn frame(&self, resource: &Resource, page: &Page) -> (Value, &'static str) {
+        let list = |kind: &str, version: String| {
+            (json!({"kind": kind, "apiVersion": version, "metadata": metadata(page)}), "items")
+        };
+        match &self.target {
+            Target::Object => list(&resource.form.list_kind, resource.api_version()),
+            Target::Metadata(version) => {
+                list("PartialObjectMetadataList", api_version("meta.k8s.io", version))
             }
-            Items::Proto(_) => frame::item(out, item),
+            Target::Table(version) => (table::without_rows(resource, metadata(page), version), "rows"),
         }
     }
 
-    fn end(&self) -> &'static [u8] {
-        match self {
-            Items::Json { .. } => b"]}\n",
-            Items::Proto(_) => Envelope::CLOSE,
+    fn item(&self, resource: &Resource, entry: &Entry) -> Value {
+        match &self.target {
+            Target::Table(version) => table::row(self.object, resource, entry.object(), version, self.now),
+            Target::Metadata(version) => partial_metadata(&resource.to_version(entry.object()), version),
+            Target::Object => {
+                let mut item = resource.to_version(entry.object());
+                if !has_typed_items(resource)
+                    && let Some(map) = item.as_object_mut()
+                {
+                    map.remove("kind");
+                    map.remove("apiVersion");
+                }
+                item
+            }
         }
+    }
+
+    /// The list as one value.
+    fn whole(&self, resource: &Resource, page: &Page) -> Value {
+        let (mut list, field) = self.frame(resource, page);
+        list[field] = page.entries.iter().map(|entry| self.item(resource, entry)).collect::<Vec<_>>().into();
+        list
+    }
+
+    /// A writer that decodes each object and has `encode` append its item.
+    fn writer(
+        &self,
+        resource: &Resource,
+        encode: impl Fn(&mut Vec<u8>, Value, &Resource) + Send + 'static,
+    ) -> ItemWriter {
+        let view = self.clone();
+        let resource = Resource {
+            facts: resource.facts.clone(),
+            form: resource.form.clone(),
+            stored: Arc::clone(&resource.stored),
+            requests: Arc::clone(&resource.requests),
+        };
+        Box::new(move |out, entry| encode(out, view.item(&resource, entry), &resource))
     }
 }
 
-/// The body of a list that is copied out of the cache.
+/// Appends an object as an item.
+type ItemWriter = Box<dyn Fn(&mut Vec<u8>, &Entry) + Send>;
+
+/// The parts of a list in one format.
+struct Layout {
+    /// What precedes the items; in protobuf, after the opening of the envelope.
+    head: Vec<u8>,
+    /// The protobuf envelope, which starts with the length of the list.
+    envelope: Option<Envelope>,
+    write: ItemWriter,
+    /// Whether `write` decodes the object.
+    decodes: bool,
+    separator: &'static [u8],
+    end: &'static [u8],
+}
+
+fn append(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
+    out.extend_from_slice(bytes.as_ref());
+}
+
+impl Layout {
+    fn stored_json(resource: &Resource, page: &Page) -> Layout {
+        let (kind, api_version, metadata) =
+            (&resource.form.list_kind, resource.api_version(), metadata(page));
+        let head =
+            format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
+        let write: ItemWriter = if has_typed_items(resource) {
+            Box::new(|out, entry| append(out, entry.json.bytes()))
+        } else {
+            Box::new(|out, entry| {
+                out.push(b'{');
+                append(out, entry.json.untyped());
+            })
+        };
+        Layout { head: head.into(), envelope: None, write, decodes: false, separator: b",", end: b"]}\n" }
+    }
+
+    /// JSON or YAML of decoded objects, with the items as the last field.
+    fn text(accept: &Accept, resource: &Resource, view: &View, page: &Page) -> Layout {
+        let (list, field) = view.frame(resource, page);
+        let pretty = |value: &Value| serde_json::to_string_pretty(value).expect("values serialise");
+        let (head, write, separator, end): (_, _, &[u8], &[u8]) = if accept.media == Media::Yaml {
+            let write =
+                view.writer(resource, |out, item, _| append(out, yaml::to_string(&vec![item].into())));
+            (format!("{}{field}:\n", yaml::to_string(&list)), write, b"", b"")
+        } else if accept.pretty {
+            let write = view.writer(resource, move |out, item, _| {
+                for line in pretty(&item).split('\n') {
+                    append(out, "\n    ");
+                    append(out, line);
+                }
+            });
+            let list = pretty(&list);
+            (format!("{},\n  \"{field}\": [", &list[..list.len() - "\n}".len()]), write, b",", b"\n  ]\n}")
+        } else {
+            let write =
+                view.writer(resource, |out, item, resource| append(out, encode_json(&item, resource)));
+            let list = list.to_string();
+            (format!("{},\"{field}\":[", &list[..list.len() - "}".len()]), write, b",", b"]}")
+        };
+        Layout { head: head.into(), envelope: None, write, decodes: true, separator, end }
+    }
+
+    /// `None` unless the list and its items are built-in kinds.
+    fn proto(accept: &Accept, resource: &Resource, view: &View, page: &Page) -> Option<Layout> {
+        let (list, _) = view.frame(resource, page);
+        let (api_version, kind) = (list["apiVersion"].as_str()?, list["kind"].as_str()?);
+        let (group, version) = split_api_version(api_version);
+        let schema = |kind: &str| -> Option<Schema> {
+            Some(facts::builtin().kind(group, version, kind)?.schema.clone())
+        };
+        let head = encode_message(&schema(kind)?, &json!({"metadata": metadata(page)}));
+        let decodes = !is_stored(accept, resource, Media::Protobuf);
+        let write: ItemWriter = if decodes {
+            let schema = schema(kind.strip_suffix("List")?)?;
+            view.writer(resource, move |out, item, _| frame::item(out, &encode_message(&schema, &item)))
+        } else {
+            let schema = resource.stored.form.schema.clone();
+            Box::new(move |out, entry| frame::item(out, &entry.proto(&schema)))
+        };
+        let envelope = Some(Envelope::new(api_version, kind));
+        Some(Layout { head, envelope, write, decodes, separator: b"", end: Envelope::CLOSE })
+    }
+}
+
+/// The body of a list. Each chunk is a bounded step of work, and is empty while a protobuf list is being measured.
 struct Chunks {
+    layout: Layout,
     entries: std::vec::IntoIter<Arc<Entry>>,
-    items: Items,
-    /// An upper estimate of the total size.
-    size: usize,
-    /// The chunk being filled; `None` after the last.
-    buffer: Option<Vec<u8>>,
-}
-
-/// An empty chunk.
-fn room(bytes: usize) -> Vec<u8> {
-    let mut buffer = Vec::with_capacity((SKEW_BYTES + bytes).min(limits::LIST_CHUNK_BYTES));
-    buffer.resize(SKEW_BYTES, 0);
-    buffer
+    /// The number and total size of the items that have been measured.
+    measured: (usize, usize),
+    has_started: bool,
+    has_ended: bool,
 }
 
 impl Chunks {
-    fn json(resource: &Resource, entries: Vec<Arc<Entry>>, metadata: &Value) -> Chunks {
-        let (kind, api_version) = (&resource.form.list_kind, resource.api_version());
-        let head =
-            format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
-        Chunks::new(head.as_bytes(), entries, Items::Json { typed: has_typed_items(resource), first: true })
-    }
-
-    /// The length comes first, so entries without a cached protobuf encoding are encoded now.
-    fn proto(resource: &Resource, list: &Schema, entries: Vec<Arc<Entry>>, metadata: Value) -> Chunks {
-        let items = Items::Proto(resource.stored.form.schema.clone());
-        let metadata = encode_message(list, &json!({"metadata": metadata}));
-        let length: usize = entries.iter().map(|entry| frame::item_len(&items.of(entry))).sum();
-        let mut head = Vec::new();
-        Envelope::new(&resource.api_version(), &resource.form.list_kind)
-            .open(&mut head, metadata.len() + length);
-        head.extend_from_slice(&metadata);
-        Chunks::new(&head, entries, items)
-    }
-
-    fn new(head: &[u8], entries: Vec<Arc<Entry>>, items: Items) -> Chunks {
-        let size: usize = entries.iter().map(|entry| items.size(entry) + ITEM_FRAME_BYTES).sum();
-        let size = head.len() + size + items.end().len();
-        let mut buffer = room(size);
-        buffer.extend_from_slice(head);
-        Chunks { entries: entries.into_iter(), items, size, buffer: Some(buffer) }
+    fn new(layout: Layout, entries: Vec<Arc<Entry>>) -> Chunks {
+        let entries = entries.into_iter();
+        Chunks { layout, entries, measured: (0, 0), has_started: false, has_ended: false }
     }
 
     fn response(mut self, accept: &Accept) -> Response<Body> {
-        let response = |body| with_body(200, accept.media.as_str(), body);
-        if accept.gzip && self.size >= limits::GZIP_BYTES_MIN {
-            gzip::streamed(response(Body::empty()), self)
-        } else if SKEW_BYTES + self.size <= limits::LIST_CHUNK_BYTES {
-            response(self.next().map_or_else(Body::empty, Body::full))
-        } else {
-            response(Body::Chunks(Box::new(self)))
+        let response = with_body(200, accept.media.as_str(), Body::empty());
+        let first = self.next().unwrap_or_default();
+        if self.has_ended {
+            return gzip::compressed(response, first, accept.gzip);
+        }
+        let chunks = std::iter::once(first).chain(self);
+        if accept.gzip { gzip::streamed(response, chunks) } else { producer::streamed(response, chunks) }
+    }
+
+    /// Takes a step of the pass that finds the length of a protobuf list; true when that is known.
+    fn measure(&mut self) -> bool {
+        let step = if self.layout.decodes { DECODED_PER_STEP } else { MEASURED_PER_STEP };
+        let (mut item, (count, bytes)) = (Vec::new(), &mut self.measured);
+        for entry in self.entries.as_slice()[*count..].iter().take(step) {
+            item.clear();
+            (self.layout.write)(&mut item, entry);
+            *count += 1;
+            *bytes += item.len();
+        }
+        *count == self.entries.len()
+    }
+
+    /// Appends items until the step is over. A chunk that had to grow would be copied once more, so it ends while
+    /// there is room for an item of twice the latest size.
+    fn fill(&mut self, out: &mut Vec<u8>) {
+        let step = if self.layout.decodes { DECODED_PER_STEP } else { usize::MAX };
+        for number in 0..step.min(self.entries.len()) {
+            let Some(entry) = self.entries.next() else { break };
+            let before = out.len();
+            (self.layout.write)(out, &entry);
+            if self.entries.len() > 0 {
+                append(out, self.layout.separator);
+            }
+            let item_bytes = out.len() - before;
+            if number == 0 {
+                let expected = item_bytes.saturating_mul(step.min(self.entries.len()) + 1);
+                out.reserve_exact(expected.min(limits::LIST_CHUNK_BYTES.saturating_sub(out.len())));
+            }
+            if out.len() + 2 * item_bytes > limits::LIST_CHUNK_BYTES {
+                break;
+            }
         }
     }
 }
@@ -201,18 +289,24 @@ impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let finished = |buffer: Vec<u8>| Some(Bytes::from(buffer).slice(SKEW_BYTES..));
-        let mut buffer = self.buffer.take()?;
-        for entry in self.entries.by_ref() {
-            let item = &self.items.of(&entry);
-            // A chunk that had to grow would be copied once more.
-            if buffer.len() + item.len() + ITEM_FRAME_BYTES > buffer.capacity() {
-                self.items.write(self.buffer.insert(room(limits::LIST_CHUNK_BYTES)), item);
-                return finished(buffer);
-            }
-            self.items.write(&mut buffer, item);
+        if self.has_ended {
+            return None;
         }
-        buffer.extend_from_slice(self.items.end());
-        finished(buffer)
+        if !self.has_started && self.layout.envelope.is_some() && !self.measure() {
+            return Some(Bytes::new());
+        }
+        let mut out = vec![0; SKEW_BYTES];
+        if !std::mem::replace(&mut self.has_started, true) {
+            if let Some(envelope) = &self.layout.envelope {
+                envelope.open(&mut out, self.layout.head.len() + self.measured.1);
+            }
+            append(&mut out, &self.layout.head);
+        }
+        self.fill(&mut out);
+        if self.entries.len() == 0 {
+            append(&mut out, self.layout.end);
+            self.has_ended = true;
+        }
+        Some(Bytes::from(out).slice(SKEW_BYTES..))
     }
 }

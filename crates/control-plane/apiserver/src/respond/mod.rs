@@ -2,6 +2,7 @@
 
 mod gzip;
 mod list;
+mod producer;
 
 use std::sync::Arc;
 

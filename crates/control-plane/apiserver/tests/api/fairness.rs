@@ -113,6 +113,28 @@ async fn a_flood_does_not_starve_others() {
     server.stop();
 }
 
+#[tokio::test]
+async fn a_streamed_list_keeps_its_seats() {
+    let server = crate::support::server_on(MemoryStore::new(), |_| {}).await;
+    let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &[]));
+    for number in 0..101 {
+        let map = json!({"metadata": {"name": format!("m{number}")}, "data": {"k": "v".repeat(4000)}});
+        assert_eq!(admin.post(MAPS, &map).await.code, 201);
+    }
+    assert_eq!(admin.get(MAPS).await.code, 200);
+    let seats = async || metric(&admin, "apiserver_flowcontrol_current_executing_seats{").await;
+    // Seats are kept for a limited time, which must not pass while the machine is busy.
+    tokio::time::pause();
+    for (query, width) in [("", 2), ("?watch=1", 1), ("?fieldSelector=metadata.name%3Dm1", 0)] {
+        let request = http::Request::get(format!("{MAPS}{query}")).body(kube::client::Body::empty());
+        let response = jane.0.send(request.unwrap()).await.unwrap();
+        assert_eq!(seats().await, width, "{query}");
+        drop(response);
+        eventually("the seats are released", async || seats().await == 0).await;
+    }
+    server.stop();
+}
+
 /// Administrators' changes take effect, except on the mandatory objects.
 #[tokio::test]
 async fn stored_objects_are_followed() {

@@ -155,6 +155,62 @@ async fn lists_are_whole_whatever_the_size_of_their_items() {
     server.stop();
 }
 
+/// A short list is built as a value and a long one is streamed, so pages are the reference for the whole.
+#[tokio::test]
+async fn a_streamed_list_has_the_items_of_its_pages_in_every_format() {
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
+    let client = Client::of(&server).await;
+    for number in 0..150 {
+        let map = json!({"metadata": {"name": format!("m{number}")}, "data": {"k": "two\n lines\n\n"}});
+        let request = http::Request::post(format!("http://server{MAPS}"));
+        client.clone().send(request, map.to_json()).await.collect().await.unwrap();
+    }
+    let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
+    let metadata = ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+    let read = async |accept: &str, query: &str| {
+        let request = http::Request::get(format!("http://server{MAPS}?{query}")).header("accept", accept);
+        client.bytes(request).await
+    };
+    let paged = async |accept: &str, field: &str| {
+        let (mut items, mut token) = (Vec::new(), String::new());
+        loop {
+            let page = Value::from_json(&read(accept, &format!("limit=20&continue={token}")).await).unwrap();
+            items.extend(page[field].as_array().unwrap().iter().cloned());
+            let Some(next) = page["metadata"]["continue"].as_str() else { break };
+            assert_eq!(page["metadata"]["remainingItemCount"], json!(150 - items.len()));
+            token = next.to_owned();
+        }
+        assert_eq!(items.len(), 150);
+        Value::from(items)
+    };
+
+    let objects = paged("application/json", "items").await;
+    let pretty = read("application/json", "pretty=true").await;
+    assert_eq!(Value::from_json(&pretty).unwrap()["items"], objects);
+    let yaml = isopod_api::yaml::read(&read("application/yaml", "").await).unwrap().value;
+    assert_eq!((&yaml["kind"], &yaml["items"]), (&json!("ConfigMapList"), &objects));
+
+    let partial = paged(&format!("application/json{metadata}"), "items").await;
+    let list = Value::from_json(&read(&format!("application/json{metadata}"), "").await).unwrap();
+    assert_eq!(list["items"], partial);
+    let exact = format!(
+        "resourceVersionMatch=Exact&resourceVersion={}",
+        list["metadata"]["resourceVersion"].as_str().unwrap()
+    );
+    let kind = facts::builtin().kind("meta.k8s.io", "v1", "PartialObjectMetadataList").unwrap();
+    assert!(read(&format!("{PROTO}{metadata}"), &exact).await == proto::encode(kind, &list));
+
+    // The age in a row depends on the time of the request.
+    let ageless = |rows: &Value| -> Vec<Value> {
+        let rows = rows.as_array().unwrap().iter();
+        rows.map(|row| json!([row["cells"].as_array().unwrap()[0], row["object"]])).collect()
+    };
+    let whole = Value::from_json(&read(table, "").await).unwrap();
+    assert_eq!(ageless(&whole["rows"]), ageless(&paged(table, "rows").await));
+    assert_eq!(whole["columnDefinitions"].as_array().unwrap()[0]["name"], "Name");
+    server.stop();
+}
+
 #[tokio::test]
 async fn a_watch_begins_with_what_there_was_however_slowly_it_is_read() {
     let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
@@ -180,6 +236,43 @@ async fn a_watch_begins_with_what_there_was_however_slowly_it_is_read() {
         }
     }
     assert_eq!(told, expected);
+    server.stop();
+}
+
+#[tokio::test]
+async fn connections_that_do_not_read_are_closed_when_too_much_is_unsent() {
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
+    let healthy = Client::of(&server).await;
+    for number in 0..3 {
+        healthy.clone().create(format!("m{number}"), 1_000_000).await;
+    }
+    let mut watch = healthy.open("?watch=1&fieldSelector=metadata.name%3Dlast").await;
+    // Each of these watches leaves two objects unsent.
+    let (mut serving, mut stalled) = (tokio::task::JoinSet::new(), Vec::new());
+    for _ in 0..8 {
+        let (near, far) = tokio::io::duplex(1024);
+        serving.spawn(Arc::clone(&server).connection(
+            far,
+            PeerCertificates::default(),
+            CancellationToken::new(),
+        ));
+        let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+        let (sender, connection) =
+            builder.initial_stream_window_size(1024).handshake(TokioIo::new(near)).await.unwrap();
+        tokio::spawn(connection);
+        let client = Client(sender);
+        for _ in 0..10 {
+            stalled.push((client.clone(), client.open("?watch=1").await));
+        }
+    }
+    let mut attempts = 0..3000;
+    while serving.try_join_next().is_none() {
+        attempts.next().expect("a stalled connection is closed");
+        healthy.bytes(http::Request::get("http://server/livez")).await;
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    healthy.clone().create("last".to_owned(), 1).await;
+    assert!(watch.frame().await.unwrap().unwrap().data_ref().unwrap().starts_with(b"{"));
     server.stop();
 }
 

@@ -6,21 +6,30 @@
 //!
 //! Objects that cannot be decoded are kept [apart](super::undecodable).
 
+mod index;
+#[cfg(test)]
+mod tests;
+mod watchers;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use isopod_api::Value;
+use isopod_api::selector::FieldSelector;
 use isopod_api::status::Status;
 use isopod_kv::{KeyValue, RangeRequest, Store};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 
-use super::backlog::{QueueWeight, ring_overflows};
+use self::index::Index;
+use self::watchers::{Watcher, Watchers};
+pub use super::backlog::{CountedEvent, Events, FilteredEvent};
+use super::backlog::{LiveBytes, queue, ring_overflows};
 use super::converting::PendingChanges;
 use super::entry::{Entry, Event, Prepared};
-use super::filter::{Change, Filter, Scope};
+use super::filter::Filter;
 use super::ordered::{Keyed as _, Ordered};
 use super::undecodable::{DecodeError, Undecodable};
 use crate::limits;
@@ -31,9 +40,6 @@ use crate::registry::encryption::Sealing;
 /// the store key.
 pub type Decode = Arc<dyn Fn(&str, &[u8]) -> Result<Value, DecodeError> + Send + Sync>;
 
-/// An event under a watcher's filter.
-pub type FilteredEvent = (Change, Arc<Event>);
-
 /// A consistent view of all objects at a revision.
 #[derive(Clone)]
 pub struct Snapshot {
@@ -43,6 +49,22 @@ pub struct Snapshot {
     pub undecodable: Ordered<Undecodable>,
     /// Every change up to this revision is in it, none after.
     pub revision: i64,
+    index: Index,
+}
+
+impl Snapshot {
+    /// The objects that can match a filter: one by name, those of a node, or else all.
+    pub fn candidates(&self, filter: &Filter, namespaced: bool) -> Ordered<Entry> {
+        match filter.exact_key(namespaced) {
+            Some(key) => Ordered::from_sorted(self.objects.get(&key).cloned().into_iter().collect()),
+            None => self.on_node(self.index.field().and_then(|field| filter.fields.exact(field))),
+        }
+    }
+
+    /// The objects on a node if the resource has that index, or else all.
+    pub fn on_node(&self, node: Option<&str>) -> Ordered<Entry> {
+        node.and_then(|node| self.index.get(node)).unwrap_or_else(|| self.objects.clone())
+    }
 }
 
 impl std::fmt::Debug for Snapshot {
@@ -63,7 +85,7 @@ pub struct Spec {
     pub namespaced: bool,
     /// The kind and schema of its objects.
     pub form: Form,
-    /// The field by which watches are indexed.
+    /// The field by which objects and watches are indexed.
     pub index: Option<&'static str>,
     /// Decoder of stored objects.
     pub decode: Decode,
@@ -158,23 +180,18 @@ pub(super) struct State {
     pub(super) unconverted: PendingChanges,
     objects: Ordered<Entry>,
     undecodable: Ordered<Undecodable>,
+    index: Index,
     revision: i64,
-    ring: VecDeque<Arc<Event>>,
+    ring: VecDeque<Arc<CountedEvent>>,
     ring_bytes: usize,
+    /// The weight of the events in the ring and in watchers' queues.
+    live: LiveBytes,
     /// Every event after this revision is in the ring.
     ring_start: i64,
     /// Watches from this revision or older are permanently expired.
     forgotten: i64,
-    watchers: HashMap<Scope, Vec<Watcher>>,
+    watchers: Watchers,
     pages: VecDeque<Snapshot>,
-}
-
-struct Watcher {
-    filter: Filter,
-    /// The watcher skips events up to this revision.
-    after: i64,
-    sender: mpsc::Sender<FilteredEvent>,
-    weight: QueueWeight,
 }
 
 /// A registered watch.
@@ -183,7 +200,7 @@ pub struct Watch {
     /// Events that had happened already, oldest first.
     pub backlog: Vec<FilteredEvent>,
     /// Subsequent events; closed when the watcher lags too far or the cache is reset.
-    pub events: mpsc::Receiver<FilteredEvent>,
+    pub events: Events,
 }
 
 impl Cache {
@@ -235,7 +252,7 @@ impl Cache {
 
     async fn fill(self: &Arc<Self>, store: &dyn Store) -> Result<(), Status> {
         let failed = |e| Status::service_unavailable(format!("reading {}: {e}", self.spec.resource));
-        let Snapshot { objects, undecodable, revision } = self.read_store(store, 0, &failed).await?;
+        let Snapshot { objects, undecodable, revision, index } = self.read_store(store, 0, &failed).await?;
         let mut state = self.state.lock();
         let Phase::Filling(waiting) = &mut state.phase else {
             // The feed restarted in the meantime, so the data that was read may miss changes.
@@ -244,6 +261,7 @@ impl Cache {
         let mut waiting = std::mem::take(waiting);
         state.phase = Phase::Ready;
         state.objects = objects;
+        state.index = index;
         state.undecodable = undecodable;
         state.revision = revision;
         state.ring_start = revision;
@@ -287,8 +305,10 @@ impl Cache {
                 _ => break,
             }
         }
+        let objects = Ordered::from_sorted(entries);
         Ok(Snapshot {
-            objects: Ordered::from_sorted(entries),
+            index: Index::new(self.spec.index, &self.spec.form, &objects),
+            objects,
             undecodable: Ordered::from_sorted(undecodable),
             revision: request.revision,
         })
@@ -356,13 +376,14 @@ impl Cache {
     }
 
     /// Prepends the events of `(after, until]` to the ring; false if the ring no longer starts at `until`.
-    pub(super) fn prepend(&self, after: i64, until: i64, events: Vec<Arc<Event>>) -> bool {
+    pub(super) fn prepend(&self, after: i64, until: i64, events: Vec<Event>) -> bool {
         let mut state = self.state.lock();
         if state.ring_start != until || !matches!(state.phase, Phase::Ready) {
             return false;
         }
         for event in events.into_iter().rev() {
-            state.ring_bytes += event.weight();
+            let event = state.live.count(event);
+            state.ring_bytes += event.bytes;
             state.ring.push_front(event);
         }
         state.ring_start = after;
@@ -410,8 +431,12 @@ impl Cache {
     pub fn snapshot(&self, progress: i64) -> Option<Snapshot> {
         let state = self.state.lock();
         let revision = state.revision.max(state.reached(progress));
-        let snapshot =
-            Snapshot { objects: state.objects.clone(), undecodable: state.undecodable.clone(), revision };
+        let snapshot = Snapshot {
+            objects: state.objects.clone(),
+            undecodable: state.undecodable.clone(),
+            revision,
+            index: state.index.clone(),
+        };
         matches!(state.phase, Phase::Ready).then_some(snapshot)
     }
 
@@ -450,10 +475,18 @@ impl Cache {
             state.drop_oldest();
         }
         state.ring.shrink_to(limits::EVENT_RING_MIN);
+        state.watchers.sweep();
     }
 
     /// Registers a watch for every change after `after`. Fails if that revision is outside the cached range.
     pub fn watch(&self, filter: Filter, after: i64) -> Result<Watch, Status> {
+        let mut events = self.subscribe(filter, after)?;
+        let backlog = (0..events.queued()).map_while(|_| events.try_recv()).collect();
+        Ok(Watch { backlog, events })
+    }
+
+    /// Like [`Cache::watch`], with the events that have already happened at the front of the queue.
+    pub fn subscribe(&self, filter: Filter, after: i64) -> Result<Events, Status> {
         let mut state = self.state.lock();
         if after < state.ring_start || !matches!(state.phase, Phase::Ready) {
             return Err(Status::too_old_resource_version(
@@ -467,13 +500,11 @@ impl Cache {
             .range(start..)
             .filter_map(|e| Some((filter.change(e, &self.spec.form)?, Arc::clone(e))))
             .collect();
-        let (sender, events) = mpsc::channel(limits::WATCHER_QUEUE_MAX);
+        let (sender, events) = queue(backlog);
         let scope = filter.scope(self.spec.namespaced, self.spec.index);
         let after = after.max(state.revision);
-        let watchers = state.watchers.entry(scope).or_default();
-        watchers.retain(|w| !w.sender.is_closed());
-        watchers.push(Watcher { filter, after, sender, weight: QueueWeight::default() });
-        Ok(Watch { backlog, events })
+        state.watchers.add(scope, Watcher { filter, after, sender });
+        Ok(events)
     }
 
     /// Announces a write, so that the feed need not decode it again. `value` must be exactly the bytes sent to the
@@ -490,7 +521,14 @@ impl Cache {
     /// Number of objects and of watchers, for metrics.
     pub fn counts(&self) -> (usize, usize) {
         let state = self.state.lock();
-        (state.objects.len(), state.watchers.values().map(Vec::len).sum())
+        (state.objects.len(), state.watchers.len())
+    }
+
+    /// Number of objects that a list with a field selector reads.
+    pub fn count_read_by(&self, fields: &FieldSelector) -> usize {
+        let state = self.state.lock();
+        let indexed = self.spec.index.and_then(|field| state.index.get(fields.exact(field)?));
+        indexed.map_or(state.objects.len(), |objects| objects.len())
     }
 }
 
@@ -509,7 +547,7 @@ impl State {
     pub(super) fn apply(&mut self, spec: &Spec, key: &str, revision: i64, decoded: Decoded) {
         let now = match decoded {
             Ok(entry) => entry.map(Arc::new),
-            Err(object) => return self.set_undecodable(object, revision),
+            Err(object) => return self.set_undecodable(spec, object, revision),
         };
         if !self.undecodable.is_empty() {
             self.undecodable.remove(key);
@@ -522,79 +560,39 @@ impl State {
         if now.is_none() && before.is_none() {
             return;
         }
-        let event = Arc::new(Event::new(revision, now, before));
-        self.dispatch(spec, &event);
-        self.remember(event);
+        self.index.update(&spec.form, before.as_ref(), now.as_ref());
+        self.publish(spec, Event::new(revision, now, before));
     }
 
     /// No event can describe this change, and DELETED would be wrong: all watches end, and cannot resume from before it.
-    fn set_undecodable(&mut self, object: Arc<Undecodable>, revision: i64) {
-        self.objects.remove(object.key());
+    fn set_undecodable(&mut self, spec: &Spec, object: Arc<Undecodable>, revision: i64) {
+        let before = self.objects.remove(object.key());
+        self.index.update(&spec.form, before.as_ref(), None);
         self.undecodable.insert(object);
         self.revision = self.revision.max(revision);
-        self.watchers.clear();
+        self.watchers = Watchers::default();
         self.ring.clear();
         self.ring_bytes = 0;
         self.ring_start = self.revision;
         self.forgotten = self.forgotten.max(revision - 1);
     }
 
-    fn remember(&mut self, event: Arc<Event>) {
-        self.ring_bytes += event.weight();
+    /// Sends an event to the watchers and appends it to the ring.
+    fn publish(&mut self, spec: &Spec, event: Event) {
+        let event = self.live.count(event);
+        self.watchers.dispatch(&spec.form, spec.index, &event);
+        self.ring_bytes += event.bytes;
         self.ring.push_back(event);
         while ring_overflows(self.ring.len(), self.ring_bytes) {
             self.drop_oldest();
         }
+        self.watchers.evict_laggards(&self.live, self.ring_start);
     }
 
     fn drop_oldest(&mut self) {
         if let Some(old) = self.ring.pop_front() {
-            self.ring_bytes -= old.weight();
+            self.ring_bytes -= old.bytes;
             self.ring_start = old.revision;
-        }
-    }
-
-    fn dispatch(&mut self, spec: &Spec, event: &Arc<Event>) {
-        if self.watchers.is_empty() {
-            return;
-        }
-        self.dispatch_scope(spec, &Scope::All, event);
-        let key = event.key();
-        if let Some((namespace, _)) = key.split_once('/') {
-            self.dispatch_scope(spec, &Scope::Namespace(namespace.to_owned()), event);
-        }
-        self.dispatch_scope(spec, &Scope::Object(key.to_owned()), event);
-        if let Some(field) = spec.index {
-            let value = |e: &Option<Arc<Entry>>| e.as_ref().map(|e| e.field(&spec.form, field).to_owned());
-            let (now, before) = (value(&event.now), value(&event.before));
-            if before.is_some() && before != now {
-                self.dispatch_scope(spec, &Scope::Index(before.unwrap_or_default()), event);
-            }
-            if let Some(now) = now {
-                self.dispatch_scope(spec, &Scope::Index(now), event);
-            }
-        }
-    }
-
-    /// Sends an event to the watchers of a scope. A watcher with a full queue is dropped, so that it never blocks the
-    /// others.
-    fn dispatch_scope(&mut self, spec: &Spec, scope: &Scope, event: &Arc<Event>) {
-        let Some(watchers) = self.watchers.get_mut(scope) else { return };
-        watchers.retain_mut(|watcher| {
-            if event.revision <= watcher.after {
-                return !watcher.sender.is_closed();
-            }
-            match watcher.filter.change(event, &spec.form) {
-                Some(change) => {
-                    let queued = limits::WATCHER_QUEUE_MAX - watcher.sender.capacity();
-                    watcher.weight.add(queued, event.weight())
-                        && watcher.sender.try_send((change, Arc::clone(event))).is_ok()
-                }
-                None => !watcher.sender.is_closed(),
-            }
-        });
-        if watchers.is_empty() {
-            self.watchers.remove(scope);
         }
     }
 }

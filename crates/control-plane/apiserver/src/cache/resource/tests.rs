@@ -1,0 +1,138 @@
+//! Tests of a cache of pods that is fed directly: its index, and what its watchers can keep alive.
+
+use isopod_api::selector::FieldSelector;
+use isopod_api::{facts, json};
+
+use super::watchers::LIVE_BYTES_MAX;
+use super::*;
+use crate::cache::Change;
+
+fn pods() -> Arc<Cache> {
+    let form = Form::stored(facts::builtin().resource("", "v1", "pods").unwrap());
+    let index = Some("spec.nodeName");
+    let empty = Index::new(index, &form, &Ordered::default());
+    let cache = Cache::new(Spec {
+        group: String::new(),
+        resource: "pods".to_owned(),
+        prefix: "/registry/pods/".to_owned(),
+        namespaced: true,
+        form,
+        index,
+        decode: Arc::new(|_, bytes| Ok(Value::from_json(bytes).unwrap())),
+        sealing: None,
+    });
+    *cache.state.lock() = State { phase: Phase::Ready, index: empty, ..State::default() };
+    Arc::new(cache)
+}
+
+/// Writes a pod, or deletes it if it has no node.
+fn write(cache: &Arc<Cache>, key: &str, node: Option<&str>) {
+    let pod = |node| json!({"kind": "Pod", "apiVersion": "v1", "metadata": {}, "spec": {"nodeName": node}});
+    let value = node.map(|node| pod(node).to_json().into());
+    cache.apply(Raw { key: key.to_owned(), revision: cache.revision() + 1, value });
+}
+
+fn selecting(fields: &str) -> Filter {
+    Filter { fields: FieldSelector::parse(fields).unwrap(), ..Filter::namespace("") }
+}
+
+fn candidates(snapshot: &Snapshot, fields: &str) -> String {
+    let objects = snapshot.candidates(&selecting(fields), true);
+    objects.with_prefix("").map(|e| format!("{}@{}", e.key(), e.revision)).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn the_index_follows_changes_and_a_snapshot_keeps_its_own() {
+    let cache = pods();
+    for (key, node) in [("b/p", "n1"), ("a/p", "n1"), ("a/q", "n2"), ("a/r", "")] {
+        write(&cache, key, Some(node));
+    }
+    let old = cache.snapshot(0).unwrap();
+    for (key, node) in [("a/r", Some("n1")), ("a/q", None), ("b/p", Some("n1")), ("a/p", Some("n3"))] {
+        write(&cache, key, node);
+    }
+    let new = cache.snapshot(0).unwrap();
+    let rebuilt =
+        Snapshot { index: Index::new(cache.spec.index, &cache.spec.form, &new.objects), ..new.clone() };
+    for (fields, before, after) in [
+        ("spec.nodeName=n1", "a/p@2 b/p@1", "a/r@5 b/p@7"),
+        ("spec.nodeName=n2", "a/q@3", ""),
+        ("spec.nodeName=n3", "", "a/p@8"),
+        ("metadata.namespace=a,metadata.name=q", "a/q@3", ""),
+        ("spec.nodeName=", "a/p@2 a/q@3 a/r@4 b/p@1", "a/p@8 a/r@5 b/p@7"),
+        ("spec.nodeName!=n1", "a/p@2 a/q@3 a/r@4 b/p@1", "a/p@8 a/r@5 b/p@7"),
+    ] {
+        let found = [&old, &new, &rebuilt].map(|snapshot| candidates(snapshot, fields));
+        assert_eq!(found, [before, after, after], "{fields}");
+    }
+}
+
+#[test]
+fn only_the_watcher_furthest_behind_is_evicted() {
+    let cache = pods();
+    // Incompressible, and from a fixed seed.
+    let mut seed = 1u64;
+    let mut filler = || {
+        let word = |_| {
+            seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            format!("{seed:016x}")
+        };
+        (0..1 << 16).map(word).collect::<String>()
+    };
+    let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {}, "spec": {"hostname": filler()}});
+    let entry = Arc::new(Prepared::new(&pod, &cache.spec.form).entry("a/p", 1));
+    let subscribe = || cache.subscribe(Filter::namespace(""), cache.revision()).unwrap();
+    let stalled = subscribe();
+    let mut reading: Vec<Events> = (0..200).map(|_| subscribe()).collect();
+    let mut late = None;
+    while !stalled.is_evicted() {
+        let mut state = cache.state.lock();
+        state.revision += 1;
+        let event = Event::new(state.revision, Some(Arc::clone(&entry)), Some(Arc::clone(&entry)));
+        state.publish(&cache.spec, event);
+        let live = state.live.get();
+        drop(state);
+        assert!(live <= LIVE_BYTES_MAX && stalled.queued() < limits::WATCHER_QUEUE_MAX);
+        assert!(reading.iter_mut().all(|events| events.try_recv().is_some()));
+        if live > LIVE_BYTES_MAX / 2 {
+            late.get_or_insert_with(subscribe);
+        }
+    }
+    assert!(!stalled.is_current() && stalled.queued() == 0);
+    let late = late.unwrap();
+    assert!(!late.is_evicted() && late.queued() > 0);
+    drop(late);
+    let state = cache.state.lock();
+    assert_eq!(state.live.get(), state.ring_bytes);
+}
+
+#[test]
+fn a_queue_has_room_for_the_changes_during_its_initial_events() {
+    let cache = pods();
+    (0..100).for_each(|number| write(&cache, &format!("a/p{number}"), Some("n")));
+    let subscribe = || cache.subscribe(Filter::namespace(""), cache.revision()).unwrap();
+    let (mut plain, mut listing) = (subscribe(), subscribe());
+    listing.start_with(cache.snapshot(0).unwrap().objects);
+    (0..limits::WATCHER_QUEUE_MAX + 100).for_each(|_| write(&cache, "a/p0", Some("n")));
+    assert_eq!(listing.queued(), limits::WATCHER_QUEUE_MAX + 100);
+    assert_eq!(listing.next_initial().unwrap().revision, 1);
+    write(&cache, "a/p0", Some("n"));
+    assert!(listing.is_evicted() && listing.next_initial().is_none());
+
+    let received = std::iter::from_fn(|| plain.try_recv()).filter(|(change, _)| *change == Change::Modified);
+    assert_eq!(received.count(), limits::WATCHER_QUEUE_MAX);
+    assert!(!plain.is_current(), "a bookmark would skip the events that it has missed");
+}
+
+#[test]
+fn watchers_of_objects_that_never_change_are_forgotten() {
+    let cache = pods();
+    let mut open = cache.subscribe(selecting("spec.nodeName=n"), 0).unwrap();
+    for number in 0..1000 {
+        drop(cache.subscribe(selecting(&format!("spec.nodeName=n{number}")), 0));
+    }
+    assert!(cache.counts().1 < 100);
+    write(&cache, "a/p", Some("other"));
+    write(&cache, "a/q", Some("n"));
+    assert_eq!(open.try_recv().unwrap().1.key(), "a/q");
+}
