@@ -3,6 +3,7 @@
 //! Everything acts on the calling thread's network namespace, which must be [the test's own](crate::netns::isolated).
 
 use crate::netns::{isolated, run};
+use std::collections::BTreeMap;
 use std::process::Command;
 
 /// Runs a future on a runtime whose threads are in the caller's network namespace.
@@ -16,22 +17,46 @@ pub fn load(script: &str) {
     assert!(finished.ok, "nft refused the script: {}", finished.err);
 }
 
-/// The ruleset as `nft` reads it: the kernel's expressions of each rule, and then the listing.
+/// The ruleset as `nft` reads it: the kernel's expressions of each rule, and then the listing. Chains, sets and elements
+/// are sorted, since the order in which they were created has no effect.
 #[must_use]
 pub fn state() -> String {
-    // This output has the elements in the order of the kernel's hash tables. The listing has them too.
-    let expressions = run("nft --debug=netlink list ruleset");
-    let expressions = expressions.lines().filter(|line| line.starts_with("  ["));
-    let listing = run("nft list ruleset");
-    let mut parts = listing.split("elements = {");
-    let start = parts.next().unwrap_or_default().to_owned();
-    let sets = parts.map(|part| {
-        let (elements, rest) = part.split_once('}').expect("the end of the elements");
-        let mut elements: Vec<&str> = elements.split(',').map(str::trim).collect();
-        elements.sort_unstable();
-        elements.join("\n") + rest
-    });
-    expressions.map(str::to_owned).chain([start]).chain(sets).collect::<Vec<_>>().join("\n")
+    expressions() + &listing()
+}
+
+fn expressions() -> String {
+    let output = run("nft --debug=netlink list ruleset");
+    let (mut chains, mut chain) = (BTreeMap::<_, String>::new(), Vec::new());
+    for line in output.lines() {
+        if line.starts_with("  [") {
+            chains.entry(chain.join(" ")).or_default().extend([line, "\n"]);
+        } else {
+            // A rule's expressions follow its family, table, chain and handle.
+            chain = line.split(' ').take(3).collect();
+        }
+    }
+    chains.iter().flat_map(|(chain, expressions)| [chain, "\n", expressions]).collect()
+}
+
+fn listing() -> String {
+    let sort_elements = |object: &str| match object.split_once("elements = {") {
+        None => object.trim().to_owned(),
+        Some((start, rest)) => {
+            let (elements, rest) = rest.split_once('}').expect("the end of the elements");
+            let mut elements: Vec<&str> = elements.split(',').map(str::trim).collect();
+            elements.sort_unstable();
+            [start.trim(), &elements.join("\n"), rest].join("\n")
+        }
+    };
+    let mut objects = Vec::new();
+    for table in run("nft list ruleset").split_terminator("\n}\n") {
+        let start = ["\n\tchain ", "\n\tset ", "\n\tmap "].iter().filter_map(|word| table.find(word)).min();
+        let (head, body) = table.split_at(start.unwrap_or(table.len()));
+        objects.push(head.to_owned());
+        objects.extend(body.split("\n\n").map(|object| format!("{head}\n{}", sort_elements(object))));
+    }
+    objects.sort_unstable();
+    objects.join("\n")
 }
 
 /// Asserts that `apply` leaves the same state after each script as `nft -f` does with its text, and that `nft` loads
