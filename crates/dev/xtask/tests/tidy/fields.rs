@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 /// Names and chains that are not in the schema, grouped by where they come from.
 const ALLOWED: &[(&str, &str)] = &[
     ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
+    ("cgroup v1 controllers", "cpuset"),
     (
         "custom metrics API, kubelet stats",
         "windowSeconds inodesUsed interfaces logs network psi runtime swapAvailableBytes swapUsageBytes usedBytes",

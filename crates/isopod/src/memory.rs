@@ -5,8 +5,6 @@
 //! releases memory as soon as the process is quiet. An idle process has no timer for this.
 #![allow(unsafe_code, reason = "mimalloc's Rust crate does not export mi_collect")]
 
-mod executable;
-
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -50,9 +48,6 @@ pub(crate) fn runtime() -> std::io::Result<Runtime> {
     runtime.spawn(async move {
         tokio::time::sleep(STARTUP).await;
         reclaimer.release_when_quiet().await;
-        if let Err(error) = executable::drop_clean_pages() {
-            tracing::debug!(%error, "failed to drop the executable's pages");
-        }
         loop {
             reclaimer.release_after_burst().await;
         }
