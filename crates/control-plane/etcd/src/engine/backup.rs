@@ -5,6 +5,8 @@ use isopod_etcd_core::{Header, Record, State};
 use isopod_kv::{Code, Error};
 use parking_lot::RwLock;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Engine;
@@ -14,6 +16,8 @@ use crate::snapshot::Note;
 
 /// Backup chunks buffered for a slow client; each is about 1 MB.
 const BACKUP_QUEUE: usize = 2;
+/// A backup whose client takes nothing for this long is abandoned, since it keeps deleted checkpoints on the disk.
+const STALL_MAX: Duration = Duration::from_secs(600);
 /// Keys visited per acquisition of the state lock.
 const KEYS_PER_STEP: usize = 1000;
 
@@ -93,13 +97,18 @@ fn write_backup(
         let (header, records) = collect();
         begun(header.revision);
         let written = crate::snapshot::write_snapshot(&header, records, notes, &mut |piece| {
-            pieces.blocking_send(piece.into()).is_ok()
+            Handle::current().block_on(send(&pieces, piece.into()))
         });
         if let Err(error) = written {
             tracing::error!(%error, "failed to write a backup");
         }
     });
     receiver
+}
+
+/// Whether the client took the chunk.
+async fn send(pieces: &mpsc::Sender<Bytes>, piece: Bytes) -> bool {
+    pieces.send_timeout(piece, STALL_MAX).await.is_ok()
 }
 
 /// Collects the state without blocking writers. Records are shared with the state, not copied.
@@ -123,5 +132,17 @@ fn collect(state: &RwLock<State>) -> StateContents {
         if whole {
             return (header, records);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_stops_reading_ends_its_backup() {
+        let (pieces, _client) = mpsc::channel(1);
+        assert!(send(&pieces, Bytes::new()).await);
+        assert!(!send(&pieces, Bytes::new()).await);
     }
 }

@@ -8,6 +8,8 @@ use super::Engine;
 
 /// Keys visited per acquisition of the state lock, and values read before other tasks get a turn.
 const KEYS_PER_STEP: usize = 1000;
+/// Bytes hashed per acquisition of the state lock; their values may have to be read from disk.
+const HASHED_BYTES_PER_STEP: usize = 64 << 10;
 
 impl Engine {
     /// Reads a range. A linearizable read (the default, unless `serializable` is set) waits for the leader to confirm
@@ -45,7 +47,7 @@ impl Engine {
     /// A revision that is compacted or not reached; a compaction in between.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKVResponse, Error> {
         let mut cursor = HashCursor::new(&self.shared.state.read(), revision)?;
-        while !cursor.advance(&self.shared.state.read(), KEYS_PER_STEP)? {
+        while !cursor.advance_bytes(&self.shared.state.read(), HASHED_BYTES_PER_STEP)? {
             tokio::task::yield_now().await;
         }
         let (hash_revision, compact_revision, hash) = cursor.finish();

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use super::direct::Direct;
 use super::{File, Storage};
@@ -14,6 +15,7 @@ pub struct DiskStorage {
     dir: PathBuf,
     /// Open on the directory, for syncing it.
     handle: fs::File,
+    opened: Instant,
     /// Holds the lock. The kernel drops it with the process, however that ends.
     _lock: nix::fcntl::Flock<fs::File>,
 }
@@ -33,7 +35,12 @@ impl DiskStorage {
         let lock = options().create(true).truncate(false).open(dir.join(LOCK_FILE))?;
         let lock = nix::fcntl::Flock::lock(lock, nix::fcntl::FlockArg::LockExclusiveNonblock)
             .map_err(|(_, errno)| io::Error::from(errno))?;
-        Ok(DiskStorage { dir: dir.to_owned(), handle: fs::File::open(dir)?, _lock: lock })
+        Ok(DiskStorage {
+            dir: dir.to_owned(),
+            handle: fs::File::open(dir)?,
+            opened: Instant::now(),
+            _lock: lock,
+        })
     }
 }
 
@@ -44,6 +51,10 @@ fn options() -> fs::OpenOptions {
 }
 
 impl Storage for DiskStorage {
+    fn clock(&self) -> Duration {
+        self.opened.elapsed()
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir)? {

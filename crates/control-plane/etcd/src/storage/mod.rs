@@ -10,6 +10,7 @@ mod sim;
 mod values;
 
 use std::io;
+use std::time::Duration;
 
 pub use disk::DiskStorage;
 pub use sim::{Fault, SimStorage};
@@ -40,6 +41,9 @@ pub trait Storage: Send + Sync + 'static {
 
     /// The path that names a file in messages.
     fn path(&self, name: &str) -> String;
+
+    /// A monotonic clock for limiting how long a series of reads takes. In a simulation, only reads advance it.
+    fn clock(&self) -> Duration;
 }
 
 /// An open file. It stays readable when it is renamed or removed.

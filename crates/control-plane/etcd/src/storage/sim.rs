@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -28,6 +29,8 @@ pub enum Fault {
     SyncLies,
     /// Syncs wait until the fault is cleared.
     SyncStalls,
+    /// Each read advances the storage's clock by this much.
+    SlowReads(Duration),
     /// The machine dies after this many further operations that change something; every later one fails.
     Dies {
         /// Operations that still succeed.
@@ -55,6 +58,7 @@ struct Disk {
     random: Random,
     /// Counts crashes, which invalidate open handles.
     epoch: u64,
+    clock: Duration,
 }
 
 #[derive(Clone)]
@@ -284,6 +288,10 @@ fn pick<'a, T>(random: &mut Random, states: &'a [T]) -> Option<&'a T> {
 }
 
 impl Storage for SimStorage {
+    fn clock(&self) -> Duration {
+        self.disk.lock().clock
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.disk.lock().names.keys().cloned().collect())
     }
@@ -363,6 +371,9 @@ impl File for SimFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.with(|disk, file| {
+            if let Some(Fault::SlowReads(latency)) = disk.fault {
+                disk.clock += latency;
+            }
             let content = &disk.files[file].now;
             let from = (offset as usize).min(content.len());
             let count = buffer.len().min(content.len() - from);

@@ -4,6 +4,8 @@
 //! heartbeat: 1 GB takes a minute and costs writers less than 1% of their time. Concurrent writes do not affect it,
 //! since old revisions are immutable.
 
+use std::time::Duration;
+
 use isopod_etcd_core::HashCursor;
 use isopod_kv::Error;
 
@@ -11,10 +13,14 @@ use super::super::wire::{Body, ChecksumRequest, ChecksumResponse, PeerMessage};
 use super::super::{Member, Output};
 use crate::error::Divergence;
 
-/// Bytes of keys and values hashed per acquisition of the state lock.
+/// Bytes of keys and values hashed per heartbeat.
 const SLICE_BYTES: usize = 2 << 20;
 /// The slice size for an initial check, which delays a member's startup.
 const URGENT_SLICE_BYTES: usize = 32 << 20;
+/// A slice ends after this long, since values that are not in the page cache would keep a leader from sending heartbeats.
+const SLICE_TIME_MAX: Duration = Duration::from_millis(30);
+/// Bytes hashed between two looks at the clock.
+const STEP_BYTES: usize = 16 << 10;
 /// Ticks without a request after which a job may be replaced by another.
 const FORGOTTEN_TICKS: u64 = 50;
 /// Ticks for which a finished checksum is reused: a few retry intervals.
@@ -117,7 +123,13 @@ impl Member {
     pub(super) fn make_checksum(&mut self, out: &mut dyn FnMut(Output)) {
         let Some(job) = self.corruption.job.as_mut().filter(|job| job.checksum.is_none()) else { return };
         let bytes = if job.urgent { URGENT_SLICE_BYTES } else { SLICE_BYTES };
-        let advanced = job.cursor.advance_bytes(&self.shared.state.read(), bytes);
+        let (deadline, mut advanced) = (self.storage.clock() + SLICE_TIME_MAX, Ok(false));
+        for _ in 0..bytes / STEP_BYTES {
+            advanced = job.cursor.advance_bytes(&self.shared.state.read(), STEP_BYTES);
+            if advanced != Ok(false) || self.storage.clock() >= deadline {
+                break;
+            }
+        }
         match advanced {
             Ok(false) => {}
             Ok(true) => {

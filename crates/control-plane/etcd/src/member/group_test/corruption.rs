@@ -7,6 +7,7 @@ use isopod_kv::{AlarmType, CompactionRequest, Error};
 
 use super::{Group, TICK};
 use crate::config::Config;
+use crate::storage::{Fault, Storage as _};
 
 const EVERY: Duration = Duration::from_secs(3);
 
@@ -88,6 +89,29 @@ fn members_that_agree_raise_no_alarm_and_one_that_differs_is_named() {
             assert_eq!(group.put(leader, "a", "1"), Err(Error::Corrupt));
         }
     }
+}
+
+#[test]
+fn a_checksum_of_a_slow_disk_leaves_time_for_heartbeats() {
+    const VALUES: u32 = 100;
+    let latency = Duration::from_millis(10);
+    let mut group = Group::comparing(23, |config| config.corrupt_check = EVERY);
+    let leader = group.leader();
+    for n in 0..VALUES {
+        group.put(leader, &format!("large{n}"), &"x".repeat(4096)).unwrap();
+    }
+    let (victim, disk) = (group.follower(), group.storages[&leader].clone());
+    group.put(leader, "last", "1").unwrap();
+    group.agree();
+    group.damage(victim, Damage::Value);
+    disk.set_fault(Some(Fault::SlowReads(latency)));
+    for _ in 0..1000 {
+        let before = disk.clock();
+        group.tick();
+        assert!(disk.clock().saturating_sub(before) < group.config.election_timeout / 2);
+    }
+    assert!(disk.clock() >= VALUES * latency);
+    assert_eq!(group.alarms(leader), [victim]);
 }
 
 #[test]
