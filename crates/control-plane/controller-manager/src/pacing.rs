@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 /// About 40 times the cost of decoding and judging a pod, so that a busy key takes a few percent of a core.
 const PAUSE_PER_OBJECT: Duration = Duration::from_millis(1);
-/// Bounds the delay of a status or an endpoint. Upstream's Job controller batches pod events for one second.
+/// Bounds the delay of a status. Upstream's Job controller batches pod events for one second.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// With fewer objects, a pass costs less than the write that triggered it.
 const OBJECTS_MIN: usize = 32;
@@ -39,8 +39,8 @@ impl Pacing {
         }
     }
 
-    /// Like [`Self::read`], for work on pods one after another, so that pauses add up.
-    pub(crate) fn stepped(&self, key: &ObjectKey, objects: usize) {
+    /// Like [`Self::read`], where traffic depends on the result, or where pods are handled in turn so that pauses add up.
+    pub(crate) fn urgent(&self, key: &ObjectKey, objects: usize) {
         self.pause(key, pause(objects, true));
     }
 

@@ -30,7 +30,7 @@ use crate::event_correlator::{Correlator, Verdict};
 use pace::Pace;
 use queued::{Occurrence, Queued};
 
-/// About 12 MB of events, which take four minutes to write; later ones would be too late to be of use.
+/// About 12 MB of events, which take at least four minutes to write; later ones would be too late to be of use.
 const QUEUE_MAX: usize = 50_000;
 /// Concurrent writes: enough for the API server's event throughput, and few compared with its other load.
 const WRITES_MAX: usize = 8;

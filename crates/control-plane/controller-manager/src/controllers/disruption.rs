@@ -207,7 +207,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             let selector = LabelSelector::of(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
             let selected = pods.select(budget.namespace(), &selector);
             // Evictions wait for the status, and are allowed by it.
-            pacing.stepped(&key, selected.len());
+            pacing.urgent(&key, selected.len());
             let sized = if needs_workloads(&budget) { selected.as_slice() } else { &[] };
             let found = finder.workloads(sized, &client).await;
             let resync = !matches!(found, Ok((_, false)));

@@ -140,7 +140,7 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
             return Plan::nothing();
         }
         let pods = selected_pods(&pods, &service);
-        pacing.read(key, pods.len());
+        pacing.urgent(key, pods.len());
         let mut zones = BTreeMap::new();
         for pod in &pods {
             let name = podview::node(pod);
@@ -179,7 +179,7 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
             (None, Some(current)) if at_start.contains(current.uid()) => endpoints::delete_leftover(&current),
             (service, current) => {
                 let pods = service.as_ref().map(|service| selected_pods(&pods, service)).unwrap_or_default();
-                pacing.read(key, pods.len());
+                pacing.urgent(key, pods.len());
                 endpoints::reconcile(service.as_deref(), &pods, current.as_deref())
             }
         }

@@ -74,7 +74,7 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
         };
         let (wanted, name) = (!policies.is_empty() && is_read(), key.name());
         let pods = if wanted { pods.list_namespace(name) } else { Vec::new() };
-        pacing.read(key, pods.len());
+        pacing.urgent(key, pods.len());
         let view = View { wanted, pods, slices: slices.list_namespace(name) };
         reconcile(&namespace, &view)
     }))

@@ -44,7 +44,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             let Some(set) = sets.get(&key) else { return Ok(Plan::nothing()) };
             let decide = |revisions| {
                 let pods = candidates(&pods, set.as_ref());
-                pacing.stepped(&key, pods.len());
+                pacing.urgent(&key, pods.len());
                 let claims: BTreeMap<_, _> = claim_names(&set, &pods)
                     .into_iter()
                     .filter_map(|name| Some((name.clone(), claims.find(set.namespace(), &name)?)))

@@ -16,12 +16,14 @@ fn owner(pod: &Value) -> &Value {
 
 /// `selector` requires the labels `app=a` and `tier=t`.
 async fn adopts_and_releases(api_version: &str, kind: &str, plural: &str, selector: Value) {
-    let cluster = Cluster::start(|_| {}).await;
+    let mut cluster = Cluster::start(|_| {}).await;
     cluster.account("default").await;
     let pods = cluster.api("v1", "Pod", "pods", Some("default"));
     let labels = json!({"app": "a", "tier": "t"});
     create_pod(&cluster, "early", json!({"aaa": "x", "app": "a", "tier": "t"})).await;
     create_pod(&cluster, "late", json!({"app": "a"})).await;
+    // So that the controllers know both pods before they see the set.
+    cluster.restart_controllers(|_| {}, async |_| {}).await;
     let mut template = template("a");
     template["metadata"]["labels"] = labels.clone();
     let spec = json!({"replicas": 2, "selector": selector, "template": template});
