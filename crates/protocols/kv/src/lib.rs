@@ -16,6 +16,7 @@ pub mod grpc;
 pub mod keys;
 pub mod proto;
 mod store;
+mod version;
 
 pub use error::{Code, Error, LOG_FULL};
 pub use proto::*;

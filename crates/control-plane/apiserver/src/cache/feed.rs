@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
+use isopod_api::status::Status;
 use isopod_backoff::Backoff;
 use isopod_kv::{Store, WatchCreateRequest, WatchResponse, event};
 use parking_lot::RwLock;
@@ -65,6 +66,11 @@ impl Feed {
     /// The store.
     pub fn store(&self) -> &dyn Store {
         &*self.store
+    }
+
+    /// Fills one of its caches, unless that has been done.
+    pub async fn fill(&self, cache: &Arc<Cache>) -> Result<(), Status> {
+        cache.ensure(&self.store).await
     }
 
     /// Adds a cache; before the feed has run, or before the cache is filled.

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use isopod_kv::{Error, KeyValue, Store, WatchCreateRequest, event};
@@ -14,6 +15,9 @@ use super::entry::{Entry, Event};
 use super::ordered::Keyed as _;
 use super::resource::Cache;
 use crate::limits;
+
+/// The silence after which progress is requested again, since etcd ignores the request while a watch is catching up.
+const PROGRESS_RETRY: Duration = Duration::from_millis(20);
 
 /// Historical events of one resource, to be prepended to the ring.
 #[derive(Default)]
@@ -54,16 +58,24 @@ impl Cache {
         }
     }
 
-    /// All events in `(after, until]`; `None` if they are too many, or one cannot be decoded.
+    /// All events in `(after, until]`; `None` if they are too many, if one cannot be decoded, or if the store cannot
+    /// say where they end.
     async fn read_past(&self, store: &dyn Store, after: i64, until: i64) -> Result<Option<EventLog>, Error> {
+        if !store.status().await?.orders_progress() {
+            return Ok(None);
+        }
         let mut request = WatchCreateRequest::prefix(self.spec.prefix.clone(), after + 1);
         request.prev_kv = true;
         let mut responses = store.watch(request).await?;
         // The progress notification follows all earlier events, and so marks the end.
         responses.request_progress();
         let mut past = EventLog::default();
-        while let Some(response) = responses.next().await {
-            let response = response?;
+        loop {
+            let Ok(response) = tokio::time::timeout(PROGRESS_RETRY, responses.next()).await else {
+                responses.request_progress();
+                continue;
+            };
+            let response = response.ok_or(Error::WatchCanceled)??;
             let reached = response.events.is_empty() && response.header.is_some_and(|h| h.revision >= until);
             for event in response.events {
                 let Some(kv) = event.kv else { continue };
@@ -88,7 +100,6 @@ impl Cache {
                 return Ok(Some(past));
             }
         }
-        Err(Error::WatchCanceled)
     }
 
     /// Adds one event; `None` if a state of its object cannot be decoded.

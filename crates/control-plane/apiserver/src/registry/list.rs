@@ -79,7 +79,7 @@ impl Registry {
         at_least: Option<i64>,
     ) -> Result<Option<Snapshot>, Status> {
         let cache = &resource.stored.cache;
-        cache.ensure(resource.stored.store()).await?;
+        resource.stored.fill_cache().await?;
         let feed = &resource.stored.feed;
         let needed = match at_least {
             Some(revision) => revision,
@@ -153,7 +153,7 @@ impl Registry {
     /// store.
     async fn snapshot_at(&self, resource: &Resource, revision: i64) -> Result<Snapshot, Status> {
         let stored = &resource.stored;
-        stored.cache.ensure(stored.store()).await?;
+        stored.fill_cache().await?;
         if let Some(snapshot) = stored.cache.page(revision) {
             return Ok(snapshot);
         }

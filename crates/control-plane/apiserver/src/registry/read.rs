@@ -27,7 +27,7 @@ impl Registry {
             // An object that the webhook cannot convert must not fail reads of the others.
             if !stored.cache.is_ready() && !stored.form.asks_webhook() {
                 // The first read of a resource fills its cache; later ones send pre-encoded bytes.
-                stored.cache.ensure(stored.store()).await?;
+                stored.fill_cache().await?;
             }
             stored.entry(namespace, name).await?
         } else {

@@ -200,6 +200,11 @@ impl Stored {
         self.feed.store()
     }
 
+    /// Fills its cache, unless that has been done.
+    pub async fn fill_cache(&self) -> Result<(), Status> {
+        self.feed.fill(&self.cache).await
+    }
+
     /// Storage group.
     pub fn group(&self) -> &str {
         &self.form.group

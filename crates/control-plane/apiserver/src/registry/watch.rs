@@ -72,7 +72,7 @@ impl Registry {
             let events = cache.subscribe(filter.clone(), snapshot.revision);
             (events, snapshot.revision, Some(matching(resource, snapshot, &filter)))
         } else {
-            cache.ensure(resource.stored.store()).await?;
+            resource.stored.fill_cache().await?;
             let after = match options.resource_version {
                 Some(revision) if revision > 0 => revision,
                 _ => self.snapshot(resource, None).await?.revision,

@@ -120,7 +120,7 @@ impl Registry {
     /// request. Other servers' writes may lag.
     pub(crate) async fn cached(&self, stored: &Stored) -> Result<Snapshot, Status> {
         for _ in 0..limits::CACHE_RETRIES_MAX {
-            stored.cache.ensure(stored.store()).await?;
+            stored.fill_cache().await?;
             // If the store delivers events late, continue with a slightly stale cache.
             let written = stored.written.load(Ordering::Acquire);
             stored.feed.wait(written).await;
@@ -226,7 +226,7 @@ impl Objects for Writer {
         let text = memchr::memmem::Finder::new(search.text);
         // An object that cannot be decoded does not hide the others.
         let entries: Vec<_> = snapshot
-            .objects
+            .on_node(search.node)
             .with_prefix(&prefix)
             .filter(|entry| search.node.is_none_or(|node| entry.field(&stored.form, "spec.nodeName") == node))
             .filter(|entry| text.find(&entry.json.bytes()).is_some())
@@ -251,7 +251,7 @@ impl Objects for Writer {
 
     async fn revision(&self, group: &str, resource: &str) -> Result<i64, Status> {
         let stored = self.registry.stored(group, resource)?;
-        stored.cache.ensure(stored.store()).await?;
+        stored.fill_cache().await?;
         // Local writes take effect immediately, unless the store delivers them late; the wait is short because every
         // request calls this.
         let (feed, written) = (&stored.feed, stored.written.load(Ordering::Acquire));

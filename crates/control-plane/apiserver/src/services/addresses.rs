@@ -173,7 +173,7 @@ impl Allocator {
         name: &str,
     ) -> Result<IpAddr, AllocationError> {
         let stored = self.registry.stored(GROUP, RESOURCE).map_err(AllocationError::Failed)?;
-        stored.cache.ensure(stored.store()).await.map_err(AllocationError::Failed)?;
+        stored.fill_cache().await.map_err(AllocationError::Failed)?;
         for range in self.ranges(is_ipv6).await? {
             let (first, last) = bounds(range);
             let size = last - first + 1;

@@ -125,7 +125,7 @@ pub struct Cache {
     pub(super) state: Mutex<State>,
     /// Notified whenever queued changes have been converted or abandoned.
     pub(super) settled: Notify,
-    filling: tokio::sync::Mutex<()>,
+    filling: Arc<tokio::sync::Mutex<()>>,
     /// In-flight writes of this process, which the feed need not decode again.
     pending: Mutex<HashMap<Box<str>, (Bytes, Prepared)>>,
 }
@@ -211,7 +211,7 @@ impl Cache {
             events_received: AtomicU64::new(0),
             state: Mutex::default(),
             settled: Notify::new(),
-            filling: tokio::sync::Mutex::default(),
+            filling: Arc::default(),
             pending: Mutex::default(),
         }
     }
@@ -222,7 +222,7 @@ impl Cache {
     }
 
     /// Fills the cache from the store unless that has been done. The feed must be running.
-    pub async fn ensure(self: &Arc<Self>, store: &dyn Store) -> Result<(), Status> {
+    pub async fn ensure(self: &Arc<Self>, store: &Arc<dyn Store>) -> Result<(), Status> {
         if self.is_ready() {
             return Ok(());
         }
@@ -230,8 +230,8 @@ impl Cache {
         Box::pin(self.fill_in_turn(store)).await
     }
 
-    async fn fill_in_turn(self: &Arc<Self>, store: &dyn Store) -> Result<(), Status> {
-        let _turn = self.filling.lock().await;
+    async fn fill_in_turn(self: &Arc<Self>, store: &Arc<dyn Store>) -> Result<(), Status> {
+        let turn = Arc::clone(&self.filling).lock_owned().await;
         if self.is_ready() {
             return Ok(());
         }
@@ -243,11 +243,13 @@ impl Cache {
             }
             state.phase = Phase::Filling(PendingChanges::default());
         }
-        let filled = self.fill(store).await;
-        if filled.is_err() {
-            self.state.lock().start_anew();
-        }
-        filled
+        // In a task of its own, or clients that time out sooner than a large cache fills would start it over for ever.
+        let (cache, store) = (Arc::clone(self), Arc::clone(store));
+        let filling = tokio::spawn(async move {
+            let _turn = turn;
+            cache.fill(&*store).await.inspect_err(|_| cache.state.lock().start_anew())
+        });
+        filling.await.map_err(|error| Status::internal(error.to_string()))?
     }
 
     async fn fill(self: &Arc<Self>, store: &dyn Store) -> Result<(), Status> {

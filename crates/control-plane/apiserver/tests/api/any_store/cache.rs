@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{Caller, guarded_config, guarded_server_on, server, server_on};
+use crate::support::swaps::fresh_store;
+use crate::support::{Caller, config, guarded_config, guarded_server_on, server, server_of, server_on};
 use http_body_util::BodyExt as _;
 use isopod_api::{Value, json};
 use isopod_apiserver::limits::PAGE_SNAPSHOTS_MAX;
@@ -131,11 +132,16 @@ async fn watched(caller: &Caller, query: &str) -> Vec<(String, String)> {
         .collect()
 }
 
+fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
+    list.iter().map(|(kind, name)| ((*kind).to_owned(), (*name).to_owned())).collect()
+}
+
 /// A client that watched before a restart goes on where it was, as long as the store has the history.
 #[tokio::test]
 async fn watches_resume_after_a_restart() {
-    let store = MemoryStore::new();
-    let server = server_on(Arc::clone(&store), |_| {}).await;
+    let mut config = config();
+    let store = fresh_store(&mut config).await;
+    let server = server_of(config.clone(), Arc::clone(&store), |_| {}).await;
     let caller = Caller::new(&server);
     let labelled = |name: &str, value: &str| json!({"metadata": {"name": name, "labels": {"app": value}}});
     let first = caller.post(MAPS, &labelled("a", "x")).await.body;
@@ -146,13 +152,15 @@ async fn watches_resume_after_a_restart() {
     caller.delete(&format!("{MAPS}/b"), &json!({})).await;
     server.stop();
 
-    let server = server_on(Arc::clone(&store), |_| {}).await;
+    let can_resume = store.status().await.unwrap().orders_progress();
+    let server = server_of(config, store, |_| {}).await;
     let caller = Caller::new(&server);
-    let pairs = |list: &[(&str, &str)]| -> Vec<(String, String)> {
-        list.iter().map(|(kind, name)| ((*kind).to_owned(), (*name).to_owned())).collect()
-    };
     let all = pairs(&[("ADDED", "b"), ("MODIFIED", "a"), ("ADDED", "c"), ("DELETED", "b")]);
     let from = format!("resourceVersion={revision}");
+    if !can_resume {
+        assert_eq!(watched(&caller, &from).await, pairs(&[("ERROR", "410")]));
+        return server.stop();
+    }
     assert_eq!(watched(&caller, &from).await, all);
     caller.post(MAPS, &labelled("d", "x")).await;
     let later = [all, pairs(&[("ADDED", "d")])].concat();
@@ -163,11 +171,40 @@ async fn watches_resume_after_a_restart() {
         pairs(&[("ADDED", "b"), ("DELETED", "a"), ("DELETED", "b"), ("ADDED", "d")])
     );
     server.stop();
+}
 
-    store.compact(revision.parse::<i64>().unwrap() + 3).await.unwrap();
+#[tokio::test]
+async fn a_watch_of_compacted_history_expires_after_a_restart() {
+    let store = MemoryStore::new();
     let server = server_on(Arc::clone(&store), |_| {}).await;
     let caller = Caller::new(&server);
-    assert_eq!(watched(&caller, &from).await, pairs(&[("ERROR", "410")]));
+    let mut revisions = Vec::new();
+    for name in ["a", "b", "c"] {
+        let created = caller.post(MAPS, &map(name)).await.body;
+        revisions.push(created["metadata"]["resourceVersion"].as_str().unwrap().parse::<i64>().unwrap());
+    }
+    server.stop();
+    store.compact(revisions[2]).await.unwrap();
+
+    let server = server_on(store, |_| {}).await;
+    let from = format!("resourceVersion={}", revisions[0]);
+    assert_eq!(watched(&Caller::new(&server), &from).await, pairs(&[("ERROR", "410")]));
+    server.stop();
+}
+
+#[tokio::test]
+async fn a_client_that_gives_up_does_not_restart_the_filling_of_a_cache() {
+    let store = MemoryStore::new();
+    let server = server_on(Arc::clone(&store), |_| {}).await;
+    let (caller, path) = (Caller::new(&server), "/api/v1/podtemplates?resourceVersion=0");
+    let reads = |keys: &Vec<bytes::Bytes>| keys.iter().filter(|key| key.ends_with(b"/podtemplates/")).count();
+    let (closed, mut ranges) = (store.range_gate.lock().await, store.ranges.subscribe());
+    tokio::select! {
+        _ = caller.get(path) => panic!("the store has not answered"),
+        _ = ranges.wait_for(|keys| reads(keys) > 0) => drop(closed),
+    }
+    assert_eq!(caller.get(path).await.code, 200);
+    assert_eq!(reads(&ranges.borrow()), 1);
     server.stop();
 }
 

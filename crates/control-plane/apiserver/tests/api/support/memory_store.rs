@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use isopod_kv::*;
 use parking_lot::Mutex;
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
 /// Maximum events in flight to a watcher.
@@ -29,6 +29,10 @@ pub struct MemoryStore {
     events: broadcast::Sender<WatchResponse>,
     breaks: broadcast::Sender<()>,
     lag: Duration,
+    /// The first key of each range request so far.
+    pub ranges: watch::Sender<Vec<Bytes>>,
+    /// Range requests wait while this is locked.
+    pub range_gate: tokio::sync::Mutex<()>,
 }
 
 impl MemoryStore {
@@ -44,6 +48,8 @@ impl MemoryStore {
             events: broadcast::channel(65_536).0,
             breaks: broadcast::channel(1).0,
             lag,
+            ranges: watch::Sender::default(),
+            range_gate: tokio::sync::Mutex::default(),
         })
     }
 
@@ -149,6 +155,8 @@ impl WatchControl for Control {
 #[async_trait]
 impl Store for MemoryStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.ranges.send_modify(|keys| keys.push(request.key.clone()));
+        let _open = self.range_gate.lock().await;
         self.state.lock().range(&request)
     }
     async fn put(&self, request: PutRequest) -> Result<PutResponse, Error> {
@@ -259,6 +267,6 @@ impl Store for MemoryStore {
         Ok(LeaseLeasesResponse::default())
     }
     async fn status(&self) -> Result<StatusResponse, Error> {
-        Ok(StatusResponse::default())
+        Ok(StatusResponse { version: "3.6.0".to_owned(), ..StatusResponse::default() })
     }
 }
