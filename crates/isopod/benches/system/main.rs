@@ -2,7 +2,7 @@
 //!
 //! The server is the release binary in its own network namespace. This program re-executes itself in that namespace to
 //! generate the load. With the argument `metrics`, only the cost of metrics is measured; with `crds`, only the memory of
-//! a server with pods and CRDs.
+//! a server with pods and CRDs; with `node`, only startup, the idle server and pod startup.
 
 mod crds;
 mod load;
@@ -107,6 +107,9 @@ fn main() -> Result<()> {
     let cluster = with_images()?;
     node::idle(&cluster, &mut report)?;
     node::pod_start(&cluster, &mut report)?;
+    if arguments.iter().any(|argument| argument == "node") {
+        return Ok(());
+    }
     load::rates(&cluster, &mut report)?;
     node::metrics(&cluster, &mut report)?;
     Ok(())

@@ -33,7 +33,7 @@ fn field(path: &str, name: &str) -> Result<u64> {
     Ok(line.trim_start_matches(':').split_whitespace().next().context("a number")?.parse()?)
 }
 
-/// Resident memory and its anonymous part. The rest is the executable, whose pages the server unmaps after startup.
+/// Resident memory and its anonymous part. The rest is the executable.
 pub(crate) fn memory(pid: u32) -> Result<String> {
     let mebibytes = |name| field(&format!("/proc/{pid}/status"), name).map(|kib| kib as f64 / 1024.0);
     Ok(format!("{:.1} MiB, {:.1} anonymous", mebibytes("VmRSS")?, mebibytes("RssAnon")?))
