@@ -11,6 +11,7 @@ use isopod_etcd::{Config, Engine, open_in};
 use isopod_kv::alarm_request::AlarmAction;
 use isopod_kv::{AlarmRequest, AlarmType, KeyValue, PutRequest, RangeRequest, Store};
 
+use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, guarded_config, guarded_server_on, server_of};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
@@ -257,7 +258,7 @@ async fn each_store_has_its_own_checks_and_metrics() {
 }
 
 #[tokio::test]
-async fn a_failed_store_fails_only_its_own_resources_and_checks() {
+async fn a_failed_store_fails_only_its_own_resources() {
     let stores = TwoStores::new();
     let (server, caller) = stores.server(&EVENTS_AND_LEASES).await;
     let from = format!("resourceVersion={}", version(&caller.get(MAPS).await.body));
@@ -266,7 +267,17 @@ async fn a_failed_store_fails_only_its_own_resources_and_checks() {
     assert!(caller.post(LEASES, &named("a")).await.code >= 500);
     let created = version(&create(&caller, MAPS, named("a")).await);
     assert_eq!(watch.next().await, ("ADDED".into(), created));
+    server.stop();
+}
 
+#[tokio::test]
+async fn a_store_that_does_not_answer_fails_only_its_own_checks() {
+    let second = MemoryStore::new();
+    let events = StoreOverride { group: String::new(), resource: "events".into(), store: second.clone() };
+    let config = isopod_apiserver::Config { store_overrides: vec![events], ..config() };
+    let server = server_of(config, MemoryStore::new(), |_| {}).await;
+    let caller = Caller::new(&server);
+    let _closed = second.range_gate.lock().await;
     assert_eq!(caller.get("/readyz/etcd").await.code, 200);
     let (code, ready) = text(&caller, "/readyz").await;
     assert!(code == 500 && ready.contains("[-]etcd-override-readiness-0 failed"), "{ready}");
