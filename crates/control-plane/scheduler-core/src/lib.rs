@@ -29,6 +29,7 @@ pub mod preemption;
 pub mod queue;
 pub mod resources;
 pub mod schedule;
+mod signature;
 pub mod storage;
 pub mod tally;
 pub mod topology;

@@ -2,23 +2,11 @@
 
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::{Resources, value};
+use crate::signature::Signature;
 use isopod_api::taints;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
-
-/// The hash of a namespace's name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NamespaceHash(u64);
-
-impl NamespaceHash {
-    pub(crate) fn of(namespace: &str) -> Self {
-        let mut hasher = DefaultHasher::new();
-        namespace.hash(&mut hasher);
-        Self(hasher.finish())
-    }
-}
 
 /// A node with the aggregated requests of its pods. Cloning is cheap, for simulations with other pods.
 #[derive(Clone, Debug, Default)]
@@ -47,8 +35,8 @@ pub struct NodeInfo {
     pub nonzero_requested: Resources,
     /// Pods on the node, in no order.
     pub pods: Vec<Arc<PodInfo>>,
-    /// One for each of `pods`, so that a scan of the cluster reads only the pods of the namespaces that it asks for.
-    pub(crate) pod_namespaces: Vec<NamespaceHash>,
+    /// One for each of `pods`.
+    pub(crate) pod_signatures: Vec<Signature>,
     /// Host ports in use.
     pub host_ports: Vec<HostPort>,
     /// Whether the Node object is known (pods can be seen before their node).
@@ -88,7 +76,7 @@ impl NodeInfo {
             requested: std::mem::take(&mut self.requested),
             nonzero_requested: std::mem::take(&mut self.nonzero_requested),
             pods: std::mem::take(&mut self.pods),
-            pod_namespaces: std::mem::take(&mut self.pod_namespaces),
+            pod_signatures: std::mem::take(&mut self.pod_signatures),
             host_ports: std::mem::take(&mut self.host_ports),
             ..NodeInfo::default()
         };
@@ -105,22 +93,19 @@ impl NodeInfo {
         self.requested.add(&pod.requests);
         self.nonzero_requested.add(&pod.nonzero_requests);
         self.host_ports.extend(pod.host_ports.iter().cloned());
-        self.pod_namespaces.push(NamespaceHash::of(pod.namespace()));
+        self.pod_signatures.push(Signature::of_pod(pod.namespace(), pod.labels()));
         self.pods.push(pod);
     }
-    /// The pods that may be in one of these namespaces; all for `None`.
-    pub(crate) fn pods_among(
-        &self,
-        namespaces: Option<&[NamespaceHash]>,
-    ) -> impl Iterator<Item = &Arc<PodInfo>> {
-        let pods = self.pods.iter().zip(&self.pod_namespaces);
-        pods.filter(move |(_, hash)| namespaces.is_none_or(|all| all.contains(hash))).map(|(pod, _)| pod)
+    /// The pods that may have the namespace and labels of a signature.
+    pub(crate) fn pods_with(&self, required: Signature) -> impl Iterator<Item = &Arc<PodInfo>> {
+        let pods = self.pods.iter().zip(&self.pod_signatures);
+        pods.filter(move |(_, signature)| signature.may_contain(required)).map(|(pod, _)| pod)
     }
     /// Removes a pod and returns it, if present.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let at = self.pods.iter().position(|pod| pod.uid == uid)?;
         let pod = self.pods.swap_remove(at);
-        self.pod_namespaces.swap_remove(at);
+        self.pod_signatures.swap_remove(at);
         self.requested.sub(&pod.requests);
         self.nonzero_requested.sub(&pod.nonzero_requests);
         for port in &pod.host_ports {

@@ -4,6 +4,7 @@
 //! have equal queries, so the cache counts once for all of them.
 
 use crate::affinity::NodeAffinity;
+use crate::signature::Signature;
 use crate::{NodeInfo, PodInfo};
 use isopod_api::selector::{LabelSelector, Operator, Requirement};
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint};
@@ -48,8 +49,8 @@ impl Peers {
 /// The nodes whose pods are counted.
 #[derive(Clone, Debug, Default)]
 pub struct EligibleNodes {
-    /// Labels that a node must have, whatever their values.
-    pub keys: Vec<String>,
+    /// Labels that a node must have, whatever their values, besides the topology key.
+    keys: Vec<String>,
     affinity: Option<NodeAffinity>,
     tolerations: Option<Vec<Toleration>>,
 }
@@ -80,7 +81,9 @@ pub struct Query {
 }
 
 impl Query {
-    fn new(key: &str, peers: Vec<Peers>, living: bool, nodes: EligibleNodes) -> Arc<Self> {
+    fn new(key: &str, peers: Vec<Peers>, living: bool, mut nodes: EligibleNodes) -> Arc<Self> {
+        // A node without it is in no domain, which is cheaper to look up than a label.
+        nodes.keys.retain(|other| other != key);
         let id = format!("{key} {living} {peers:?} {nodes:?}");
         Arc::new(Query { id, key: key.to_owned(), peers, living, nodes })
     }
@@ -95,6 +98,12 @@ impl Query {
     /// The namespaces whose pods can be counted; `None` for any.
     pub fn namespaces(&self) -> Option<&BTreeSet<String>> {
         self.peers.iter().find(|peers| peers.by_labels.is_none()).map(|peers| &peers.namespaces)
+    }
+    /// What every pod that is counted has.
+    pub(crate) fn signature(&self) -> Signature {
+        let namespace = self.namespaces().filter(|all| all.len() == 1).and_then(BTreeSet::first);
+        let required = |peers: &Peers| Signature::required_by(namespace.map(String::as_str), &peers.selector);
+        self.peers.first().map(required).unwrap_or_default()
     }
     /// Whether the result depends on namespace labels.
     pub fn hangs_on_namespaces(&self) -> bool {
@@ -241,7 +250,7 @@ impl Relations {
 }
 
 fn query(key: &str, peers: Vec<Peers>) -> Arc<Query> {
-    Query::new(key, peers, false, EligibleNodes { keys: vec![key.to_owned()], ..EligibleNodes::default() })
+    Query::new(key, peers, false, EligibleNodes::default())
 }
 
 /// The default topology spread constraints, for pods that specify none.

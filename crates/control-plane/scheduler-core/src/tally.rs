@@ -3,8 +3,8 @@
 //! A tally is built with one scan of all pods when a pod first needs it; after that, a pod change costs one comparison
 //! per tally. The affinity and anti-affinity terms of scheduled pods are counted in the same way.
 
-use crate::node::NamespaceHash;
 use crate::peers::{Namespaces, PlacedTerm, Query};
+use crate::signature::Signature;
 use crate::topology::{Domain, NodeDomains, Topology};
 use crate::{NodeInfo, PodInfo};
 use std::collections::{BTreeMap, HashMap};
@@ -26,8 +26,8 @@ pub struct Count {
 #[derive(Debug)]
 pub struct Tally {
     query: Arc<Query>,
-    /// The namespaces whose pods it may count; `None` for any.
-    namespaces: Option<Vec<NamespaceHash>>,
+    /// What every pod that it counts has.
+    required: Signature,
     /// The number of its topology key.
     key: usize,
     domains: Vec<Count>,
@@ -44,7 +44,7 @@ fn shift(count: &mut u32, by: i32) {
 impl Tally {
     fn node(&mut self, node: &NodeInfo, by: i32, places: NodeDomains<'_>, namespaces: &Namespaces) {
         let Some(domain) = places.domain(node).filter(|_| self.query.nodes.admits(node)) else { return };
-        let candidates = node.pods_among(self.namespaces.as_deref());
+        let candidates = node.pods_with(self.required);
         let pods = candidates.filter(|pod| self.query.counts(pod, namespaces)).count();
         if self.domains.len() <= domain as usize {
             self.domains.resize(domain as usize + 1, Count::default());
@@ -178,9 +178,7 @@ impl Tallies {
         let key = self.topology.acquire(&query.key, nodes);
         let mut tally = Tally {
             query: query.clone(),
-            namespaces: query
-                .namespaces()
-                .map(|all| all.iter().map(|name| NamespaceHash::of(name)).collect()),
+            required: query.signature(),
             key,
             domains: Vec::new(),
             present: 0,
