@@ -24,6 +24,8 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// The events are complete when their number has not changed for this long.
 const EVENTS_QUIET: Duration = Duration::from_secs(3);
+/// Twice the time in which a component writes a full queue of events.
+const EVENTS_TIME_MAX: Duration = Duration::from_secs(500);
 
 /// The method, path and body of a request.
 pub(crate) type Request = (&'static str, String, Value);
@@ -201,7 +203,7 @@ impl Cluster {
         let began = Instant::now();
         let (mut count, mut changed) = (self.admin.count("/api/v1/events").await?, began);
         while changed.elapsed() < EVENTS_QUIET {
-            ensure!(changed - began < self.options.timeout, "events are still being created: {count} so far");
+            ensure!(changed - began < EVENTS_TIME_MAX, "events are still being created: {count} so far");
             sleep(REQUEST_INTERVAL).await;
             let current = self.admin.count("/api/v1/events").await?;
             if current != count {
