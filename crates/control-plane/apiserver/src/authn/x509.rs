@@ -22,8 +22,8 @@ use crate::metrics::CERTIFICATE_EXPIRATION;
 
 /// How long a verified chain is cached; this bounds how late its expiry is noticed.
 const REMEMBERED_SECONDS: i64 = 60;
-/// Maximum number of cached chains; beyond it the cache is cleared.
-const REMEMBERED_MAX: usize = 4096;
+/// Maximum number of cached chains; beyond it the cache is cleared. Each connection may have its own.
+const REMEMBERED_MAX: usize = 2 * crate::limits::CONNECTIONS_MAX;
 
 /// Verifies certificate chains against one CA bundle and caches the results.
 pub(super) struct Verifier {
