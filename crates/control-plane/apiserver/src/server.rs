@@ -66,6 +66,7 @@ pub struct ApiServer {
     /// Cancelled when shutdown begins, which may be before the server stops.
     pub(crate) draining: CancellationToken,
     pub(crate) started: jiff::Timestamp,
+    warmed_up: tokio::sync::OnceCell<()>,
     ready: AtomicBool,
 }
 
@@ -76,7 +77,7 @@ impl std::fmt::Debug for ApiServer {
 }
 
 impl ApiServer {
-    /// Creates a server and starts watching `store` and those of the overrides. It serves requests immediately;
+    /// Creates a server and starts watching `store` and those of the overrides. It handles requests immediately;
     /// [`ApiServer::ready`] becomes true when [`ApiServer::start`] completes.
     pub async fn new(config: Config, store: Arc<dyn Store>) -> Result<Arc<ApiServer>, Error> {
         ApiServer::with_layers(config, store, Box::new(|layers| layers)).await
@@ -137,6 +138,7 @@ impl ApiServer {
                 started: clock.now(),
                 tracer: crate::traces::tracer(&config, &clock),
                 shutdown,
+                warmed_up: tokio::sync::OnceCell::new(),
                 ready: AtomicBool::new(false),
                 objects: writer,
                 config,
@@ -168,6 +170,7 @@ impl ApiServer {
                 shutdown: self.shutdown.clone(),
                 draining: self.draining.clone(),
             };
+            self.warm_up().await;
             let followed =
                 Definitions::start(&self.registry, &self.objects, &self.clock, &self.shutdown).await;
             followed.map_err(Error::PostStart)?;
@@ -177,6 +180,11 @@ impl ApiServer {
             self.ready.store(true, Ordering::Release);
             Ok(())
         })
+    }
+
+    /// Waits until the caches that kubelets need are filled.
+    pub(crate) async fn warm_up(&self) {
+        self.warmed_up.get_or_init(|| bootstrap::warm_up::run(&self.registry)).await;
     }
 
     /// Whether the server has started up.

@@ -9,6 +9,7 @@ pub(crate) mod identity_lease;
 mod kubernetes_service;
 mod priority_classes;
 mod rbac;
+pub(crate) mod warm_up;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -54,7 +54,18 @@ impl Cache {
                 tracing::warn!(%error, resource = self.spec.resource, "failed to read event history from the store");
                 false
             }
-            Err(_) => false,
+            Err(_) => {
+                // Otherwise each of the clients that wait for their turn would take as long.
+                self.note_forgotten(until - 1);
+                false
+            }
+        }
+    }
+
+    /// Extends the ring by this many revisions into the past, if it can.
+    pub async fn preload_history(&self, store: &dyn Store, revisions: i64) {
+        if let Some(start) = self.ring_start() {
+            self.recall(store, (start - revisions).max(1)).await;
         }
     }
 

@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_http_connection::{BufferedStream, Connection, Requests};
+use nix::sys::socket::{Backlog, listen};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -49,6 +50,11 @@ impl ApiServer {
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            // The kernel's maximum, as in Go. All nodes connect at once, and a dropped SYN is repeated ever later.
+            if let Err(error) = listen(&listener, Backlog::MAXALLOWABLE) {
+                tracing::warn!(%error, "failed to enlarge the listen backlog");
+            }
+            shutdown.run_until_cancelled(self.warm_up()).await;
             let acceptor = TlsAcceptor::from(tls);
             let connections = TaskTracker::new();
             let places = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use isopod_api::{Value, json};
 use isopod_apiserver::Config;
+use isopod_apiserver::cache::Filter;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server_of};
@@ -75,4 +76,23 @@ async fn a_draining_server_is_not_ready_but_serves() {
     assert_eq!((caller.get("/readyz").await.code, caller.get("/livez").await.code), (500, 200));
     leaving.stop();
     staying.stop();
+}
+
+#[tokio::test]
+async fn a_restarted_server_resumes_a_kubelets_watch_without_the_store() {
+    let store = MemoryStore::new();
+    let server = server_of(config(), store.clone(), |_| {}).await;
+    let caller = Caller::new(&server);
+    let node = caller.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await.body;
+    caller.post("/api/v1/namespaces/default/secrets", &json!({"metadata": {"name": "s"}})).await;
+    server.stop();
+
+    let server = server_of(config(), store.clone(), |_| {}).await;
+    let after = node["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    let events = |plural| {
+        let cache = &server.registry().stored("", plural).unwrap().cache;
+        cache.watch(Filter::namespace(""), after).unwrap().backlog.len()
+    };
+    assert_eq!([events("pods"), events("secrets")], [0, 1]);
+    server.stop();
 }
