@@ -201,7 +201,9 @@ impl Cluster {
     /// Waits until no more events are created. Returns their number, and when it last changed.
     pub(crate) async fn await_events(&self) -> Result<(usize, Instant)> {
         let began = Instant::now();
-        let (mut count, mut changed) = (self.admin.count("/api/v1/events").await?, began);
+        let mut count = self.admin.count("/api/v1/events").await?;
+        // The first count fills a cache, which can take longer than the quiet time.
+        let mut changed = Instant::now();
         while changed.elapsed() < EVENTS_QUIET {
             ensure!(changed - began < EVENTS_TIME_MAX, "events are still being created: {count} so far");
             sleep(REQUEST_INTERVAL).await;
