@@ -278,7 +278,8 @@ impl ApiServer {
 
     /// Layer 2: API Priority and Fairness. Container streams and proxied requests are long-running and take no seat; a
     /// watch holds one until its initial events are sent. Requests to extension API servers take none, so that a
-    /// hanging one blocks no others.
+    /// hanging one blocks no others. Nor do the watches of kubelets, which all resume at once after a restart: rejecting
+    /// one costs almost as much as serving it, so their retries would keep the server overloaded.
     async fn queue(
         &self,
         ctx: &mut Ctx,
@@ -295,7 +296,7 @@ impl ApiServer {
             let address = ctx.parts.extensions.get::<PeerAddress>().map(|peer| peer.0.ip());
             ctx.watch = Some(self.flow.watches.enter(&ctx.user.name, address)?);
         }
-        if remote {
+        if remote || (watch && ctx.user.node_name().is_some()) {
             return Ok(None);
         }
         let kind = Kind { read_only: ctx.info.is_read_only(), watch };

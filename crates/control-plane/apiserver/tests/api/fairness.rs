@@ -28,7 +28,7 @@ impl Authorizer for Gate {
         "Gate"
     }
     async fn authorize(&self, user: &UserInfo, _: &Attributes) -> Decision {
-        if user.name.starts_with("client-") {
+        if user.name.starts_with("client-") || user.node_name().is_some() {
             self.order.lock().push(user.name.clone());
             self.permits.acquire().await.unwrap().forget();
         }
@@ -110,6 +110,24 @@ async fn a_flood_does_not_starve_others() {
     let line = text.lines().filter(terminated).find(|line| line.contains("configmaps")).unwrap();
     assert!(line.ends_with(&format!(" {}", refused.len())), "{line}");
     assert!(answers.iter().all(|a| matches!(a.code, 200 | 429)));
+    server.stop();
+}
+
+#[tokio::test]
+async fn the_watches_of_a_kubelet_wait_for_no_seat() {
+    let gate = Arc::new(Gate { permits: Semaphore::new(0), order: Mutex::default() });
+    let (config, layer) = (isopod_apiserver::Config { seats: 20, ..config() }, Arc::clone(&gate));
+    let server = server_of(config, MemoryStore::new(), |layers| layers.authorizers = vec![layer]).await;
+    let kubelet = Caller::of(&server, "system:node:a", &["system:nodes"]);
+    let mut watches = tokio::task::JoinSet::new();
+    for _ in 0..FLOOD {
+        let request = http::Request::get(format!("{MAPS}?watch=1")).body(kube::client::Body::empty());
+        let kubelet = kubelet.clone();
+        watches.spawn(async move { kubelet.0.send(request.unwrap()).await.unwrap().status() });
+    }
+    eventually("all watches are being authorized", async || gate.order.lock().len() == FLOOD).await;
+    gate.permits.add_permits(FLOOD);
+    assert_eq!(watches.join_all().await, [http::StatusCode::OK; FLOOD]);
     server.stop();
 }
 
