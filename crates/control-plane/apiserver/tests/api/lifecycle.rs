@@ -80,7 +80,8 @@ async fn a_draining_server_is_not_ready_but_serves() {
 
 #[tokio::test]
 async fn a_restarted_server_resumes_a_kubelets_watch_without_the_store() {
-    let store = MemoryStore::new();
+    let disk = std::sync::Arc::new(isopod_etcd::storage::SimStorage::new(1));
+    let store = isopod_etcd::open_in(disk, isopod_etcd::Config::new("sim")).unwrap();
     let server = server_of(config(), store.clone(), |_| {}).await;
     let caller = Caller::new(&server);
     let node = caller.post("/api/v1/nodes", &json!({"metadata": {"name": "n"}})).await.body;

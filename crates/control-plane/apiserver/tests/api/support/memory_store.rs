@@ -225,7 +225,8 @@ impl Store for MemoryStore {
             .iter()
             .filter(|e| e.kv.as_ref().unwrap().mod_revision >= from)
             .map(|e| WatchResponse {
-                header: header(state.revision),
+                // Without its event, which may be of another key, the response reports progress.
+                header: header(e.kv.as_ref().unwrap().mod_revision),
                 events: vec![e.clone()],
                 ..Default::default()
             })
