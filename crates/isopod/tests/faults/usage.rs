@@ -3,12 +3,16 @@
 use crate::cluster::TestCluster;
 use crate::node::mount_points;
 use anyhow::{Context, Result, ensure};
+use std::collections::HashMap;
 use std::fmt;
 use std::fs;
 use std::path::Path;
 
 /// Connections come and go with the traffic and with the choice of leaders, so their number varies by this much.
 const SOCKETS_SLACK: usize = 20;
+
+/// A reader, and the WAL's writer with and without `O_DIRECT`.
+const STORE_DESCRIPTORS_MAX: usize = 3;
 
 /// The names of everything of one kind.
 struct Holdings {
@@ -26,6 +30,16 @@ fn add_cgroups(directory: &Path, names: &mut Vec<String>) {
             add_cgroups(&entry.path(), names);
         }
     }
+}
+
+/// Leaves out the descriptors that the store needs, which keeps every existing file with values open.
+fn drop_store_files(files: &mut Vec<String>) {
+    let mut seen = HashMap::new();
+    files.retain(|file| {
+        let has_values = file.contains("/etcd/wal-") || file.contains("/etcd/checkpoint-");
+        let descriptors = seen.entry(file.clone()).and_modify(|count| *count += 1).or_insert(1);
+        !has_values || file.ends_with(" (deleted)") || *descriptors > STORE_DESCRIPTORS_MAX
+    });
 }
 
 impl Usage {
@@ -50,6 +64,7 @@ impl Usage {
                 list.push(format!("{} {target}", node.name));
             }
         }
+        drop_store_files(&mut files);
         let exact = |kind, names| Holdings { kind, names, slack: 0 };
         Ok(Self([
             exact("mounts", mounts),
