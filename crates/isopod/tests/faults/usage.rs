@@ -11,8 +11,8 @@ use std::path::Path;
 /// Connections come and go with the traffic and with the choice of leaders, so their number varies by this much.
 const SOCKETS_SLACK: usize = 20;
 
-/// A reader, and the WAL's writer with and without `O_DIRECT`.
-const STORE_DESCRIPTORS_MAX: usize = 3;
+/// Readers of replayed and of new values, and the WAL's writer with and without `O_DIRECT`.
+const STORE_DESCRIPTORS_MAX: usize = 4;
 
 /// The names of everything of one kind.
 struct Holdings {
@@ -32,7 +32,7 @@ fn add_cgroups(directory: &Path, names: &mut Vec<String>) {
     }
 }
 
-/// Leaves out the descriptors that the store needs, which keeps every existing file with values open.
+/// Leaves out the descriptors that the store needs, since it keeps every file with values open.
 fn drop_store_files(files: &mut Vec<String>) {
     let mut seen = HashMap::new();
     files.retain(|file| {
