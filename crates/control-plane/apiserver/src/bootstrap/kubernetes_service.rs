@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use isopod_api::status::Status;
+use isopod_api::status::{Reason, Status};
 use isopod_api::{Value, json};
 use isopod_kv::{DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest};
 
@@ -20,6 +20,9 @@ use crate::stores::SERVER_ADDRESSES;
 const LEASE_SECONDS: i64 = 15;
 /// The lease renewal interval.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// How often, and at what interval, a server looks for a Service that another is creating: far longer than a write.
+const PEER_CHECKS_MAX: usize = 200;
+const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
 
@@ -55,7 +58,18 @@ pub(super) async fn create(tools: &Tools) -> Result<(), Status> {
     if tools.objects.get_latest("", "services", NAMESPACE, NAME).await?.is_none() {
         tools.allocator.release(&ip, NAMESPACE, NAME).await;
     }
-    tools.objects.ensure("", "services", NAMESPACE, service).await
+    let Err(error) = tools.objects.ensure("", "services", NAMESPACE, service).await else { return Ok(()) };
+    // A server that starts at the same time may have reserved the address, and be about to store the Service.
+    for _ in 0..PEER_CHECKS_MAX {
+        if error.reason != Reason::Invalid {
+            break;
+        }
+        if tools.objects.get_latest("", "services", NAMESPACE, NAME).await?.is_some() {
+            return Ok(());
+        }
+        tokio::time::sleep(PEER_CHECK_INTERVAL).await;
+    }
+    Err(error)
 }
 
 /// Whether the configuration adds a second Service CIDR to a single-stack cluster.

@@ -97,3 +97,14 @@ async fn a_restarted_server_resumes_a_kubelets_watch_without_the_store() {
     assert_eq!([events("pods"), events("secrets")], [0, 1]);
     server.stop();
 }
+
+#[tokio::test]
+async fn servers_start_together_on_an_empty_store() {
+    let disk = std::sync::Arc::new(isopod_etcd::storage::SimStorage::new(1));
+    let store = isopod_etcd::open_in(disk, isopod_etcd::Config::new("sim")).unwrap();
+    let starts = (0..3).map(|_| server_of(config(), store.clone(), |_| {}));
+    let servers = futures::future::join_all(starts).await;
+    let service = Caller::new(&servers[0]).get("/api/v1/namespaces/default/services/kubernetes").await;
+    assert_eq!(service.body["spec"]["clusterIP"], "10.43.0.1");
+    servers.iter().for_each(|server| server.stop());
+}
