@@ -140,6 +140,11 @@ impl Record {
         self.records(Level::RequestResponse)
     }
 
+    /// Whether only the response can tell the object's name, because it is generated.
+    pub(crate) fn lacks_name(&self) -> bool {
+        self.state.lock().object.as_ref().is_some_and(|object| object.name.is_empty())
+    }
+
     /// Whether the end of the response is recorded.
     pub(crate) fn wants_completion(&self) -> bool {
         !self.judgement.omit.contains(Stage::ResponseComplete)

@@ -170,7 +170,7 @@ pub(crate) fn envelope(resource: &Resource) -> Envelope {
 
 /// Whether an object can be sent as its cached bytes in this media type, with nothing reading its fields.
 fn is_copied(ctx: &Ctx, accept: &Accept, resource: &Resource, media: Media) -> bool {
-    let audited = ctx.audit.as_ref().is_some_and(|record| record.wants_response());
+    let audited = ctx.audit.as_ref().is_some_and(|record| record.wants_response() || record.lacks_name());
     is_stored(accept, resource, media) && !audited && !(media == Media::Json && accept.pretty)
 }
 
