@@ -77,16 +77,16 @@ impl Definitions {
         let stored = self.registry.stored(DEFINITIONS.0, DEFINITIONS.1)?;
         // A CRD that cannot be decoded is not served, so that its objects are never pruned by a partial schema.
         let Snapshot { objects, revision, .. } = self.registry.cached(&stored).await?;
-        let all: Vec<Value> = objects.with_prefix("").map(|entry| entry.object()).collect();
-        let gone = self.known.keys().filter(|name| !all.iter().any(|one| name_of(one) == **name));
+        let gone = self.known.keys().filter(|name| objects.get(name).is_none());
         for name in gone.cloned().collect::<Vec<_>>() {
             self.forget(&name);
         }
-        for definition in &all {
-            self.remember(definition);
+        // Parsed twice, since a parsed CRD takes several times the size of its JSON.
+        for entry in objects.with_prefix("") {
+            self.remember(&entry.object());
         }
-        for definition in all {
-            self.take(definition).await;
+        for entry in objects.with_prefix("") {
+            self.take(entry.object()).await;
         }
         Ok(revision)
     }
