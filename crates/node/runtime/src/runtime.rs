@@ -87,7 +87,8 @@ pub(crate) struct Inner {
     pub(crate) filters: FilterCache,
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
     pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
-    pub(crate) events: broadcast::Sender<ContainerEventResponse>,
+    /// Boxed, since the channel allocates all its slots at the start.
+    pub(crate) events: broadcast::Sender<Box<ContainerEventResponse>>,
     /// Why user namespaces are unsupported, determined on first use.
     pub(crate) no_user_namespaces: tokio::sync::OnceCell<Option<String>>,
     /// Number of the next pod's SELinux level.

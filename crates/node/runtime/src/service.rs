@@ -412,7 +412,7 @@ impl RuntimeService for Runtime {
         let events = BroadcastStream::new(self.inner.events.subscribe());
         Ok(events
             .map(|event| {
-                event.map_err(|_| {
+                event.map(|event| *event).map_err(|_| {
                     Error::resource_exhausted("the event subscriber is too slow; relist required")
                 })
             })

@@ -130,13 +130,13 @@ impl Inner {
         let containers_statuses =
             self.containers_of(&sandbox.id).iter().map(|container| container.status()).collect();
         // Having no subscribers is not an error.
-        let _ = self.events.send(ContainerEventResponse {
+        let _ = self.events.send(Box::new(ContainerEventResponse {
             container_id: id.to_owned(),
             container_event_type: kind as i32,
             created_at: now(),
             pod_sandbox_status: Some(sandbox.status()),
             containers_statuses,
-        });
+        }));
     }
 
     /// Records that a container started, from the start reply or the shim's watch, whichever comes first.
