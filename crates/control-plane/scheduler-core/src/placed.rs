@@ -6,10 +6,9 @@
 use crate::peers::Relations;
 use crate::pod::{PodInfo, PodShape};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 /// Fewer entries are not worth a sweep for unused ones.
 const SWEEP_MIN: usize = 64;
@@ -82,28 +81,27 @@ fn is_same(one: &PodShape, other: &PodShape) -> bool {
 }
 
 fn slim(shape: &PodShape) -> PodShape {
-    let meta = &shape.pod.metadata;
-    let mut volumes: Vec<Volume> = storage(shape).cloned().collect();
-    volumes.shrink_to_fit();
-    let pod = Pod {
-        metadata: ObjectMeta {
-            namespace: meta.namespace.clone(),
-            labels: meta.labels.clone(),
-            ..ObjectMeta::default()
-        },
-        spec: Some(PodSpec { volumes: Some(volumes), ..PodSpec::default() }),
-        status: None,
-    };
+    // Even an empty pod takes more than 2 KiB, and zone labels give a template one shape per zone.
+    static WITHOUT_STORAGE: LazyLock<Arc<Pod>> = LazyLock::new(|| with_volumes(Vec::new()));
+    let volumes: Vec<Volume> = storage(shape).cloned().collect();
+    let pod = if volumes.is_empty() { Arc::clone(&WITHOUT_STORAGE) } else { with_volumes(volumes) };
     let held = shape.relations.as_ref().map(|relations| &relations.held).filter(|held| !held.is_empty());
     PodShape {
+        namespace: shape.namespace.clone(),
+        labels: shape.labels.clone(),
         priority: shape.priority,
         requests: shape.requests.clone(),
         nonzero_requests: shape.nonzero_requests.clone(),
         host_ports: shape.host_ports.clone(),
         claims: shape.claims.clone(),
         relations: held.map(|held| Arc::new(Relations { held: held.clone(), ..Relations::default() })),
-        ..PodShape::new(Arc::new(pod))
+        ..PodShape::new(pod)
     }
+}
+
+fn with_volumes(mut volumes: Vec<Volume>) -> Arc<Pod> {
+    volumes.shrink_to_fit();
+    Arc::new(Pod { spec: Some(PodSpec { volumes: Some(volumes), ..PodSpec::default() }), ..Pod::default() })
 }
 
 #[cfg(test)]
@@ -124,7 +122,7 @@ mod tests {
         let mut shapes = Shapes::default();
         let whole = pod("a", |pod| pod["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z"));
         let (a, b) = (shapes.slim(&whole), shapes.slim(&pod("b", |_| {})));
-        assert!(Arc::ptr_eq(&a.pod, &b.pod));
+        assert!(std::ptr::eq::<PodShape>(&*a, &*b));
         assert_eq!((a.name(), a.is_ending(), b.name(), b.is_ending()), ("a", true, "b", false));
         let object = Arc::downgrade(&whole.pod);
         drop(whole);
@@ -132,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_affect_others_differently_share_nothing() {
+    fn pods_that_affect_others_differently_have_their_own_shapes() {
         let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
             [{"topologyKey": "zone", "labelSelector": {}}]}});
         let container =
@@ -160,7 +158,8 @@ mod tests {
             let usual = shapes.slim(&pod("a", |_| {}));
             let whole = pod("b", |pod| pod[part][field] = value.clone());
             let other = shapes.slim(&whole);
-            assert!(!Arc::ptr_eq(&usual.pod, &other.pod) && is_same(&whole, &other), "{value}");
+            assert!(!std::ptr::eq::<PodShape>(&*usual, &*other) && is_same(&whole, &other), "{value}");
+            assert_eq!(Arc::ptr_eq(&usual.pod, &other.pod), field != "volumes", "{value}");
         }
     }
 

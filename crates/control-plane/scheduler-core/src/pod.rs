@@ -76,8 +76,10 @@ impl Deref for PodInfo {
 /// priority, requests, host ports, storage volumes and [`Relations::held`]. The rest is empty.
 #[derive(Clone, Debug)]
 pub struct PodShape {
-    /// The object.
+    /// The object. For a pod on a node, it has nothing but storage volumes.
     pub pod: Arc<Pod>,
+    pub(crate) namespace: Box<str>,
+    pub(crate) labels: BTreeMap<String, String>,
     /// Effective priority.
     pub priority: i32,
     /// Its resource requests.
@@ -125,6 +127,8 @@ impl PodShape {
         host_ports.sort();
         host_ports.dedup();
         PodShape {
+            namespace: pod.metadata.namespace.as_deref().unwrap_or_default().into(),
+            labels: pod.metadata.labels.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
             requests: pod_requests(spec, pod.status.as_ref(), false),
             nonzero_requests: pod_requests(spec, pod.status.as_ref(), true),
@@ -147,12 +151,11 @@ impl PodShape {
     }
     /// `metadata.labels`.
     pub fn labels(&self) -> &BTreeMap<String, String> {
-        static NONE: BTreeMap<String, String> = BTreeMap::new();
-        self.pod.metadata.labels.as_ref().unwrap_or(&NONE)
+        &self.labels
     }
     /// `metadata.namespace`.
     pub fn namespace(&self) -> &str {
-        self.pod.metadata.namespace.as_deref().unwrap_or_default()
+        &self.namespace
     }
 }
 
