@@ -368,7 +368,7 @@ fn recorded(response: Response<Body>, record: Arc<Record>, long: bool) -> Respon
         return response;
     }
     record.started(code);
-    if record.wants_completion() { holding(response, record) } else { response }
+    if record.wants_completion() { holding(response, record.until_dropped()) } else { response }
 }
 
 /// Keeps a value alive as long as a streaming response.

@@ -1,11 +1,13 @@
 //! Serializes an audit event, as an `audit.k8s.io/v1` `Event` on one JSON line or in upstream's legacy text format.
 
+use std::collections::BTreeMap;
+
 use isopod_api::Value;
 use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-/// A sorted map of a few entries. Every open watch has a record, and a `BTreeMap` takes half a kilobyte for one entry.
+/// A sorted map of a few entries. A `BTreeMap` allocates half a kilobyte for one entry.
 #[derive(Debug, Clone)]
 pub(super) struct Pairs<K, V>(Vec<(K, V)>);
 
@@ -35,8 +37,15 @@ impl<K: Serialize, V: Serialize> Serialize for Pairs<K, V> {
     }
 }
 
+impl<'de, K: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for Pairs<K, V> {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Pairs(BTreeMap::deserialize(deserializer)?.into_iter().collect()))
+    }
+}
+
 /// A user, as events show it.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct User {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub username: String,
@@ -60,15 +69,15 @@ impl From<&UserInfo> for User {
 }
 
 /// How the request's user was established.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct AuthenticationMetadata {
     pub impersonation_constraint: String,
 }
 
 /// The object a request is about.
-#[derive(Debug, Clone, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub(super) struct ObjectReference {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource: String,

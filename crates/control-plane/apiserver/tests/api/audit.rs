@@ -114,9 +114,11 @@ async fn watches_have_a_start_and_an_end() {
     let (server, directory) = server(None, |_| {}).await;
     let caller = Caller::of(&server, "jane", &[]);
     assert_eq!(caller.get(&format!("{MAPS}?watch=1&timeoutSeconds=1")).await.code, 200);
-    let stages: Vec<Value> =
-        read(&server, &path(&directory)).1.into_iter().map(|mut e| e["stage"].take()).collect();
+    let mut events = read(&server, &path(&directory)).1;
+    let stages: Vec<Value> = events.iter_mut().map(|event| event["stage"].take()).collect();
     assert_eq!(stages, ["ResponseStarted", "ResponseComplete"]);
+    events.iter_mut().for_each(|event| drop(event["stageTimestamp"].take()));
+    assert_eq!(events[0], events[1]);
     server.stop();
 }
 

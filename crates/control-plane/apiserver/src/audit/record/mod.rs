@@ -1,16 +1,18 @@
 //! Collects the audit data of one request and emits its events.
 
+mod packed;
+
 use std::sync::Arc;
 
 use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
-use isopod_api::{Value, json};
+use isopod_api::{Text, Value, json};
 use isopod_apiserver_core::audit::{AuditSettings, Level, Stage, carries_credentials};
-use isopod_apiserver_core::verb::Verb;
 use isopod_client::Clock;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::backends::Backends;
 use super::event::{AuthenticationMetadata, Event, ObjectReference, Pairs, User, micro_time};
@@ -22,23 +24,29 @@ const CLIENT_GONE: u16 = 499;
 /// The record of one request.
 pub(crate) struct Record {
     judgement: AuditSettings,
+    request: Request,
+    backends: Arc<Backends>,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+}
+
+/// What is known when a request arrives.
+#[derive(Serialize, Deserialize)]
+struct Request {
     /// Whether bodies must not be recorded, whatever the policy says.
     confidential: bool,
     /// Whether error messages may quote secret request content.
     mute: bool,
     id: String,
     uri: String,
-    verb: Verb,
+    verb: Text,
     user: User,
     source_ips: Vec<String>,
     user_agent: String,
     received: jiff::Timestamp,
-    backends: Arc<Backends>,
-    clock: Arc<dyn Clock>,
-    state: Mutex<State>,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct State {
     impersonated: Option<Box<User>>,
     authentication: Option<AuthenticationMetadata>,
@@ -53,7 +61,7 @@ struct State {
 
 impl std::fmt::Debug for Record {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Record({})", self.id)
+        write!(f, "Record({})", self.request.id)
     }
 }
 
@@ -77,17 +85,20 @@ impl Record {
             ..ObjectReference::default()
         });
         let confidential = carries_credentials(&info.group, &info.resource, &info.subresource);
-        Arc::new(Record {
-            judgement,
+        let request = Request {
             confidential,
             mute: confidential || info.group.is_empty() && info.resource == "secrets",
             id: id.to_owned(),
             uri: parts.uri.to_string(),
-            verb: info.verb.clone(),
+            verb: info.verb.as_str().into(),
             user: user.map(User::from).unwrap_or_default(),
             source_ips: super::source_addresses(parts),
             user_agent: super::user_agent(&parts.headers),
             received: clock.now(),
+        };
+        Arc::new(Record {
+            judgement,
+            request,
             backends: Arc::clone(backends),
             clock: Arc::clone(clock),
             state: Mutex::new(State { object, ..State::default() }),
@@ -95,7 +106,7 @@ impl Record {
     }
 
     fn records(&self, level: Level) -> bool {
-        self.judgement.level >= level && !self.confidential
+        self.judgement.level >= level && !self.request.confidential
     }
 
     /// Records the impersonated user, and the verb of the constrained mode that permitted it.
@@ -172,7 +183,7 @@ impl Record {
             map.remove("apiVersion");
             // Errors about a Secret, including those of webhooks, may quote its content whatever their code. These only
             // name it.
-            if self.mute && !matches!(status.code, 401 | 404 | 409) {
+            if self.request.mute && !matches!(status.code, 401 | 404 | 409) {
                 map.remove("message");
                 map.remove("details");
             }
@@ -191,20 +202,20 @@ impl Record {
         }
         super::EVENTS.inc();
         let state = self.state.lock();
-        let received = micro_time(self.received);
+        let received = micro_time(self.request.received);
         let event = Event {
             kind: "Event",
             api_version: "audit.k8s.io/v1",
             level: self.judgement.level.name(),
-            audit_id: &self.id,
+            audit_id: &self.request.id,
             stage: stage.name(),
-            request_uri: &self.uri,
-            verb: self.verb.as_str(),
-            user: &self.user,
+            request_uri: &self.request.uri,
+            verb: self.request.verb.as_str(),
+            user: &self.request.user,
             impersonated_user: state.impersonated.as_deref(),
             authentication_metadata: state.authentication.as_ref(),
-            source_ips: &self.source_ips,
-            user_agent: &self.user_agent,
+            source_ips: &self.request.source_ips,
+            user_agent: &self.request.user_agent,
             object_ref: state.object.as_ref(),
             response_status: state.status.as_ref(),
             request_object: state.request.as_ref(),
