@@ -15,7 +15,7 @@ E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 RELEASE_BUILD = $(CARGO) build --release --package isopod
 E2E = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test e2e -- --test-threads=$(E2E_THREADS)
 
-.PHONY: all build deb release sign up down purge check test test-compat test-vm bench audit lint lint-scripts deps clean
+.PHONY: all build deb pgo-profile release sign up down purge check test test-compat test-vm bench audit lint lint-scripts deps clean
 
 all: build
 
@@ -90,7 +90,12 @@ deb:
 	@scripts/build-dist $$(dpkg --print-architecture)
 	@scripts/deb $(DIST) $(or $(CARGO_TARGET_DIR),target)/debian
 
-# RELEASE_URL is the address at which the files will be published; see CONTRIBUTING.md.
+pgo-profile:
+	@scripts/install-deps pgo
+	@scripts/pgo-profile $(or $(CARGO_TARGET_DIR),target)/isopod-pgo-amd64.tar.gz
+
+# RELEASE_URL is the address at which the files will be published, and PGO_PROFILE the result of `make pgo-profile`; see
+# CONTRIBUTING.md.
 release:
 	@scripts/install-deps release
 	@for arch in $(ARCHITECTURES); do scripts/stage "build for $$arch" scripts/build-dist $$arch || exit; done

@@ -68,6 +68,20 @@ checkout_git() {
     git -c safe.directory="$top" -C "$top" "$@"
 }
 
+# Prints what symbols depend on, besides the source. If one of these changes, a PGO profile matches few functions.
+pgo_inputs() {
+    rustc --version
+    (cd "$top" && sha256sum Cargo.toml Cargo.lock)
+}
+
+# check_pgo_profile FILE: fails unless scripts/pgo-profile wrote the file for this toolchain and these dependencies.
+check_pgo_profile() {
+    [ -f "$1" ] || fail "$1 does not exist"
+    recorded=$(tar -xzOf "$1" inputs 2> /dev/null) || fail "$1 is not a profile from scripts/pgo-profile"
+    [ "$recorded" = "$(pgo_inputs)" ] ||
+        fail "$1 was recorded with another version of Rust, Cargo.toml or Cargo.lock; run make pgo-profile"
+}
+
 # components_of BINARY: prints the list that scripts/build-dist left beside it, or else what this machine would link.
 components_of() {
     if [ -e "$1.components.json" ]; then

@@ -12,8 +12,30 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  # Once, since no two runs of the benchmarks give the same counts.
+  profile:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # The benchmarks run containers, as the tests do.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init --cgroupns=host --volume /tmp
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - run: rustup component add llvm-tools && apt-get update
+      - run: make pgo-profile
+      - uses: actions/upload-artifact@330a01c490aca151604b8cf639adc76d48f6c5d4 # v5.0.0
+        with:
+          name: profile
+          path: target/isopod-pgo-amd64.tar.gz
+          if-no-files-found: error
+          compression-level: 0
+
   # Twice, on two machines and in different directories. The files must be identical.
   build:
+    needs: profile
     strategy:
       matrix:
         directory: [first, second]
@@ -39,7 +61,11 @@ jobs:
           # A mirror offers the source of the current C libraries only.
           apt-get update
           apt-get upgrade --yes
-      - run: make release
+      - uses: actions/download-artifact@018cc2cf5baa6db3ef3c5f8a56943fffe632ef53 # v6.0.0
+        with:
+          name: profile
+          path: profile
+      - run: make release PGO_PROFILE=../profile/isopod-pgo-amd64.tar.gz
       - run: scripts/library-sources target/release-files
       - uses: actions/upload-artifact@330a01c490aca151604b8cf639adc76d48f6c5d4 # v5.0.0
         with:

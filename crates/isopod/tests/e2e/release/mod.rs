@@ -25,7 +25,8 @@ pub(crate) fn source() -> PathBuf {
 fn script(directory: &Path, text: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-ec", text]).current_dir(directory).env("SOURCE", source()).env("HOST_ISOPOD", binary());
-    command.env("SOURCE_DATE_EPOCH", "1700000000").env("LC_ALL", "C").env_remove("RELEASE_URL");
+    command.env("SOURCE_DATE_EPOCH", "1700000000").env("LC_ALL", "C");
+    command.env_remove("RELEASE_URL").env_remove("PGO_PROFILE");
     command
 }
 
@@ -52,7 +53,8 @@ pub(crate) fn package(directory: &Path) -> Result<()> {
     write_stand_ins(directory, &components)?;
     shell(
         directory,
-        r#"RELEASE_URL=http://127.0.0.1:8000/v1 "$SOURCE/scripts/package" out amd64=amd64 arm64=arm64"#,
+        r#"echo counts > profile
+        PGO_PROFILE=profile RELEASE_URL=http://127.0.0.1:8000/v1 "$SOURCE/scripts/package" out amd64=amd64 arm64=arm64"#,
     )
     .map(drop)
 }
@@ -84,6 +86,7 @@ fn a_release_is_complete_and_reproducible() -> Result<()> {
 
     let listed = shell(directory, "cd out; sha256sum --check SHA256SUMS | sed 's/: OK$//'")?;
     assert_eq!(listed, shell(directory, "ls out | grep -vx SHA256SUMS")?);
+    shell(directory, "cmp profile out/isopod-pgo-amd64.tar.gz")?;
     has("cat out/install.sh", &["\ndefault_url='http://127.0.0.1:8000/v1'\n"])?;
     let notices =
         ["\nglibc 2.", "\nlibseccomp 2.", "GNU LESSER GENERAL PUBLIC LICENSE", "\njs-yaml ", "\ntokio "];
@@ -153,6 +156,7 @@ fn a_release_is_complete_and_reproducible() -> Result<()> {
     let again = r#"umask 077; mkdir copy again; here=$PWD
         (cd "$SOURCE"; cp -r scripts packaging install.sh LICENSE Cargo.toml "$here/copy")
         cp out/SHA256SUMS again; touch again/install.sh again/SHA256SUMS.sigstore.json
+        export PGO_PROFILE=out/isopod-pgo-amd64.tar.gz
         TZ=Asia/Tokyo RELEASE_URL=http://127.0.0.1:8000/v1 copy/scripts/package again amd64="$PWD/amd64" arm64=arm64
         diff -rq out again"#;
     shell(directory, again).map(drop)
@@ -178,6 +182,29 @@ fn bad_input_stops_with_one_message_and_no_files() -> Result<()> {
         let one_message = finished.err.lines().count() == 1 && finished.err.contains(wanted);
         ensure!(!finished.ok && one_message, "{arguments}: {finished:?}");
         ensure!(!directory.join("out").exists(), "{arguments} left files");
+    }
+    Ok(())
+}
+
+/// The compiler would accept a profile that matches no function, and optimize nothing.
+#[test]
+fn a_pgo_profile_of_another_build_is_refused() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let directory = directory.path();
+    let profiles = r#"top=$SOURCE; . "$top/packaging/functions.sh"; pgo_inputs > inputs; tar -czf current inputs
+        sed -i '1s/ [0-9.]*/ 1.0.0/' inputs; tar -czf stale inputs; echo text > text"#;
+    shell(directory, profiles)?;
+    for (profile, wanted) in [
+        ("nothing", "nothing does not exist"),
+        ("text", "text is not a profile from scripts/pgo-profile"),
+        ("stale", "stale was recorded with another version of Rust"),
+        // The next check, so that nothing is compiled.
+        ("current", "unset RUSTFLAGS"),
+    ] {
+        let build = format!(r#"RUSTFLAGS= PGO_PROFILE={profile} "$SOURCE/scripts/build-dist" amd64"#);
+        let finished = run(&mut script(directory, &build), None)?;
+        let one_message = finished.err.lines().count() == 1 && finished.err.contains(wanted);
+        ensure!(!finished.ok && one_message, "{profile}: {finished:?}");
     }
     Ok(())
 }
