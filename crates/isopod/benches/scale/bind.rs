@@ -12,11 +12,13 @@ use anyhow::Result;
 use prost::Message;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) const NODES: usize = 1_000;
 /// Keeps nodes without heartbeats Ready.
 pub(crate) const NODE_GRACE: &str = "--node-monitor-grace-period=1h";
+const NODE_MONITOR_PERIOD: Duration = Duration::from_secs(5);
 const NODES_PER_DEPLOYMENT: usize = 10;
 const REPLICAS: usize = 100;
 /// Keeps the events within the burst that EventRateLimit allows a namespace.
@@ -34,6 +36,8 @@ pub(crate) async fn run(cluster: &Cluster, report: &mut Report) -> Result<()> {
     cluster.send_all((0..cluster.nodes).map(|node| ("POST", nodes.to_owned(), objects::node(node)))).await?;
     let tainted = async || cluster.admin.occurrences(nodes, r#""taints":[{"#).await;
     cluster.poll("nodes to lose their taints", tainted).await?;
+    // The node controller records an event for each new node in its next pass.
+    tokio::time::sleep(NODE_MONITOR_PERIOD).await;
     let (events_before, _) = cluster.await_events().await?;
 
     let (bound, mut uids) = (Arc::new(Counter::default()), HashSet::new());
