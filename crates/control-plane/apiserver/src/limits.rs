@@ -48,7 +48,7 @@ pub const WATCHER_QUEUE_MAX: usize = 1_024;
 pub const EVENT_RING_MAX: usize = 10_000;
 /// Events kept per resource beyond [`EVENT_RING_BYTES_MAX`], up to a hard limit (`cache/backlog.rs`).
 pub const EVENT_RING_MIN: usize = 100;
-/// Bytes of objects kept alive per resource for resuming clients.
+/// Bytes of objects kept alive per resource for resuming clients; more for a large resource (`cache/backlog.rs`).
 pub const EVENT_RING_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bytes of changes that may wait for a conversion webhook, per version. Beyond this or [`EVENT_RING_MAX`] changes
 /// the cache is reset, so that an unresponsive webhook cannot exhaust memory.

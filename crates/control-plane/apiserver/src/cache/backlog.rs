@@ -17,14 +17,20 @@ use crate::limits;
 
 /// Weight of the ring beyond which even its last [`limits::EVENT_RING_MIN`] events are dropped.
 const RING_BYTES_HARD_MAX: usize = 4 * limits::EVENT_RING_BYTES_MAX;
+/// The ring of a large resource may weigh this much per object, so that it spans some seconds of changes.
+const RING_BYTES_PER_OBJECT: usize = 1024;
+/// The limit of that: 7,000 updates of pods.
+pub(super) const LARGE_RING_BYTES_MAX: usize = 64 << 20;
 /// Slots that an empty queue keeps, so that single events allocate nothing and a burst leaves nothing behind.
 const IDLE_SLOTS_MAX: usize = 4;
 
-/// Whether a ring of this size must drop its oldest event.
-pub(super) fn ring_overflows(events: usize, bytes: usize) -> bool {
+/// Whether a ring of this size must drop its oldest event, in a cache of this many objects.
+pub(super) fn ring_overflows(events: usize, bytes: usize, objects: usize) -> bool {
+    let bytes_max =
+        (objects * RING_BYTES_PER_OBJECT).clamp(limits::EVENT_RING_BYTES_MAX, LARGE_RING_BYTES_MAX);
     events > limits::EVENT_RING_MAX
-        || (events > limits::EVENT_RING_MIN && bytes > limits::EVENT_RING_BYTES_MAX)
-        || (events > 1 && bytes > RING_BYTES_HARD_MAX)
+        || (events > limits::EVENT_RING_MIN && bytes > bytes_max)
+        || (events > 1 && bytes > bytes_max.max(RING_BYTES_HARD_MAX))
 }
 
 /// The weight of all live events of a resource.

@@ -106,6 +106,10 @@ impl Cache {
                 if past.events.len() > limits::EVENT_RING_MAX || past.bytes > limits::EVENT_RING_BYTES_MAX {
                     return Ok(None);
                 }
+                // A ring that drops events meanwhile has no room for older ones.
+                if self.ring_start() != Some(until) {
+                    return Ok(None);
+                }
             }
             if reached {
                 return Ok(Some(past));

@@ -31,7 +31,7 @@ use crate::table::{self, RowObject};
 
 /// Annotation of the bookmark that ends the initial events of a streamed list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
-/// Bookmarks are sent this long before a watch times out, so that the client can resume cheaply.
+/// A bookmark is sent this long before a watch times out, for clients that end it at that time themselves.
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
 /// The size of a chunk, unless one event is larger. A watcher that stops reading leaves a few chunks in memory.
 const CHUNK_BYTES: usize = 16 << 10;
@@ -109,7 +109,7 @@ impl Registry {
             events,
             feed: Arc::clone(&resource.stored.feed),
             deadline: Instant::now() + life,
-            bookmarks: options.bookmarks,
+            bookmarks: if options.bookmarks { Bookmarks::Periodic } else { Bookmarks::None },
             timer: Box::pin(sleep(if options.bookmarks { next_bookmark(life) } else { life })),
             shutdown: Box::pin(shutdown.cancelled_owned()),
             seen,
@@ -146,14 +146,23 @@ struct InitialEvents {
     _production: Option<DropGuard>,
 }
 
+/// The bookmarks that a watch has yet to send.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bookmarks {
+    Periodic,
+    /// One at the deadline, if the filter has skipped events since the last. A busy resource fills its ring within
+    /// [`LAST_BOOKMARK`], and the client could not resume.
+    Closing,
+    None,
+}
+
 /// A watch being served. Objects and events are encoded as the client reads them.
 struct Stream {
     initial: Option<InitialEvents>,
     events: Events,
     feed: Arc<Feed>,
     deadline: Instant,
-    /// Whether the client allows bookmarks.
-    bookmarks: bool,
+    bookmarks: Bookmarks,
     /// Fires at the next bookmark or the deadline. Like the next field it is reused, since creating it for each event
     /// would cost more than the event.
     timer: Pin<Box<Sleep>>,
@@ -196,11 +205,14 @@ impl Stream {
                 return Poll::Ready(None);
             }
             ready!(self.timer.as_mut().poll(context));
-            if !self.bookmarks {
-                return Poll::Ready(None);
+            let cache = &self.encoder.resource.stored.cache;
+            match self.bookmarks {
+                Bookmarks::Periodic => {}
+                Bookmarks::Closing if cache.revision() > self.seen => {}
+                Bookmarks::Closing | Bookmarks::None => return Poll::Ready(None),
             }
             // All events up to the feed's progress have been queued by the time it is read.
-            let reached = self.encoder.resource.stored.cache.reached(self.feed.progress());
+            let reached = cache.reached(self.feed.progress());
             if self.events.is_current() {
                 self.write_bookmark(&mut out, reached);
                 return Poll::Ready(Some(out));
@@ -242,8 +254,14 @@ impl Stream {
         self.seen = self.seen.max(reached);
         self.encoder.bookmark(out, self.seen, false);
         let left = self.deadline.saturating_duration_since(Instant::now());
-        self.bookmarks = left > LAST_BOOKMARK;
-        let next = if self.bookmarks { Instant::now() + next_bookmark(left) } else { self.deadline };
+        let (bookmarks, next) = match self.bookmarks {
+            Bookmarks::Periodic if left > LAST_BOOKMARK => {
+                (Bookmarks::Periodic, Instant::now() + next_bookmark(left))
+            }
+            Bookmarks::Periodic => (Bookmarks::Closing, self.deadline),
+            Bookmarks::Closing | Bookmarks::None => (Bookmarks::None, self.deadline),
+        };
+        self.bookmarks = bookmarks;
         self.timer.as_mut().reset(next);
     }
 

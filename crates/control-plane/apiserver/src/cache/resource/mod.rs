@@ -491,7 +491,7 @@ impl State {
         self.watchers.dispatch(&spec.form, spec.index, &event);
         self.ring_bytes += event.bytes;
         self.ring.push_back(event);
-        while ring_overflows(self.ring.len(), self.ring_bytes) {
+        while ring_overflows(self.ring.len(), self.ring_bytes, self.objects.len()) {
             self.drop_oldest();
         }
         self.watchers.evict_laggards(&self.live, self.ring_start);

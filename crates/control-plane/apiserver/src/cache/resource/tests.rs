@@ -136,3 +136,10 @@ fn watchers_of_objects_that_never_change_are_forgotten() {
     write(&cache, "a/q", Some("n"));
     assert_eq!(open.try_recv().unwrap().1.key(), "a/q");
 }
+
+#[test]
+fn the_ring_grows_with_the_resource() {
+    let kept =
+        |objects| (1..).find(|events| ring_overflows(*events, events * (16 << 10), objects)).unwrap() - 1;
+    assert_eq!([0, 8192, 16_384, 1_000_000].map(kept), [512, 512, 1024, 4096]);
+}
