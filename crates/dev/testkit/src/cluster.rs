@@ -108,6 +108,8 @@ impl Cluster {
         let log = File::options().create(true).append(true).open(self.log()).context("open the log")?;
         let mut command = self.binary_command();
         command.arg("server").args(self.place()).arg("--node-name").arg("node-1").args(&self.flags);
+        // As on a minimal host. No test needs a public CA, so nothing may fail for lack of one.
+        command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
         let child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

@@ -53,19 +53,24 @@ impl<'a> Client<'a> {
     fn of(location: &'a Location) -> Result<Self, Error> {
         // A provider that is already installed is kept.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut http = reqwest::Client::builder()
-            .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
-            .http1_only()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(SILENCE_MAX)
-            // A signature is for one host and path.
-            .redirect(reqwest::redirect::Policy::none());
-        if let Some(pem) = &location.endpoint_ca {
-            let ca_certs = reqwest::Certificate::from_pem_bundle(pem.as_bytes());
-            http = http.tls_certs_only(
-                ca_certs.map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?,
-            );
-        }
+        let builder = || {
+            reqwest::Client::builder()
+                .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
+                .http1_only()
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(SILENCE_MAX)
+                // A signature is for one host and path.
+                .redirect(reqwest::redirect::Policy::none())
+        };
+        let http = match &location.endpoint_ca {
+            Some(pem) => {
+                let ca_certs = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
+                    .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?;
+                builder().tls_certs_only(ca_certs).build()?
+            }
+            // reqwest fails on a host without CA certificates, even if it is to speak plain HTTP.
+            None => builder().build().or_else(|_| builder().tls_certs_only([]).build())?,
+        };
         let url = location.endpoint.parse::<http::Uri>().ok();
         let url = url.filter(|url| url.host().is_some()).ok_or(Error::Flag("--s3-endpoint has no host"))?;
         let name = url.host().unwrap_or_default();
@@ -78,7 +83,7 @@ impl<'a> Client<'a> {
             Some(port) if port != default_port => format!("{name}:{port}"),
             _ => name,
         };
-        Ok(Client { location, http: http.build()?, host })
+        Ok(Client { location, http, host })
     }
 
     /// Lists the objects directly in the folder.

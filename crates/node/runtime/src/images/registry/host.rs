@@ -86,7 +86,7 @@ impl Host {
         let repository = endpoint.repository.clone().unwrap_or_else(|| image.repository.clone());
         Ok(Self {
             base: format!("{}/{repository}", endpoint.url.trim_end_matches('/')),
-            http: client(&endpoint, proxies.clone())
+            http: client(&endpoint, proxies)
                 .map_err(|source| HostError::Client { host: name.clone(), source })?,
             authorization: Mutex::new(match &credentials.0 {
                 Secret::RegistryToken(token) => Some(header("Bearer", token)?),
@@ -302,7 +302,7 @@ fn header(scheme: &str, value: &str) -> Result<HeaderValue, HostError> {
     Ok(value)
 }
 
-fn client(endpoint: &Endpoint, proxies: Proxies) -> Result<reqwest::Client, ClientError> {
+fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
     // reqwest is built without a crypto provider. One that the process has installed already is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut headers = HeaderMap::new();
@@ -311,23 +311,24 @@ fn client(endpoint: &Endpoint, proxies: Proxies) -> Result<reqwest::Client, Clie
             .map_err(|source| ClientError::HeaderName { name: name.clone(), source })?;
         headers.append(name, HeaderValue::from_str(value)?);
     }
-    let mut builder = reqwest::Client::builder()
-        .read_timeout(READ_TIMEOUT)
-        .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
-        .user_agent(USER_AGENT)
-        .default_headers(headers)
-        .no_proxy()
-        .proxy(Proxy::custom(move |url| proxies.of(url)))
-        .tls_danger_accept_invalid_certs(endpoint.skip_verify);
     let mut ca_certs = Vec::new();
     for pem in &endpoint.ca_certs {
         ca_certs.extend(Certificate::from_pem_bundle(pem)?);
     }
-    if !ca_certs.is_empty() {
-        builder = builder.tls_certs_merge(ca_certs);
-    }
-    if let Some(pem) = &endpoint.identity {
-        builder = builder.identity(Identity::from_pem(pem)?);
-    }
-    Ok(builder.build()?)
+    let identity = endpoint.identity.as_ref().map(|pem| Identity::from_pem(pem)).transpose()?;
+    let builder = || {
+        let proxies = proxies.clone();
+        let builder = reqwest::Client::builder()
+            .read_timeout(READ_TIMEOUT)
+            .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
+            .user_agent(USER_AGENT)
+            .default_headers(headers.clone())
+            .no_proxy()
+            .proxy(Proxy::custom(move |url| proxies.of(url)))
+            .tls_danger_accept_invalid_certs(endpoint.skip_verify);
+        identity.iter().cloned().fold(builder, reqwest::ClientBuilder::identity)
+    };
+    // reqwest fails on a host without CA certificates, even if it is to speak plain HTTP.
+    let with_system_cas = builder().tls_certs_merge(ca_certs.clone()).build();
+    Ok(with_system_cas.or_else(|_| builder().tls_certs_only(ca_certs).build())?)
 }
