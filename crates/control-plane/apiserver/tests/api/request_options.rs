@@ -7,6 +7,7 @@ use isopod_api::{Value, json};
 use isopod_apiserver::Config;
 
 use crate::support::memory_store::MemoryStore;
+use crate::support::watch::Watch;
 use crate::support::{Caller, config, server, server_of};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -32,6 +33,20 @@ async fn only_the_first_table_of_a_watch_has_columns() {
     let watched = with_short_watches().await.send("GET", &path, &accept, Vec::new()).await;
     let has_columns = |event: &Value| event["object"]["columnDefinitions"].is_array();
     assert_eq!(events(&watched.bytes).iter().map(has_columns).collect::<Vec<_>>(), [true, false, false]);
+}
+
+#[tokio::test]
+async fn a_watch_ends_with_a_bookmark_past_the_events_that_it_has_skipped() {
+    let caller = with_short_watches().await;
+    let query = "fieldSelector=metadata.name%3Dother&allowWatchBookmarks=true";
+    let mut watch = Watch::open(&caller, MAPS, query).await;
+    assert_eq!(watch.next().await.0, "BOOKMARK");
+    let created = caller.post(MAPS, &json!({"metadata": {"name": "c"}})).await.body;
+    // A list waits until the cache has the write.
+    assert_eq!(caller.get(MAPS).await.code, 200);
+    let (kind, version) = watch.next().await;
+    let written: i64 = created["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    assert!(kind == "BOOKMARK" && version >= written, "{kind} at {version}, written at {written}");
 }
 
 #[tokio::test]

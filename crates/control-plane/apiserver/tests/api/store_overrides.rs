@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use http_body_util::BodyExt as _;
 use isopod_api::{Value, json};
 use isopod_apiserver::{ApiServer, StoreOverride};
 use isopod_etcd::storage::SimStorage;
@@ -12,6 +11,7 @@ use isopod_kv::alarm_request::AlarmAction;
 use isopod_kv::{AlarmRequest, AlarmType, KeyValue, PutRequest, RangeRequest, Store};
 
 use crate::support::memory_store::MemoryStore;
+use crate::support::watch::Watch;
 use crate::support::{Caller, config, guarded_config, guarded_server_on, server_of};
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
@@ -83,33 +83,6 @@ async fn create(caller: &Caller, path: &str, object: Value) -> Value {
 async fn text(caller: &Caller, path: &str) -> (u16, String) {
     let answer = caller.get(path).await;
     (answer.code, String::from_utf8(answer.bytes).unwrap())
-}
-
-/// An open watch.
-struct Watch {
-    body: kube::client::Body,
-    buffer: Vec<u8>,
-}
-
-impl Watch {
-    async fn open(caller: &Caller, path: &str, query: &str) -> Watch {
-        let request = http::Request::get(format!("{path}?watch=true&{query}"));
-        let response = caller.0.send(request.body(kube::client::Body::empty()).unwrap()).await.unwrap();
-        Watch { body: response.into_body(), buffer: Vec::new() }
-    }
-
-    /// The type and the resourceVersion of the next event.
-    async fn next(&mut self) -> (String, i64) {
-        loop {
-            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.buffer.drain(..=end).collect();
-                let event: Value = serde_json::from_slice(&line).unwrap();
-                assert_ne!(event["type"], "ERROR", "{event}");
-                return (event["type"].as_str().unwrap().to_owned(), version(&event["object"]));
-            }
-            self.buffer.extend(self.body.frame().await.unwrap().unwrap().into_data().unwrap());
-        }
-    }
 }
 
 #[tokio::test]

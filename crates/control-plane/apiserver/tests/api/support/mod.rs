@@ -9,6 +9,7 @@ pub mod memory_store;
 pub mod reviewer;
 pub mod samples;
 pub mod swaps;
+pub mod watch;
 
 use std::sync::Arc;
 

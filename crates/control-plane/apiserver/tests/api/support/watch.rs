@@ -1,0 +1,35 @@
+//! A client of one watch.
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use http_body_util::BodyExt as _;
+use isopod_api::Value;
+
+use super::Caller;
+
+/// An open watch.
+pub(crate) struct Watch {
+    body: kube::client::Body,
+    buffer: Vec<u8>,
+}
+
+impl Watch {
+    pub(crate) async fn open(caller: &Caller, path: &str, query: &str) -> Watch {
+        let request = http::Request::get(format!("{path}?watch=true&{query}"));
+        let response = caller.0.send(request.body(kube::client::Body::empty()).unwrap()).await.unwrap();
+        Watch { body: response.into_body(), buffer: Vec::new() }
+    }
+
+    /// The type and the resourceVersion of the next event.
+    pub(crate) async fn next(&mut self) -> (String, i64) {
+        loop {
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=end).collect();
+                let event: Value = serde_json::from_slice(&line).unwrap();
+                assert_ne!(event["type"], "ERROR", "{event}");
+                let version = event["object"]["metadata"]["resourceVersion"].as_str().unwrap();
+                return (event["type"].as_str().unwrap().to_owned(), version.parse().unwrap());
+            }
+            self.buffer.extend(self.body.frame().await.unwrap().unwrap().into_data().unwrap());
+        }
+    }
+}
