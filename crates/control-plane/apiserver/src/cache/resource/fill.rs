@@ -14,13 +14,19 @@ use crate::limits;
 impl Cache {
     /// Fills the cache from the store unless that has been done. The feed must be running.
     pub async fn ensure(self: &Arc<Self>, store: &Arc<dyn Store>) -> Result<(), Status> {
-        if self.is_ready() {
-            return Ok(());
+        for _ in 0..limits::CACHE_RETRIES_MAX {
+            if self.is_ready() {
+                return Ok(());
+            }
+            // Boxed, or this large future would inflate that of every request that reads a cache.
+            Box::pin(self.fill_in_turn(store)).await?;
         }
-        // Boxed, or this large future would inflate that of every request that reads a cache.
-        Box::pin(self.fill_in_turn(store)).await
+        let reinitializing =
+            || Status::service_unavailable("the watch cache is reinitializing").retry_after(1);
+        self.is_ready().then_some(()).ok_or_else(reinitializing)
     }
 
+    /// Leaves the cache cold if it is reset meanwhile.
     async fn fill_in_turn(self: &Arc<Self>, store: &Arc<dyn Store>) -> Result<(), Status> {
         let turn = Arc::clone(&self.filling).lock_owned().await;
         if self.is_ready() {
@@ -49,7 +55,7 @@ impl Cache {
         let mut state = self.state.lock();
         let Phase::Filling(waiting) = &mut state.phase else {
             // The feed restarted in the meantime, so the data that was read may miss changes.
-            return Err(failed(isopod_kv::Error::WatchCanceled));
+            return Ok(());
         };
         let mut waiting = std::mem::take(waiting);
         state.phase = Phase::Ready;

@@ -137,6 +137,21 @@ fn watchers_of_objects_that_never_change_are_forgotten() {
     assert_eq!(open.try_recv().unwrap().1.key(), "a/q");
 }
 
+#[tokio::test]
+async fn a_fill_starts_again_after_a_reset() {
+    let storage = Arc::new(isopod_etcd::storage::SimStorage::new(1));
+    let store: Arc<dyn isopod_kv::Store> =
+        isopod_etcd::open_in(storage, isopod_etcd::Config::new("sim")).unwrap();
+    let cache = pods();
+    cache.reset();
+    let mut filled = std::pin::pin!(cache.ensure(&store));
+    assert!(futures::poll!(&mut filled).is_pending());
+    assert!(matches!(cache.state.lock().phase, Phase::Filling(_)));
+    cache.reset();
+    filled.await.unwrap();
+    assert!(cache.is_ready());
+}
+
 #[test]
 fn the_ring_grows_with_the_resource() {
     let kept =
