@@ -20,3 +20,8 @@ pub use entry::{Entry, Event, Json, Prepared};
 pub use feed::Feed;
 pub use filter::{Change, Filter, Scope};
 pub use resource::{Cache, Snapshot, Watch};
+
+/// The error of a read whose cache was reset during each of its attempts.
+pub(crate) fn reinitializing() -> isopod_api::status::Status {
+    isopod_api::status::Status::service_unavailable("the watch cache is reinitializing").retry_after(1)
+}

@@ -70,7 +70,7 @@ impl Registry {
                 return Ok(snapshot);
             }
         }
-        Err(Status::service_unavailable("the watch cache is reinitializing").retry_after(1))
+        Err(crate::cache::reinitializing())
     }
 
     async fn try_snapshot(

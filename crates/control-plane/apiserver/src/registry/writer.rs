@@ -129,7 +129,7 @@ impl Registry {
                 return Ok(snapshot);
             }
         }
-        Err(Status::service_unavailable("the watch cache is reinitializing").retry_after(1))
+        Err(crate::cache::reinitializing())
     }
 }
 

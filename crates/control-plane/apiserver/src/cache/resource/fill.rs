@@ -9,6 +9,7 @@ use super::index::Index;
 use super::{Cache, Phase, Read, Snapshot};
 use crate::cache::converting::PendingChanges;
 use crate::cache::ordered::Ordered;
+use crate::cache::reinitializing;
 use crate::limits;
 
 impl Cache {
@@ -21,9 +22,7 @@ impl Cache {
             // Boxed, or this large future would inflate that of every request that reads a cache.
             Box::pin(self.fill_in_turn(store)).await?;
         }
-        let reinitializing =
-            || Status::service_unavailable("the watch cache is reinitializing").retry_after(1);
-        self.is_ready().then_some(()).ok_or_else(reinitializing)
+        if self.is_ready() { Ok(()) } else { Err(reinitializing()) }
     }
 
     /// Leaves the cache cold if it is reset meanwhile.
