@@ -10,6 +10,7 @@ use isopod_kubelet_core::observed::{Container, ContainerState, Limits, Observed,
 use jiff::Timestamp;
 
 use crate::kubelet::Kubelet;
+use crate::logs::LogFile;
 use crate::{container_config, labels};
 
 /// Longest termination message.
@@ -157,8 +158,8 @@ fn message(kubelet: &Kubelet, uid: &str, c: &Container, status: &v1::ContainerSt
     let mut text = read_tail(&mounted_beside(&file, status).unwrap_or(file));
     let policy = status.annotations.get(labels::MESSAGE_POLICY).map(String::as_str);
     if text.is_empty() && policy == Some("FallbackToLogsOnError") && c.exit_code != 0 {
-        let path = Path::new(&status.log_path);
-        text = crate::logs::tail_text(path, FROM_LOG.0, FROM_LOG.1);
+        let log = LogFile { path: PathBuf::from(&status.log_path), container_id: status.id.clone() };
+        text = crate::logs::tail_text(&log, FROM_LOG.0, FROM_LOG.1);
     }
     let parts: Vec<&str> =
         [status.message.as_str(), text.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
@@ -174,7 +175,9 @@ fn mounted_beside(own: &Path, status: &v1::ContainerStatus) -> Option<PathBuf> {
 
 /// Reads only the end of a file, because the container controls its size.
 fn read_tail(path: &Path) -> String {
-    let Ok(mut file) = fs::File::open(path) else { return String::new() };
+    let Ok(mut file) = isopod_dir_tree::open_regular(path, fs::File::options().read(true)) else {
+        return String::new();
+    };
     let length = file.metadata().map_or(0, |metadata| metadata.len());
     let mut out = Vec::new();
     let _ = file.seek(SeekFrom::Start(length.saturating_sub(MESSAGE_MAX)));

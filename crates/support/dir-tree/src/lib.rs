@@ -1,10 +1,11 @@
-//! Walks, measures, limits and removes directory trees that containers wrote.
+//! Walks, measures, limits and removes directory trees that containers wrote, and opens the files in them.
 //!
 //! A container can nest directories beyond the limits on path length, open files and stack size. So traversal uses file
 //! descriptors, keeps few open at once, and does not recurse. It follows no symlinks and crosses no mount points.
 
 mod held;
 mod quota;
+mod regular;
 mod remove;
 mod walk;
 
@@ -16,6 +17,7 @@ use rustix::io::{Errno, Result};
 
 pub use held::{Usage, held, held_if, is_directory};
 pub use quota::limit;
+pub use regular::{open_regular, reopen_regular};
 pub use remove::{remove, remove_at};
 pub use walk::Walk;
 

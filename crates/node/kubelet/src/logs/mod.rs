@@ -1,16 +1,17 @@
 //! Container logs in the CRI format, `<time> <stdout|stderr> <P|F> <text>`, or in Docker's JSON format.
 
+mod file;
 pub(crate) mod layout;
 pub(crate) mod read;
 pub(crate) mod rotate;
 
 use std::borrow::Cow;
-use std::fs;
 use std::io::{Read, Seek, SeekFrom};
-use std::path::Path;
 
 use jiff::Timestamp;
 use serde::Deserialize;
+
+pub(crate) use file::LogFile;
 
 /// One line of a log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,8 +71,8 @@ impl<'a> Line<'a> {
 }
 
 /// The end of a log as plain text, at most `bytes` and `lines`.
-pub(crate) fn tail_text(path: &Path, bytes: u64, lines: usize) -> String {
-    let Ok(mut file) = fs::File::open(path) else { return String::new() };
+pub(crate) fn tail_text(log: &LogFile, bytes: u64, lines: usize) -> String {
+    let Ok(mut file) = log.open() else { return String::new() };
     let size = file.metadata().map_or(0, |m| m.len());
     // Each line has a header of about 45 bytes besides its text.
     let window = bytes + 64 * lines as u64;
@@ -116,8 +117,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let text: String = (0..10).map(|i| format!("2026-01-02T03:04:05Z stdout F l{i}\n")).collect();
-        fs::write(&path, text).unwrap();
-        assert_eq!(tail_text(&path, 2048, 2), "l8\nl9\n");
-        assert_eq!(tail_text(&path, 4, 80), "\nl9\n");
+        std::fs::write(&path, text).unwrap();
+        let log = LogFile { path, container_id: "id".to_owned() };
+        assert_eq!(tail_text(&log, 2048, 2), "l8\nl9\n");
+        assert_eq!(tail_text(&log, 4, 80), "\nl9\n");
     }
 }

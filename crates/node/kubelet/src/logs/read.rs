@@ -6,14 +6,14 @@
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use jiff::Timestamp;
 use nix::sys::inotify::AddWatchFlags;
 use tokio::sync::{mpsc, watch};
 
-use super::Line;
+use super::{Line, LogFile};
 use crate::watch_dir::DirWatch;
 
 /// Bytes read at a time.
@@ -38,7 +38,7 @@ pub(crate) struct Options {
 
 /// The position of a log reader, and how much it has sent.
 struct Reader {
-    path: PathBuf,
+    log: LogFile,
     file: fs::File,
     inode: u64,
     rest: Vec<u8>,
@@ -50,16 +50,16 @@ struct Reader {
 
 /// Sends the log to `out` until EOF or, when following, until `running` returns false.
 pub(crate) async fn stream(
-    path: PathBuf,
+    log: LogFile,
     options: Options,
     mut changed: watch::Receiver<u64>,
     running: impl Fn() -> bool,
     out: mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(Path::new("/")).to_owned();
+    let dir = log.path.parent().unwrap_or(Path::new("/")).to_owned();
     let flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO;
     let mut watch = if options.follow { Some(DirWatch::new(&dir, flags)?) } else { None };
-    let mut reader = Reader::open(path, options)?;
+    let mut reader = Reader::open(log, options)?;
     loop {
         changed.mark_unchanged();
         // Checked before reading, so that everything the container wrote before exiting is read.
@@ -83,15 +83,15 @@ pub(crate) async fn stream(
 }
 
 impl Reader {
-    fn open(path: PathBuf, options: Options) -> io::Result<Self> {
-        let mut file = fs::File::open(&path)?;
+    fn open(log: LogFile, options: Options) -> io::Result<Self> {
+        let mut file = log.open()?;
         let inode = file.metadata()?.ino();
         if let Some(lines) = options.tail {
             let at = tail_offset(&mut file, lines)?;
             file.seek(SeekFrom::Start(at))?;
         }
         let left = options.limit_bytes.unwrap_or(u64::MAX);
-        Ok(Self { path, file, inode, rest: Vec::new(), options, left, fresh: true })
+        Ok(Self { log, file, inode, rest: Vec::new(), options, left, fresh: true })
     }
 
     /// Reads to EOF. Returns false once the client has reached its limit or disconnected.
@@ -168,9 +168,9 @@ impl Reader {
 
     /// Switches to the new file after a rotation.
     fn reopen(&mut self) -> io::Result<bool> {
-        match fs::metadata(&self.path) {
+        match fs::metadata(&self.log.path) {
             Ok(meta) if meta.ino() != self.inode => {
-                self.file = fs::File::open(&self.path)?;
+                self.file = self.log.open()?;
                 self.inode = self.file.metadata()?.ino();
                 Ok(true)
             }
@@ -237,13 +237,17 @@ fn ends_partial(file: &mut fs::File, at: u64) -> io::Result<bool> {
 mod tests {
     use super::*;
 
+    fn log_at(path: &Path) -> LogFile {
+        LogFile { path: path.to_owned(), container_id: "id".to_owned() }
+    }
+
     async fn read(text: &str, options: Options) -> String {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         fs::write(&path, text).unwrap();
         let (tx, mut rx) = mpsc::channel(100);
         let (_keep, changed) = watch::channel(0);
-        stream(path, options, changed, || false, tx).await.unwrap();
+        stream(log_at(&path), options, changed, || false, tx).await.unwrap();
         let mut out = Vec::new();
         while let Some(b) = rx.recv().await {
             out.extend_from_slice(&b.unwrap());
@@ -271,6 +275,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_log_replaced_by_a_symlink_is_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("0.log"), dir.path().join("other"));
+        fs::write(&path, LOG).unwrap();
+        fs::write(&other, LOG).unwrap();
+        let mut following = Reader::open(log_at(&path), Options::default()).unwrap();
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&other, &path).unwrap();
+        assert!(following.reopen().is_err());
+        assert!(Reader::open(log_at(&path), Options::default()).is_err());
+        assert_eq!(crate::logs::tail_text(&log_at(&path), 2048, 80), "");
+    }
+
+    #[tokio::test]
     async fn follows_over_a_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
@@ -281,7 +299,7 @@ mod tests {
         let is_alive = alive.clone();
         let running = move || is_alive.load(std::sync::atomic::Ordering::SeqCst);
         let options = Options { follow: true, ..Options::default() };
-        let task = tokio::spawn(stream(path.clone(), options, changed, running, tx));
+        let task = tokio::spawn(stream(log_at(&path), options, changed, running, tx));
         assert_eq!(rx.recv().await.unwrap().unwrap(), "one\n");
         fs::rename(&path, dir.path().join("0.log.1")).unwrap();
         fs::write(&path, "2026-01-02T00:00:02Z stdout F two\n").unwrap();

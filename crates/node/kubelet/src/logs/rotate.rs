@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +9,6 @@ use std::time::Duration;
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
 use jiff::Timestamp;
-use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
 
 use crate::container_config::log_path;
 use crate::kubelet::Kubelet;
@@ -93,10 +91,10 @@ fn compress(path: &Path) -> io::Result<()> {
 
 /// Follows no symlink, with which a pod that can write to `/var/log` could read or overwrite any file.
 fn gzip(from: &Path, to: &Path) -> io::Result<()> {
-    let open =
-        |options: &mut fs::OpenOptions, path: &Path| options.custom_flags(O_NOFOLLOW | O_NONBLOCK).open(path);
-    let mut plain = open(fs::File::options().read(true), from)?;
-    let file = open(fs::File::options().write(true).create(true).truncate(true), to)?;
+    let mut plain = isopod_dir_tree::open_regular(from, fs::File::options().read(true))?;
+    // A crash may have left one.
+    let _ = fs::remove_file(to);
+    let file = fs::File::create_new(to)?;
     file.set_permissions(plain.metadata()?.permissions())?;
     let mut encoder = flate2::write::GzEncoder::new(file, flate2::Compression::default());
     io::copy(&mut plain, &mut encoder)?;
@@ -166,7 +164,9 @@ mod tests {
         let [file, link, other] = ["file", "link", "other"].map(|name| dir.path().join(name));
         fs::write(&file, "secret").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
-        assert!(gzip(&link, &other).is_err() && gzip(&file, &link).is_err());
+        assert!(gzip(&link, &other).is_err());
+        gzip(&file, &link).unwrap();
+        assert!(!link.is_symlink());
         assert_eq!(fs::read_to_string(&file).unwrap(), "secret");
     }
 

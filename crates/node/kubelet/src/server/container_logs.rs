@@ -15,6 +15,7 @@ use super::query::Query;
 use super::response::{Body, plain};
 use crate::container_config::log_path;
 use crate::kubelet::Kubelet;
+use crate::logs::LogFile;
 use crate::logs::read::{self, Options};
 use crate::pods::PodShared;
 use crate::sandbox_config::log_directory;
@@ -80,16 +81,20 @@ pub(super) async fn serve(
         Err(error) => return plain(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     let path = log_directory(kubelet, &pod.pod()).join(log_path(container, attempt));
-    if !path.exists() {
+    let log = LogFile { path, container_id: id.clone() };
+    if let Err(error) = log.open() {
         let text = format!("unable to retrieve container logs for {}://{id}", kubelet.runtime_version.0);
-        return plain(StatusCode::OK, &text);
+        return match error.kind() {
+            std::io::ErrorKind::NotFound => plain(StatusCode::OK, &text),
+            _ => plain(StatusCode::INTERNAL_SERVER_ERROR, &format!("{text}: {error}")),
+        };
     }
     let (tx, rx) = mpsc::channel(QUEUE);
     let changed = kubelet.pods.subscribe();
     let failed = tx.clone();
     tokio::spawn(async move {
         let running = || pod.view().observed.by_id(&id).is_some_and(|c| c.running());
-        if let Err(error) = read::stream(path, options, changed, running, tx).await {
+        if let Err(error) = read::stream(log, options, changed, running, tx).await {
             let _ = failed.send(Err(error)).await;
         }
     });

@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use nix::dir::{Dir, Type};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::sys::stat::Mode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncReadExt as _;
 use tokio_stream::StreamExt as _;
@@ -80,12 +82,12 @@ pub(super) fn open(root: &Path, inner: &str) -> io::Result<(File, u64)> {
 
 fn find(root: &Path, inner: &str) -> io::Result<LogPath> {
     let how = OpenHow::new()
-        // Opening a FIFO would block until there is a writer.
-        .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let file = File::from(openat2(File::open(root)?, if inner.is_empty() { "." } else { inner }, how)?);
-    let metadata = file.metadata()?;
+    let found = File::from(openat2(File::open(root)?, if inner.is_empty() { "." } else { inner }, how)?);
+    let metadata = found.metadata()?;
     if metadata.is_file() {
+        let file = isopod_dir_tree::reopen_regular(found.as_fd())?;
         let mut sample = [0; SAMPLE];
         let read = file.read_at(&mut sample, 0)?;
         return Ok(LogPath::File { file, length: metadata.len(), text: !sample[..read].contains(&0) });
@@ -94,7 +96,7 @@ fn find(root: &Path, inner: &str) -> io::Result<LogPath> {
         return Err(io::ErrorKind::NotFound.into());
     }
     let mut names = Vec::new();
-    for entry in Dir::from_fd(file.into())?.iter() {
+    for entry in Dir::openat(&found, ".", OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?.iter() {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy();
         if name != "." && name != ".." {

@@ -35,12 +35,7 @@ fn resolve(root: &impl AsFd, path: &Path, flags: OFlag, bounds: ResolveFlag) -> 
 /// Reads a file of the volume, which must not be longer than `max` bytes.
 pub(crate) fn read(volume: &Path, path: &str, max: u64) -> io::Result<Vec<u8>> {
     let root = File::open(volume)?;
-    // A FIFO in place of the file must not block the kubelet.
-    let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
-    let file = File::from(open(&root, Path::new(path), flags)?);
-    if !file.metadata()?.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
-    }
+    let file = isopod_dir_tree::reopen_regular(open(&root, Path::new(path), OFlag::O_PATH)?.as_fd())?;
     let mut content = Vec::new();
     file.take(max + 1).read_to_end(&mut content)?;
     if content.len() as u64 > max {
@@ -72,5 +67,13 @@ mod tests {
             assert!(read(&volume, path, 6).is_err(), "{path}");
         }
         assert_eq!(read(&volume, "f", 5).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+    }
+
+    /// Opening a socket would fail with ENXIO.
+    #[test]
+    fn a_special_file_in_a_volume_is_not_opened() {
+        let volume = tempfile::tempdir().unwrap();
+        std::os::unix::net::UnixListener::bind(volume.path().join("socket")).unwrap();
+        assert_eq!(read(volume.path(), "socket", 6).unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
 }

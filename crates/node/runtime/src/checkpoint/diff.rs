@@ -135,9 +135,9 @@ fn entry(
     header.set_size(0);
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::RegularFile => {
-            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let Ok(file) = openat(directory, name, flags, Mode::empty()) else { return Ok(()) };
-            let file = File::from(file);
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let Ok(found) = openat(directory, name, flags, Mode::empty()) else { return Ok(()) };
+            let Ok(file) = isopod_dir_tree::reopen_regular(found.as_fd()) else { return Ok(()) };
             let size = file.metadata()?.len();
             header.set_entry_type(EntryType::Regular);
             header.set_size(size);

@@ -47,10 +47,14 @@ impl Log {
     /// Reopens the file after log rotation.
     pub(crate) fn reopen(&mut self) -> std::io::Result<()> {
         if !self.path.is_empty() {
-            let mut options = File::options();
-            // A pod that can write to `/var/log` must not redirect the output to another file.
-            options.create(true).append(true).mode(0o640).custom_flags(nix::libc::O_NOFOLLOW);
-            self.file = Some(options.open(&self.path)?);
+            // A pod that can write to `/var/log` must not redirect the output to another file or to a device.
+            self.file =
+                Some(match File::options().create_new(true).append(true).mode(0o640).open(&self.path) {
+                    Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
+                        isopod_dir_tree::open_regular(self.path.as_ref(), File::options().append(true))?
+                    }
+                    created => created?,
+                });
         }
         Ok(())
     }
@@ -114,6 +118,15 @@ mod tests {
         let (path, other) = (dir.path().join("0.log"), dir.path().join("other"));
         std::os::unix::fs::symlink(&other, &path).unwrap();
         assert!(Log::open(path.to_str().unwrap()).is_err() && !other.exists());
+    }
+
+    /// Opening a socket would fail with ENXIO.
+    #[test]
+    fn a_special_file_is_not_opened_as_a_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        std::os::unix::net::UnixListener::bind(&path).unwrap();
+        assert_eq!(Log::open(path.to_str().unwrap()).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
     }
 
     #[test]
