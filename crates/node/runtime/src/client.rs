@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, Interest};
 use tokio::net::UnixStream;
 
 use crate::error::{Context, Error};
+use crate::sealed_binary::SealedBinary;
 use crate::shim::protocol::{Call, Exec, Exit, Ready, Reply, Request, Setup, Start, State, Streams, VERSION};
 use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
 
@@ -51,7 +52,9 @@ impl ShimClient {
         // The shim holds this lock through its stdin, which it closes once it is ready.
         let lock = std::fs::File::open(&path).and_then(|file| file.lock().map(|()| file));
         let lock = lock.what(|| format!("lock {}", path.display()))?;
-        let mut child = tokio::process::Command::new(exe)
+        let binary = SealedBinary::open(exe)?;
+        let mut child = binary
+            .command()
             .args(args)
             .arg(&client.dir)
             .env_clear()
@@ -67,7 +70,7 @@ impl ShimClient {
         }
         child.wait().await.what(|| "wait for the shim".to_owned())?;
         match serde_json::from_str(text.trim()) {
-            Ok(StartupResponse::Ready(ready)) => Ok((client, ready)),
+            Ok(StartupResponse::Ready(ready)) => binary.forbid_execution().map(|()| (client, ready)),
             Ok(StartupResponse::Failed { error }) => {
                 Err(Error::Shim(format!("failed to set up the sandbox: {error}")))
             }

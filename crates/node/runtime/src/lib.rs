@@ -30,6 +30,7 @@ mod record;
 mod recover;
 mod runtime;
 mod sandboxes;
+mod sealed_binary;
 mod selinux;
 mod service;
 pub mod shim;

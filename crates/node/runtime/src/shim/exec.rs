@@ -116,5 +116,6 @@ fn become_process(
         true => drop(process::connect_terminal(process::process_of(spec)?.user().uid(), to)?),
         false => process::connect_streams(stdio)?,
     }
+    super::keyring::join(&request.id, spec)?;
     Err(PreparedProcess::new(spec, filter, request.tty)?.execute(&request.args))
 }

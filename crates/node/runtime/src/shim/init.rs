@@ -8,8 +8,7 @@
 //! | intermediate | the container's cgroup and namespaces, but for the PID namespace | forks init and exits |
 //! | init | the container | prepares the root filesystem, and becomes the program |
 //!
-//! Until then `/proc/self/exe` of init is this program (compare CVE-2019-5736). Nobody can write to that file while
-//! the shim runs it, and init is not dumpable.
+//! Until then `/proc/self/exe` of init is this program, which `sealed_binary.rs` protects, and init is not dumpable.
 #![allow(unsafe_code, reason = "clone with flags has no safe wrapper")]
 
 use std::collections::HashMap;
@@ -211,6 +210,7 @@ impl Container<'_> {
             false => process::connect_streams(stdio)?,
         }
         rootfs.finish()?;
+        super::keyring::join(&self.start.id, self.spec)?;
         let prepared = PreparedProcess::new(self.spec, self.filter.as_ref(), self.start.tty)?;
         self.run_hooks("startContainer", Hooks::start_container, ContainerStatus::Created, pid)?;
         send(creator, &Message::Executing)?;

@@ -16,6 +16,7 @@ mod exec;
 mod external;
 mod gvisor;
 mod init;
+mod keyring;
 mod logs;
 mod process;
 pub(crate) mod protocol;
@@ -44,6 +45,8 @@ pub(crate) use stage::{STAGED, STAGING};
 /// it starts any thread. Prints one line of JSON when ready, and continues in the background.
 pub fn main(args: &[String]) -> ExitCode {
     sandbox::close_inherited();
+    // The kernel named the process after the descriptor through which it was executed.
+    let _ = nix::sys::prctl::set_name(c"isopod");
     let [dir] = args else {
         eprintln!("usage: shim DIRECTORY (isopod starts shims itself)");
         return ExitCode::from(2);
