@@ -1,7 +1,10 @@
 //! Isolation of malicious containers and protection of container secrets. Needs root.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod process;
+#[path = "../support/mod.rs"]
 mod support;
+mod symlinks;
 
 use std::path::Path;
 
@@ -11,6 +14,16 @@ use isopod_runtime::Runtime;
 use support::{Node, container};
 
 const SECRET: &str = "correct-horse-battery-staple";
+const SLEEP: &str = "exec sleep 1000";
+
+fn security(config: &mut ContainerConfig) -> &mut LinuxContainerSecurityContext {
+    config.linux.as_mut().unwrap().security_context.as_mut().unwrap()
+}
+
+async fn try_start(node: &Node, id: &str) -> Result<(), String> {
+    let request = StartContainerRequest { container_id: id.to_owned() };
+    node.runtime.start_container(request).await.map(drop).map_err(|e| e.message)
+}
 
 /// Files below `dir` that hold the text, by name or content.
 fn holders(dir: &Path, text: &str, found: &mut Vec<String>) {
