@@ -22,7 +22,6 @@ mod remnants;
 mod report;
 mod root;
 mod running;
-mod sqlite;
 mod volumes;
 mod write;
 

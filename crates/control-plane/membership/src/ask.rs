@@ -143,6 +143,11 @@ pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
     let token = join.token(Joiner::Server).await?;
     let name = crate::tokens::bundle_name(&token.id);
     let secret = get(&join.server, &token, &format!("/api/v1/namespaces/kube-system/secrets/{name}")).await?;
+    open_bundle(&token, &secret)
+}
+
+/// Decrypts the join bundle in a Secret.
+pub(crate) fn open_bundle(token: &Token, secret: &isopod_api::Value) -> Result<Bundle, Error> {
     let sealed = secret["data"]["bundle"].as_str().context("the response contains no join bundle")?;
     let sealed = STANDARD.decode(sealed).context("the join bundle is corrupt")?;
     serde_json::from_slice(&token.open(&sealed)?).context("the join bundle has an unsupported format")

@@ -17,6 +17,8 @@ mod ca_proof;
 mod deleted_nodes;
 mod error;
 mod follow;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod group;
 mod joined;
 mod lost_endpoints;

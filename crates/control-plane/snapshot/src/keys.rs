@@ -19,8 +19,8 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 /// Keys of the notes, the metadata entries that isopod adds to a snapshot.
-const ABOUT: &[u8] = b"about";
-const PLAIN: &[u8] = b"keys";
+pub(crate) const ABOUT: &[u8] = b"about";
+pub(crate) const PLAIN: &[u8] = b"keys";
 const SEALED: &[u8] = b"keys.sealed";
 
 /// The format version of the notes; a newer one is rejected.

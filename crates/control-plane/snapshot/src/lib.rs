@@ -9,6 +9,8 @@
 
 pub mod ask;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod keys;
 mod name;
 mod place;

@@ -52,12 +52,14 @@ impl Name {
         let valid = plain(label) && plain(node) && digits.bytes().all(|byte| byte.is_ascii_digit());
         let time = jiff::civil::DateTime::strptime(TIME, time).ok()?;
         valid.then_some(())?;
-        Some(Name {
+        let name = Name {
             label: label.to_owned(),
             node: node.to_owned(),
             time: time.to_zoned(TimeZone::UTC).ok()?.timestamp(),
             revision: digits.parse().ok()?,
-        })
+        };
+        // Another spelling, such as `r01`, would stand for another file, which pruning would then delete.
+        (name.file() == file).then_some(name)
     }
 
     /// The snapshot's file name.
@@ -140,5 +142,11 @@ mod tests {
         all.sort();
         assert_eq!(all.len(), 5);
         assert!(surplus(names(), 4, |_| true).is_empty());
+    }
+
+    #[test]
+    fn another_spelling_of_a_name_does_not_prune_the_snapshot() {
+        let files = ["a_b_20261125T035110Z_r1.db", "a_b_20261125T035110Z_r01.db"];
+        assert_eq!(surplus(files, 1, |_| true), [""; 0]);
     }
 }

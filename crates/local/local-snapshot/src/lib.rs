@@ -18,6 +18,8 @@ mod tests;
 mod tree;
 
 pub use archive::Archive;
+#[cfg(any(test, feature = "fuzzing"))]
+pub use archive::fuzz;
 pub use copy::{CopyPlan, Method};
 pub use error::Error;
 pub use manifest::Manifest;

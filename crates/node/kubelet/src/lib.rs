@@ -22,6 +22,8 @@ mod error;
 mod events;
 mod eviction;
 mod fs_error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod grpc_health;
 mod hooks;
 mod host;

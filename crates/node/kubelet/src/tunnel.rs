@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_backoff::Exponential;
 use isopod_liveness::{PING_INTERVAL, PING_TIMEOUT};
 use kube::client::Body;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +28,8 @@ const PROTOCOL: &str = "isopod-node-tunnel";
 const SEEN_FROM: &str = "isopod-seen-from";
 /// How often to check again whether a tunnel is needed, because networks change.
 const ASK_AGAIN: Duration = Duration::from_secs(5 * 60);
+/// Concurrent connections through a tunnel. hyper's default of 200 is less than the streams that one user may hold.
+const STREAMS_MAX: u32 = 4096;
 /// Initial and maximum retry delay.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -125,15 +128,38 @@ async fn open(
     }
     let connection = hyper::upgrade::on(answer).await.map_err(Error::Ended)?;
     tracing::info!("API server cannot reach this kubelet directly, using a tunnel");
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-    let service =
-        service_fn(move |request| async move { Ok::<_, Infallible>(connect(request, kubelet).await) });
-    builder.serve_connection(connection, service).await.map_err(Error::Ended)?;
+    let dial_kubelet = move || async move {
+        let stream = TcpStream::connect(kubelet).await.ok()?;
+        let _ = stream.set_nodelay(true);
+        Some(stream)
+    };
+    serve(connection, dial_kubelet).await.map_err(Error::Ended)?;
     Ok(RETRY_MIN)
 }
 
-async fn connect(request: Request<Incoming>, kubelet: SocketAddr) -> Response<Empty<Bytes>> {
+/// Serves the API server's streams on a tunnel. `dial` returns a future that connects to the kubelet.
+pub(crate) async fn serve<S, F>(
+    connection: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
+    dial: impl Fn() -> F + Send + 'static,
+) -> hyper::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Send + 'static,
+    F: Future<Output = Option<S>> + Send + 'static,
+{
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+    builder.max_concurrent_streams(STREAMS_MAX);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let kubelet = dial();
+        async move { Ok::<_, Infallible>(connect(request, kubelet).await) }
+    });
+    builder.serve_connection(connection, service).await
+}
+
+async fn connect<S: AsyncRead + AsyncWrite + Send + 'static>(
+    request: Request<Incoming>,
+    kubelet: impl Future<Output = Option<S>>,
+) -> Response<Empty<Bytes>> {
     let answer = |status| {
         let mut answer = Response::new(Empty::new());
         *answer.status_mut() = status;
@@ -142,8 +168,7 @@ async fn connect(request: Request<Incoming>, kubelet: SocketAddr) -> Response<Em
     if request.method() != Method::CONNECT {
         return answer(StatusCode::METHOD_NOT_ALLOWED);
     }
-    let Ok(stream) = TcpStream::connect(kubelet).await else { return answer(StatusCode::BAD_GATEWAY) };
-    let _ = stream.set_nodelay(true);
+    let Some(stream) = kubelet.await else { return answer(StatusCode::BAD_GATEWAY) };
     tokio::spawn(async move {
         if let Ok(asker) = hyper::upgrade::on(request).await {
             isopod_streaming::pipe(TokioIo::new(asker), stream).await;

@@ -4,6 +4,8 @@
 //! Syntax that only Rust's engine has, such as `\p{Alphabetic}`, is accepted too, because stored CRDs may use it.
 
 mod alphabet;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod translate;
 
 use regex_automata::meta;
@@ -16,6 +18,8 @@ pub use alphabet::Haystack;
 
 /// Maximum size of a compiled [`Regex`], in bytes. Some short patterns would take gigabytes.
 const REGEX_BYTES_MAX: usize = 10 << 20;
+/// Maximum number of classes such as `\pL`, each of which takes kilobytes once it is parsed. Go allows about as many.
+const UNICODE_CLASSES_MAX: usize = 25_000;
 
 /// Why a pattern does not compile. The messages are Go's, except for `Other`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +78,11 @@ impl Expression {
     }
 
     fn parse_leniently(pattern: &str) -> Result<Self, Error> {
-        let translate::Translation { text, nested_repetition } = translate::translate(pattern);
+        let translate::Translation { text, nested_repetition, unicode_classes } =
+            translate::translate(pattern);
+        if unicode_classes > UNICODE_CLASSES_MAX {
+            return Err(Error::Other("expression too large".to_owned()));
+        }
         let hir = ParserBuilder::new().build().parse(&text).map_err(|error| match error {
             regex_syntax::Error::Parse(error) => match error.kind() {
                 ErrorKind::GroupUnopened => Error::UnopenedGroup(pattern.to_owned()),
@@ -180,5 +188,11 @@ mod tests {
         assert!(regex.encoder.is_utf8());
         assert!(regex.is_match(&format!("{word}é")));
         assert!(!regex.is_match(&word));
+    }
+
+    #[test]
+    fn a_pattern_with_too_many_unicode_classes_is_refused() {
+        let error = Expression::parse(&r"\p{Zl}".repeat(25_001)).err().map(|error| error.to_string());
+        assert_eq!(error.as_deref(), Some("expression too large"));
     }
 }

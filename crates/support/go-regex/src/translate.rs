@@ -6,15 +6,19 @@ pub(crate) struct Translation {
     pub(crate) text: String,
     /// The first pair of repetition operators that follow each other.
     pub(crate) nested_repetition: Option<String>,
+    /// The number of classes such as `\pL`.
+    pub(crate) unicode_classes: usize,
 }
 
 struct Translator<'p> {
     rest: &'p str,
     out: String,
+    unicode_classes: usize,
 }
 
 pub(crate) fn translate(pattern: &str) -> Translation {
-    let mut this = Translator { rest: pattern, out: String::with_capacity(pattern.len() + 16) };
+    let mut this =
+        Translator { rest: pattern, out: String::with_capacity(pattern.len() + 16), unicode_classes: 0 };
     let (mut nested_repetition, mut previous) = (None, None);
     while !this.rest.is_empty() {
         let start = pattern.len() - this.rest.len();
@@ -29,7 +33,7 @@ pub(crate) fn translate(pattern: &str) -> Translation {
                 .get_or_insert_with(|| pattern[previous..pattern.len() - this.rest.len()].to_owned());
         }
     }
-    Translation { text: this.out, nested_repetition }
+    Translation { text: this.out, nested_repetition, unicode_classes: this.unicode_classes }
 }
 
 /// The length of the repetition operator that starts a text, with its `?`.
@@ -118,6 +122,7 @@ impl Translator<'_> {
                     (name, negated) = (positive, !negated);
                 }
                 self.out.extend([if negated { "\\P{" } else { "\\p{" }, name, "}"]);
+                self.unicode_classes += 1;
                 self.rest = rest;
                 return true;
             }

@@ -22,6 +22,8 @@
 mod algorithm;
 mod der;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod jwk;
 mod jws;
 mod signing;

@@ -14,6 +14,8 @@ mod authority;
 pub mod clock;
 mod error;
 mod files;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod key;
 mod kubeconfig;
 mod layout;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use isopod_etcd_core::{Header, StoredAuth, StoredLease, StoredRecord, StoredUser};
+use isopod_fuzzing::Input;
 use isopod_kv::{AlarmMember, Member, Permission, Role, User};
 use prost::Message;
 
-use super::input::Input;
 use super::state::exercise;
 use crate::checkpoint::{FileEnd, FileHeader, MAGIC, load_file};
 use crate::member::{Membership, StoredMembership};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_etcd_core::{Command, Op};
+use isopod_fuzzing::Input;
 use isopod_kv::{Member as Info, PutRequest};
 use prost::Message;
 
 use super::checkpoint::CLUSTER;
-use super::input::Input;
 use super::state::{command, summary};
 use crate::checkpoint::file_name;
 use crate::config::Config;

@@ -1,10 +1,10 @@
 //! Fuzzes peer framing: decoding does not depend on how the bytes are split, and decoded messages round-trip.
 
 use bytes::Bytes;
+use isopod_fuzzing::Input;
 use prost::Message as _;
 use raft::eraftpb;
 
-use super::input::Input;
 use super::log::proposal;
 use crate::member::PeerMessage;
 use crate::member::wire::{

@@ -8,7 +8,6 @@
 //! compiled only for tests or with the `fuzzing` feature.
 
 mod checkpoint;
-mod input;
 mod log;
 mod messages;
 #[cfg(test)]
@@ -18,6 +17,8 @@ mod requests;
 mod snapshot;
 mod state;
 
+use isopod_fuzzing::Target;
+
 pub use checkpoint::checkpoint;
 pub use log::log;
 pub use messages::frames;
@@ -25,22 +26,12 @@ pub use peers::peers;
 pub use requests::requests;
 pub use snapshot::snapshot;
 
-/// A fuzz target.
-pub struct Target {
-    /// The value of `FUZZ_TARGET` that selects it.
-    pub name: &'static str,
-    /// Runs one input.
-    pub run: fn(&[u8]),
-    /// The seed corpus.
-    pub seeds: fn() -> Vec<Vec<u8>>,
-}
-
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[
-    Target { name: "log", run: log, seeds: log::seeds },
-    Target { name: "checkpoint", run: checkpoint, seeds: checkpoint::seeds },
-    Target { name: "snapshot", run: snapshot, seeds: snapshot::seeds },
-    Target { name: "frames", run: frames, seeds: messages::seeds },
-    Target { name: "peers", run: peers, seeds: peers::seeds },
-    Target { name: "requests", run: requests, seeds: requests::seeds },
+    ("log", log, log::seeds),
+    ("checkpoint", checkpoint, checkpoint::seeds),
+    ("snapshot", snapshot, snapshot::seeds),
+    ("frames", frames, messages::seeds),
+    ("peers", peers, peers::seeds),
+    ("requests", requests, requests::seeds),
 ];

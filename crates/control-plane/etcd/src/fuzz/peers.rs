@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_etcd_core::{Command, Op};
+use isopod_fuzzing::Input;
 use isopod_kv::{Member as Info, PutRequest};
 
 use super::checkpoint::CLUSTER;
-use super::input::Input;
 use super::messages::{View, message};
 use super::state::summary;
 use crate::config::Config;

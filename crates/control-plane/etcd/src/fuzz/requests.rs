@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, header};
+use isopod_fuzzing::Input;
 use isopod_kv::grpc::method;
 use isopod_kv::{
     AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, DeleteRangeRequest, LeaseGrantRequest,
@@ -16,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-use super::input::Input;
 use super::state::summary;
 use crate::config::Config;
 use crate::engine::open_in;

@@ -1,9 +1,9 @@
 //! Fuzzes bbolt files: each is imported completely or rejected, and an imported state must be usable.
 
+use isopod_fuzzing::Input;
 use isopod_kv::{KeyValue, Role, User};
 use prost::Message;
 
-use super::input::Input;
 use super::state::exercise;
 use crate::bbolt::{Database, Entries, Layout, seal};
 use crate::snapshot::buckets;

@@ -1,12 +1,11 @@
 //! Checks that a loaded state is usable.
 
 use isopod_etcd_core::{Command, Header, Op, Restore, State, StoredRecord};
+use isopod_fuzzing::Input;
 use isopod_kv::{
     CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, WatchCreateRequest,
 };
 use prost::Message;
-
-use super::input::Input;
 
 /// Calls every operation on a state, and checks that it survives a snapshot round trip.
 pub(super) fn exercise(state: &mut State) {

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use isopod_etcd::snapshot::{Contents, Entry};
+use isopod_sqlite::{Column, Database, SqliteError};
 
 use crate::error::Error;
-use crate::sqlite::{Column, Database, SqliteError};
 
 const TABLE: &str = "kine";
 const COLUMNS: [&str; 9] =

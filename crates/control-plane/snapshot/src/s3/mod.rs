@@ -5,7 +5,7 @@
 mod client;
 mod error;
 mod sign;
-mod xml;
+pub(crate) mod xml;
 
 use crate::error::{Error as Refusal, refused};
 use crate::secret::Secret;

@@ -8,6 +8,8 @@
 //! trusts nothing: it creates only what a snapshot can have, and no more than the archive announced. The format is not
 //! tar, whose extensions for holes, attributes and long names would each need the same care.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod records;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use super::error::SqliteError;
 use super::record::u32_at;
 
 /// The last bit says whether the checksum reads words as big-endian.
-const MAGIC: u32 = 0x377f_0682;
+pub(super) const MAGIC: u32 = 0x377f_0682;
 const HEADER: usize = 32;
 const FRAME_HEADER: usize = 24;
 
@@ -25,13 +25,13 @@ pub(super) struct Wal {
     pub(super) page_count: u32,
 }
 
-struct Checksum {
-    is_big_endian: bool,
-    sums: [u32; 2],
+pub(super) struct Checksum {
+    pub(super) is_big_endian: bool,
+    pub(super) sums: [u32; 2],
 }
 
 impl Checksum {
-    fn update(&mut self, bytes: &[u8]) {
+    pub(super) fn update(&mut self, bytes: &[u8]) {
         let word = if self.is_big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
         let [first, second] = &mut self.sums;
         for [even, odd] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {

@@ -8,6 +8,8 @@
 
 mod btree;
 mod error;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod pages;
 mod record;
 mod wal;
@@ -15,40 +17,41 @@ mod wal;
 use std::path::Path;
 
 use btree::Tree;
-pub(crate) use error::SqliteError;
+pub use error::SqliteError;
 use pages::Pages;
-pub(crate) use record::Column;
+pub use record::Column;
 
 /// The root page of `sqlite_schema`.
 const SCHEMA_ROOT: u32 = 1;
 
 /// An open database, with the transactions that its WAL has committed.
-pub(crate) struct Database {
+pub struct Database {
     pages: Pages,
 }
 
 /// A table or an index.
-pub(crate) struct Relation {
+pub struct Relation {
     root: u32,
     /// The statement that created it.
-    pub(crate) sql: String,
+    pub sql: String,
 }
 
 /// Receives a row's ID and columns.
-pub(crate) type RowVisitor<'a> = dyn FnMut(i64, &[Column<'_>]) -> Result<(), SqliteError> + 'a;
+pub type RowVisitor<'a> = dyn FnMut(i64, &[Column<'_>]) -> Result<(), SqliteError> + 'a;
 
 impl Database {
-    pub(crate) fn open(path: &Path) -> Result<Self, SqliteError> {
+    /// Opens a database for reading.
+    pub fn open(path: &Path) -> Result<Self, SqliteError> {
         Ok(Self { pages: Pages::open(path)? })
     }
 
     /// Whether another process has the database open.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.pages.is_locked()
     }
 
     /// Finds a table or an index by name.
-    pub(crate) fn relation(&self, name: &str) -> Result<Option<Relation>, SqliteError> {
+    pub fn relation(&self, name: &str) -> Result<Option<Relation>, SqliteError> {
         let mut found = None;
         self.each_row(&Relation { root: SCHEMA_ROOT, sql: String::new() }, &mut |_, columns| {
             if let [_, Column::Bytes(known), _, Column::Integer(root), Column::Bytes(sql)] = columns
@@ -63,13 +66,13 @@ impl Database {
     }
 
     /// Visits the rows of a table by ascending ID. An `INTEGER PRIMARY KEY` column is the ID, and is stored as null.
-    pub(crate) fn each_row(&self, table: &Relation, visit: &mut RowVisitor<'_>) -> Result<(), SqliteError> {
+    pub fn each_row(&self, table: &Relation, visit: &mut RowVisitor<'_>) -> Result<(), SqliteError> {
         Tree::new(&self.pages, table.root)
             .each_row(&mut |id, payload| visit(id, &record::columns(payload).ok_or(SqliteError::Row(id))?))
     }
 
     /// The number of entries in an index.
-    pub(crate) fn count_entries(&self, index: &Relation) -> Result<u64, SqliteError> {
+    pub fn count_entries(&self, index: &Relation) -> Result<u64, SqliteError> {
         Tree::new(&self.pages, index.root).count_entries()
     }
 }

@@ -1,38 +1,38 @@
 //! Interprets fuzzer input as instructions.
 
 /// The remaining input. Once it is exhausted, all values are zero or empty.
-pub(super) struct Input<'a>(&'a [u8]);
+pub struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Input<'a> {
+    pub fn new(bytes: &'a [u8]) -> Input<'a> {
         Input(bytes)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn byte(&mut self) -> u8 {
+    pub fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
         *first
     }
 
     /// True in one of `of` cases; false once the input is exhausted.
-    pub(super) fn chance(&mut self, of: u8) -> bool {
+    pub fn chance(&mut self, of: u8) -> bool {
         !self.is_empty() && self.byte() % of == of - 1
     }
 
-    pub(super) fn below(&mut self, count: usize) -> usize {
+    pub fn below(&mut self, count: usize) -> usize {
         usize::from(self.byte()) % count
     }
 
-    pub(super) fn position(&mut self) -> usize {
+    pub fn position(&mut self) -> usize {
         usize::from(u16::from_le_bytes([self.byte(), self.byte()]))
     }
 
     /// Any number: mostly small ones, now and then those at the edges.
-    pub(super) fn number(&mut self) -> u64 {
+    pub fn number(&mut self) -> u64 {
         match self.byte() {
             small @ 0..=0xbf => u64::from(small),
             edge @ 0xc0..=0xcf => u64::MAX - u64::from(edge - 0xc0),
@@ -43,7 +43,7 @@ impl<'a> Input<'a> {
     }
 
     /// A number near another one, or any.
-    pub(super) fn near(&mut self, number: u64) -> u64 {
+    pub fn near(&mut self, number: u64) -> u64 {
         match self.byte() {
             same @ 0..=0x7f => number.wrapping_add(u64::from(same % 4)),
             less @ 0x80..=0xbf => number.wrapping_sub(u64::from(less % 4)),
@@ -52,7 +52,7 @@ impl<'a> Input<'a> {
     }
 
     /// A piece of the input.
-    pub(super) fn piece(&mut self) -> &'a [u8] {
+    pub fn piece(&mut self) -> &'a [u8] {
         let length = match self.byte() {
             255 => self.position(),
             length => usize::from(length),
@@ -63,12 +63,12 @@ impl<'a> Input<'a> {
     }
 
     /// All that is left.
-    pub(super) fn rest(&mut self) -> &'a [u8] {
+    pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 
     /// Damages bytes here and there, or cuts them.
-    pub(super) fn damage(&mut self, bytes: &mut Vec<u8>) {
+    pub fn damage(&mut self, bytes: &mut Vec<u8>) {
         while self.chance(4) {
             let at = self.position();
             match self.byte() {
@@ -81,5 +81,13 @@ impl<'a> Input<'a> {
                 _ => {}
             }
         }
+    }
+}
+
+/// Encodes bytes for a seed, so that [`Input::piece`] returns them.
+pub fn piece(bytes: &[u8]) -> Vec<u8> {
+    match u16::try_from(bytes.len()).expect("a short piece") {
+        length @ ..255 => [&[length as u8], bytes].concat(),
+        length => [&[255][..], &length.to_le_bytes(), bytes].concat(),
     }
 }

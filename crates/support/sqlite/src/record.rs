@@ -2,7 +2,7 @@
 
 /// A column of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Column<'a> {
+pub enum Column<'a> {
     Null,
     Integer(i64),
     /// A floating-point number, which is not decoded.

@@ -4,7 +4,7 @@ use std::io;
 
 /// A failure of the reader. The caller names the file.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SqliteError {
+pub enum SqliteError {
     #[error("{0}")]
     Read(#[from] io::Error),
     #[error("not an SQLite database")]

@@ -1,0 +1,14 @@
+//! What fuzz targets share: reading input as instructions, a safe place for files, and seeded runs in unit tests.
+//!
+//! Crates depend on it only for their tests and their `fuzzing` feature. See docs/fuzzing.md.
+
+mod input;
+mod mutation;
+mod scratch;
+
+pub use input::{Input, piece};
+pub use mutation::run_mutations;
+pub use scratch::{Scratch, temporary_directory};
+
+/// A fuzz target: its name, a function that panics only if an invariant is violated, and its seed inputs.
+pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
