@@ -51,6 +51,8 @@ mod volumes;
 pub use checks::{Check, Level, checks};
 pub use error::Error;
 pub use handlers::Handlers;
+#[cfg(any(test, feature = "fuzzing"))]
+pub use images::fuzz;
 pub use purge::{purge, stop_all};
 pub use runtime::{Config, Runtime};
 pub use shim_process::shim_pids;

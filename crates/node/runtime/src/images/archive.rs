@@ -1,5 +1,11 @@
 //! Importing archives: `docker save` (`manifest.json`) and OCI layouts (`index.json`), plain or compressed.
 
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzz;
+#[cfg(test)]
+mod tests;
+
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -15,6 +21,9 @@ use crate::error::{Context, Error};
 
 /// Limit on the files in an archive; an image has a few per layer.
 const MEMBERS_MAX: usize = 100_000;
+
+/// Limit on the headers of all members. The `tar` crate reads a long name or a PAX header of any size into memory.
+const HEADERS_BYTES_MAX: usize = 64 << 20;
 
 /// Limit on the decompressed size of an archive, which may hold several images.
 const ARCHIVE_BYTES_MAX: u64 = 512 << 30;
@@ -148,10 +157,15 @@ fn docker_images(archive: &Archive) -> Result<Vec<ArchivedImage>, Error> {
 
 fn oci_images(archive: &Archive) -> Result<Vec<ArchivedImage>, Error> {
     let index = Manifest::parse(&archive.document("index.json")?)?;
-    let mut images = Vec::new();
+    let (mut images, mut layer_count) = (Vec::new(), 0);
     for descriptor in &index.manifests {
         let names = names_of(descriptor);
         let (digest, manifest) = resolve_index(archive, descriptor)?;
+        // An index may name one large manifest many times.
+        layer_count += manifest.layers.len();
+        if layer_count > MEMBERS_MAX {
+            return Err(Error::TooLarge(format!("the archive lists more than {MEMBERS_MAX} layers")));
+        }
         let config = manifest
             .config
             .ok_or_else(|| Error::Invalid(format!("manifest {digest} has no configuration")))?;
@@ -229,11 +243,16 @@ impl Archive {
         }
         file.seek(SeekFrom::Start(0)).what(what)?;
         let mut members = HashMap::new();
-        let mut archive = tar::Archive::new(&file);
+        let left = Cell::new(HEADERS_BYTES_MAX);
+        let mut archive = tar::Archive::new(HeaderReader { file: &file, left: &left });
         for entry in archive.entries_with_seek().what(what)? {
             // The error's own text quotes the file.
-            let entry = entry.map_err(|_| {
-                Error::Invalid(format!("{} is not a tar archive, or is truncated", path.display()))
+            let entry = entry.map_err(|_| match left.get() {
+                0 => Error::TooLarge(format!(
+                    "{} has more than {HEADERS_BYTES_MAX} bytes of headers",
+                    path.display()
+                )),
+                _ => Error::Invalid(format!("{} is not a tar archive, or is truncated", path.display())),
             })?;
             let name = normalise(&String::from_utf8_lossy(&entry.path_bytes()));
             let member = match entry.header().entry_type() {
@@ -288,6 +307,29 @@ impl Archive {
         let mut bytes = Vec::new();
         section.read_to_end(&mut bytes).what(|| format!("read {name}"))?;
         Ok(bytes)
+    }
+}
+
+/// Reads a limited number of bytes. They are all headers, since the content of members is skipped by seeking.
+struct HeaderReader<'a> {
+    file: &'a File,
+    left: &'a Cell<usize>,
+}
+
+impl Read for HeaderReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        if self.left.get() == 0 {
+            return Err(std::io::ErrorKind::FileTooLarge.into());
+        }
+        let n = self.file.read(buffer)?;
+        self.left.set(self.left.get().saturating_sub(n));
+        Ok(n)
+    }
+}
+
+impl Seek for HeaderReader<'_> {
+    fn seek(&mut self, to: SeekFrom) -> std::io::Result<u64> {
+        self.file.seek(to)
     }
 }
 

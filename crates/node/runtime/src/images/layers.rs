@@ -10,10 +10,13 @@ use sha2::{Digest, Sha256};
 
 use super::index::{LayerRecord, hex, remove_tree};
 use super::lower::LowerLayers;
-use super::unpack::unpack;
+use super::unpack::{LAYER_BYTES_MAX, unpack};
 use super::zstd::Frames;
 use super::{ImageConfig, ImageRecord, ImageStore, Usage};
 use crate::error::{Context, Error};
+
+/// Limit on the decompressed stream of a layer. Besides files it has headers, and any data after the last entry.
+const STREAM_BYTES_MAX: u64 = 2 * LAYER_BYTES_MAX;
 
 /// A reader that computes the digest of what it reads.
 pub(crate) struct DigestReader<R> {
@@ -99,7 +102,9 @@ impl ImageStore {
         diff_id: &str,
         blob: impl Read,
     ) -> Result<(), Error> {
-        self.install_layer_by(chain_ids, |dir, lower| unpack_verified(dir, diff_id, blob, lower))
+        self.install_layer_by(chain_ids, |dir, lower| {
+            unpack_verified(dir, diff_id, blob, lower, STREAM_BYTES_MAX)
+        })
     }
 
     /// Like [`install_layer`](Self::install_layer), where `fill` writes the layer into an empty directory.
@@ -184,10 +189,21 @@ impl ImageStore {
     }
 }
 
-fn unpack_verified(dir: &Path, diff_id: &str, blob: impl Read, lower: LowerLayers) -> Result<Usage, Error> {
-    let mut content = DigestReader::new(decompress(blob)?);
-    let usage = unpack(&mut content, dir, lower)?;
-    let digest = content.finish().what(|| "read layer".to_owned())?;
+fn unpack_verified(
+    dir: &Path,
+    diff_id: &str,
+    blob: impl Read,
+    lower: LowerLayers,
+    bytes_max: u64,
+) -> Result<Usage, Error> {
+    let mut stream = decompress(blob)?.take(bytes_max + 1);
+    let mut content = DigestReader::new(&mut stream);
+    let unpacked = unpack(&mut content, dir, lower)
+        .and_then(|usage| Ok((usage, content.finish().what(|| "read layer".to_owned())?)));
+    if stream.limit() == 0 {
+        return Err(Error::TooLarge(format!("layer decompresses to more than {bytes_max} bytes")));
+    }
+    let (usage, digest) = unpacked?;
     if digest != diff_id {
         return Err(Error::Invalid(format!("layer content has digest {digest}, expected {diff_id}")));
     }
@@ -198,4 +214,18 @@ fn unpack_verified(dir: &Path, diff_id: &str, blob: impl Read, lower: LowerLayer
 fn sync(dir: &Path) -> Result<(), Error> {
     let root = File::open(dir).what(|| format!("open {}", dir.display()))?;
     nix::unistd::syncfs(&root).what(|| format!("sync {}", dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_after_the_last_entry_counts_towards_the_size_limit() {
+        let (dir, blob) = (tempfile::tempdir().unwrap(), [0; 4096]);
+        let diff_id = DigestReader::new(&blob[..]).finish().unwrap();
+        let unpack = |limit| unpack_verified(dir.path(), &diff_id, &blob[..], LowerLayers::default(), limit);
+        unpack(4096).unwrap();
+        assert_eq!(unpack(4095).unwrap_err().to_string(), "layer decompresses to more than 4095 bytes");
+    }
 }

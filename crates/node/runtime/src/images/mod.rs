@@ -12,6 +12,8 @@
 mod archive;
 mod config;
 mod content;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod index;
 mod keyed_locks;
 mod layers;

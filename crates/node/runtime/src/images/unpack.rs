@@ -6,6 +6,8 @@
 //! user namespace, and an owner outside its ID mapping is an error.
 
 mod directories;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzz;
 mod header;
 mod meta;
 mod names;
@@ -159,8 +161,7 @@ impl Unpacker {
         let fd = self.directories.get(path)?;
         own(&fd, meta)?;
         set_attributes(&fd, entry, self.format)?;
-        self.directories.set_time(path, meta.mtime);
-        Ok(())
+        self.directories.set_time(path, meta.mtime)
     }
 
     fn make_file(

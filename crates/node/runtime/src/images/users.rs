@@ -1,7 +1,10 @@
 //! Reads an image's `/etc/passwd` and `/etc/group` without escaping its root.
+//!
+//! The image chooses their type, size and content, so each is checked before it can cost the node anything.
 
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
@@ -11,6 +14,12 @@ use crate::error::{Context, Error};
 
 /// Largest passwd or group file that is read.
 const FILE_BYTES_MAX: u64 = 10 * 1024 * 1024;
+/// Longest line, which fits a group of 100,000 members.
+const LINE_BYTES_MAX: usize = 1024 * 1024;
+/// The most supplementary groups that Linux allows (`NGROUPS_MAX`).
+const GROUPS_MAX: usize = 65_536;
+/// The fields of a passwd entry; a group has fewer.
+const FIELDS_MAX: usize = 7;
 
 /// The ids of a user inside a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,19 +41,20 @@ pub fn resolve_user(rootfs: &Path, user: &str) -> Result<User, Error> {
     resolve(&passwd, &group, user)
 }
 
-fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
+/// [`resolve_user`] for the content of the two files.
+pub(super) fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
     let (user, wanted_group) = match user.split_once(':') {
         Some((user, group)) => (user, Some(group)),
         None => (user, None),
     };
     let user = if user.is_empty() { "0" } else { user };
     // name:password:uid:gid:gecos:home:shell
-    let entries = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|f| f.len() >= 4);
+    let mut users = entries(passwd, 4);
     // A number is never looked up as a name, or the entry `1000:x:0:0` would run `runAsUser: 1000` as root.
     let numeric = is_number(user).then(|| parse_id(user)).transpose();
     let numeric =
         numeric.map_err(|_| Error::Invalid(format!("user id {user} is not between 0 and 4294967294")))?;
-    let entry = entries().find(|fields| match numeric {
+    let entry = users.find(|fields| match numeric {
         Some(uid) => parse_id(fields[2]).is_ok_and(|found| found == uid),
         None => fields[0] == user,
     });
@@ -58,7 +68,7 @@ fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
     };
     let mut resolved = User { uid, gid, groups: Vec::new(), home: home.to_owned() };
     // name:password:gid:members
-    let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|f| f.len() >= 3);
+    let groups = || entries(group, 3);
     if let Some(wanted) = wanted_group.filter(|g| !g.is_empty()) {
         resolved.gid = match groups().find(|fields| fields[0] == wanted && !is_number(wanted)) {
             Some(fields) => parse_id(fields[2])?,
@@ -67,16 +77,28 @@ fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
         };
     }
     if !name.is_empty() {
+        let mut known = BTreeSet::new();
         for fields in groups() {
             if fields.get(3).is_some_and(|members| members.split(',').any(|member| member == name))
                 && let Ok(gid) = parse_id(fields[2])
-                && !resolved.groups.contains(&gid)
+                && known.insert(gid)
             {
+                if known.len() > GROUPS_MAX {
+                    return Err(Error::TooLarge(format!(
+                        "the image's /etc/group lists the user in more than {GROUPS_MAX} groups"
+                    )));
+                }
                 resolved.groups.push(gid);
             }
         }
     }
     Ok(resolved)
+}
+
+/// The fields of each line that has enough of them.
+fn entries(text: &str, fields_min: usize) -> impl Iterator<Item = Vec<&str>> {
+    let lines = text.lines().map(|line| line.split(':').take(FIELDS_MAX).collect::<Vec<_>>());
+    lines.filter(move |fields| fields.len() >= fields_min)
 }
 
 /// Whether a user or group is given as a number, in range or not.
@@ -98,19 +120,34 @@ fn parse_id(text: &str) -> Result<u32, Error> {
 fn read_inside(root: &Path, path: &str) -> Result<String, Error> {
     let what = || format!("read {path} in {}", root.display());
     let dir = File::open(root).what(what)?;
+    // Opening a device node for I/O would run its driver on the node.
     let how = OpenHow::new()
-        .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let file = match openat2(dir.as_fd(), path, how) {
+    let handle = match openat2(dir.as_fd(), path, how) {
         Ok(fd) => File::from(fd),
         Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => return Ok(String::new()),
         Err(e) => return Err(e).what(what),
     };
-    if !file.metadata().what(what)?.is_file() {
+    if handle.metadata().what(what)?.is_dir() {
         return Ok(String::new());
     }
+    let file = match isopod_dir_tree::reopen_regular(handle.as_fd()) {
+        Err(e) if e.kind() == ErrorKind::InvalidInput => {
+            return Err(Error::Invalid(format!("the image's /{path} is not a regular file")));
+        }
+        file => file.what(what)?,
+    };
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).what(what)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).what(what)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(Error::TooLarge(format!("the image's /{path} has more than {FILE_BYTES_MAX} bytes")));
+    }
+    if bytes.split(|byte| *byte == b'\n').any(|line| line.len() > LINE_BYTES_MAX) {
+        return Err(Error::TooLarge(format!(
+            "the image's /{path} has a line of more than {LINE_BYTES_MAX} bytes"
+        )));
+    }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -152,5 +189,55 @@ mod tests {
         check("web:nogroup", Err("no group \"nogroup\" in the image's /etc/group"));
         check("4294967295", Err("user id 4294967295 is not between 0 and 4294967294"));
         check("2147483648", Ok((2147483648, 0, vec![])));
+    }
+
+    /// The errors for images in which `make` has created `/etc/passwd`, or `/etc/group`.
+    fn errors(make: impl Fn(&Path)) -> [String; 2] {
+        ["passwd", "group"].map(|name| {
+            let root = tempfile::tempdir().unwrap();
+            std::fs::create_dir(root.path().join("etc")).unwrap();
+            make(&root.path().join("etc").join(name));
+            let error = resolve_user(root.path(), "0").err().map(|e| e.to_string()).unwrap_or_default();
+            error.replace(&format!("the image's /etc/{name} "), "")
+        })
+    }
+
+    /// No driver has the device number 0, so opening it, like opening a socket, would fail with ENXIO.
+    #[test]
+    fn special_files_are_refused_without_being_opened() {
+        use nix::sys::stat::{Mode, SFlag, mknod};
+        for kind in [SFlag::S_IFCHR, SFlag::S_IFSOCK, SFlag::S_IFIFO] {
+            let make = |path: &Path| mknod(path, kind, Mode::S_IRUSR, 0).unwrap();
+            assert_eq!(errors(make), ["is not a regular file"; 2], "{kind:?}");
+        }
+        assert_eq!(errors(|path| std::fs::create_dir(path).unwrap()), [""; 2]);
+    }
+
+    #[test]
+    fn a_file_that_is_too_large_is_refused() {
+        let lines = |count| ("x".repeat(1023) + "\n").repeat(count);
+        let errors_for = |text: String| errors(|path| std::fs::write(path, &text).unwrap());
+        assert_eq!(errors_for(lines(10_240)), [""; 2]);
+        assert_eq!(errors_for(lines(10_241)), ["has more than 10485760 bytes"; 2]);
+    }
+
+    #[test]
+    fn a_line_that_is_too_long_is_refused() {
+        let errors_for = |length| errors(|path| std::fs::write(path, ":".repeat(length)).unwrap());
+        assert_eq!(errors_for(1 << 20), [""; 2]);
+        assert_eq!(errors_for((1 << 20) + 1), ["has a line of more than 1048576 bytes"; 2]);
+    }
+
+    #[test]
+    fn a_user_in_too_many_groups_is_refused() {
+        let groups = |count: u32| {
+            let lines: Vec<String> = (0..count).map(|gid| format!("g:x:{gid}:web")).collect();
+            resolve(PASSWD, &lines.join("\n"), "web").map(|user| user.groups.len()).map_err(|e| e.to_string())
+        };
+        assert_eq!(groups(65_536), Ok(65_536));
+        assert_eq!(
+            groups(65_537),
+            Err("the image's /etc/group lists the user in more than 65536 groups".into())
+        );
     }
 }

@@ -23,7 +23,7 @@ const TRANSFERS_MAX: u32 = 100;
 pub(in crate::images) struct PartialBlob {
     file: tokio::fs::File,
     hash: Sha256,
-    length: u64,
+    pub(super) length: u64,
 }
 
 impl PartialBlob {
@@ -144,13 +144,23 @@ impl Host {
         is_last: bool,
     ) -> Result<(), Failure> {
         let path = format!("blobs/{}", descriptor.digest);
-        let mut response = self.ask(Method::GET, &path, "*/*", partial.length, is_last).await?;
+        let response = self.ask(Method::GET, &path, "*/*", partial.length, is_last).await?;
+        self.append(response, descriptor.size, partial).await
+    }
+
+    /// Adds the new bytes of a response to a blob of at most `size` bytes.
+    pub(super) async fn append(
+        &self,
+        mut response: Response,
+        size: u64,
+        partial: &mut PartialBlob,
+    ) -> Result<(), Failure> {
         let mut known = partial.length - self.start(&response, partial.length)?;
         while let Some(mut chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
             let skipped = known.min(chunk.len() as u64);
             chunk.advance(usize::try_from(skipped).unwrap_or(chunk.len()));
             known -= skipped;
-            if partial.length + chunk.len() as u64 > descriptor.size {
+            if partial.length + chunk.len() as u64 > size {
                 return Err(self.failure(Kind::TooLarge, "the blob is larger than its descriptor states"));
             }
             let written = partial.write(&chunk).await;

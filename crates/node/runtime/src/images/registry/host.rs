@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use super::auth::{Challenge, Secret, token_request};
 use super::endpoint::{UrlError, host_of};
-use super::{Credentials, Endpoint, Failure, Kind, Proxies, retry};
+use super::{Credentials, Endpoint, Failure, Kind, Proxies, redirect, retry};
 use crate::images::DOCUMENT_BYTES_MAX;
 
 /// After this long without data, a request fails or is resumed.
@@ -60,6 +60,8 @@ pub(super) struct Host {
     mirrored: Option<String>,
     pub(super) resolves: bool,
     http: reqwest::Client,
+    /// The endpoint's own headers. As defaults of the client, they would also be sent after a redirect.
+    headers: HeaderMap,
     secret: Secret,
     /// The `Authorization` header obtained after the last 401 response.
     authorization: Mutex<Option<HeaderValue>>,
@@ -88,6 +90,7 @@ impl Host {
             base: format!("{}/{repository}", endpoint.url.trim_end_matches('/')),
             http: client(&endpoint, proxies)
                 .map_err(|source| HostError::Client { host: name.clone(), source })?,
+            headers: headers(&endpoint).map_err(|source| HostError::Client { host: name.clone(), source })?,
             authorization: Mutex::new(match &credentials.0 {
                 Secret::RegistryToken(token) => Some(header("Bearer", token)?),
                 _ => None,
@@ -128,7 +131,9 @@ impl Host {
             if response.status().is_success() {
                 return Ok(response);
             }
-            let challenge = Challenge::of(response.headers());
+            // The target of a redirect could otherwise have the credentials sent to a realm of its choice.
+            let is_own = response.url().origin() == url.origin();
+            let challenge = Challenge::of(response.headers()).filter(|_| is_own);
             match challenge.filter(|_| response.status() == StatusCode::UNAUTHORIZED && !was_challenged) {
                 Some(challenge) => {
                     was_challenged = true;
@@ -143,7 +148,7 @@ impl Host {
     async fn send(&self, request: impl Fn() -> RequestBuilder, is_last: bool) -> Result<Response, Failure> {
         let mut attempt = 1;
         loop {
-            let response = request().send().await.map_err(|e| self.unreachable(e))?;
+            let response = self.follow(request()).await?;
             let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
             let now = Timestamp::from_nanosecond(crate::clock::now().into()).unwrap_or_default();
             let Some(pause) = retry::pause(attempt, response.status(), retry_after, is_last, now) else {
@@ -153,6 +158,22 @@ impl Host {
             tokio::time::sleep(pause).await;
             attempt += 1;
         }
+    }
+
+    /// Sends a request with the endpoint's headers, and follows redirects. Their bodies are not read.
+    async fn follow(&self, request: RequestBuilder) -> Result<Response, Failure> {
+        let mut request = request.build().map_err(|e| self.unreachable(e))?;
+        let own = std::mem::replace(request.headers_mut(), self.headers.clone());
+        request.headers_mut().extend(own);
+        for _ in 0..=redirect::REDIRECTS_MAX {
+            let sent = request.try_clone();
+            let response = self.http.execute(request).await.map_err(|e| self.unreachable(e))?;
+            match sent.and_then(|sent| redirect::next(sent, response.status(), response.headers())) {
+                Some(next) => request = next,
+                None => return Ok(response),
+            }
+        }
+        Err(self.failure(Kind::Unreachable, "too many redirects"))
     }
 
     /// Obtains authorization for a challenge. `shown` is the rejected header; another request may have replaced it
@@ -197,16 +218,21 @@ impl Host {
         secret: &Secret,
         is_last: bool,
     ) -> Result<String, Failure> {
-        #[derive(Deserialize)]
-        struct TokenResponse {
-            token: Option<String>,
-            access_token: Option<String>,
-        }
         let mut response = self.ask_for_token(realm, service, scope, secret, is_last).await?;
         // Not every token server accepts a POST. These are the status codes on which containerd falls back to GET.
         if let (Secret::IdentityToken(token), 400 | 401 | 404 | 405) = (secret, response.status().as_u16()) {
             let secret = Secret::Basic(TOKEN_USER.to_owned(), token.clone());
             response = self.ask_for_token(realm, service, scope, &secret, is_last).await?;
+        }
+        self.read_token(response).await
+    }
+
+    /// The token in a token server's response.
+    pub(super) async fn read_token(&self, response: Response) -> Result<String, Failure> {
+        #[derive(Deserialize)]
+        struct TokenResponse {
+            token: Option<String>,
+            access_token: Option<String>,
         }
         if !response.status().is_success() {
             return Err(self.refused(response).await);
@@ -302,15 +328,19 @@ fn header(scheme: &str, value: &str) -> Result<HeaderValue, HostError> {
     Ok(value)
 }
 
-fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
-    // reqwest is built without a crypto provider. One that the process has installed already is kept.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+fn headers(endpoint: &Endpoint) -> Result<HeaderMap, ClientError> {
     let mut headers = HeaderMap::new();
     for (name, value) in &endpoint.headers {
         let name = HeaderName::from_bytes(name.as_bytes())
             .map_err(|source| ClientError::HeaderName { name: name.clone(), source })?;
         headers.append(name, HeaderValue::from_str(value)?);
     }
+    Ok(headers)
+}
+
+fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
+    // reqwest is built without a crypto provider. One that the process has installed already is kept.
+    let _ = rustls::crypto::ring::default_provider().install_default();
     let mut ca_certs = Vec::new();
     for pem in &endpoint.ca_certs {
         ca_certs.extend(Certificate::from_pem_bundle(pem)?);
@@ -322,7 +352,7 @@ fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, Cli
             .read_timeout(READ_TIMEOUT)
             .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
             .user_agent(USER_AGENT)
-            .default_headers(headers.clone())
+            .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .proxy(Proxy::custom(move |url| proxies.of(url)))
             .tls_danger_accept_invalid_certs(endpoint.skip_verify);

@@ -1,14 +1,21 @@
 //! Fetches the manifests and blobs of a repository from its endpoints, checking size and digest while downloading.
 //!
-//! A registry may send more than it announced, or never finish. A blob is limited to the size in its descriptor and a
-//! manifest to [`DOCUMENT_BYTES_MAX`](super::DOCUMENT_BYTES_MAX); exceeding the limit aborts the transfer.
+//! A registry may send more than it announced, or never finish. A blob is limited to the size in its descriptor and
+//! every other response to [`DOCUMENT_BYTES_MAX`](super::DOCUMENT_BYTES_MAX); exceeding the limit aborts the transfer.
+//!
+//! Credentials go only to the registry and to the token server that it names. The URLs of foreign layers are ignored.
 
 mod auth;
 mod blob;
 mod endpoint;
+#[cfg(any(test, feature = "fuzzing"))]
+pub(super) mod fuzz;
 mod host;
 mod proxy;
+mod redirect;
 mod retry;
+#[cfg(test)]
+mod tests;
 
 use isopod_cri::Reference;
 use reqwest::Method;

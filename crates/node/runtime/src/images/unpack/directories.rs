@@ -19,6 +19,9 @@ use crate::images::lower::LowerLayers;
 
 /// Limit on the symlinks followed for one directory, as in Linux, since they may form a loop.
 const LINKS_MAX: u32 = 40;
+/// Limit on the memory for pending times, which fits several hundred thousand directories. Beyond it they are set
+/// early, and a directory that gets another entry afterwards has the time of unpacking.
+const TIMES_BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Directories {
     root: OwnedFd,
@@ -27,57 +30,74 @@ pub(super) struct Directories {
     last: Option<(PathBuf, OwnedFd)>,
     /// Set at the end, since adding entries changes a directory's mtime.
     times: Vec<(PathBuf, TimeSpec)>,
+    times_bytes: usize,
 }
 
 impl Directories {
     pub(super) fn new(root: File, lower: LowerLayers) -> Self {
-        Self { root: root.into(), lower, last: None, times: Vec::new() }
+        Self { root: root.into(), lower, last: None, times: Vec::new(), times_bytes: 0 }
     }
 
     /// Opens a directory, creating it and its parents if they are missing.
     pub(super) fn get(&mut self, path: &Path) -> Result<OwnedFd, Error> {
-        self.reach(path, 0)
+        self.reach(path, &mut 0)
     }
 
-    /// `links` counts the symlinks followed so far to directories outside this layer.
-    fn reach(&mut self, path: &Path, links: u32) -> Result<OwnedFd, Error> {
-        let duplicate = |fd: &OwnedFd| fd.try_clone().what(|| "duplicate a descriptor".to_owned());
+    /// `links` counts the symlinks followed so far to directories outside this layer. Only those cause recursion, since
+    /// a path can have thousands of components.
+    fn reach(&mut self, path: &Path, links: &mut u32) -> Result<OwnedFd, Error> {
+        let (mut existing, mut missing) = (path, Vec::new());
+        let mut fd = loop {
+            if let Some(fd) = self.find(existing)? {
+                break fd;
+            }
+            missing.push(existing);
+            existing = existing.parent().unwrap_or(Path::new(""));
+        };
+        for path in missing.into_iter().rev() {
+            fd = self.make(&fd, path, links)?;
+        }
+        if self.last.as_ref().is_none_or(|(known, _)| known != path) {
+            self.last = Some((path.to_owned(), duplicate(&fd)?));
+        }
+        Ok(fd)
+    }
+
+    /// Opens a directory if it exists.
+    fn find(&self, path: &Path) -> Result<Option<OwnedFd>, Error> {
         if path.as_os_str().is_empty() {
-            return duplicate(&self.root);
+            return duplicate(&self.root).map(Some);
         }
         if let Some((known, fd)) = &self.last
             && known == path
         {
-            return duplicate(fd);
+            return duplicate(fd).map(Some);
         }
-        let fd = match self.open(path) {
-            Ok(fd) => fd,
+        match self.open(path) {
             // A whiteout causes either error, depending on the format.
-            Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => self.make(path, links)?,
-            Err(e) => return Err(e).what(|| format!("open {}", path.display())),
-        };
-        self.last = Some((path.to_owned(), duplicate(&fd)?));
-        Ok(fd)
+            Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => Ok(None),
+            opened => opened.map(Some).what(|| format!("open {}", path.display())),
+        }
     }
 
     /// Creates a directory that has no tar entry, with its metadata from the lower layers.
-    fn make(&mut self, path: &Path, links: u32) -> Result<OwnedFd, Error> {
+    fn make(&mut self, parent: &OwnedFd, path: &Path, links: &mut u32) -> Result<OwnedFd, Error> {
         let what = || format!("create directory {}", path.display());
         let (above, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or_default());
-        let parent = self.reach(above, links)?;
         let format = self.lower.format;
         let is_hidden = format.is_whiteout(parent.as_fd(), name);
-        if !is_hidden && let Ok(target) = readlinkat(&parent, name) {
+        if !is_hidden && let Ok(target) = readlinkat(parent, name) {
             // A symlink in this layer to a directory in a lower one.
-            if links == LINKS_MAX {
+            if *links == LINKS_MAX {
                 return Err(nix::Error::ELOOP).what(what);
             }
-            return self.reach(&resolve(above, Path::new(&target)), links + 1);
+            *links += 1;
+            return self.reach(&resolve(above, Path::new(&target)), links);
         }
         if is_hidden {
             clear(parent.as_fd(), name)?;
         }
-        mkdirat(&parent, name, Mode::from_bits_truncate(0o755)).what(what)?;
+        mkdirat(parent, name, Mode::from_bits_truncate(0o755)).what(what)?;
         let fd = self.open(path).what(what)?;
         fchmod(&fd, Mode::from_bits_truncate(0o755)).what(what)?;
         if is_hidden {
@@ -87,7 +107,7 @@ impl Directories {
         {
             copy_metadata(&File::open(below).what(what)?, &fd, None)?;
             format.remove_copied_mark(fd.as_fd()).what(what)?;
-            self.set_time(path, TimeSpec::new(metadata.mtime(), metadata.mtime_nsec()));
+            self.set_time(path, TimeSpec::new(metadata.mtime(), metadata.mtime_nsec()))?;
         }
         Ok(fd)
     }
@@ -104,11 +124,14 @@ impl Directories {
         self.last = None;
     }
 
-    pub(super) fn set_time(&mut self, path: &Path, time: TimeSpec) {
+    pub(super) fn set_time(&mut self, path: &Path, time: TimeSpec) -> Result<(), Error> {
         self.times.push((path.to_owned(), time));
+        self.times_bytes += size_of::<(PathBuf, TimeSpec)>() + path.as_os_str().len();
+        if self.times_bytes > TIMES_BYTES_MAX { self.restore_times() } else { Ok(()) }
     }
 
     pub(super) fn restore_times(&mut self) -> Result<(), Error> {
+        self.times_bytes = 0;
         for (path, time) in std::mem::take(&mut self.times).iter().rev() {
             let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
             // A later entry may have replaced the directory.
@@ -118,6 +141,10 @@ impl Directories {
         }
         Ok(())
     }
+}
+
+fn duplicate(fd: &OwnedFd) -> Result<OwnedFd, Error> {
+    fd.try_clone().what(|| "duplicate a descriptor".to_owned())
 }
 
 /// Resolves the target of a symlink in `dir`, confined to the root.
@@ -132,4 +159,44 @@ pub(super) fn resolve(dir: &Path, target: &Path) -> PathBuf {
         }
     }
     path
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directories(root: &Path) -> Directories {
+        Directories::new(File::open(root).unwrap(), LowerLayers::default())
+    }
+
+    #[test]
+    fn missing_parents_take_no_stack() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut directories, path) = (directories(root.path()), PathBuf::from("d/".repeat(1000)));
+        let thread = std::thread::Builder::new().stack_size(128 << 10);
+        let made = thread.spawn(move || directories.get(&path).map(drop)).unwrap().join().unwrap();
+        // `TempDir` would open every level at once.
+        isopod_dir_tree::remove(&root.path().join("d")).unwrap();
+        made.unwrap();
+    }
+
+    #[test]
+    fn the_limit_on_symlinks_is_for_the_whole_path() {
+        let root = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("missing/..", root.path().join("s")).unwrap();
+        let get = |links| directories(root.path()).get(Path::new(&"s/".repeat(links)));
+        get(40).unwrap();
+        let error = get(41).unwrap_err().to_string();
+        assert!(error.contains("symbolic links"), "{error}");
+    }
+
+    #[test]
+    fn pending_times_take_limited_memory() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut directories, path) = (directories(root.path()), PathBuf::from("d".repeat(4000)));
+        for _ in 0..20_000 {
+            directories.set_time(&path, TimeSpec::new(1, 0)).unwrap();
+        }
+        assert!(directories.times.len() < 17_000);
+    }
 }

@@ -1,0 +1,188 @@
+//! Pulls from loopback servers that send too much, or that try to get the credentials to another server.
+
+use std::sync::Arc;
+
+use isopod_cri::v1::AuthConfig;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+use super::*;
+use crate::images::{DOCUMENT_BYTES_MAX, ImageStore};
+
+const MANIFEST: &str = "/v2/a/manifests/latest";
+/// An empty tar stream.
+const LAYER: &str = "";
+
+/// An HTTP server that records the heads of its requests, in lower case.
+struct Server {
+    address: String,
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Server {
+    /// `respond` gets the server's address, and the path and head of a request.
+    async fn start(respond: impl Fn(&str, &str, &str) -> String + Send + 'static) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Self { address: listener.local_addr().unwrap().to_string(), requests: Arc::default() };
+        let (address, requests) = (server.address.clone(), server.requests.clone());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.is_ok_and(|n| n > 0) {}
+                let head = head.to_lowercase();
+                let response = respond(&address, head.split([' ', '?']).nth(1).unwrap_or_default(), &head);
+                requests.lock().push(head);
+                // The client may stop reading.
+                tokio::spawn(async move { stream.write_all(response.as_bytes()).await });
+            }
+        });
+        server
+    }
+
+    /// Pulls the image `a` with a password. Returns the error message, if any.
+    async fn pull(&self) -> Result<(), String> {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open_for(dir.path(), None).unwrap();
+        let auth = AuthConfig { username: "user".into(), password: "secret".into(), ..AuthConfig::default() };
+        let (name, credentials) =
+            (format!("{}/a", self.address), Credentials::from_cri(Some(&auth)).unwrap());
+        store.pull(&name, &credentials, &Registries::default()).await.map(drop).map_err(|e| e.to_string())
+    }
+
+    fn saw_credentials(&self) -> bool {
+        self.requests.lock().iter().any(|head| head.contains("authorization:"))
+    }
+}
+
+/// A response that does not announce its length.
+fn response(status: u16, header: &str, body: &str) -> String {
+    let header = if header.is_empty() { String::new() } else { format!("{header}\r\n") };
+    format!("HTTP/1.1 {status} -\r\nconnection: close\r\n{header}\r\n{body}")
+}
+
+fn ok(body: &str) -> String {
+    response(200, "", body)
+}
+
+fn redirect(to: &str) -> String {
+    response(307, &format!("location: {to}"), "")
+}
+
+fn token_challenge(address: &str) -> String {
+    response(401, &format!("www-authenticate: Bearer realm=\"http://{address}/token\""), "")
+}
+
+fn descriptor(content: &str) -> Value {
+    json!({"digest": digest(content), "size": content.len()})
+}
+
+fn digest(content: &str) -> String {
+    format!("sha256:{}", hex(&Sha256::digest(content)))
+}
+
+/// The same JSON document, just over the limit.
+fn oversized(document: &Value) -> String {
+    document.to_string() + &" ".repeat(DOCUMENT_BYTES_MAX as usize)
+}
+
+/// A registry that requires the password, with an image of one layer. `respond` serves the layer.
+async fn registry(layer: Value, respond: impl Fn() -> String + Send + 'static) -> Server {
+    let config = json!({"rootfs": {"diff_ids": [digest(LAYER)]}}).to_string();
+    let manifest = json!({"schemaVersion": 2, "config": descriptor(&config), "layers": [layer]}).to_string();
+    Server::start(move |_, path, head| match path {
+        _ if !head.contains("authorization: basic") => response(401, "www-authenticate: Basic", ""),
+        MANIFEST => ok(&manifest),
+        _ if path.ends_with(&digest(&config)) => ok(&config),
+        _ => respond(),
+    })
+    .await
+}
+
+async fn assert_fails(server: &Server, ending: &str) {
+    let error = server.pull().await.unwrap_err();
+    assert!(error.ends_with(ending), "{error}");
+}
+
+const TOO_LARGE: &str = "the response is larger than 4194304 bytes";
+
+#[tokio::test]
+async fn a_token_response_has_a_size_limit() {
+    let server = Server::start(|address, path, _| match path {
+        "/token" => ok(&oversized(&json!({"token": "t"}))),
+        _ => token_challenge(address),
+    });
+    assert_fails(&server.await, TOO_LARGE).await;
+}
+
+#[tokio::test]
+async fn an_error_response_has_a_size_limit() {
+    let errors = json!({"errors": [{"message": "denied"}]});
+    for (body, ending) in [(errors.to_string(), "Forbidden: denied"), (oversized(&errors), "Forbidden")] {
+        assert_fails(&Server::start(move |_, _, _| response(403, "", &body)).await, ending).await;
+    }
+}
+
+#[tokio::test]
+async fn an_index_and_its_manifest_have_a_size_limit() {
+    let manifest = oversized(&json!({"schemaVersion": 2}));
+    let index = json!({"schemaVersion": 2, "manifests": [descriptor(&manifest)]});
+    for index in [oversized(&index), index.to_string()] {
+        let manifest = manifest.clone();
+        let server = Server::start(move |_, path, _| ok(if path == MANIFEST { &index } else { &manifest }));
+        assert_fails(&server.await, TOO_LARGE).await;
+    }
+}
+
+#[tokio::test]
+async fn a_configuration_has_a_size_limit() {
+    let config = oversized(&json!({}));
+    let manifest = json!({"schemaVersion": 2, "config": descriptor(&config)}).to_string();
+    let server = Server::start(move |_, path, _| ok(if path == MANIFEST { &manifest } else { &config }));
+    assert_fails(&server.await, "image configuration has more than 4194304 bytes").await;
+}
+
+#[tokio::test]
+async fn a_layer_is_limited_to_its_declared_size() {
+    let server = registry(descriptor("x"), || ok("xx")).await;
+    assert_fails(&server, "the blob is larger than its descriptor states").await;
+    let server =
+        registry(json!({"digest": digest("x"), "size": 1_u64 << 40}), || response(404, "", "")).await;
+    assert_fails(&server, "a layer has more than 137438953472 bytes").await;
+}
+
+#[tokio::test]
+async fn redirects_are_limited_in_number_and_size() {
+    let server = Server::start(|_, _, _| redirect(MANIFEST)).await;
+    assert_fails(&server, "too many redirects").await;
+    let server = Server::start(|_, _, _| redirect(&"a".repeat(1 << 20))).await;
+    assert_fails(&server, "message head is too large").await;
+}
+
+#[tokio::test]
+async fn the_urls_of_a_foreign_layer_are_not_requested() {
+    let foreign = Server::start(|address, _, _| token_challenge(address)).await;
+    let mut layer = descriptor("x");
+    layer["mediaType"] = "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip".into();
+    layer["urls"] = json!([format!("http://{}/layer", foreign.address)]);
+    let registry = registry(layer, || response(404, "", "")).await;
+    let error = registry.pull().await.unwrap_err();
+    assert_eq!(*foreign.requests.lock(), [""; 0]);
+    assert!(error.ends_with("404 Not Found") && registry.saw_credentials(), "{error}");
+}
+
+#[tokio::test]
+async fn the_target_of_a_redirect_gets_no_credentials() {
+    let storage = Server::start(|address, path, _| match path {
+        "/first" => redirect("/second"),
+        "/token" => ok(r#"{"token": "t"}"#),
+        _ => token_challenge(address),
+    })
+    .await;
+    let location = format!("http://{}/first", storage.address);
+    let registry = registry(descriptor("x"), move || redirect(&location)).await;
+    assert_fails(&registry, "401 Unauthorized").await;
+    assert!(!storage.saw_credentials(), "{:?}", storage.requests.lock());
+    assert!(registry.saw_credentials() && !storage.requests.lock().is_empty());
+}
