@@ -11,14 +11,36 @@ type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 
 fn targets() -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
-    #[cfg(feature = "etcd")]
-    targets.extend(isopod_etcd::fuzz::TARGETS.iter().map(|target| (target.name, target.run, target.seeds)));
     #[cfg(feature = "api")]
     targets.extend(isopod_api::fuzz::TARGETS);
     #[cfg(feature = "apiextensions")]
     targets.extend(isopod_apiextensions::fuzz::TARGETS);
     #[cfg(feature = "cel")]
     targets.extend(isopod_cel::fuzz::TARGETS);
+    #[cfg(feature = "dns")]
+    targets.extend(isopod_dns::fuzz::TARGETS);
+    #[cfg(feature = "etcd")]
+    targets.extend(isopod_etcd::fuzz::TARGETS);
+    #[cfg(feature = "go-regex")]
+    targets.extend(isopod_go_regex::fuzz::TARGETS);
+    #[cfg(feature = "ingress")]
+    targets.extend(isopod_ingress::fuzz::TARGETS);
+    #[cfg(feature = "jwt")]
+    targets.extend(isopod_jwt::fuzz::TARGETS);
+    #[cfg(feature = "kubelet")]
+    targets.extend(isopod_kubelet::fuzz::TARGETS);
+    #[cfg(feature = "local-snapshot")]
+    targets.extend(isopod_local_snapshot::fuzz::TARGETS);
+    #[cfg(feature = "membership")]
+    targets.extend(isopod_membership::fuzz::TARGETS);
+    #[cfg(feature = "pki")]
+    targets.extend(isopod_pki::fuzz::TARGETS);
+    #[cfg(feature = "runtime")]
+    targets.extend(isopod_runtime::fuzz::TARGETS);
+    #[cfg(feature = "snapshot")]
+    targets.extend(isopod_snapshot::fuzz::TARGETS);
+    #[cfg(feature = "sqlite")]
+    targets.extend(isopod_sqlite::fuzz::TARGETS);
     #[cfg(feature = "streaming")]
     targets.extend(isopod_streaming::fuzz::TARGETS);
     targets

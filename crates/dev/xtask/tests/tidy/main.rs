@@ -4,6 +4,7 @@
 mod cycles;
 mod environment;
 mod fields;
+mod fuzz_targets;
 mod linking;
 mod manual;
 mod modules;
@@ -100,6 +101,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-atomic-file"
         | "isopod-backoff"
         | "isopod-delta"
+        | "isopod-fuzzing"
         | "isopod-go-regex"
         | "isopod-jwt"
         | "isopod-liveness"
