@@ -24,6 +24,7 @@ mod product;
 mod refusals;
 pub mod sandbox;
 mod saved;
+pub mod seed_mutations;
 mod shared;
 mod wait;
 

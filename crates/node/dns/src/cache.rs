@@ -7,8 +7,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum number of cached responses, 1 to 2 MB in total.
+/// Maximum number of cached responses; usual ones take 1 to 2 MB in total.
 const ENTRIES_MAX: usize = 4096;
+
+/// Maximum size of all cached responses. One that came over TCP can take a megabyte once it is decoded.
+const BYTES_MAX: usize = 8 << 20;
 
 /// Cap on the TTL of cached responses, so that pods do not see stale records for long.
 const KEEP_MAX: Duration = Duration::from_secs(30);
@@ -18,13 +21,26 @@ pub(crate) type CacheKey = (String, RecordType, bool);
 
 struct Entry {
     message: Message,
+    bytes: usize,
     stored: Instant,
     until: Instant,
 }
 
+#[derive(Default)]
+struct Entries {
+    by_question: HashMap<CacheKey, Entry>,
+    bytes: usize,
+}
+
+impl Entries {
+    fn has_room(&self, bytes: usize) -> bool {
+        self.by_question.len() < ENTRIES_MAX && self.bytes + bytes <= BYTES_MAX
+    }
+}
+
 /// The cache.
 #[derive(Default)]
-pub(crate) struct Cache(Mutex<HashMap<CacheKey, Entry>>);
+pub(crate) struct Cache(Mutex<Entries>);
 
 impl Cache {
     /// An unexpired response, with its TTLs reduced by the time spent in the cache.
@@ -32,7 +48,7 @@ impl Cache {
         let now = Instant::now();
         let (mut message, age) = {
             let entries = self.0.lock();
-            let entry = entries.get(question).filter(|entry| entry.until > now)?;
+            let entry = entries.by_question.get(question).filter(|entry| entry.until > now)?;
             (entry.message.clone(), now - entry.stored)
         };
         let seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
@@ -43,23 +59,33 @@ impl Cache {
     }
 
     pub(crate) fn clear(&self) {
-        self.0.lock().clear();
+        *self.0.lock() = Entries::default();
     }
 
     /// Caches a response for its TTL.
     pub(crate) fn put(&self, question: CacheKey, message: &Message) {
         let Some(keep) = lifetime(message) else { return };
+        let Some(bytes) = size(message) else { return };
         let now = Instant::now();
         let mut entries = self.0.lock();
-        if entries.len() >= ENTRIES_MAX {
-            entries.retain(|_, entry| entry.until > now);
+        if !entries.has_room(bytes) {
+            entries.by_question.retain(|_, entry| entry.until > now);
+            entries.bytes = entries.by_question.values().map(|entry| entry.bytes).sum();
         }
-        if entries.len() >= ENTRIES_MAX {
+        if !entries.has_room(bytes) {
             // Nothing has expired, so a client is querying ever new names. Clearing costs one query per entry.
-            entries.clear();
+            *entries = Entries::default();
         }
-        entries.insert(question, Entry { message: message.clone(), stored: now, until: now + keep });
+        let entry = Entry { message: message.clone(), bytes, stored: now, until: now + keep };
+        let replaced = entries.by_question.insert(question, entry).map_or(0, |entry| entry.bytes);
+        entries.bytes = entries.bytes + bytes - replaced;
     }
+}
+
+/// Roughly the memory that a response takes. `None` if it cannot be encoded.
+fn size(message: &Message) -> Option<usize> {
+    let records = message.answers.len() + message.authorities.len() + message.additionals.len();
+    Some(records * size_of::<Record>() + message.to_vec().ok()?.len())
 }
 
 /// Lowers the TTLs of a response to [`KEEP_MAX`], as CoreDNS's `cache 30` does, so that clients cache no longer.
@@ -89,4 +115,25 @@ fn lifetime(message: &Message) -> Option<Duration> {
         _ => return None,
     };
     (seconds > 0).then(|| Duration::from_secs(seconds.into()).min(KEEP_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hickory_proto::op::OpCode;
+    use hickory_proto::rr::Name;
+    use std::net::Ipv4Addr;
+
+    #[tokio::test(start_paused = true)]
+    async fn large_responses_do_not_grow_the_cache_beyond_its_size() {
+        let record = Record::from_rdata(Name::root(), 30, RData::A(Ipv4Addr::new(192, 0, 2, 1).into()));
+        let mut large = Message::response(1, OpCode::Query);
+        large.add_answers(vec![record; 2000]);
+        let (cache, question) =
+            (Cache::default(), |n: usize| (format!("{n}.example."), RecordType::A, false));
+        (0..50).for_each(|n| cache.put(question(n), &large));
+        let records: usize =
+            (0..50).filter_map(|n| cache.get(&question(n))).map(|kept| kept.answers.len()).sum();
+        assert!((1..=8 << 20).contains(&(records * size_of::<Record>())), "{records} records");
+    }
 }

@@ -118,9 +118,20 @@ impl Forwarder {
         {
             answer = self.ask_servers(uplinks, name, wanted, dnssec, stream).await?;
         }
+        Ok(self.remember(name, wanted, dnssec, answer))
+    }
+
+    /// Caps the TTLs of a response, and caches it.
+    pub(crate) fn remember(
+        &self,
+        name: &Name,
+        wanted: RecordType,
+        dnssec: bool,
+        mut answer: Message,
+    ) -> Message {
         cap_ttls(&mut answer);
         self.cache.put(question(name, wanted, dnssec), &answer);
-        Ok(answer)
+        answer
     }
 
     /// Asks the responsive servers first, and probes the silent ones.
@@ -196,7 +207,7 @@ fn question(name: &Name, wanted: RecordType, dnssec: bool) -> CacheKey {
     (name.to_ascii().to_ascii_lowercase(), wanted, dnssec)
 }
 
-fn query(name: &Name, wanted: RecordType, dnssec: bool) -> Message {
+pub(crate) fn query(name: &Name, wanted: RecordType, dnssec: bool) -> Message {
     let mut query = Message::new(rand::random(), MessageType::Query, OpCode::Query);
     query.metadata.recursion_desired = true;
     query.add_query(Query::query(name.clone(), wanted));
@@ -206,10 +217,16 @@ fn query(name: &Name, wanted: RecordType, dnssec: bool) -> Message {
     query
 }
 
-/// Whether `answer` is a response to `query`.
+/// The message in `bytes`, if it is a response to `query`.
+pub(crate) fn response_to(query: &Message, bytes: &[u8]) -> Option<Message> {
+    Message::from_vec(bytes).ok().filter(|answer| matches(query, answer))
+}
+
 fn matches(query: &Message, answer: &Message) -> bool {
     answer.metadata.id == query.metadata.id
         && answer.metadata.message_type == MessageType::Response
+        // The records of an update may be empty, which clients reject in an answer.
+        && answer.metadata.op_code == query.metadata.op_code
         && match (&query.queries[..], &answer.queries[..]) {
             ([asked], [answered]) => {
                 asked.query_type == answered.query_type
@@ -235,10 +252,9 @@ async fn over_udp(server: SocketAddr, query: &Message) -> std::io::Result<Messag
     let mut buffer = vec![0; usize::from(UDP_PAYLOAD_BYTES).max(4096)];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        match Message::from_vec(&buffer[..length]) {
-            Ok(answer) if matches(query, &answer) => return Ok(answer),
-            // A stray or forged datagram: go on waiting for the real one.
-            _ => {}
+        // After a stray or forged datagram, go on waiting for the real one.
+        if let Some(answer) = response_to(query, &buffer[..length]) {
+            return Ok(answer);
         }
     }
 }
@@ -251,6 +267,5 @@ async fn over_tcp(server: SocketAddr, query: &Message) -> std::io::Result<Messag
     let length = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(length)];
     stream.read_exact(&mut buffer).await?;
-    let answer = Message::from_vec(&buffer).map_err(invalid)?;
-    if matches(query, &answer) { Ok(answer) } else { Err(invalid("response does not match the query")) }
+    response_to(query, &buffer).ok_or_else(|| invalid("response is malformed or does not match the query"))
 }

@@ -16,6 +16,8 @@ mod config;
 mod config_map;
 mod convert;
 mod forward;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod health;
 mod metrics;
 mod publish;

@@ -36,7 +36,7 @@ impl ResolvConf {
     }
 
     /// Fixed servers, which need not be on port 53.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn fixed(servers: &[SocketAddr]) -> Self {
         let next_read = Instant::now() + Duration::from_secs(86_400);
         Self { servers: Arc::from(servers), next_read, ..Self::new(PathBuf::new(), Vec::new()) }

@@ -45,6 +45,13 @@ pub(crate) struct PendingQuery {
     rewritten: bool,
 }
 
+impl PendingQuery {
+    /// The answer, given the upstream response.
+    pub(crate) fn complete(self, upstream: Message) -> Message {
+        merge(self.answer, upstream)
+    }
+}
+
 impl Resolver {
     pub(crate) fn new(zone: Arc<Zone>, forwarder: Forwarder) -> Self {
         Self { zone, forwarder, rules: RwLock::default(), turn: AtomicUsize::new(0) }
@@ -170,7 +177,7 @@ impl Resolver {
             }
         }
         match self.forwarder.cached(&pending.next, pending.wanted, pending.dnssec) {
-            Some(cached) => Step::Done(merge(pending.answer, cached)),
+            Some(cached) => Step::Done(pending.complete(cached)),
             None => Step::Forward(pending),
         }
     }
@@ -180,7 +187,7 @@ impl Resolver {
         let rules = self.rules.read().clone();
         let stub = rules.stub_servers(&pending.next);
         match self.forwarder.ask(stub, &pending.next, pending.wanted, pending.dnssec, stream).await {
-            Ok(upstream) => merge(pending.answer, upstream),
+            Ok(upstream) => pending.complete(upstream),
             Err(error) => {
                 tracing::debug!(name = %pending.next, error = %error, "failed to forward DNS query");
                 FORWARD_FAILURES.inc();
@@ -201,7 +208,10 @@ fn blank_answer(request: &Message) -> Message {
     let mut answer = Message::response(request.metadata.id, request.metadata.op_code);
     answer.metadata = Metadata::response_from_request(&request.metadata);
     answer.metadata.recursion_available = true;
-    answer.add_queries(request.queries.iter().cloned());
+    // Several questions are an error. Repeating them could make the response many times as large as the request.
+    if let [query] = &request.queries[..] {
+        answer.add_query(query.clone());
+    }
     if let Some(theirs) = &request.edns {
         let mut edns = Edns::new();
         edns.set_max_payload(UDP_PAYLOAD_BYTES).set_version(0).set_dnssec_ok(theirs.flags().dnssec_ok);
@@ -212,7 +222,9 @@ fn blank_answer(request: &Message) -> Message {
 
 /// Merges the upstream response into the answer.
 fn merge(mut answer: Message, upstream: Message) -> Message {
-    answer.metadata.response_code = upstream.metadata.response_code;
+    let code = upstream.metadata.response_code;
+    // An extended code is about the upstream exchange. Without EDNS, BADVERS would read as NOERROR.
+    answer.metadata.response_code = if code.high() == 0 { code } else { ResponseCode::ServFail };
     answer.metadata.truncation = upstream.metadata.truncation;
     answer.metadata.authentic_data = upstream.metadata.authentic_data;
     // Only the CNAME records added here are authoritative.

@@ -8,8 +8,8 @@ use isopod_handover::{InFlight, Owner, Registration, Stage};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadBuf};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -177,8 +177,8 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Opti
 }
 
 /// A restart waits for the first query and for those that have begun, but not for an idle connection.
-async fn converse(
-    mut stream: TcpStream,
+pub(crate) async fn converse(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: SocketAddr,
     resolver: &Resolver,
     first: InFlight,

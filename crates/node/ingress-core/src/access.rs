@@ -8,7 +8,7 @@ use crate::nginx::{Annotations, RANGES, boolean, items, made_of, ranges};
 use crate::policy::{AuthUrl, ExternalAuth, Template};
 use crate::tls::Secret;
 use crate::warning::Problem;
-use http::Method;
+use http::{HeaderName, Method};
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -98,6 +98,13 @@ impl Access {
     pub fn external_auth(&self, source: Option<IpAddr>) -> Option<&ExternalAuth> {
         let Self::Checked(checks) = self else { return None };
         checks.external.as_ref().filter(|_| !checks.is_exempt(source))
+    }
+
+    /// The headers that only its auth service may set, also for a client that is exempt from it.
+    #[must_use]
+    pub fn auth_response_headers(&self) -> &[HeaderName] {
+        let Self::Checked(checks) = self else { return &[] };
+        checks.external.as_ref().map(|auth| &auth.response_headers[..]).unwrap_or_default()
     }
 
     pub(crate) fn basic_auth(&self) -> Option<&BasicAuth> {

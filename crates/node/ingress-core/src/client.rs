@@ -16,6 +16,8 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_SCHEME: HeaderName = HeaderName::from_static("x-forwarded-scheme");
+const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The client of a request and its connection.
@@ -28,6 +30,7 @@ pub struct Client {
     port_text: HeaderValue,
     /// All trusted proxies, if the connection comes from one.
     proxies: Option<Arc<[IpNet]>>,
+    via_trusted_proxy: bool,
     /// Its address, if neither NAT nor a proxy in the cluster can have replaced that.
     pub source: Option<IpAddr>,
     /// Whether the connection uses TLS.
@@ -63,6 +66,7 @@ impl Client {
             port: to_port.number,
             port_text: to_port.number.into(),
             proxies: None,
+            via_trusted_proxy: false,
             source: None,
             secure,
             server_name: String::new(),
@@ -74,6 +78,12 @@ impl Client {
     pub fn trust(&mut self, proxies: &Arc<[IpNet]>) {
         let is_proxy = self.source.is_some_and(|ip| proxies.iter().any(|range| range.contains(&ip)));
         self.proxies = is_proxy.then(|| proxies.clone());
+        self.via_trusted_proxy = is_proxy;
+    }
+
+    /// Whether its connection comes from a trusted proxy.
+    pub(crate) fn is_via_trusted_proxy(&self) -> bool {
+        self.via_trusted_proxy
     }
 
     /// The client on whose behalf a trusted proxy sends a request. `None` if this is no trusted proxy.
@@ -123,19 +133,22 @@ impl Client {
         self.port
     }
 
-    fn fields(&self) -> [(HeaderName, HeaderValue); 4] {
+    fn fields(&self) -> [(HeaderName, HeaderValue); 6] {
+        let scheme = HeaderValue::from_static(if self.https { "https" } else { "http" });
         [
             (FORWARDED_FOR, self.address_text.clone()),
             (REAL_IP, self.address_text.clone()),
             (FORWARDED_PORT, self.port_text.clone()),
-            (FORWARDED_PROTO, HeaderValue::from_static(if self.https { "https" } else { "http" })),
+            (FORWARDED_PROTO, scheme.clone()),
+            (FORWARDED_SCHEME, scheme.clone()),
+            (SCHEME, scheme),
         ]
     }
 
     /// The headers that describe the client to the backend, except the host, as HTTP/1 header lines.
     #[must_use]
     pub fn announcement(&self) -> Vec<u8> {
-        let mut lines = Vec::with_capacity(128);
+        let mut lines = Vec::with_capacity(160);
         for (name, value) in self.fields() {
             for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
                 lines.extend_from_slice(part);

@@ -2,8 +2,10 @@
 
 pub use crate::client::Client;
 
-use http::header::{CONNECTION, COOKIE, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE};
-use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, Version};
 use std::borrow::Cow;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -83,18 +85,19 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     if protocol.as_bytes().split(|byte| *byte == b',').any(|name| is_http(name.trim_ascii())) {
         return None;
     }
-    tokens(headers).any(|token| token.eq_ignore_ascii_case("upgrade")).then(|| protocol.clone())
+    tokens(headers).any(|token| token.eq_ignore_ascii_case(b"upgrade")).then(|| protocol.clone())
 }
 
-fn tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim)
+fn tokens(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let values = headers.get_all(CONNECTION).iter();
+    values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }
 
 /// Removes hop-by-hop headers.
 pub fn end_hop(headers: &mut HeaderMap) {
     if headers.contains_key(CONNECTION) {
-        let named: Vec<HeaderName> = tokens(headers).filter_map(|name| name.parse().ok()).collect();
+        let named: Vec<HeaderName> =
+            tokens(headers).filter_map(|name| HeaderName::from_bytes(name).ok()).collect();
         for name in named {
             // The client must not remove a header that routing depends on.
             if name != HOST {
@@ -117,6 +120,8 @@ pub fn prepare(headers: &mut HeaderMap) {
     end_hop(headers);
     // The client gets `100 Continue` as soon as its body is read.
     headers.remove(EXPECT);
+    // The trailers that it announces are dropped.
+    headers.remove(TRAILER);
     let cookies = headers.get_all(COOKIE);
     if cookies.iter().nth(1).is_some() {
         // HTTP/2 may split the Cookie header; HTTP/1 may not.
@@ -125,6 +130,39 @@ pub fn prepare(headers: &mut HeaderMap) {
             headers.insert(COOKIE, joined);
         }
     }
+}
+
+/// The value of a `Content-Length` header: digits only.
+#[must_use]
+pub fn content_length(value: &[u8]) -> Option<u64> {
+    let digits = std::str::from_utf8(value).ok().filter(|_| value.iter().all(u8::is_ascii_digit))?;
+    digits.parse::<i64>().ok()?.try_into().ok()
+}
+
+/// Prepares the headers of a backend's response for the client. Returns false if its length is ambiguous, or it has a
+/// transfer coding that would have to be decoded.
+#[must_use]
+pub fn prepare_response(version: Version, headers: &mut HeaderMap) -> bool {
+    let mut lengths = headers.get_all(CONTENT_LENGTH).iter().map(|value| content_length(value.as_bytes()));
+    if lengths.next().is_some_and(|first| first.is_none() || lengths.any(|other| other != first)) {
+        return false;
+    }
+    // hyper fails a response to HEAD that repeats its length.
+    if let Some(length) = headers.get(CONTENT_LENGTH).cloned() {
+        headers.insert(CONTENT_LENGTH, length);
+    }
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    if let Some(coding) = codings.next() {
+        let is_chunked = coding.as_bytes().eq_ignore_ascii_case(b"chunked") && codings.next().is_none();
+        if !is_chunked || version == Version::HTTP_10 {
+            return false;
+        }
+        // Chunked encoding overrides Content-Length.
+        headers.remove(CONTENT_LENGTH);
+    }
+    end_hop(headers);
+    headers.remove(TE);
+    true
 }
 
 #[cfg(test)]
@@ -182,7 +220,7 @@ mod tests {
     fn what_is_for_one_hop_ends_there() {
         let mut request = headers(&[
             ("host", "a"),
-            ("connection", "close, X-Secret, host"),
+            ("connection", "close, X-Secret, host, é"),
             ("x-secret", "1"),
             ("te", "trailers"),
             ("keep-alive", "5"),
@@ -206,7 +244,9 @@ mod tests {
                 "x-forwarded-host: a",
                 "x-forwarded-port: 443",
                 "x-forwarded-proto: https",
+                "x-forwarded-scheme: https",
                 "x-real-ip: 192.0.2.1",
+                "x-scheme: https",
             ]
         );
     }

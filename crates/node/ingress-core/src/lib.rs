@@ -26,6 +26,7 @@ mod error;
 pub mod forwarding;
 mod gateway;
 mod guard;
+pub mod header_names;
 mod hosts;
 mod ingress;
 mod item;

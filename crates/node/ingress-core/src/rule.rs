@@ -1,6 +1,7 @@
 //! The actions of a routing rule.
 
 use crate::access::Access;
+use crate::header_names::{HeaderNames, remove_spellings};
 use crate::matching::Head;
 use crate::policy::{Affinity, Canary, Cors, IdleTimeouts, Mirror, RateLimit, Retry, Rewrite, Template};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -14,6 +15,8 @@ pub struct Rule {
     pub action: Action,
     /// Who may use it; `None`: everybody.
     pub(crate) access: Option<Arc<Access>>,
+    /// Which of the client's header names are passed on.
+    pub header_names: HeaderNames,
     /// Request header modifications.
     pub request: HeaderEdits,
     /// Response header modifications.
@@ -49,6 +52,7 @@ impl Rule {
         Self {
             action,
             access: None,
+            header_names: HeaderNames::Any,
             request: HeaderEdits::default(),
             response: HeaderEdits::default(),
             host: None,
@@ -74,6 +78,8 @@ impl Rule {
         let Self {
             action: _,
             access: _,
+            // The fast path takes only requests with plain names.
+            header_names: _,
             timeouts: _,
             body_limit: _,
             request,
@@ -204,6 +210,13 @@ impl HeaderEdits {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.set.is_empty() && self.add.is_empty() && self.remove.is_empty()
+    }
+
+    /// Removes every spelling of the headers that [`apply`](Self::apply) sets or removes.
+    pub fn remove_spellings(&self, request: &mut HeaderMap) {
+        for name in self.set.iter().map(|(name, _)| name).chain(&self.remove) {
+            remove_spellings(request, name.as_str());
+        }
     }
 
     /// Makes the changes.

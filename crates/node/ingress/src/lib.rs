@@ -24,6 +24,8 @@ mod connection;
 mod controller;
 mod dedicated;
 mod direct;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod gateway_api;
 mod htpasswd;
 mod http_server;

@@ -17,6 +17,8 @@ pub(crate) struct Stream {
 pub(crate) enum Socket {
     Plain(TcpStream),
     Secure(Box<TlsStream<TcpStream>>),
+    #[cfg(any(test, feature = "fuzzing"))]
+    Memory(crate::fuzz::Pipe),
 }
 
 impl Stream {
@@ -34,6 +36,8 @@ impl Stream {
         match &self.socket {
             Socket::Plain(_) => false,
             Socket::Secure(stream) => stream.get_ref().1.alpn_protocol() == Some(b"h2"),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(_) => false,
         }
     }
 }
@@ -54,6 +58,8 @@ impl AsyncRead for Stream {
         match &mut this.socket {
             Socket::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Socket::Secure(stream) => Pin::new(stream).poll_read(context, buffer),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
@@ -63,6 +69,8 @@ impl AsyncWrite for Stream {
         match &mut self.get_mut().socket {
             Socket::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Socket::Secure(stream) => Pin::new(stream).poll_write(context, bytes),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
@@ -74,6 +82,8 @@ impl AsyncWrite for Stream {
         match &mut self.get_mut().socket {
             Socket::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
             Socket::Secure(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
     }
 
@@ -81,6 +91,8 @@ impl AsyncWrite for Stream {
         match &self.socket {
             Socket::Plain(stream) => stream.is_write_vectored(),
             Socket::Secure(stream) => stream.is_write_vectored(),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(stream) => stream.is_write_vectored(),
         }
     }
 
@@ -88,6 +100,8 @@ impl AsyncWrite for Stream {
         match &mut self.get_mut().socket {
             Socket::Plain(stream) => Pin::new(stream).poll_flush(context),
             Socket::Secure(stream) => Pin::new(stream).poll_flush(context),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
@@ -95,6 +109,8 @@ impl AsyncWrite for Stream {
         match &mut self.get_mut().socket {
             Socket::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             Socket::Secure(stream) => Pin::new(stream).poll_shutdown(context),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Socket::Memory(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

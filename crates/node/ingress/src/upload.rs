@@ -1,4 +1,6 @@
 //! Streams request bodies to backends, within the rule's size limit, and copies them for mirrors and retries.
+//!
+//! Trailers are dropped, as in nginx. A backend may merge them into the headers, after those were checked.
 
 use crate::places::RequestPermit;
 use bytes::{Bytes, BytesMut};
@@ -64,13 +66,10 @@ struct BodyCopy {
 impl BodyCopy {
     /// `None` if the mirror cannot keep up, or is gone.
     fn push(&self, frame: &Frame<Bytes>) -> Option<()> {
-        let bytes = u32::try_from(frame.data_ref().map_or(0, Bytes::len)).ok()?;
-        let permit = self.budget.clone().try_acquire_many_owned(bytes).ok()?;
-        let copy = match frame.data_ref() {
-            // A clone would keep the whole read buffer alive.
-            Some(data) => Frame::data(Bytes::copy_from_slice(data)),
-            None => Frame::trailers(frame.trailers_ref()?.clone()),
-        };
+        let data = frame.data_ref()?;
+        let permit = self.budget.clone().try_acquire_many_owned(u32::try_from(data.len()).ok()?).ok()?;
+        // A clone would keep the whole read buffer alive.
+        let copy = Frame::data(Bytes::copy_from_slice(data));
         self.frames.try_send(Some((copy, permit))).ok()
     }
 }
@@ -90,6 +89,7 @@ impl Streamed {
             self.progress.set(Stage::AwaitsClient);
             return Poll::Pending;
         };
+        let frame = frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers));
         let frame = frame.map(|frame| {
             let frame = frame.map_err(|_| Stage::Broken)?;
             let bytes = frame.data_ref().map_or(0, Bytes::len);
@@ -99,7 +99,7 @@ impl Streamed {
         });
         let stage = match &frame {
             Some(Err(stage)) => *stage,
-            Some(Ok(frame)) if frame.is_data() && !self.body.is_end_stream() => Stage::AwaitsBackend,
+            Some(Ok(_)) if !self.body.is_end_stream() => Stage::AwaitsBackend,
             _ => Stage::Sent,
         };
         self.progress.set(stage);
@@ -159,7 +159,7 @@ impl Upload {
         Some(Self::Copied(receiver))
     }
 
-    /// Reads the body into memory, without its trailers.
+    /// Reads the body into memory.
     pub(crate) async fn load(&mut self) -> Result<(), Error> {
         let mut whole = BytesMut::new();
         while let Some(frame) = next_frame(self).await {

@@ -5,6 +5,7 @@
 
 use super::policies;
 use crate::access::{self, Access};
+use crate::header_names::HeaderNames;
 use crate::item::{Item, list};
 use crate::matching;
 use crate::nginx::{Annotations, Unsupported, made_of};
@@ -17,6 +18,8 @@ use std::sync::Arc;
 
 /// If `true`, HTTP requests are redirected to HTTPS.
 const REDIRECT: &str = "isopod.io/https-redirect";
+/// If `true`, backends also get headers whose names are not plain.
+const UNDERSCORES: &str = "isopod.io/enable-underscores-in-headers";
 /// The default and the minimum of `canary-weight-total`.
 const WEIGHT_TOTAL: u32 = 100;
 
@@ -116,6 +119,10 @@ impl<'a> Settings<'a> {
             affinity: policies::affinity(annotations),
             rule: Rule {
                 host: annotations.parse("upstream-vhost", "a host without variables", header),
+                header_names: match ingress.annotation(UNDERSCORES) {
+                    Some("true") => HeaderNames::Any,
+                    _ => HeaderNames::Plain,
+                },
                 timeouts: policies::timeouts(annotations),
                 body_limit: policies::body_limit(annotations),
                 cors: policies::cors(annotations).map(Arc::new),

@@ -1,6 +1,7 @@
 //! External authentication: the request that ingress-nginx sends to `auth-url`, and what it takes from the response.
 
 use super::template::{Template, after_host_variable, authority};
+use crate::header_names::remove_spellings;
 use crate::matching::Head;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
@@ -80,7 +81,7 @@ impl ExternalAuth {
         let mut headers = headers.clone();
         headers.remove(CONTENT_LENGTH);
         for name in FOREIGN {
-            headers.remove(name);
+            remove_spellings(&mut headers, name);
         }
         let (scheme, target) = (if https { "https" } else { "http" }, head.target());
         let redirect = self.request_redirect.as_ref().map(|url| url.expand(head, https));
@@ -94,6 +95,7 @@ impl ExternalAuth {
             ("x-auth-request-redirect", redirect.as_deref().unwrap_or(&target)),
             ("x-sent-from", "nginx-ingress-controller"),
         ] {
+            remove_spellings(&mut headers, name);
             headers.insert(name, HeaderValue::from_str(value).ok()?);
         }
         let request = Request::builder().method(self.method.clone().unwrap_or_default());
@@ -103,14 +105,10 @@ impl ExternalAuth {
     }
 
     /// Copies the [`response_headers`](Self::response_headers) to the request for the backend, in place of any that the
-    /// client sent. That includes spellings with underscores, which CGI and WSGI cannot tell apart.
+    /// client sent. That includes their other spellings.
     pub fn pass_on(&self, response: &HeaderMap, request: &mut HeaderMap) {
-        let dashed = |name: &HeaderName| name.as_str().replace('_', "-");
-        let reserved: Vec<String> = self.response_headers.iter().map(dashed).collect();
-        let forged: Vec<_> =
-            request.keys().filter(|name| reserved.contains(&dashed(name))).cloned().collect();
-        for name in forged {
-            request.remove(name);
+        for name in &self.response_headers {
+            remove_spellings(request, name.as_str());
         }
         for name in &self.response_headers {
             for value in response.get_all(name) {

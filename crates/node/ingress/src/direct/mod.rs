@@ -43,6 +43,9 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// Largest response head, as in [`connection`](crate::connection).
 const ANSWER_BYTES_MAX: usize = 128 * 1024;
 
+/// As much of the HTTP/2 connection preface as it takes to fail as an HTTP/1 request.
+pub(crate) const HTTP2_PREFACE_START: &[u8] = b"PRI * HTTP/2";
+
 /// The client has disconnected, or its connection is no longer usable.
 struct ClientGone;
 
@@ -104,9 +107,12 @@ pub(crate) async fn serve(
         input: Buffer::default(),
         watch: Watch::new(stop),
     };
+    let mut has_served = false;
     loop {
         match session.next().await {
-            Ok(true) => {}
+            Ok(true) => has_served = true,
+            // hyper would take the connection for a new one, and switch to HTTP/2.
+            Ok(false) if has_served && session.input.0.starts_with(HTTP2_PREFACE_START) => return None,
             Ok(false) => return Some(session.stream.after(std::mem::take(&mut session.input.0))),
             Err(ClientGone) => return None,
         }

@@ -9,6 +9,7 @@ use crate::proxy::{Routing, route};
 use crate::upstream::Balancer;
 use http::{HeaderName, Method, StatusCode};
 use isopod_ingress_core::forwarding::{Client, climbs, host_name};
+use isopod_ingress_core::header_names::{is_plain, is_reserved};
 use isopod_ingress_core::policy::IdleTimeouts;
 use isopod_ingress_core::{Fields, Head, Target};
 use std::mem::MaybeUninit;
@@ -58,8 +59,6 @@ impl std::fmt::Debug for SimpleRequest {
 /// How the proxy treats a header field.
 #[derive(Clone, Copy, PartialEq)]
 enum HeaderRole {
-    /// Identifies the client; the proxy replaces it, since the client's value is untrusted.
-    Announcement,
     Connection,
     Cookie,
     /// Hop-by-hop, and irrelevant to a request without a body.
@@ -69,17 +68,14 @@ enum HeaderRole {
     Other,
 }
 
-const HEADER_ROLES: [(&str, HeaderRole); 16] = [
+const HEADER_ROLES: [(&str, HeaderRole); 12] = [
     ("host", HeaderRole::Host),
     ("cookie", HeaderRole::Cookie),
     ("connection", HeaderRole::Connection),
     ("keep-alive", HeaderRole::Hop),
     ("proxy-connection", HeaderRole::Hop),
-    ("x-forwarded-for", HeaderRole::Announcement),
-    ("x-forwarded-host", HeaderRole::Announcement),
-    ("x-forwarded-port", HeaderRole::Announcement),
-    ("x-forwarded-proto", HeaderRole::Announcement),
-    ("x-real-ip", HeaderRole::Announcement),
+    // `Connection: close` names it as hop-by-hop.
+    ("close", HeaderRole::Other),
     ("content-length", HeaderRole::Other),
     ("transfer-encoding", HeaderRole::Other),
     ("upgrade", HeaderRole::Other),
@@ -161,6 +157,8 @@ fn plain(
     let (mut host, mut is_last, mut has_cookie) = (None, false, false);
     for field in request.headers.iter() {
         match meaning(field.name) {
+            None if !is_plain(field.name) => return None,
+            None if is_reserved(field.name, client) => continue,
             None => {}
             Some(HeaderRole::Host) if host.is_none() => host = Some(text(field.value)?),
             Some(HeaderRole::Cookie) if !has_cookie => has_cookie = true,
@@ -169,7 +167,7 @@ fn plain(
                 is_last = true;
                 continue;
             }
-            Some(HeaderRole::Announcement | HeaderRole::Hop) => continue,
+            Some(HeaderRole::Hop) => continue,
             Some(_) => return None,
         }
         push_field(output, field);

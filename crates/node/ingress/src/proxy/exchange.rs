@@ -10,9 +10,9 @@ use crate::body::ResponseBody;
 use crate::upload::{Stage, Upload};
 use crate::upstream::Balancer;
 use crate::upstream::server::{Failure, Server};
-use http::header::{HOST, UPGRADE};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{Authority, Scheme};
-use http::{Method, Request, Response, Uri};
+use http::{HeaderValue, Method, Request, Response, Uri};
 use hyper::body::Body;
 use isopod_ingress_core::policy::Retry;
 use std::net::SocketAddr;
@@ -72,6 +72,11 @@ impl<'a> Exchange<'a> {
             parts.authority = Some(Authority::try_from(host.as_bytes()).map_err(|_| BAD_HOST)?);
             parts.scheme = Some(if self.balancer.is_secure() { Scheme::HTTPS } else { Scheme::HTTP });
             *request.uri_mut() = Uri::from_parts(parts).map_err(|_| BAD_PATH)?;
+        } else if request.body().size_hint().exact().is_none()
+            && !request.headers().contains_key(CONTENT_LENGTH)
+        {
+            // Otherwise hyper sends a GET or HEAD without its body.
+            request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         if let Some(retry) = retry {
             return Box::pin(self.with_retries(request, retry)).await;

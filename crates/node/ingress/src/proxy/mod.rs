@@ -24,7 +24,7 @@ use crate::upstream::{Balancer, Upstreams};
 use crate::workers::Workers;
 use arc_swap::ArcSwap;
 use auth::AuthCookies;
-use errors::{ErrorResponse, TOO_FAST, TOO_LARGE, TOO_MUCH, challenge, own, redirect};
+use errors::{BROKEN, ErrorResponse, TOO_FAST, TOO_LARGE, TOO_MUCH, challenge, own, redirect};
 use exchange::{Exchange, Pinned};
 use http::Version;
 use http::header::{AUTHORIZATION, EXPECT, HOST, SET_COOKIE};
@@ -33,6 +33,7 @@ use hyper::body::{Body, Incoming};
 use hyper::{Request, Response, StatusCode};
 use isopod_client::{Clock, SystemClock};
 use isopod_ingress_core::forwarding::{self, Client};
+use isopod_ingress_core::header_names;
 use isopod_ingress_core::policy::{CorsAnswer, Session};
 use isopod_ingress_core::{Pages, Table};
 use mirrors::Mirrors;
@@ -188,6 +189,7 @@ impl Handler<'_> {
         let upgrade = Upgrade::of(&mut head).filter(|_| body.is_end_stream());
         // Before authentication, so that the client's Connection header cannot remove what an auth service adds.
         forwarding::prepare(&mut head.headers);
+        header_names::remove_untrusted(&mut head.headers, chosen.rule.header_names, self.client);
         self.client.announce(&mut head.headers);
         if let Some(refusal) = self.authenticate(&chosen, &mut head).await? {
             return Ok(refusal);
@@ -215,6 +217,7 @@ impl Handler<'_> {
                 return Ok(Some(refusal));
             }
         }
+        chosen.remove_unconfirmed(&mut head.headers);
         // As in ingress-nginx, the backend does not get the password.
         if password.is_some() && head.headers.get(AUTHORIZATION) == password.as_ref() {
             head.headers.remove(AUTHORIZATION);
@@ -256,7 +259,11 @@ impl Handler<'_> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             response = upgrade::switch(upgrade, response, self.place, &self.proxy.tasks, &self.proxy.stop)?;
         } else {
-            forwarding::end_hop(response.headers_mut());
+            // The version is the backend's. As HTTP/1.0, the response would end the client's connection.
+            let version = std::mem::take(response.version_mut());
+            if !forwarding::prepare_response(version, response.headers_mut()) {
+                return Err(BROKEN);
+            }
             chosen.edit_response(response.headers_mut());
             timeouts.limit(response.body_mut());
         }

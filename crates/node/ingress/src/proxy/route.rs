@@ -8,8 +8,9 @@ use crate::upstream::Balancer;
 use http::header::HOST;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Method, Uri};
+use http::{HeaderMap, HeaderName, Method, Uri};
 use isopod_ingress_core::forwarding::{self, Client};
+use isopod_ingress_core::header_names::remove_spellings;
 use isopod_ingress_core::policy::{Affinity, Cors, ExternalAuth};
 use isopod_ingress_core::{Action, BasicAuth, Head, Pages, RouteLookup, Rule, Table, Target, Verdict};
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub(super) struct RouteMatch<'t> {
     pub(super) logins: Vec<&'t BasicAuth>,
     /// Auth services that still have to allow the request.
     pub(super) auth_services: Vec<&'t ExternalAuth>,
+    /// The headers that only auth services may set, including those that the client is exempt from.
+    auth_headers: Vec<&'t HeaderName>,
     pub(super) rule: &'t Rule,
     /// The one of the rule's weighted backends that was picked.
     pub(super) target: Option<&'t Target>,
@@ -68,7 +71,9 @@ pub(super) fn choose<'t>(
     let head = Head { host: &host, path, query: uri.query(), method, headers };
     let found = find(table, &head, client)?;
     let (mut logins, mut auth_services) = (Vec::new(), Vec::new());
+    let mut auth_headers = Vec::new();
     for access in found.restrictions {
+        auth_headers.extend(access.auth_response_headers());
         match access.check(client.source) {
             Verdict::Allowed => {}
             Verdict::Authenticate(auth) => logins.push(auth),
@@ -91,12 +96,29 @@ pub(super) fn choose<'t>(
     let redirect = redirect.map(|redirect| {
         (redirect.status, redirect.location(&head, client.is_https(), client.public_port(), route.matched))
     });
-    Ok(RouteMatch { logins, auth_services, rule: &route.rule, target, matched: route.matched, redirect })
+    Ok(RouteMatch {
+        logins,
+        auth_services,
+        auth_headers,
+        rule: &route.rule,
+        target,
+        matched: route.matched,
+        redirect,
+    })
 }
 
 impl<'t> RouteMatch<'t> {
     pub(super) fn cors(&self) -> Option<&'t Cors> {
         self.target.and_then(|target| target.cors.as_deref()).or(self.rule.cors.as_deref())
+    }
+
+    /// Removes the client's copies of the headers of auth services that were not asked.
+    pub(super) fn remove_unconfirmed(&self, request: &mut HeaderMap) {
+        for name in self.auth_headers.iter().copied() {
+            if !self.auth_services.iter().any(|service| service.response_headers.contains(name)) {
+                remove_spellings(request, name.as_str());
+            }
+        }
     }
 
     /// The backend, which may be the rule's canary, and the session affinity that applies to it.
@@ -123,6 +145,8 @@ impl<'t> RouteMatch<'t> {
     /// Applies the rule's changes to a request, and reduces its URI to the path and query.
     pub(super) fn rewrite(&self, request: &mut Parts) -> Result<(), ErrorResponse> {
         let (rule, target) = (self.rule, self.target.ok_or(BAD_RULE)?);
+        rule.request.remove_spellings(&mut request.headers);
+        target.request.remove_spellings(&mut request.headers);
         rule.request.apply(&mut request.headers);
         target.request.apply(&mut request.headers);
         if let Some(host) = target.host.as_ref().or(rule.host.as_ref()) {

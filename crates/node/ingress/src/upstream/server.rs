@@ -125,6 +125,10 @@ impl Server {
 
     /// Opens a new connection within `limit`, or else within the default timeouts.
     pub(crate) async fn connect(&self, protocol: Protocol, limit: Option<Duration>) -> Option<BackendStream> {
+        #[cfg(any(test, feature = "fuzzing"))]
+        if let Some(pipe) = crate::fuzz::connect(self.address) {
+            return Some(BackendStream::Memory(pipe));
+        }
         let connect = async {
             let socket =
                 timeout(limit.unwrap_or(CONNECT_TIMEOUT), TcpStream::connect(self.address)).await??;

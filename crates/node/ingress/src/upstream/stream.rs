@@ -11,6 +11,8 @@ use tokio_rustls::client::TlsStream;
 pub(crate) enum BackendStream {
     Plain(TcpStream),
     Secure(Box<TlsStream<TcpStream>>),
+    #[cfg(any(test, feature = "fuzzing"))]
+    Memory(crate::fuzz::Pipe),
 }
 
 impl BackendStream {
@@ -19,6 +21,8 @@ impl BackendStream {
         let socket = match self {
             Self::Plain(socket) => socket,
             Self::Secure(stream) => stream.get_ref().0,
+            #[cfg(any(test, feature = "fuzzing"))]
+            Self::Memory(pipe) => return pipe.is_quiet(),
         };
         matches!(socket.try_read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock)
     }
@@ -29,6 +33,8 @@ impl BackendStream {
         match self {
             Self::Plain(socket) => TcpStream::from_std(socket.into_std()?).map(Self::Plain),
             secure @ Self::Secure(_) => Ok(secure),
+            #[cfg(any(test, feature = "fuzzing"))]
+            memory @ Self::Memory(_) => Ok(memory),
         }
     }
 }
@@ -41,6 +47,8 @@ impl AsyncRead for BackendStream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Self::Memory(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Secure(stream) => match Pin::new(stream).poll_read(context, buffer) {
                 // Many servers close without a close_notify alert. HTTP's framing shows a truncated message.
                 Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
@@ -54,6 +62,8 @@ impl AsyncWrite for BackendStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Self::Memory(stream) => Pin::new(stream).poll_write(context, bytes),
             Self::Secure(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
@@ -65,6 +75,8 @@ impl AsyncWrite for BackendStream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Self::Memory(stream) => Pin::new(stream).poll_write_vectored(context, parts),
             Self::Secure(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
     }
@@ -76,6 +88,8 @@ impl AsyncWrite for BackendStream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(context),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Self::Memory(stream) => Pin::new(stream).poll_flush(context),
             Self::Secure(stream) => Pin::new(stream).poll_flush(context),
         }
     }
@@ -83,6 +97,8 @@ impl AsyncWrite for BackendStream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            #[cfg(any(test, feature = "fuzzing"))]
+            Self::Memory(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Secure(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }

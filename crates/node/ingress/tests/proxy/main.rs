@@ -5,6 +5,7 @@
 mod annotations;
 mod direct;
 mod filters;
+mod headers;
 mod site;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -126,7 +127,9 @@ async fn a_server_learns_who_asks_and_nothing_of_the_hop() {
             "x-forwarded-host: A.com:80",
             "x-forwarded-port: 80",
             "x-forwarded-proto: http",
+            "x-forwarded-scheme: http",
             "x-real-ip: 127.0.0.1",
+            "x-scheme: http",
         ]
     );
 }

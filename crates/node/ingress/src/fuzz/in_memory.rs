@@ -1,0 +1,208 @@
+//! Runs the real proxy on one connection, with in-memory streams and a paused clock.
+
+use crate::http_server;
+use crate::places::Limits;
+use crate::proxy::{Proxy, Routing};
+use crate::standalone::StubLookup;
+use crate::stream::{Socket, Stream};
+use futures::future::BoxFuture;
+use ipnet::IpNet;
+use isopod_ingress_core::forwarding::Client;
+use isopod_ingress_core::{ClusterObjects, GATEWAY_CONTROLLER, INGRESS_CONTROLLER, Item, Table, evaluate};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::cell::RefCell;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// Longest input. Beyond it, hyper's size limits depend on how the input is split.
+pub(super) const INPUT_BYTES_MAX: usize = 32 * 1024;
+/// Buffer size of an in-memory connection.
+const CONNECTION_BYTES: usize = 1 << 20;
+/// How long the client waits for more, on the paused clock.
+const CLIENT_PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+
+/// The proxy's end of an in-memory connection. What it reads arrives in pieces, with a wait before each.
+pub(crate) struct Pipe {
+    stream: Mutex<DuplexStream>,
+    piece_bytes: usize,
+    has_waited: bool,
+}
+
+impl Pipe {
+    /// Also returns the other end.
+    fn new(piece_bytes: usize) -> (Self, DuplexStream) {
+        let (near, far) = duplex(CONNECTION_BYTES);
+        (Self { stream: Mutex::new(near), piece_bytes, has_waited: false }, far)
+    }
+
+    /// Whether it is open and has received nothing.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let (mut stream, mut context) = (self.stream.lock(), Context::from_waker(Waker::noop()));
+        Pin::new(&mut *stream).poll_read(&mut context, &mut ReadBuf::new(&mut [0])).is_pending()
+    }
+
+    fn inner(self: Pin<&mut Self>) -> Pin<&mut DuplexStream> {
+        Pin::new(self.get_mut().stream.get_mut())
+    }
+}
+
+impl AsyncRead for Pipe {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !std::mem::replace(&mut self.has_waited, true) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let mut piece = ReadBuf::new(buffer.initialize_unfilled_to(self.piece_bytes.min(buffer.remaining())));
+        ready!(self.as_mut().inner().poll_read(context, &mut piece))?;
+        let count = piece.filled().len();
+        buffer.advance(count);
+        self.has_waited = false;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Pipe {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.inner().poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.inner().poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.inner().poll_shutdown(context)
+    }
+}
+
+/// Serves a connection from the proxy to the backend at an address.
+pub(super) type Backend = Box<dyn Fn(SocketAddr, DuplexStream) -> BoxFuture<'static, ()>>;
+
+thread_local! {
+    /// The backend of the proxy that runs on this thread, and the size of the pieces that it sends.
+    static BACKEND: RefCell<Option<(Backend, usize)>> = const { RefCell::new(None) };
+}
+
+/// Connects to the in-memory backend. `None` unless this thread runs a [`Setup`].
+pub(crate) fn connect(address: SocketAddr) -> Option<Pipe> {
+    BACKEND.with_borrow(|backend| {
+        let (serve, piece_bytes) = backend.as_ref()?;
+        let (pipe, stream) = Pipe::new(*piece_bytes);
+        tokio::spawn(serve(address, stream));
+        Some(pipe)
+    })
+}
+
+/// An Ingress for `a.com` with these annotations, and an HTTPRoute for `g.com`. Paths and headers select the backend.
+pub(super) fn table(annotations: &[(&str, &str)]) -> Table {
+    fn items((meta, data): &(ObjectMeta, Value)) -> Vec<Item<'_>> {
+        vec![Item { meta, data }]
+    }
+    let object = |name: &str, spec: Value| {
+        let meta =
+            ObjectMeta { name: Some(name.into()), namespace: Some("d".into()), ..ObjectMeta::default() };
+        (meta, json!({"spec": spec}))
+    };
+    let path = |path: &str, kind: &str, service: &str| {
+        let backend = json!({"service": {"name": service, "port": {"number": 80}}});
+        json!({"path": path, "pathType": kind, "backend": backend})
+    };
+    let rule = |matches: Value, service: &str| json!({"matches": [matches], "backendRefs": [{"name": service, "port": 80}]});
+    let class = object("c", json!({"controller": INGRESS_CONTROLLER, "controllerName": GATEWAY_CONTROLLER}));
+    let paths = [path("/", "Prefix", "a"), path("/b", "Prefix", "b"), path("/c", "Exact", "c")];
+    let mut ingress =
+        object("i", json!({"ingressClassName": "c", "rules": [{"host": "a.com", "http": {"paths": paths}}]}));
+    ingress.0.annotations =
+        Some(annotations.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect());
+    let listener = json!({"name": "web", "port": 80, "protocol": "HTTP"});
+    let gateway = object("g", json!({"gatewayClassName": "c", "listeners": [listener]}));
+    let rules = [
+        rule(json!({"headers": [{"name": "x-v", "value": "2"}]}), "d"),
+        rule(json!({"queryParams": [{"name": "v", "value": "3"}]}), "e"),
+        rule(json!({"path": {"type": "PathPrefix", "value": "/"}}), "f"),
+    ];
+    let route = object("r", json!({"parentRefs": [{"name": "g"}], "hostnames": ["g.com"], "rules": rules}));
+    let world = ClusterObjects {
+        ingress_classes: items(&class),
+        ingresses: items(&ingress),
+        gateway_classes: items(&class),
+        gateways: items(&gateway),
+        http_routes: items(&route),
+        ..ClusterObjects::default()
+    };
+    evaluate(&world, &StubLookup, jiff::Timestamp::UNIX_EPOCH).table
+}
+
+/// How the proxy runs.
+#[derive(Clone, Copy)]
+pub(super) struct Setup<'a> {
+    pub(super) table: &'a Table,
+    pub(super) fast_path: bool,
+    /// The most that the proxy gets from one read.
+    pub(super) piece_bytes: usize,
+    /// Whether the client is a trusted proxy.
+    pub(super) is_trusted: bool,
+}
+
+impl Default for Setup<'_> {
+    fn default() -> Self {
+        static TABLE: LazyLock<Table> = LazyLock::new(|| table(&[]));
+        Self { table: &TABLE, fast_path: true, piece_bytes: INPUT_BYTES_MAX, is_trusted: false }
+    }
+}
+
+impl Setup<'_> {
+    /// Sends `input` to a new proxy, and returns all that the client receives.
+    pub(super) fn exchange(self, input: &[u8], backend: Backend) -> Vec<u8> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        BACKEND.set(Some((backend, self.piece_bytes)));
+        // Without a budget, a stream is pending only if it is empty.
+        let output =
+            runtime.expect("a runtime").block_on(tokio::task::coop::unconstrained(self.serve(input)));
+        BACKEND.set(None);
+        output
+    }
+
+    async fn serve(self, input: &[u8]) -> Vec<u8> {
+        let proxy = Proxy::new(CancellationToken::new(), Limits::default(), None, self.fast_path);
+        let backends = self.table.backends.from(0).zip(1_u16..);
+        let balancers = backends
+            .map(|(backend, port)| {
+                proxy.upstreams.fixed(backend, &[SocketAddr::from(([192, 0, 2, 1], port))])
+            })
+            .collect();
+        proxy.serve(Routing { table: self.table.clone(), balancers, ..Routing::default() });
+        let mut client = Client::new(CLIENT, 80, false);
+        client.source = Some(CLIENT);
+        if self.is_trusted {
+            client.trust(&Arc::from([IpNet::from(CLIENT)]));
+        }
+        let permit = proxy.places.enter(CLIENT).expect("the first connection");
+        let (pipe, mut stream) = Pipe::new(self.piece_bytes);
+        stream.write_all(input).await.expect("there is room");
+        let served =
+            http_server::serve(&proxy, Stream::new(Socket::Memory(pipe)), client, permit, &proxy.stop);
+        let receive = async move {
+            let mut output = Vec::new();
+            while let Ok(Ok(1..)) = timeout(CLIENT_PATIENCE, stream.read_buf(&mut output)).await {}
+            output
+        };
+        let (served, output) = tokio::join!(timeout(Duration::from_secs(3600), Box::pin(served)), receive);
+        assert!(served.is_ok(), "the connection outlives its client");
+        output
+    }
+}

@@ -1,0 +1,32 @@
+//! Fuzz targets for what clients and backends send to the proxy. See docs/fuzzing.md.
+//!
+//! Each accepts arbitrary bytes and panics only if an invariant is violated. They are compiled only for tests or with
+//! the `fuzzing` feature, and open no sockets.
+
+mod handshakes;
+#[cfg(test)]
+mod headers_test;
+mod in_memory;
+mod requests;
+mod responses;
+
+pub(crate) use in_memory::{Pipe, connect};
+
+/// A fuzz target: name, function and seed corpus.
+pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
+
+/// All fuzz targets of this crate.
+pub const TARGETS: &[Target] = &[
+    ("http-requests", requests::run, requests::seeds),
+    ("http-responses", responses::run, responses::seeds),
+    ("proxy-protocol", handshakes::proxy_header, handshakes::proxy_header_seeds),
+    ("client-hello", handshakes::hello, handshakes::hello_seeds),
+];
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_target_holds_on_mutations_of_its_seeds() {
+        isopod_testkit::seed_mutations::run(super::TARGETS, 2000);
+    }
+}
