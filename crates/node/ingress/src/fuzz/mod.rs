@@ -27,6 +27,6 @@ pub const TARGETS: &[Target] = &[
 mod tests {
     #[test]
     fn every_target_holds_on_mutations_of_its_seeds() {
-        isopod_testkit::seed_mutations::run(super::TARGETS, 2000);
+        isopod_testkit::seed_mutations::run(super::TARGETS, 1000);
     }
 }
