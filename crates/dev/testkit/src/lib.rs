@@ -24,7 +24,6 @@ mod product;
 mod refusals;
 pub mod sandbox;
 mod saved;
-pub mod seed_mutations;
 mod shared;
 mod wait;
 

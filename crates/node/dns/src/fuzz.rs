@@ -13,13 +13,11 @@ use crate::zone::{Endpoint, Kind, Port, Service, Zone};
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, MX, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
+use isopod_fuzzing::Target;
 use isopod_handover::Stage;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-/// A fuzz target: name, function and seed corpus.
-pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[
@@ -267,7 +265,9 @@ mod tests {
 
     #[test]
     fn every_target_holds_on_mutations_of_its_seeds() {
-        isopod_testkit::seed_mutations::run(TARGETS, 2000);
+        for (name, ..) in TARGETS {
+            isopod_fuzzing::run_mutations(TARGETS, name, 2000);
+        }
     }
 
     #[test]

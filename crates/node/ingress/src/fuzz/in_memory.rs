@@ -1,111 +1,28 @@
 //! Runs the real proxy on one connection, with in-memory streams and a paused clock.
 
+use super::pipe::{Backend, Pipe, with_backend};
 use crate::http_server;
 use crate::places::Limits;
 use crate::proxy::{Proxy, Routing};
 use crate::standalone::StubLookup;
 use crate::stream::{Socket, Stream};
-use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_ingress_core::forwarding::Client;
 use isopod_ingress_core::{ClusterObjects, GATEWAY_CONTROLLER, INGRESS_CONTROLLER, Item, Table, evaluate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::cell::RefCell;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
-use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// Longest input. Beyond it, hyper's size limits depend on how the input is split.
 pub(super) const INPUT_BYTES_MAX: usize = 32 * 1024;
-/// Buffer size of an in-memory connection.
-const CONNECTION_BYTES: usize = 1 << 20;
 /// How long the client waits for more, on the paused clock.
 const CLIENT_PATIENCE: Duration = Duration::from_secs(3);
 pub(super) const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
-
-/// The proxy's end of an in-memory connection. What it reads arrives in pieces, with a wait before each.
-pub(crate) struct Pipe {
-    stream: Mutex<DuplexStream>,
-    piece_bytes: usize,
-    has_waited: bool,
-}
-
-impl Pipe {
-    /// Also returns the other end.
-    fn new(piece_bytes: usize) -> (Self, DuplexStream) {
-        let (near, far) = duplex(CONNECTION_BYTES);
-        (Self { stream: Mutex::new(near), piece_bytes, has_waited: false }, far)
-    }
-
-    /// Whether it is open and has received nothing.
-    pub(crate) fn is_quiet(&self) -> bool {
-        let (mut stream, mut context) = (self.stream.lock(), Context::from_waker(Waker::noop()));
-        Pin::new(&mut *stream).poll_read(&mut context, &mut ReadBuf::new(&mut [0])).is_pending()
-    }
-
-    fn inner(self: Pin<&mut Self>) -> Pin<&mut DuplexStream> {
-        Pin::new(self.get_mut().stream.get_mut())
-    }
-}
-
-impl AsyncRead for Pipe {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if !std::mem::replace(&mut self.has_waited, true) {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        let mut piece = ReadBuf::new(buffer.initialize_unfilled_to(self.piece_bytes.min(buffer.remaining())));
-        ready!(self.as_mut().inner().poll_read(context, &mut piece))?;
-        let count = piece.filled().len();
-        buffer.advance(count);
-        self.has_waited = false;
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Pipe {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.inner().poll_write(context, bytes)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.inner().poll_flush(context)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.inner().poll_shutdown(context)
-    }
-}
-
-/// Serves a connection from the proxy to the backend at an address.
-pub(super) type Backend = Box<dyn Fn(SocketAddr, DuplexStream) -> BoxFuture<'static, ()>>;
-
-thread_local! {
-    /// The backend of the proxy that runs on this thread, and the size of the pieces that it sends.
-    static BACKEND: RefCell<Option<(Backend, usize)>> = const { RefCell::new(None) };
-}
-
-/// Connects to the in-memory backend. `None` unless this thread runs a [`Setup`].
-pub(crate) fn connect(address: SocketAddr) -> Option<Pipe> {
-    BACKEND.with_borrow(|backend| {
-        let (serve, piece_bytes) = backend.as_ref()?;
-        let (pipe, stream) = Pipe::new(*piece_bytes);
-        tokio::spawn(serve(address, stream));
-        Some(pipe)
-    })
-}
 
 /// An Ingress for `a.com` with these annotations, and an HTTPRoute for `g.com`. Paths and headers select the backend.
 pub(super) fn table(annotations: &[(&str, &str)]) -> Table {
@@ -169,12 +86,9 @@ impl Setup<'_> {
     /// Sends `input` to a new proxy, and returns all that the client receives.
     pub(super) fn exchange(self, input: &[u8], backend: Backend) -> Vec<u8> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        BACKEND.set(Some((backend, self.piece_bytes)));
         // Without a budget, a stream is pending only if it is empty.
-        let output =
-            runtime.expect("a runtime").block_on(tokio::task::coop::unconstrained(self.serve(input)));
-        BACKEND.set(None);
-        output
+        let serve = tokio::task::coop::unconstrained(self.serve(input));
+        with_backend(backend, self.piece_bytes, || runtime.expect("a runtime").block_on(serve))
     }
 
     async fn serve(self, input: &[u8]) -> Vec<u8> {

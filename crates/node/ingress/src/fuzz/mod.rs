@@ -7,13 +7,13 @@ mod handshakes;
 #[cfg(test)]
 mod headers_test;
 mod in_memory;
+mod pipe;
 mod requests;
 mod responses;
 
-pub(crate) use in_memory::{Pipe, connect};
+pub(crate) use pipe::{Pipe, connect};
 
-/// A fuzz target: name, function and seed corpus.
-pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
+use isopod_fuzzing::Target;
 
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[
@@ -27,6 +27,8 @@ pub const TARGETS: &[Target] = &[
 mod tests {
     #[test]
     fn every_target_holds_on_mutations_of_its_seeds() {
-        isopod_testkit::seed_mutations::run(super::TARGETS, 1000);
+        for (name, ..) in super::TARGETS {
+            isopod_fuzzing::run_mutations(super::TARGETS, name, 1000);
+        }
     }
 }

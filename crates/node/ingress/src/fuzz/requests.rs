@@ -1,6 +1,7 @@
 //! Sends the same bytes through the fast path and the general path, and compares what the backends get.
 
-use super::in_memory::{Backend, CLIENT, INPUT_BYTES_MAX, Setup};
+use super::in_memory::{CLIENT, INPUT_BYTES_MAX, Setup};
+use super::pipe::Backend;
 use crate::direct::HTTP2_PREFACE_START;
 use http::{HeaderValue, Request, Response};
 use hyper::body::{Body, Incoming};

@@ -1,6 +1,7 @@
 //! Relays the same bytes of a backend through the fast path and the general path, and compares what the client gets.
 
-use super::in_memory::{Backend, INPUT_BYTES_MAX, Setup};
+use super::in_memory::{INPUT_BYTES_MAX, Setup};
+use super::pipe::Backend;
 use http::HeaderValue;
 use httparse::Status;
 use parking_lot::Mutex;
