@@ -10,6 +10,7 @@ use crate::process::Process;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use isopod_api::json;
+use isopod_connection_limits::ConnectionLimit;
 use isopod_local_cluster::{ClusterDir, Name};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -72,7 +73,7 @@ const REQUESTS: usize = 30;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Rollout of three small pods that takes longer has failed.
 const ROLLOUT_TIME_MAX: Duration = Duration::from_secs(60);
-/// Maximum concurrent connections of the demo's web server; others wait in the listen backlog.
+/// Maximum concurrent connections of the demo's web server.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Flags of the pods' web server.
@@ -93,18 +94,19 @@ pub(crate) async fn serve(flags: ServerFlags) -> Result<()> {
     }
     let listener = TcpListener::bind(("0.0.0.0", flags.port)).await.context("failed to listen")?;
     let name = crate::config::hostname()?;
-    let slots = std::sync::Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX));
+    let limit = ConnectionLimit::new("demo", CONNECTIONS_MAX);
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     loop {
-        let slot = slots.clone().acquire_owned().await?;
-        let (stream, _) = tokio::select! {
-            accepted = listener.accept() => accepted.context("failed to accept a connection")?,
+        let (stream, _, permit) = tokio::select! {
+            accepted = limit.accept(&listener) => accepted,
             _ = term.recv() => return Ok(()),
         };
         let name = name.clone();
         tokio::spawn(async move {
-            let _ = timeout(REQUEST_TIME_MAX, answer(stream, &name)).await;
-            drop(slot);
+            tokio::select! {
+                _ = timeout(REQUEST_TIME_MAX, answer(stream, &name)) => {}
+                () = permit.evicted() => {}
+            }
         });
     }
 }

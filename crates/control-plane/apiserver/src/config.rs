@@ -74,6 +74,10 @@ pub struct Config {
     pub shutdown_delay: Duration,
     /// The probability that an HTTP/2 request makes its client reconnect; zero never does.
     pub goaway_chance: f64,
+    /// Open connections, of which one address gets half.
+    pub connections_max: usize,
+    /// Concurrent exec, attach, port-forward, log and proxy requests of one user.
+    pub streams_per_user_max: usize,
     /// The `Strict-Transport-Security` header of all responses, if any.
     pub strict_transport_security: Option<http::HeaderValue>,
     /// The flags that `/flagz` shows, without secrets.
@@ -148,6 +152,8 @@ impl Config {
             watch_timeout_min: crate::limits::WATCH_TIMEOUT_MIN,
             shutdown_delay: Duration::ZERO,
             goaway_chance: 0.0,
+            connections_max: crate::limits::CONNECTIONS_MAX,
+            streams_per_user_max: crate::limits::STREAMS_PER_USER_MAX,
             strict_transport_security: None,
             flags: BTreeMap::new(),
             upgrade_files: None,

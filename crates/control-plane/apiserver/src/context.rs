@@ -8,10 +8,11 @@ use isopod_api::status::Status;
 use isopod_api::{Value, duration};
 use isopod_apiserver_core::kinds;
 use isopod_client::InProcessIdentity;
+use isopod_connection_limits::Activity;
 use parking_lot::Mutex;
 
 use crate::audit::Record;
-use crate::flow::WatchPermit;
+use crate::flow::{StreamPermit, WatchPermit};
 use crate::metrics::observation::{Observation, Waiting};
 use crate::options::Query;
 use crate::registry::converted::Conversions;
@@ -42,6 +43,8 @@ pub struct Ctx {
     pub(crate) observation: Option<Arc<Observation>>,
     /// The permit that counts this request against its client's watch limit, if it is a watch.
     pub(crate) watch: Option<WatchPermit>,
+    /// The same for its user's limit on streams.
+    pub(crate) stream: Option<StreamPermit>,
     /// What a conversion webhook has converted for field management.
     pub(crate) conversions: Conversions,
     warnings: Mutex<Warnings>,
@@ -66,6 +69,7 @@ impl Ctx {
             audit: None,
             observation: None,
             watch: None,
+            stream: None,
             conversions,
             warnings,
             lookalike,
@@ -109,9 +113,11 @@ impl Ctx {
         self.observation.as_deref().map(Observation::waiting)
     }
 
-    /// What an upgraded connection holds until it closes, so that its end is audited and counted.
+    /// What an upgraded connection holds until it closes, so that it counts against the limits, and its end is
+    /// audited and measured.
     pub(crate) fn stream_guard(&self) -> impl Send + use<> {
-        (self.audit.clone(), self.observation.clone())
+        let connection = self.parts.extensions.get::<Activity>().cloned();
+        (self.audit.clone(), self.observation.clone(), self.stream.clone(), connection)
     }
 
     /// Records a character that resembles YAML syntax.

@@ -31,8 +31,11 @@ pub const INFLIGHT_WRITE_MAX: u32 = 200;
 pub const SEAT_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Watches per user and address. A kubelet needs up to four per pod; more indicates a faulty client.
 pub const WATCHES_PER_CLIENT_MAX: usize = 2_048;
-/// Open connections; a descriptor each, well under the usual limit of open files.
-pub const CONNECTIONS_MAX: usize = 16_384;
+/// Streams to containers and proxied requests per user, by default. Each takes a connection to its backend.
+pub const STREAMS_PER_USER_MAX: usize = 1_000;
+/// Open connections; a descriptor each, well under the usual limit of open files. One address, which may be that of a
+/// load balancer for all nodes, gets half.
+pub const CONNECTIONS_MAX: usize = 32_768;
 /// HTTP/2 streams a connection may hold open (upstream serves 250 by default; watches of a busy client
 /// share one connection, so a little more).
 pub const HTTP2_STREAMS_MAX: u32 = 1_000;

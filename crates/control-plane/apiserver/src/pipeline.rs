@@ -9,11 +9,12 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, Response};
 use isopod_api::duration;
-use isopod_api::identity::{GROUP_MASTERS, UserInfo};
+use isopod_api::identity::{GROUP_MASTERS, USER_ANONYMOUS, UserInfo};
 use isopod_api::selector::FieldSelector;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::InProcessIdentity;
+use isopod_connection_limits::Activity;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::audit::{PeerAddress, Record};
@@ -168,7 +169,14 @@ impl ApiServer {
         noted: &mut RequestTrace,
     ) -> HandlerResult {
         let record_of = |user| self.audit.as_ref().and_then(|a| a.begin(audit_id, &parts, &info, user));
-        let Authenticated { user, annotations, warning } = match self.authenticate(&parts).await {
+        let authenticated = self.authenticate(&parts).await;
+        if let Some(connection) = parts.extensions.get::<Activity>() {
+            match &authenticated {
+                Ok(client) if client.user.name != USER_ANONYMOUS => connection.authenticated(),
+                _ => connection.unauthenticated(parts.version),
+            }
+        }
+        let Authenticated { user, annotations, warning } = match authenticated {
             Ok(authenticated) => authenticated,
             Err(status) => {
                 if let Some(record) = record_of(None) {
@@ -230,6 +238,9 @@ impl ApiServer {
             }
         }
         flow::streaming::release_after(&mut response, seat);
+        if let Some(permit) = ctx.stream.clone() {
+            response = holding(response, permit);
+        }
         // A watch keeps its permit and not the whole context. One that is proxied still shares the context.
         Ok(match Arc::get_mut(&mut ctx).and_then(|ctx| ctx.watch.take()) {
             Some(permit) => holding(response, permit),
@@ -287,6 +298,9 @@ impl ApiServer {
         remote: bool,
     ) -> Result<Option<Seat>, Status> {
         let watch = ctx.info.verb == Verb::Watch;
+        if ctx.info.is_stream() {
+            ctx.stream = Some(self.flow.long_running.stream(&ctx.user.name)?);
+        }
         if ctx.info.is_long_running() && !watch {
             return Ok(None);
         }
@@ -294,7 +308,7 @@ impl ApiServer {
         noted.schema = Some(Arc::clone(&schema));
         if watch && !ctx.user.in_group(GROUP_MASTERS) {
             let address = ctx.parts.extensions.get::<PeerAddress>().map(|peer| peer.0.ip());
-            ctx.watch = Some(self.flow.watches.enter(&ctx.user.name, address)?);
+            ctx.watch = Some(self.flow.long_running.watch(&ctx.user.name, address)?);
         }
         if remote || (watch && ctx.user.node_name().is_some()) {
             return Ok(None);

@@ -121,8 +121,12 @@ impl RequestInfo {
 
     /// Whether the request holds its connection open for longer than a request may otherwise take.
     pub fn is_long_running(&self) -> bool {
-        self.verb == Verb::Watch
-            || matches!(self.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
+        self.verb == Verb::Watch || self.is_stream()
+    }
+
+    /// Whether the request is a stream to a container, or is proxied.
+    pub fn is_stream(&self) -> bool {
+        matches!(self.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
     }
 }
 

@@ -129,7 +129,7 @@ impl ApiServer {
             let server = Arc::new(ApiServer {
                 aggregator: Aggregator::new(&registry, &writer, &clock, identity, shown, &shutdown),
                 layers: change(layers),
-                flow: Arc::new(Flow::new(config.seats)),
+                flow: Arc::new(Flow::new(config.seats, config.streams_per_user_max)),
                 published: crate::discovery::Published::default(),
                 usage: crate::usage::Spans::default(),
                 scraper: crate::tunnel::scrape::Scraper::default(),

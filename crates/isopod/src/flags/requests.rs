@@ -27,6 +27,9 @@ pub(crate) struct RequestFlags {
     /// load balancer; at most 0.02
     #[arg(long, default_value_t = 0.0, value_name = "FRACTION", help_heading = "API server")]
     goaway_chance: f64,
+    /// Concurrent exec, attach, port-forward, log and proxy requests of one user on this server; 0 means no limit
+    #[arg(long, default_value_t = limits::STREAMS_PER_USER_MAX, value_name = "N", help_heading = "API server")]
+    max_streams_per_user: usize,
     /// Directives of the Strict-Transport-Security (HSTS) header, e.g. max-age=31536000,includeSubDomains,preload
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
     strict_transport_security_directives: Vec<String>,
@@ -47,6 +50,10 @@ impl RequestFlags {
         };
         config.shutdown_delay = self.shutdown_delay_duration;
         config.goaway_chance = self.goaway_chance;
+        config.streams_per_user_max = match self.max_streams_per_user {
+            0 => usize::MAX,
+            max => max,
+        };
         let directives = &self.strict_transport_security_directives;
         if directives.iter().any(|directive| !directive.is_empty()) {
             let is_known = |directive: &String| match directive.strip_prefix("max-age=") {

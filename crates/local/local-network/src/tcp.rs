@@ -1,19 +1,16 @@
 //! Accepts TCP connections and copies data between two of them.
 
 use futures::future::BoxFuture;
+use isopod_connection_limits::ConnectionLimit;
 use nix::sys::socket::{setsockopt, sockopt};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 
-/// Connections of one listener; others wait in the listen backlog.
-const CONNECTIONS_MAX: usize = 4096;
+/// Connections of one listener, of which one address gets half.
+const CONNECTIONS_MAX: usize = 8192;
 /// The buffer of each direction.
 const BUFFER_BYTES: usize = 32 * 1024;
-/// The wait after a failed `accept`, as when descriptors have run out.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Runs `handle` for each client, in a task of its own. If that fails the client gets a reset, so that it cannot mistake
 /// a broken transfer for a complete one.
@@ -21,18 +18,17 @@ pub(crate) async fn serve(
     listener: TcpListener,
     handle: impl Fn(&mut TcpStream) -> BoxFuture<'_, io::Result<()>> + Send + Sync + 'static,
 ) {
-    let (slots, handle) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Arc::new(handle));
-    while let Ok(slot) = slots.clone().acquire_owned().await {
-        let Ok((mut client, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
-        };
+    let (limit, handle) = (ConnectionLimit::new("local cluster proxy", CONNECTIONS_MAX), Arc::new(handle));
+    loop {
+        let (mut client, _, permit) = limit.accept(&listener).await;
+        // Only the server at the other end can tell whether the client authenticates.
+        permit.protect();
         let handle = handle.clone();
         tokio::spawn(async move {
             if handle(&mut client).await.is_err() {
                 reset_on_close(&client);
             }
-            drop(slot);
+            drop(permit);
         });
     }
 }

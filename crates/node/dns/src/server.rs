@@ -4,19 +4,19 @@ use crate::config::Config;
 use crate::metrics::{TCP, UDP};
 use crate::resolve::{Resolver, Step, encode};
 use crate::{Clients, Error};
+use isopod_connection_limits::ConnectionLimit;
 use isopod_handover::{InFlight, Owner, Registration, Stage};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum concurrent TCP connections per address. Further clients wait in the listen backlog.
-const CONNECTIONS_MAX: usize = 256;
+/// TCP connections per listening address. A client with half of them loses its oldest for each new one.
+const CONNECTIONS_MAX: usize = 1024;
 
 /// How long a TCP client may be silent, or leave an answer unread.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -154,18 +154,20 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
 }
 
 async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Option<Arc<Clients>>) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let limit = ConnectionLimit::new("DNS", CONNECTIONS_MAX);
     loop {
-        let Ok(slot) = slots.clone().acquire_owned().await else { return };
         let (accepted, in_flight) = Stage::Dns.take(|context| listener.poll_accept(context)).await;
         match accepted {
             Ok((_, client)) if !hears(clients.as_deref(), client) => {}
             Ok((stream, client)) => {
+                let Some(permit) = limit.admit(client.ip()) else { continue };
                 let resolver = resolver.clone();
                 tokio::spawn(async move {
-                    // On any error, the connection is simply closed.
-                    let _ = converse(stream, client, &resolver, in_flight).await;
-                    drop(slot);
+                    tokio::select! {
+                        // On any error, the connection is simply closed.
+                        _ = converse(stream, client, &resolver, in_flight) => {}
+                        () = permit.evicted() => {}
+                    }
                 });
             }
             Err(error) => {

@@ -6,6 +6,7 @@ use isopod_client::Informers;
 use isopod_dns::{Clients, Config};
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, isolated};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use std::future::Future;
 use std::io::{Read, Write};
@@ -163,6 +164,40 @@ async fn follows_the_api_and_publishes_itself() {
 
 /// A query for the A record of `cluster.local`.
 const QUERY: &[u8] = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x01\0\x01";
+
+#[tokio::test]
+async fn a_client_with_its_share_of_tcp_connections_loses_the_oldest() {
+    const SHARE: usize = 512;
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
+    let (sender, mut listening) = tokio::sync::watch::channel(Vec::new());
+    let config = Config {
+        port: 0,
+        listening: Some(sender),
+        service_ip: Some([10, 43, 0, 10].into()),
+        publish: false,
+        metrics_bind_address: None,
+        ..Config::new("node-1", vec![[127, 0, 0, 1].into()])
+    };
+    let api = FakeApi::default();
+    tokio::spawn(isopod_dns::run(config, api.client(), CancellationToken::new()));
+    let at = listening.wait_for(|at| !at.is_empty()).await.unwrap()[0];
+    // The clock stands still while a blocking task runs, so no timeout closes a connection.
+    tokio::time::pause();
+    let clients = move || {
+        let query = |_| {
+            let mut stream = TcpStream::connect(at).unwrap();
+            stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            let length = [0, u8::try_from(QUERY.len()).unwrap()];
+            stream.write_all(&[&length[..], QUERY].concat()).unwrap();
+            stream.read_exact(&mut [0; 2]).unwrap();
+            stream
+        };
+        let mut held: Vec<_> = (0..=SHARE).map(query).collect();
+        held[0].read_to_end(&mut Vec::new()).expect("the oldest connection is closed");
+    };
+    tokio::task::spawn_blocking(clients).await.unwrap();
+}
 
 /// Sends a query by UDP from the address `source` of `host`.
 fn send_query(host: &Netns, source: &str, to: SocketAddr) -> UdpSocket {

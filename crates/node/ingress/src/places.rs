@@ -6,11 +6,9 @@
 
 use http::{Request, Version};
 use hyper::body::Body;
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use isopod_connection_limits::{ConnectionLimit, Permit, RequestLimit, open_files_max};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Bytes of header names and values that one request permit covers.
 const HEAD_BYTES: usize = 4 * 1024;
@@ -38,8 +36,7 @@ impl Default for Limits {
 impl Limits {
     /// The default limits, lowered to fit the open file limit of this process.
     pub(crate) fn of_process() -> Self {
-        let limit = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
-        Self::within(limit.ok().and_then(|(soft, _)| usize::try_from(soft).ok()).unwrap_or(usize::MAX))
+        Self::within(open_files_max())
     }
 
     /// A connection takes one descriptor, and a request another. A quarter of them stays free for the API server and
@@ -50,43 +47,14 @@ impl Limits {
     }
 }
 
-/// The number of available permits.
-struct PermitPool(AtomicUsize);
-
-impl PermitPool {
-    /// Grants permits to a client that already holds `taken`. Concurrent calls for one client may exceed its share by
-    /// one call, but never the total.
-    fn take(&self, taken: &AtomicUsize, count: usize) -> bool {
-        let with_them = taken.load(Ordering::Relaxed) + count;
-        let without = |left: usize| left.checked_sub(count).filter(|left| with_them <= *left);
-        let is_given = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, without).is_ok();
-        if is_given {
-            taken.fetch_add(count, Ordering::Relaxed);
-        }
-        is_given
-    }
-
-    fn give_back(&self, taken: &AtomicUsize, count: usize) {
-        taken.fetch_sub(count, Ordering::Relaxed);
-        self.0.fetch_add(count, Ordering::Relaxed);
-    }
-}
-
-/// The permits that one client holds.
-#[derive(Default)]
-struct ClientUsage {
-    connections: AtomicUsize,
-    requests: AtomicUsize,
-}
-
 /// All connection and request permits.
 pub(crate) struct Permits {
-    connections: PermitPool,
-    requests: PermitPool,
-    clients: Mutex<HashMap<IpAddr, Arc<ClientUsage>>>,
+    connections: ConnectionLimit,
+    requests: RequestLimit,
 }
 
 /// The identity of a client: its IPv4 address, or its IPv6 /64, since one host can use a whole prefix.
+/// Unlike the clients of the other listeners, these come from outside the cluster.
 fn client(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
@@ -96,33 +64,26 @@ fn client(address: IpAddr) -> IpAddr {
 
 impl Permits {
     pub(crate) fn new(limits: Limits) -> Arc<Self> {
-        let left = |places| PermitPool(AtomicUsize::new(places));
-        let (connections, requests) = (left(limits.connections), left(limits.requests));
-        Arc::new(Self { connections, requests, clients: Mutex::default() })
+        let connections = ConnectionLimit::new("ingress", limits.connections);
+        Arc::new(Self { connections, requests: RequestLimit::new(limits.requests) })
     }
 
     /// Acquires a connection permit, if the client may have one.
     pub(crate) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Arc<ConnectionPermit>> {
-        let address = client(address);
-        let mut clients = self.clients.lock();
-        let taken = clients.get(&address).cloned().unwrap_or_default();
-        self.connections.take(&taken.connections, 1).then(|| {
-            clients.insert(address, taken.clone());
-            Arc::new(ConnectionPermit { places: self.clone(), address, taken })
-        })
+        let permit = self.connections.admit_protected(client(address))?;
+        Some(Arc::new(ConnectionPermit { places: self.clone(), permit }))
     }
 }
 
 /// The permit of a connection.
 pub(crate) struct ConnectionPermit {
     places: Arc<Permits>,
-    address: IpAddr,
-    taken: Arc<ClientUsage>,
+    permit: Permit,
 }
 
 impl ConnectionPermit {
     fn take(self: &Arc<Self>, count: usize) -> Option<RequestPermit> {
-        let is_given = self.places.requests.take(&self.taken.requests, count);
+        let is_given = self.places.requests.take(&self.permit, count);
         is_given.then(|| RequestPermit { guest: self.clone(), count })
     }
 
@@ -137,16 +98,6 @@ impl ConnectionPermit {
     }
 }
 
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        let mut clients = self.places.clients.lock();
-        self.places.connections.give_back(&self.taken.connections, 1);
-        if self.taken.connections.load(Ordering::Relaxed) == 0 {
-            clients.remove(&self.address);
-        }
-    }
-}
-
 /// The permits of a request, held by every part of it that is still alive. Includes the connection's permit, since an
 /// upgraded connection outlives HTTP.
 pub(crate) struct RequestPermit {
@@ -156,7 +107,7 @@ pub(crate) struct RequestPermit {
 
 impl Drop for RequestPermit {
     fn drop(&mut self) {
-        self.guest.places.requests.give_back(&self.guest.taken.requests, self.count);
+        self.guest.places.requests.give_back(&self.guest.permit, self.count);
     }
 }
 
@@ -189,7 +140,6 @@ mod tests {
         assert!(enter(&places, "2001:db8::2").is_empty(), "the same machine as the last");
         assert_eq!(enter(&places, "2001:db8:0:1::1").len(), 2);
         drop(greedy);
-        assert!(places.clients.lock().is_empty(), "nobody is remembered");
         assert_eq!(enter(&places, "192.0.2.9").len(), 32);
     }
 

@@ -117,6 +117,10 @@ pub struct Config {
     pub bind_address: IpAddr,
     /// Port of the HTTPS server; zero picks a free one.
     pub port: u16,
+    /// Connections to the HTTPS server, of which one address gets half. An API server opens one for each stream.
+    pub connections_max: usize,
+    /// Concurrent exec, attach, port-forward and log requests of one user other than the API server.
+    pub streams_per_user_max: usize,
     /// Address of the plain HTTP `/healthz` endpoint for tools on the node; `None` disables it.
     pub healthz: Option<SocketAddr>,
     /// Serving certificate and client CAs.
@@ -252,6 +256,8 @@ impl Config {
             enable_server: true,
             bind_address: IpAddr::from([0, 0, 0, 0]),
             port: 10250,
+            connections_max: 8192,
+            streams_per_user_max: 1000,
             healthz: None,
             tls,
             static_pod_dir: None,

@@ -6,6 +6,8 @@
 mod admission;
 #[path = "fake/cleanup.rs"]
 mod cleanup;
+#[path = "fake/connections.rs"]
+mod connections;
 #[path = "fake/credentials.rs"]
 mod credentials;
 #[path = "fake/devices.rs"]
@@ -68,6 +70,7 @@ struct Node {
     task: tokio::task::JoinHandle<Result<(), isopod_kubelet::Error>>,
     cgroup: String,
     pod_watch_fault: tokio::sync::watch::Sender<bool>,
+    pki: isopod_pki::Pki,
     dir: tempfile::TempDir,
 }
 
@@ -139,7 +142,7 @@ impl Node {
             validate_pod: isopod_apiserver::validate_pod,
         };
         let task = tokio::spawn(isopod_kubelet::run(config, dependencies, stop.clone()));
-        Self { client, fake, api, stop, task, cgroup, pod_watch_fault, dir }
+        Self { client, fake, api, stop, task, cgroup, pod_watch_fault, pki, dir }
     }
 
     fn pods(&self) -> Api<Pod> {

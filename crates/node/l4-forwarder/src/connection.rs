@@ -3,6 +3,7 @@
 use super::half::Half;
 use super::pipes::Pipes;
 use super::sockets;
+use isopod_connection_limits::Permit;
 use isopod_handover::InFlight;
 use isopod_proxy_core::input::Protocol;
 use isopod_proxy_core::{Candidates, Policy};
@@ -101,6 +102,7 @@ pub(super) struct Connection {
     down: Half,
     attempt: Option<Box<Attempt>>,
     _in_flight: InFlight,
+    _permit: Permit,
 }
 
 impl Connection {
@@ -111,6 +113,7 @@ impl Connection {
         protocol: Protocol,
         attempt: Option<Attempt>,
         in_flight: InFlight,
+        permit: Permit,
     ) -> Self {
         Self {
             client: End::new(client),
@@ -119,6 +122,7 @@ impl Connection {
             down: Half::new(protocol),
             attempt: attempt.map(Box::new),
             _in_flight: in_flight,
+            _permit: permit,
         }
     }
 

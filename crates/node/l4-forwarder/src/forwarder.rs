@@ -7,6 +7,7 @@
 use super::lane::Lane;
 use super::sockets::{self, Socket};
 use super::{tcp, udp};
+use isopod_connection_limits::{ConnectionLimit, open_files_max};
 use isopod_handover::{Owner, Registration};
 use isopod_proxy_core::model::Tuple;
 use isopod_proxy_core::{Clients, Frontend, FrontendConfig, Policy, Protocol};
@@ -59,6 +60,8 @@ impl AsFd for ListeningPort {
 #[derive(Debug)]
 pub(super) struct Shared {
     listening_ports: RwLock<HashMap<u64, ListeningPort>>,
+    /// Of all ports together.
+    pub(super) connections: ConnectionLimit,
     next_door: AtomicU64,
     lanes: Vec<Lane>,
     udp: Epoll,
@@ -163,9 +166,15 @@ impl Forwarder {
     /// Starts the threads. The sockets outlive a restart in place under the name of `owner`.
     pub fn start(owner: Owner) -> io::Result<Self> {
         allow_files();
+        // A connection takes two descriptors, so one client gets half of them.
+        Self::start_limited(owner, open_files_max() / 2)
+    }
+
+    fn start_limited(owner: Owner, connections_max: usize) -> io::Result<Self> {
         let count = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let shared = Arc::new(Shared {
             listening_ports: RwLock::default(),
+            connections: ConnectionLimit::new("userspace forwarding", connections_max),
             next_door: AtomicU64::new(0),
             lanes: (0..count).map(|_| Lane::new()).collect::<Result<_, _>>()?,
             udp: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
@@ -266,6 +275,29 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
+
+    #[test]
+    fn one_client_address_gets_half_of_the_connections() {
+        isolated(|| {
+            let forwarder = Forwarder::start_limited(Owner::Services, 8).unwrap();
+            let endpoint = TcpListener::bind("127.0.0.1:81").unwrap();
+            let _open = ["127.0.0.1:80", "[::1]:80"].map(|on| {
+                forwarder.lead(Protocol::Tcp, on.parse().unwrap(), endpoint.local_addr().unwrap()).unwrap()
+            });
+            std::thread::spawn(move || {
+                let greet = |mut server: TcpStream| server.write_all(b"!").map(|()| server);
+                let _held: Vec<_> = endpoint.incoming().flatten().map(greet).take(8).collect();
+            });
+            let connect = |to: &str| {
+                let mut client = TcpStream::connect(to).ok()?;
+                client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                client.read_exact(&mut [0]).ok().map(|()| client)
+            };
+            let held: Vec<_> = (0..6).filter_map(|_| connect("127.0.0.1:80")).collect();
+            assert_eq!(held.len(), 4);
+            assert!(connect("[::1]:80").is_some(), "another address has its own share");
+        });
+    }
 
     #[test]
     fn connections_that_come_one_by_one_and_stay_are_shared_by_all_threads() {

@@ -3,6 +3,7 @@
 //! The kernel wakes the same idle thread for every new client, so long-lived connections that arrive one at a time
 //! would all end up on one CPU. A thread with clearly more connections than another therefore hands new ones over.
 
+use isopod_connection_limits::Permit;
 use isopod_handover::InFlight;
 use isopod_proxy_core::{Candidates, Policy};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
@@ -27,6 +28,7 @@ pub(super) struct Client {
     pub(super) policy: Arc<Policy>,
     pub(super) candidates: Candidates,
     pub(super) in_flight: InFlight,
+    pub(super) permit: Permit,
 }
 
 /// A thread's epoll instance and connection count.

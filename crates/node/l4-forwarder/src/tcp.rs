@@ -102,9 +102,10 @@ impl Worker<'_> {
             return reset(&stream);
         }
         let from = from.ip();
+        let Some(permit) = self.shared.connections.admit_protected(from) else { return reset(&stream) };
         let candidates = self.shared.candidates(&listening_port, &policy, from);
         drop(listening_port);
-        let client = Client { stream, from, policy, candidates, in_flight };
+        let client = Client { stream, from, policy, candidates, in_flight, permit };
         let open = self.connections.len();
         // Publish the current count first, or a stale one might select this thread itself.
         self.lane.has(open);
@@ -126,7 +127,7 @@ impl Worker<'_> {
 
     /// Connects a client to the first endpoint that does not refuse immediately.
     fn begin(&mut self, client: Client) {
-        let Client { stream: client, from, policy, mut candidates, in_flight } = client;
+        let Client { stream: client, from, policy, mut candidates, in_flight, permit } = client;
         let protocol = policy.offer().at.protocol();
         // SCTP messages carry metadata, so they cannot be read as plain bytes.
         let said = if protocol == Protocol::Tcp { self.pipes.read(&client) } else { Ok(0) };
@@ -155,7 +156,7 @@ impl Worker<'_> {
             candidates,
         });
         let due = attempt.as_ref().map(|attempt| attempt.due);
-        let mut connection = Connection::new(client, server, protocol, attempt, in_flight);
+        let mut connection = Connection::new(client, server, protocol, attempt, in_flight, permit);
         if due.is_none() {
             self.shared.remember(policy.offer(), from, endpoint);
             if connection.pass(Side::Client, said, taken, &mut self.pipes).is_err() {

@@ -2,14 +2,15 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use isopod_connection_limits::{ConnectionLimit, Permit};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -21,8 +22,13 @@ use crate::{Error, command, portforward, spdy, websocket};
 
 const SPDY: &str = "SPDY/3.1";
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// Maximum concurrent sessions, each of which holds buffers and tasks.
-const SESSIONS_MAX: usize = 1000;
+/// Maximum concurrent sessions, each of which holds buffers and tasks. One user cannot take all of them, even through
+/// three API servers.
+const SESSIONS_MAX: usize = 4000;
+/// Connections to the port. They all come from one address, which gets half.
+const CONNECTIONS_MAX: usize = 10_000;
+/// The timeout for request headers.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes in flight on an in-memory connection.
 const DUPLEX_BYTES: usize = 64 * 1024;
 
@@ -71,40 +77,57 @@ impl StreamingServer {
 
     /// A connection in memory.
     pub fn dial(&self) -> DuplexStream {
+        self.dial_for(None)
+    }
+
+    /// `permit` is that of the socket which is piped to the connection.
+    fn dial_for(&self, permit: Option<Permit>) -> DuplexStream {
         let (ours, theirs) = tokio::io::duplex(DUPLEX_BYTES);
         let server = self.clone();
-        tokio::spawn(async move { server.serve_connection(ours).await });
+        tokio::spawn(async move { server.serve_connection(ours, permit).await });
         theirs
     }
 
     /// Serves connections of a listener, which must be on loopback, until `shutdown` completes.
     pub async fn serve(&self, listener: tokio::net::TcpListener, shutdown: impl Future<Output = ()>) {
         tokio::pin!(shutdown);
+        let limit = ConnectionLimit::new("streaming", CONNECTIONS_MAX);
         loop {
-            tokio::select! {
+            let (socket, _, permit) = tokio::select! {
                 () = &mut shutdown => return,
-                accepted = listener.accept() => match accepted {
-                    Ok((socket, _)) => {
-                        let _ = socket.set_nodelay(true);
-                        // Data that a client still sends when its session ends must not cause a reset that loses the
-                        // remaining output.
-                        tokio::spawn(crate::pipe(socket, self.dial()));
-                    }
-                    Err(e) => {
-                        tracing::warn!("failed to accept a streaming connection: {e}");
-                        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-                    }
-                },
-            }
+                accepted = limit.accept(&listener) => accepted,
+            };
+            let _ = socket.set_nodelay(true);
+            // Data that a client still sends when its session ends must not cause a reset that loses the remaining
+            // output.
+            let connection = self.dial_for(Some(permit.clone()));
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = crate::pipe(socket, connection) => {}
+                    () = permit.evicted() => {}
+                }
+            });
         }
     }
 
-    async fn serve_connection(&self, io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
+    async fn serve_connection(
+        &self,
+        io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        permit: Option<Permit>,
+    ) {
         let service = hyper::service::service_fn(|request| {
-            let server = self.clone();
-            async move { Ok::<_, std::convert::Infallible>(server.handle(request)) }
+            let response = self.handle(request);
+            // Only a valid token leads to an upgrade.
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS
+                && let Some(permit) = &permit
+            {
+                permit.protect();
+            }
+            std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
         let connection = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades();
         if let Err(e) = connection.await {

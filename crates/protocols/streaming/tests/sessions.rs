@@ -158,3 +158,12 @@ async fn refused() {
     let (_, head) = upgrade(&server, &url, WEBSOCKET).await;
     assert!(head[0].starts_with("http/1.1 404"), "{head:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_does_not_finish_its_request_is_disconnected() {
+    let mut connection = server().dial();
+    connection.write_all(b"POST /exec/").await.unwrap();
+    let mut rest = Vec::new();
+    let closed = tokio::time::timeout(std::time::Duration::from_secs(60), connection.read_to_end(&mut rest));
+    assert!(closed.await.is_ok());
+}

@@ -15,12 +15,12 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_client::Clock;
+use isopod_connection_limits::{ConnectionLimit, Permit};
 use isopod_metrics::Target;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -31,7 +31,7 @@ use crate::introspection::introspect;
 /// Paths that need no credentials, including their subpaths.
 const OPEN: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 /// Maximum concurrent connections. Each scraper or prober needs one.
-const CONNECTIONS_MAX: usize = 64;
+const CONNECTIONS_MAX: usize = 256;
 /// A client must finish its handshake, and its headers, within this time.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,24 +62,14 @@ pub fn serve(
 }
 
 async fn accept(listener: TcpListener, server: Arc<Endpoint>, shutdown: CancellationToken) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, _)) = accepted else {
-            // Most likely out of file descriptors.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+    let limit = ConnectionLimit::new("health and metrics", CONNECTIONS_MAX);
+    while let Some((stream, _, permit)) = shutdown.run_until_cancelled(limit.accept(&listener)).await {
         let (server, shutdown) = (Arc::clone(&server), shutdown.clone());
         tokio::spawn(async move {
-            let _place = place;
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = server.connection(stream) => {}
+                () = permit.evicted() => {}
+                () = server.connection(stream, permit.clone()) => {}
             }
         });
     }
@@ -99,7 +89,7 @@ trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 impl Endpoint {
-    async fn connection(self: Arc<Self>, stream: TcpStream) {
+    async fn connection(self: Arc<Self>, stream: TcpStream, permit: Permit) {
         let stream = isopod_liveness::MonitoredStream::new(stream);
         let (stream, chain): (Box<dyn Transport>, Arc<[CertificateDer<'static>]>) = match &self.tls {
             Some(tls) => {
@@ -111,7 +101,8 @@ impl Endpoint {
             }
             None => (Box::new(stream), Arc::default()),
         };
-        let service = service_fn(move |request: Request<Incoming>| {
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            request.extensions_mut().insert(permit.clone());
             let (server, chain) = (Arc::clone(&self), Arc::clone(&chain));
             async move { Ok::<_, Infallible>(server.answer(&request, &chain).await) }
         });
@@ -131,10 +122,11 @@ impl Endpoint {
         chain: &[CertificateDer<'static>],
     ) -> Response<Full<Bytes>> {
         let (method, path) = (request.method(), request.uri().path());
+        let permit = request.extensions().get::<Permit>();
         let is_below =
             |open: &&str| path.strip_prefix(*open).is_some_and(|r| r.is_empty() || r.starts_with('/'));
         if !OPEN.iter().any(is_below)
-            && let Some(refusal) = self.refusal(method, path, request.headers(), chain).await
+            && let Some(refusal) = self.refusal(method, path, request.headers(), chain, permit).await
         {
             return refusal;
         }
@@ -171,6 +163,7 @@ impl Endpoint {
         path: &str,
         headers: &http::HeaderMap,
         chain: &[CertificateDer<'static>],
+        permit: Option<&Permit>,
     ) -> Option<Response<Full<Bytes>>> {
         let now = self.clock.now();
         let user = match self.delegated.authenticate(chain, headers, now).await {
@@ -180,6 +173,9 @@ impl Endpoint {
                 return Some(text(StatusCode::UNAUTHORIZED, "Unauthorized\n"));
             }
         };
+        if let Some(permit) = permit {
+            permit.protect();
+        }
         let verb = method.as_str().to_ascii_lowercase();
         let action = Action::Path { verb: verb.clone(), path: path.to_owned() };
         let allowed = self.delegated.allows(&user, action, now).await.unwrap_or_else(|error| {
@@ -226,6 +222,21 @@ mod tests {
             }
         });
         kube::Client::new(service, "default")
+    }
+
+    #[tokio::test]
+    async fn idle_clients_make_room_for_a_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let endpoint = Endpoint {
+            target: Target::Scheduler,
+            tls: None,
+            resources: None,
+            delegated: Delegated::new(api_server(Arc::default()), None, Memory::default()),
+            clock: Arc::new(ManualClock::new(Timestamp::UNIX_EPOCH)),
+        };
+        tokio::spawn(serve(listener, Arc::new(endpoint), CancellationToken::new()));
+        crate::plain::tests::assert_oldest_is_evicted(address, CONNECTIONS_MAX).await;
     }
 
     #[tokio::test]

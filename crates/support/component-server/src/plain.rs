@@ -5,16 +5,16 @@ use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use isopod_connection_limits::ConnectionLimit;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum concurrent connections. Probes and scrapers need few; further clients wait.
-const CONNECTIONS_MAX: usize = 64;
+/// Maximum concurrent connections. Probes and scrapers need few.
+const CONNECTIONS_MAX: usize = 256;
 
 /// The timeout for a client's request headers, and the interval between bind attempts.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,20 +56,12 @@ async fn run(at: SocketAddr, handler: Handler, taken: OnBindError, shutdown: Can
             () = tokio::time::sleep(HEAD_TIMEOUT) => {}
         }
     };
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => return,
-            accepted = async {
-                let slot = slots.clone().acquire_owned().await;
-                (listener.accept().await, slot)
-            } => accepted,
-        };
-        let (Ok((stream, _)), Ok(slot)) = accepted else {
-            // Most likely out of file descriptors: wait for some to be closed.
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+    accept(listener, handler, shutdown).await;
+}
+
+async fn accept(listener: TcpListener, handler: Handler, shutdown: CancellationToken) {
+    let limit = ConnectionLimit::new("health", CONNECTIONS_MAX);
+    while let Some((stream, _, permit)) = shutdown.run_until_cancelled(limit.accept(&listener)).await {
         let (handler, shutdown) = (handler.clone(), shutdown.clone());
         tokio::spawn(async move {
             let service = service_fn(move |request: Request<Incoming>| {
@@ -82,10 +74,10 @@ async fn run(at: SocketAddr, handler: Handler, taken: OnBindError, shutdown: Can
                 .serve_connection(TokioIo::new(stream), service);
             tokio::select! {
                 () = shutdown.cancelled() => {}
+                () = permit.evicted() => {}
                 // A client that disconnects is not an error.
                 _ = connection => {}
             }
-            drop(slot);
         });
     }
 }
@@ -98,4 +90,40 @@ pub fn answer(status: u16, content_type: &str, body: impl Into<Bytes>) -> PlainR
         .header("X-Content-Type-Options", "nosniff")
         .body(Full::new(body.into()))
         .expect("a valid response")
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    /// Keeps one connection more than an address's share of `total` open, each after a request to `/healthz`.
+    pub(crate) async fn assert_oldest_is_evicted(address: SocketAddr, total: usize) {
+        // The clock stands still while a blocking task runs, so no timeout closes a connection.
+        tokio::time::pause();
+        let clients = move || {
+            let probe = |_| {
+                let mut stream = std::net::TcpStream::connect(address).unwrap();
+                stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
+                let mut status = [0; 12];
+                stream.read_exact(&mut status).unwrap();
+                assert_eq!(&status, b"HTTP/1.1 200");
+                stream
+            };
+            let mut held: Vec<_> = (0..=total / 2).map(probe).collect();
+            held[0].read_to_end(&mut Vec::new()).expect("the oldest connection is closed");
+        };
+        tokio::task::spawn_blocking(clients).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn idle_clients_make_room_for_a_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let handler: Handler = Arc::new(|_: &str| answer(200, "text/plain", "ok"));
+        tokio::spawn(accept(listener, handler, CancellationToken::new()));
+        assert_oldest_is_evicted(address, CONNECTIONS_MAX).await;
+    }
 }

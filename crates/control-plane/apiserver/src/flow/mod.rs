@@ -8,10 +8,10 @@
 
 pub(crate) mod configure;
 mod level;
+mod long_running;
 mod metrics;
 pub(crate) mod streaming;
 mod unsent;
-mod watches;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -29,9 +29,10 @@ use isopod_api::status::Status;
 
 pub(crate) use level::{Kind, Seat};
 use level::{Level, Pool};
+use long_running::LongRunning;
+pub(crate) use long_running::{StreamPermit, WatchPermit};
 use metrics::SchemaMetrics;
 use unsent::{UNSENT_BYTES_MAX, Unsent};
-pub(crate) use watches::{WatchPermit, Watches};
 
 use crate::context::Ctx;
 use crate::limits::SEAT_WAIT_MAX;
@@ -83,20 +84,20 @@ pub(crate) struct Flow {
     pool: Arc<Pool>,
     /// Randomly seeded, so that an attacker cannot pick a name that shares all queues with another flow.
     hasher: RandomState,
-    /// Watches of each client.
-    pub(crate) watches: Arc<Watches>,
+    /// Watches and streams of each client.
+    pub(crate) long_running: LongRunning,
     /// Response data that clients have not taken.
     pub(crate) unsent: Arc<Unsent>,
 }
 
 impl Flow {
     /// Distributes `total` seats according to the built-in configuration.
-    pub(crate) fn new(total: u32) -> Flow {
+    pub(crate) fn new(total: u32, streams_per_user_max: usize) -> Flow {
         let flow = Flow {
             state: RwLock::default(),
             pool: Arc::new(Pool::new(total)),
             hasher: RandomState::new(),
-            watches: Arc::default(),
+            long_running: LongRunning::new(streams_per_user_max),
             unsent: Unsent::new(UNSENT_BYTES_MAX),
         };
         let levels = bootstrap::priority_levels().iter().map(PriorityLevel::of).collect();
@@ -283,7 +284,7 @@ mod tests {
 
     /// Ten seats, of which `global-default` has five.
     fn small(borrow: Option<u32>) -> Flow {
-        let flow = Flow::new(10);
+        let flow = Flow::new(10, 1);
         let mut catch_all = level("catch-all", 0, 0, None, false);
         catch_all.uid = "c".into();
         let levels = vec![

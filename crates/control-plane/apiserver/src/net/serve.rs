@@ -14,12 +14,12 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, Permit};
 use isopod_handover::{InFlight, Stage};
 use isopod_http_connection::{BufferedStream, Connection, Requests};
 use nix::sys::socket::{Backlog, listen};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +66,7 @@ impl ApiServer {
             shutdown.run_until_cancelled(self.warm_up()).await;
             let acceptor = TlsAcceptor::from(tls);
             let connections = TaskTracker::new();
-            let places = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
+            let limit = ConnectionLimit::new("API server", self.config.connections_max);
             loop {
                 let (accepted, in_flight) = tokio::select! {
                     () = shutdown.cancelled() => break,
@@ -80,15 +80,16 @@ impl ApiServer {
                         continue;
                     }
                 };
-                let Ok(place) = Arc::clone(&places).try_acquire_owned() else { continue };
+                let Some(permit) = limit.admit(from.ip()) else { continue };
                 let _ = stream.set_nodelay(true);
                 let stream = isopod_liveness::MonitoredStream::new(stream);
                 let (server, acceptor, shutdown) = (Arc::clone(&self), acceptor.clone(), shutdown.clone());
                 connections.spawn(async move {
-                    let (_place, mut in_flight) = (place, Some(in_flight));
+                    let mut in_flight = Some(in_flight);
                     let opened = tokio::select! {
                         // Boxed, or the task would keep the memory of the handshake.
                         opened = Box::pin(open(&acceptor, stream, &mut in_flight)) => opened,
+                        () = permit.evicted() => return,
                         () = shutdown.cancelled() => return,
                     };
                     let Some(stream) = opened else { return };
@@ -96,7 +97,9 @@ impl ApiServer {
                     let peer = PeerCertificates(chain.iter().map(|c| c.clone().into_owned()).collect());
                     let open = Stage::Api.begin_until_paused();
                     drop(in_flight);
-                    server.connection_from(Box::new(stream), peer, Some(from), open, shutdown).await;
+                    server
+                        .connection_from(Box::new(stream), peer, Some((from, permit)), open, shutdown)
+                        .await;
                 });
             }
             drop(listener);
@@ -127,7 +130,7 @@ impl ApiServer {
         self: Arc<Self>,
         stream: S,
         peer: PeerCertificates,
-        from: Option<SocketAddr>,
+        from: Option<(SocketAddr, Permit)>,
         open: InFlight,
         shutdown: CancellationToken,
     ) where
@@ -137,6 +140,9 @@ impl ApiServer {
         let stream = BufferedStream::new(Lingering::new(stream, Arc::clone(&left)));
         let closing = shutdown.child_token();
         let close = closing.clone();
+        let (from, permit) = from.unzip();
+        let activity = Activity::new(permit, closing.clone());
+        let supervised = activity.clone();
         let account = self.flow.unsent.open();
         let unsent = Arc::clone(&account);
         let service = service_fn(move |mut request: http::Request<Incoming>| {
@@ -154,6 +160,8 @@ impl ApiServer {
                 close.cancel();
             }
             let (server, left, unsent) = (Arc::clone(&self), Arc::clone(&left), Arc::clone(&unsent));
+            let active = activity.begin(request.version());
+            request.extensions_mut().insert(activity.clone());
             request.extensions_mut().insert(peer.clone());
             if let Some(from) = from {
                 request.extensions_mut().insert(PeerAddress(from));
@@ -174,7 +182,9 @@ impl ApiServer {
                         .or_insert(directives);
                 }
                 let response = if is_http2 && is_head { without_body(response) } else { response };
-                Ok::<_, std::convert::Infallible>(response.map(|body| unsent.meter(body)))
+                Ok::<_, std::convert::Infallible>(
+                    response.map(|body| GuardedBody::new(unsent.meter(body), active)),
+                )
             })
         });
         let requests = Requests::default();
@@ -197,6 +207,7 @@ impl ApiServer {
         tokio::select! {
             biased;
             () = account.evicted() => {}
+            () = supervised.supervise() => {}
             result = Connection::new(served, requests, stream, ()).yield_after(TURN_MAX) => {
                 if let Err(error) = result {
                     tracing::debug!(%error, "client connection failed");

@@ -241,7 +241,8 @@ async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Han
     if status == StatusCode::OK && websocket_log::wanted(&ctx.parts.headers) {
         let client = ctx.parts.extensions.get::<OnUpgrade>().cloned();
         let client = client.ok_or_else(|| Status::bad_request("this connection cannot be upgraded"))?;
-        return websocket_log::serve(&ctx.parts.headers, client, body, server.shutdown().clone());
+        let shutdown = server.shutdown().clone();
+        return websocket_log::serve(&ctx.parts.headers, client, body, shutdown, ctx.stream_guard());
     }
     if status == StatusCode::OK {
         return Ok(respond::with_body(200, "text/plain", stream_body(body)));

@@ -59,12 +59,13 @@ pub(super) fn wanted(headers: &HeaderMap) -> bool {
     super::wants_upgrade(headers) && upgrade.is_some_and(|v| v.eq_ignore_ascii_case("websocket"))
 }
 
-/// Switches the client's connection to WebSocket and sends `log` over it.
+/// Switches the client's connection to WebSocket and sends `log` over it. `guard` is dropped when the stream ends.
 pub(super) fn serve(
     headers: &HeaderMap,
     client: OnUpgrade,
     log: Incoming,
     shutdown: CancellationToken,
+    guard: impl Send + 'static,
 ) -> Result<Response<Body>, Status> {
     let (form, name) = protocol(headers)?;
     let key = headers.get(header::SEC_WEBSOCKET_KEY);
@@ -80,6 +81,7 @@ pub(super) fn serve(
         out.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     }
     tokio::spawn(async move {
+        let _guard = guard;
         let Ok(client) = client.await else { return };
         // The pipe outlives the WebSocket, so that a late ping does not reset the connection and cut off the log.
         let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);

@@ -14,6 +14,7 @@ mod authorization_webhook;
 mod built_in_objects;
 mod compat;
 mod components;
+mod connections;
 mod console;
 mod contention;
 mod conversion;

@@ -11,11 +11,12 @@ use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody};
 use isopod_liveness::{PING_INTERVAL, PING_TIMEOUT};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::client::Body;
@@ -30,16 +31,14 @@ use crate::member::{Input, PeerMessage, SnapshotReceiver};
 use crate::metrics;
 use crate::stream::{acceptor, handshake};
 
-/// Limit on peer connections: a few for each member of a large cluster.
-const CONNECTIONS_MAX: usize = 64;
+/// Limit on peer connections: a few for each member of a large cluster, even if all share one address.
+const CONNECTIONS_MAX: usize = 256;
 /// The HTTP/2 receive window, in bytes.
 const WINDOW_BYTES: u32 = 4 << 20;
 /// The idle timeout of a message stream. A live peer sends a probe every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The timeout for reading request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed accept: without file descriptors the next one fails too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Snapshot chunks buffered for the disk; each is one HTTP/2 frame.
 const SNAPSHOT_QUEUE: usize = 16;
 /// Limit on concurrent incoming snapshots: one from an old leader and one from a new one.
@@ -70,7 +69,7 @@ pub(super) struct Server {
     engine: Arc<Engine>,
     tls: Option<tokio_rustls::TlsAcceptor>,
     shutdown: CancellationToken,
-    slots: Arc<Semaphore>,
+    limit: ConnectionLimit,
     snapshots: Arc<Semaphore>,
 }
 
@@ -85,46 +84,41 @@ impl Server {
             engine,
             tls,
             shutdown,
-            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            limit: ConnectionLimit::new("etcd peer", CONNECTIONS_MAX),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
         }
     }
 
     pub(super) async fn accept(self, listener: TcpListener) {
         loop {
-            let slot = tokio::select! {
-                slot = self.slots.clone().acquire_owned() => slot.expect("never closed"),
-                () = self.shutdown.cancelled() => return,
-            };
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = self.shutdown.cancelled() => return,
-            };
-            match accepted {
-                Ok((stream, _)) => {
-                    let server = self.clone();
-                    tokio::spawn(async move {
-                        let shutdown = server.shutdown.clone();
-                        tokio::select! {
-                            () = server.connection(stream, Arc::new(slot)) => {}
-                            () = shutdown.cancelled() => {}
-                        }
-                    });
+            let accepted = self.shutdown.run_until_cancelled(self.limit.accept(&listener)).await;
+            let Some((stream, _, permit)) = accepted else { return };
+            let server = self.clone();
+            tokio::spawn(async move {
+                let (shutdown, closing) = (server.shutdown.clone(), CancellationToken::new());
+                let activity = Activity::new(Some(permit), closing.clone());
+                tokio::select! {
+                    () = server.connection(stream, activity.clone(), closing) => {}
+                    () = activity.supervise() => {}
+                    () = shutdown.cancelled() => {}
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept peer connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
+            });
         }
     }
 
-    async fn connection(self, stream: TcpStream, slot: Arc<OwnedSemaphorePermit>) {
+    async fn connection(self, stream: TcpStream, activity: Activity, closing: CancellationToken) {
         let _ = stream.set_nodelay(true);
-        let Some((stream, _)) = handshake(stream, self.tls.clone()).await else { return };
-        let service = hyper::service::service_fn(move |request| {
-            let (server, slot) = (self.clone(), slot.clone());
-            async move { Ok::<_, Infallible>(server.answer(request, slot).await) }
+        let Some((stream, common_name)) = handshake(stream, self.tls.clone()).await else { return };
+        if common_name.is_some() {
+            activity.authenticated();
+        }
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            let (server, active, activity) =
+                (self.clone(), activity.begin(request.version()), activity.clone());
+            async move {
+                let response = server.answer(request, activity).await;
+                Ok::<_, Infallible>(response.map(|body| GuardedBody::new(body, active)))
+            }
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
@@ -137,13 +131,22 @@ impl Server {
             .initial_connection_window_size(WINDOW_BYTES)
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT);
-        if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
+        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        let ended = tokio::select! {
+            ended = connection.as_mut() => ended,
+            () = closing.cancelled() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
             tracing::debug!(%error, "peer connection closed with an error");
         }
     }
 
-    /// Handles a request. `slot` is the connection's permit, which an upgraded stream keeps.
-    async fn answer(self, request: Request<Incoming>, slot: Arc<OwnedSemaphorePermit>) -> Response<Body> {
+    /// Handles a request. `activity` holds the connection's permit, which an upgraded stream keeps.
+    async fn answer(self, request: Request<Incoming>, activity: Activity) -> Response<Body> {
         if header(&request, VERSION) != Some(PROTOCOL_VERSION) {
             return respond(StatusCode::BAD_REQUEST, "peer protocol version mismatch");
         }
@@ -158,8 +161,10 @@ impl Server {
                 return respond(status, reason);
             }
         };
+        // Without client certificates, the IDs are all that tells a peer from a stranger.
+        activity.authenticated();
         match request.uri().path() {
-            MESSAGES_PATH => self.messages(from, request, slot),
+            MESSAGES_PATH => self.messages(from, request, activity),
             SNAPSHOT_PATH => self.snapshot(from, request.into_body()).await,
             _ => respond(StatusCode::NOT_FOUND, "not found"),
         }
@@ -189,12 +194,7 @@ impl Server {
     }
 
     /// Upgrades the connection, and then receives messages on it.
-    fn messages(
-        self,
-        from: u64,
-        request: Request<Incoming>,
-        slot: Arc<OwnedSemaphorePermit>,
-    ) -> Response<Body> {
+    fn messages(self, from: u64, request: Request<Incoming>, activity: Activity) -> Response<Body> {
         if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
             return respond(StatusCode::UPGRADE_REQUIRED, "Raft messages require a connection upgrade");
         }
@@ -212,7 +212,7 @@ impl Server {
             transport.set_announced_url(from, url);
         }
         tokio::spawn(async move {
-            let _slot = slot;
+            let _activity = activity;
             let shutdown = self.shutdown.clone();
             let listen = async {
                 match hyper::upgrade::on(request).await {
@@ -357,4 +357,32 @@ fn respond(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn silent_connections_make_room_for_a_peer() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = crate::open(crate::Config::new(dir.path().join("data"))).unwrap();
+        let mut server = Server::new(engine.clone(), None, CancellationToken::new());
+        server.limit = ConnectionLimit::new("test", 8);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(server.accept(listener));
+        // The clock stands still while a blocking task runs, so no timeout closes a connection.
+        tokio::time::pause();
+        let clients = move || {
+            let mut silent: Vec<_> = (0..5).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
+            silent[0].set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
+        };
+        tokio::task::spawn_blocking(clients).await.unwrap();
+        tokio::time::resume();
+        engine.stop().await;
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! One service handles both HTTP/2 (gRPC) and HTTP/1.1 (health, version and metrics, which etcd also serves on its
 //! client port). Requests have a size limit, and handshakes and headers a timeout. Watches get backpressure from the
-//! client's flow control.
+//! client's flow control. As in etcd, a gRPC client may stay idle for as long as it answers pings. A connection can be
+//! evicted until its client has shown a certificate or sent a gRPC request.
 
 mod auth;
 mod authority;
@@ -29,9 +30,9 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
+use isopod_connection_limits::{ConnectionLimit, Permit};
 use isopod_http_connection::{BufferedStream, Connection, Requests};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
@@ -48,8 +49,9 @@ use self::lending::{Arrivals, ThreadLending};
 use crate::engine::Engine;
 use crate::stream::{Stream, acceptor, handshake};
 
-/// Limit on connections over all listeners. Clients multiplex over few, so more indicates a leak.
-const CONNECTIONS_MAX: usize = 10_000;
+/// Limit on connections over all listeners. Clients multiplex over few, so more indicates a leak. One
+/// address gets half.
+const CONNECTIONS_MAX: usize = 20_000;
 /// Limit on concurrent streams per connection. An API server keeps one for every watch.
 const STREAMS_MAX: u32 = 10_000;
 /// The HTTP/2 receive window per stream, in bytes.
@@ -67,8 +69,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long open requests may take during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept: without file descriptors the next one fails too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Where a member listens.
 #[derive(Debug, Default)]
@@ -101,7 +101,7 @@ pub fn serve(
         let server = Server {
             engine,
             shutdown: shutdown.clone(),
-            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            limit: ConnectionLimit::new("etcd client", CONNECTIONS_MAX),
             graceful: Arc::new(GracefulShutdown::new()),
             arrivals: Arrivals::default(),
         };
@@ -125,7 +125,7 @@ pub fn serve(
 struct Server {
     engine: Arc<Engine>,
     shutdown: CancellationToken,
-    slots: Arc<Semaphore>,
+    limit: ConnectionLimit,
     graceful: Arc<GracefulShutdown>,
     arrivals: Arrivals,
 }
@@ -133,31 +133,25 @@ struct Server {
 impl Server {
     async fn accept(self, listener: TcpListener, tls: Option<tokio_rustls::TlsAcceptor>, api: bool) {
         loop {
-            let slot = tokio::select! {
-                slot = self.slots.clone().acquire_owned() => slot.expect("never closed"),
-                () = self.shutdown.cancelled() => return,
-            };
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = self.shutdown.cancelled() => return,
-            };
-            let stream = match accepted {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept client connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
+            let accepted = self.shutdown.run_until_cancelled(self.limit.accept(&listener)).await;
+            let Some((stream, _, permit)) = accepted else { return };
             let watcher = self.graceful.watcher();
             let (engine, tls, shutdown) = (self.engine.clone(), tls.clone(), self.shutdown.clone());
             let arrivals = self.arrivals.clone();
             tokio::spawn(async move {
-                let _slot = slot;
                 let _ = stream.set_nodelay(true);
-                if let Some((stream, common_name)) = handshake(stream, tls).await {
-                    let context = Context { engine, api, shutdown, common_name };
+                let served = async {
+                    let Some((stream, common_name)) = handshake(stream, tls).await else { return };
+                    if common_name.is_some() {
+                        permit.protect();
+                    }
+                    let context = Context { engine, api, shutdown, common_name, permit: permit.clone() };
                     connection(stream, context, watcher, arrivals).await;
+                };
+                tokio::select! {
+                    biased;
+                    () = permit.evicted() => {}
+                    () = served => {}
                 }
             });
         }
@@ -172,6 +166,7 @@ struct Context {
     shutdown: CancellationToken,
     /// The common name of the client certificate.
     common_name: Option<String>,
+    permit: Permit,
 }
 
 async fn connection(
@@ -210,9 +205,55 @@ fn answer(context: &Context, request: hyper::Request<Incoming>) -> rpc::Response
         .get(hyper::header::CONTENT_TYPE)
         .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
     if context.api && grpc {
+        context.permit.protect();
         let credentials = auth::Credentials::new(request.headers(), context.common_name.clone());
         return rpc::dispatch(&context.engine, request.map(Body::new), credentials, context.shutdown.clone());
     }
     let (engine, method, uri) = (context.engine.clone(), request.method().clone(), request.uri().clone());
     Box::pin(async move { http::answer(&engine, method, uri).await })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn silent_connections_make_room_and_an_idle_grpc_client_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server {
+            engine: crate::open(crate::Config::new(dir.path().join("data"))).unwrap(),
+            shutdown: CancellationToken::new(),
+            limit: ConnectionLimit::new("test", 8),
+            graceful: Arc::new(GracefulShutdown::new()),
+            arrivals: Arrivals::default(),
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(server.clone().accept(listener, None, true));
+        // The clock stands still while a blocking task runs, so no timeout closes a connection.
+        tokio::time::pause();
+        let clients = move || {
+            let connect = || {
+                let stream = TcpStream::connect(address).unwrap();
+                stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                stream
+            };
+            let mut client = BufReader::new(connect());
+            let mut is_answered = || {
+                let request = b"POST /none HTTP/1.1\r\nhost: x\r\ncontent-type: application/grpc\r\n\r\n";
+                client.get_mut().write_all(request).unwrap();
+                (&mut client).lines().any(|line| line.unwrap().starts_with("HTTP/1.1 "))
+            };
+            assert!(is_answered());
+            let mut silent: Vec<_> = (0..4).map(|_| connect()).collect();
+            assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
+            assert!(is_answered());
+        };
+        tokio::task::spawn_blocking(clients).await.unwrap();
+        tokio::time::resume();
+        server.engine.stop().await;
+    }
 }

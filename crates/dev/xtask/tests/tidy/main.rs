@@ -100,6 +100,7 @@ fn layer(name: &str) -> u8 {
         "isopod-api"
         | "isopod-atomic-file"
         | "isopod-backoff"
+        | "isopod-connection-limits"
         | "isopod-delta"
         | "isopod-fuzzing"
         | "isopod-go-regex"

@@ -33,13 +33,14 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, KeyedLimit};
 use isopod_metrics::Target;
 use isopod_pki::tls::{self, Clients};
 use rustls_pki_types::CertificateDer;
 use tokio::io::AsyncBufReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 use crate::config::SystemLogs;
@@ -48,9 +49,8 @@ use crate::metrics::health_check;
 use auth::Authenticator;
 use query::Query;
 use response::{Body, plain};
+use streaming::StreamGuard;
 
-/// The connection limit, far above what an API server and its log followers need.
-const CONNECTIONS_MAX: usize = 2000;
 /// The user in an API server's client certificate.
 const API_SERVER: &str = "kube-apiserver-kubelet-client";
 /// The timeouts for the TLS handshake and for the request headers.
@@ -70,33 +70,32 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, listener: TcpListener) -> Result<
     .map_err(|e| Error::Tls(e.to_string()))?;
     let acceptor = TlsAcceptor::from(config);
     let auth = Arc::new(Authenticator::new(kubelet.client.clone(), tls.clients.clone()));
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let limit = ConnectionLimit::new("kubelet", kubelet.config.connections_max);
+    let streams = KeyedLimit::new(kubelet.config.streams_per_user_max);
     loop {
-        let slot = tokio::select! {
-            slot = slots.clone().acquire_owned() => slot.expect("the semaphore is never closed"),
-            () = kubelet.shutdown.cancelled() => return Ok(()),
-        };
-        let (stream, peer) = tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                    continue;
-                }
-            },
-            () = kubelet.shutdown.cancelled() => return Ok(()),
-        };
-        let (kubelet, auth, acceptor) = (kubelet.clone(), auth.clone(), acceptor.clone());
+        let accepted = kubelet.shutdown.run_until_cancelled(limit.accept(&listener)).await;
+        let Some((stream, peer, permit)) = accepted else { return Ok(()) };
+        let (kubelet, auth, acceptor, streams) =
+            (kubelet.clone(), auth.clone(), acceptor.clone(), streams.clone());
         tokio::spawn(async move {
-            let shutdown = kubelet.shutdown.clone();
+            let (shutdown, closing) = (kubelet.shutdown.clone(), CancellationToken::new());
+            let activity = Activity::new(Some(permit), closing.clone());
+            let client = Arc::new(Client { peer, activity: activity.clone(), streams });
             tokio::select! {
-                () = connection(kubelet, auth, acceptor, stream, peer) => {}
+                () = connection(kubelet, auth, acceptor, stream, client, closing) => {}
+                () = activity.supervise() => {}
                 () = shutdown.cancelled() => {}
             }
-            drop(slot);
         });
     }
+}
+
+/// The other end of a connection, and its limits.
+struct Client {
+    peer: SocketAddr,
+    activity: Activity,
+    /// The streams of all users.
+    streams: KeyedLimit<String>,
 }
 
 async fn connection(
@@ -104,8 +103,10 @@ async fn connection(
     auth: Arc<Authenticator>,
     acceptor: TlsAcceptor,
     stream: TcpStream,
-    peer: SocketAddr,
+    client: Arc<Client>,
+    closing: CancellationToken,
 ) {
+    let peer = client.peer;
     let _ = stream.set_nodelay(true);
     let stream = isopod_liveness::MonitoredStream::new(stream);
     let Ok(Ok(mut stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
@@ -122,17 +123,28 @@ async fn connection(
             .collect(),
     );
     let service = service_fn(move |request: Request<Incoming>| {
-        let (kubelet, auth, chain) = (kubelet.clone(), auth.clone(), chain.clone());
+        let (kubelet, auth, chain, client) = (kubelet.clone(), auth.clone(), chain.clone(), client.clone());
+        let active = client.activity.begin(request.version());
         async move {
             let is_head = request.method() == Method::HEAD;
-            let response = serve(&kubelet, &auth, &chain, peer, request).await;
-            Ok::<_, Infallible>(if is_head { without_body(response) } else { response })
+            let response = serve(&kubelet, &auth, &chain, &client, request).await;
+            let response = if is_head { without_body(response) } else { response };
+            Ok::<_, Infallible>(response.map(|body| GuardedBody::new(body, active)))
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(Some(HEAD));
-    if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    let ended = tokio::select! {
+        ended = connection.as_mut() => ended,
+        () = closing.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
         tracing::debug!(%peer, %error, "failed to serve connection");
     }
 }
@@ -150,17 +162,19 @@ async fn serve(
     kubelet: &Arc<Kubelet>,
     auth: &Authenticator,
     chain: &[CertificateDer<'static>],
-    peer: SocketAddr,
-    request: Request<Incoming>,
+    client: &Client,
+    mut request: Request<Incoming>,
 ) -> Response<Body> {
-    let path = request.uri().path().to_owned();
+    let (path, peer) = (request.uri().path().to_owned(), client.peer);
     let user = match auth.authenticate(chain, request.headers(), kubelet.now()).await {
         Ok(user) => user,
         Err(refused) => {
             tracing::debug!(path, text = refused.to_string(), "failed to authenticate request");
+            client.activity.unauthenticated(request.version());
             return plain(StatusCode::UNAUTHORIZED, "Unauthorized");
         }
     };
+    client.activity.authenticated();
     // Before authorization, which fails while this node cannot reach an API server.
     if user.name == API_SERVER
         && let Some(addresses) = &kubelet.config.api_server_addresses
@@ -171,9 +185,37 @@ async fn serve(
     if let Err(error) = auth.authorise(&user, node, request.method(), &path, kubelet.now()).await {
         return plain(StatusCode::FORBIDDEN, &error.to_string());
     }
+    let mut permit = None;
+    // The API server limits the streams of its own users.
+    if is_stream(&path) && user.name != API_SERVER {
+        permit = client.streams.enter(user.name.clone()).map(Arc::new);
+        if permit.is_none() {
+            return too_many_streams(&user.name, client.streams.max());
+        }
+    }
+    let guard = StreamGuard { _connection: client.activity.clone(), _stream: permit.clone() };
+    request.extensions_mut().insert(guard);
     let (mut span, request) = crate::traces::request(&kubelet.tracer, request, peer);
     let response = span.scope(std::pin::pin!(route(kubelet, &path, request))).await;
     span.responded(response.status());
+    match permit {
+        Some(permit) => response.map(|body| GuardedBody::new(body, permit).boxed()),
+        None => response,
+    }
+}
+
+/// Whether a request for `path` can last as long as its client likes.
+fn is_stream(path: &str) -> bool {
+    let first = path.split('/').find(|part| !part.is_empty());
+    matches!(first, Some("exec" | "attach" | "portForward" | "run" | "containerLogs"))
+}
+
+fn too_many_streams(user: &str, max: usize) -> Response<Body> {
+    let text = format!(
+        "user {user:?} has reached the limit of {max} concurrent exec, attach, port-forward and log requests on this node"
+    );
+    let mut response = plain(StatusCode::TOO_MANY_REQUESTS, &text);
+    response.headers_mut().insert(http::header::RETRY_AFTER, http::HeaderValue::from_static("1"));
     response
 }
 

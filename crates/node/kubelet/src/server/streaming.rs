@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use isopod_connection_limits::{Activity, KeyedPermit};
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
 
@@ -47,6 +48,13 @@ enum ProxyError {
 
 /// The size limit of a runtime response that is not an upgrade.
 const ANSWER_MAX: usize = 1 << 20;
+
+/// A request extension that an upgraded connection holds, so that it counts against the limits until it closes.
+#[derive(Clone)]
+pub(super) struct StreamGuard {
+    pub(super) _connection: Activity,
+    pub(super) _stream: Option<Arc<KeyedPermit<String>>>,
+}
 
 /// Namespace, name, and uid where the path has one.
 pub(super) type PodPath<'a> = (&'a str, &'a str, Option<&'a str>);
@@ -219,9 +227,11 @@ async fn try_tunnel(
         return short_answer(response).await;
     }
     let theirs = hyper::upgrade::on(&mut response);
+    let guard = request.extensions_mut().remove::<StreamGuard>();
     let ours = hyper::upgrade::on(request);
     let shutdown = kubelet.shutdown.clone();
     tokio::spawn(async move {
+        let _guard = guard;
         let (Ok(theirs), Ok(ours)) = tokio::join!(theirs, ours) else { return };
         tokio::select! {
             () = isopod_streaming::pipe(TokioIo::new(ours), TokioIo::new(theirs)) => {}

@@ -1,0 +1,31 @@
+//! Limits on what one client can hold of a server, for all listeners.
+//!
+//! | type | limits |
+//! |---|---|
+//! | [`ConnectionLimit`] | the connections of a listener, and each address's share of them |
+//! | [`RequestLimit`] | the requests on those connections, with the same shares |
+//! | [`Activity`] | how long an idle or unauthenticated HTTP/2 connection stays open |
+//! | [`KeyedLimit`] | the watches or streams of one user |
+//!
+//! Invariant: a request takes no lock that other connections share, except to authenticate its connection once and to
+//! enter a [`KeyedLimit`].
+
+#![warn(missing_docs)]
+
+mod activity;
+mod body;
+mod connections;
+mod keyed;
+mod requests;
+
+pub use activity::{ActiveRequest, Activity, IDLE_TIMEOUT};
+pub use body::GuardedBody;
+pub use connections::{ConnectionLimit, Permit, open_files_max};
+pub use keyed::{KeyedLimit, KeyedPermit};
+pub use requests::RequestLimit;
+
+/// Whether a client that has `held` permits may take `count` of the `free` ones: it must leave as many as it then has.
+/// One client thus gets half, the next a quarter, and so on.
+fn is_within_share(held: usize, count: usize, free: usize) -> bool {
+    held + 2 * count <= free
+}
