@@ -198,6 +198,22 @@ async fn refusals_and_impersonation() {
     server.stop();
 }
 
+/// Every HTTP/2 request has an absolute URI, and an HTTP/1 request may have one.
+#[tokio::test]
+async fn the_request_uri_is_the_path_and_query_of_an_absolute_uri() {
+    let (server, directory) =
+        server(None, |layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
+    let target = format!("{MAPS}?limit=500");
+    let request =
+        http::Request::get(format!("https://chosen.example:6443{target}")).version(http::Version::HTTP_2);
+    let response = Arc::clone(&server).handle(request.body(Default::default()).unwrap()).await;
+    assert_eq!(response.status(), 200);
+    let (text, events) = read(&server, &path(&directory));
+    let [event] = &events[..] else { panic!("{text}") };
+    assert_eq!(event["requestURI"], target.as_str());
+    server.stop();
+}
+
 /// A request whose client disconnects is audited too.
 #[tokio::test]
 async fn a_client_that_goes_away_is_recorded() {

@@ -89,7 +89,8 @@ impl Record {
             confidential,
             mute: confidential || info.group.is_empty() && info.resource == "secrets",
             id: id.to_owned(),
-            uri: parts.uri.to_string(),
+            // The URI of an HTTP/2 request also has a scheme, and a host that the client chose.
+            uri: parts.uri.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string),
             verb: info.verb.as_str().into(),
             user: user.map(User::from).unwrap_or_default(),
             source_ips: super::source_addresses(parts),
