@@ -49,6 +49,7 @@ impl Ingress {
             start: self.start,
             listen: Vec::new(),
             neighbours: None,
+            pod_cidrs: self.cluster_cidrs.clone(),
             cluster_domain: self.cluster_domain.clone(),
             trusted_proxies: self.trusted_proxies.clone(),
         }

@@ -3,6 +3,7 @@
 use crate::{BUSYBOX, cluster, cluster_with, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, Host, run_ok, until};
+use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
 
@@ -62,6 +63,51 @@ fn an_ingress_with_tls_reaches_pods() -> Result<()> {
     sandbox!();
     let (cluster, _) = serve_ingress()?;
     delete_and_release_ports(&cluster, &["ingress/web"])
+}
+
+/// The proxy connects as the node, which the pod's own packet filter always admits.
+#[test]
+fn an_ingress_does_not_reach_a_pod_that_a_policy_closes_to_its_namespace() -> Result<()> {
+    sandbox!();
+    let mut cluster = cluster()?;
+    let outside = cluster.lan.host()?;
+    cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
+    cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;
+    cluster.kubectl(&["create", "namespace", "tenant"])?;
+    cluster.kubectl(&["create", "ingress", "own", "--class=isopod", "--rule=own.test/*=echo:80"])?;
+    let ip = cluster.kubectl(&["get", "service", "echo", "-o", "jsonpath={.spec.clusterIP}"])?;
+    for (name, target) in [("name", "echo.default.svc"), ("ip", ip.as_str())] {
+        let rule = format!("--rule={name}.test/*={name}:80");
+        cluster.kubectl(&[
+            "-n",
+            "tenant",
+            "create",
+            "service",
+            "externalname",
+            name,
+            "--external-name",
+            target,
+        ])?;
+        cluster.kubectl(&["-n", "tenant", "create", "ingress", name, "--class=isopod", &rule])?;
+    }
+    let tenant_gets = |wanted: &str| {
+        ["http://name.test/", "http://ip.test/"]
+            .into_iter()
+            .try_for_each(|url| answers(&cluster, &outside, wanted, &[url]))
+    };
+    let allow = |rules: Value| {
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": "echo"}, "spec": {"podSelector": {}, "ingress": rules}});
+        cluster.apply(&policy.to_string())
+    };
+    tenant_gets("echo-")?;
+    allow(json!([]))?;
+    tenant_gets("HTTP/1.1 503")?;
+    answers(&cluster, &outside, "echo-", &["http://own.test/"])?;
+    allow(
+        json!([{"from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "tenant"}}}]}]),
+    )?;
+    tenant_gets("echo-")
 }
 
 /// Nothing is left when nobody needs it.

@@ -212,6 +212,7 @@ fn external_auth(
     };
     let headers = |list: &str| items(list).map(|name| name.parse().ok()).collect::<Option<Vec<_>>>();
     Ok(Some(ExternalAuth {
+        namespace: ingress.namespace().to_owned(),
         url,
         method: parsed(annotations, "auth-method", "an HTTP method", method)?,
         signin: parsed(annotations, "auth-signin", URL, |url| signin(url, parameter))?,

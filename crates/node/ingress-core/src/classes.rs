@@ -1,8 +1,10 @@
 //! Decides from IngressClasses and GatewayClasses which Ingresses and Gateways this controller serves.
 
+use crate::claims::Sharing;
 use crate::item::{Item, text};
 use crate::objects::ClusterObjects;
 use jiff::Timestamp;
+use std::sync::Arc;
 
 /// The name of our IngressClass and of our GatewayClass.
 pub const NAME: &str = "isopod";
@@ -10,6 +12,10 @@ pub const NAME: &str = "isopod";
 pub const INGRESS_CONTROLLER: &str = "isopod.io/ingress-controller";
 /// `spec.controllerName` of GatewayClasses that are ours.
 pub const GATEWAY_CONTROLLER: &str = "isopod.io/gateway-controller";
+/// The label that has the value [`MANAGER`] on the Services and EndpointSlices that lead to the proxy.
+pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+/// The controller's name in labels and managed fields.
+pub const MANAGER: &str = "isopod-ingress";
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 /// The legacy annotation that preceded `spec.ingressClassName`.
@@ -29,6 +35,11 @@ fn is_ours(class: &Item<'_>) -> bool {
 pub fn is_made_default(world: &ClusterObjects<'_>, start: Timestamp) -> bool {
     let older = |ingress: &Item<'_>| ingress.created() < start.as_second();
     world.ingress_classes.is_empty() && !world.ingresses.iter().any(older)
+}
+
+/// How hosts are shared unless their owner says so.
+pub(crate) fn default_sharing(classes: &[Item<'_>]) -> Option<Arc<Sharing>> {
+    classes.iter().filter(|class| is_ours(class)).find_map(Sharing::of)
 }
 
 pub(crate) struct IngressClasses<'a> {

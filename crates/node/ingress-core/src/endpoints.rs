@@ -6,7 +6,11 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::borrow::Borrow;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+/// A Service and its EndpointSlices.
+pub type ServiceEndpoints = (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
 
 /// The endpoints of a Service port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,6 +50,40 @@ fn external_port(declared: Option<&ServicePort>, wanted: &PortName) -> Option<u1
     }
 }
 
+/// The IP of an endpoint. Only one of its slice's family counts, since the API server checks no other for being a
+/// loopback or link-local address: the name in a slice of type FQDN may be `127.0.0.1`.
+fn ip_of(slice: &EndpointSlice, endpoint: &Endpoint) -> Option<IpAddr> {
+    // All addresses of one endpoint are the same pod.
+    let ip = endpoint.addresses.first()?.parse::<IpAddr>().ok()?.to_canonical();
+    (slice.address_type == if ip.is_ipv4() { "IPv4" } else { "IPv6" }).then_some(ip)
+}
+
+fn addresses<S: Borrow<EndpointSlice>>(
+    slices: &[S],
+    port: &ServicePort,
+    takes: &dyn Fn(&Endpoint) -> bool,
+) -> Vec<SocketAddr> {
+    let mut addresses: Vec<SocketAddr> = Vec::new();
+    for slice in slices {
+        let slice: &EndpointSlice = slice.borrow();
+        let name = port.name.as_deref().unwrap_or_default();
+        let mut ports = slice.ports.iter().flatten();
+        let number = ports.find(|known| known.name.as_deref().unwrap_or_default() == name);
+        let Some(number) = number.and_then(|known| u16::try_from(known.port?).ok()) else { continue };
+        let taken = slice.endpoints.iter().flatten().filter(|endpoint| takes(endpoint));
+        let ips = taken.filter_map(|endpoint| ip_of(slice, endpoint));
+        addresses.extend(ips.map(|ip| SocketAddr::new(ip, number)));
+    }
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
+}
+
+/// The endpoints of a Service port, ready or not.
+pub(crate) fn all_addresses(slices: &[Arc<EndpointSlice>], port: &ServicePort) -> Vec<SocketAddr> {
+    addresses(slices, port, &|_| true)
+}
+
 /// The ready endpoints of a backend or, if there are none, those that are terminating but still serving.
 pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], backend: &Backend) -> Endpoints {
     let port = find_port(service, &backend.port, backend.transport);
@@ -56,23 +94,7 @@ pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], back
         return Endpoints { external, ..none };
     }
     let Some(port) = port else { return none };
-    let of = |takes: &dyn Fn(&Endpoint) -> bool| {
-        let mut addresses: Vec<SocketAddr> = Vec::new();
-        for slice in slices {
-            let slice: &EndpointSlice = slice.borrow();
-            let name = port.name.as_deref().unwrap_or_default();
-            let mut ports = slice.ports.iter().flatten();
-            let number = ports.find(|known| known.name.as_deref().unwrap_or_default() == name);
-            let Some(number) = number.and_then(|known| u16::try_from(known.port?).ok()) else { continue };
-            let taken = slice.endpoints.iter().flatten().filter(|endpoint| takes(endpoint));
-            // All addresses of one endpoint are the same pod.
-            let first = taken.filter_map(|endpoint| endpoint.addresses.first()?.parse().ok());
-            addresses.extend(first.map(|ip| SocketAddr::new(ip, number)));
-        }
-        addresses.sort_unstable();
-        addresses.dedup();
-        addresses
-    };
+    let of = |takes: &dyn Fn(&Endpoint) -> bool| addresses(slices, port, takes);
     let conditions = |endpoint: &Endpoint| endpoint.conditions.clone().unwrap_or_default();
     let mut addresses = of(&|endpoint| conditions(endpoint).ready != Some(false));
     if addresses.is_empty() {
@@ -122,6 +144,24 @@ mod tests {
         assert_eq!(found(&plain, &[slice(&[(2, ""), (4, "st"), (5, "t")])], number(80)).0, "10.0.0.4:8080");
         assert_eq!(found(&plain, &two, number(82)).0, "");
         assert_eq!(found(&service("ExternalName"), &two, number(80)).0, "");
+    }
+
+    #[test]
+    fn an_address_counts_only_in_a_slice_of_its_family() {
+        let service = serde_json::from_value(json!({"spec": {"ports": [{"port": 80}]}})).unwrap();
+        for (kind, address, count) in [
+            ("FQDN", "127.0.0.1", 0),
+            ("FQDN", "169.254.0.1", 0),
+            ("FQDN", "10.0.0.1", 0),
+            ("IPv6", "::ffff:127.0.0.1", 0),
+            ("IPv4", "10.0.0.1", 1),
+            ("IPv6", "fd00::1", 1),
+        ] {
+            let slice = json!({"addressType": kind, "endpoints": [{"addresses": [address]}], "ports": [{"port": 80}]});
+            let slices: [EndpointSlice; 1] = [serde_json::from_value(slice).unwrap()];
+            let found = endpoints(&service, &slices, &Backend::new("d", "s", PortName::Number(80)));
+            assert_eq!(found.addresses.len(), count, "{kind} {address}");
+        }
     }
 
     #[test]

@@ -3,10 +3,11 @@
 //! Rules match paths literally. With `/admin` restricted and `/` open, `/%61dmin` and `//admin` would take the open rule,
 //! and the backend would read them as `/admin`. An open regular expression such as `/(.*)/?` would take `/admin`
 //! itself, because it is longer. A guard matches the way nginx and backends do, erring towards too much, and adds its
-//! restriction to whichever rule takes the request. It never changes which rule that is.
+//! restriction to whichever rule takes the request. It never changes which rule that is. Unless its
+//! namespace owns the host, it applies only to the rules of that namespace.
 
 use crate::access::Access;
-use crate::item::Precedence;
+use crate::item::{Precedence, namespace};
 use crate::matching::{Conditions, Head, Weight};
 use crate::path_regex::{META, PathRegex, literal_prefix, prefix_length};
 use crate::routes::Path;
@@ -144,10 +145,6 @@ impl Guard {
             ((self.coverage.rank, Reverse(self.conditions.weight())), (rank, Reverse(weight)));
         ours > theirs || ours == theirs && !is_senior
     }
-}
-
-fn namespace((_, key): &Precedence) -> Option<&str> {
-    key.split('/').next()
 }
 
 /// Decodes percent escapes and merges repeated slashes. Requests with dot segments are rejected before routing.

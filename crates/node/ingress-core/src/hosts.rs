@@ -1,15 +1,31 @@
 //! Host names and wildcard hosts.
 
 use crate::shared::Names;
+use std::fmt;
 use std::sync::Arc;
 
+/// How far a pattern is from a host: 0 if it is exact, or else the number of labels that its wildcard stands for.
+pub(crate) type Distance = usize;
+/// The distance of [`Pattern::Any`].
+pub(crate) const ANY: Distance = usize::MAX;
+
 /// A hostname or wildcard in a rule or listener.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Pattern {
     Any,
     Exact(Box<str>),
     /// `*.example.com`, without the star and its dot.
     Under(Box<str>),
+}
+
+impl fmt::Display for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Any => f.write_str("*"),
+            Self::Exact(host) => f.write_str(host),
+            Self::Under(domain) => write!(f, "*.{domain}"),
+        }
+    }
 }
 
 impl Pattern {
@@ -81,13 +97,27 @@ impl<T> HostMap<T> {
     /// The values that match a lower-case host, most specific first, each with whether a wildcard matched several
     /// labels.
     pub(crate) fn of<'a>(&'a self, host: &str) -> impl Iterator<Item = (&'a T, bool)> {
-        let exact = self.exact.get(host).map(|found| (found, false));
+        self.by_distance(host).map(|(found, distance)| (found, (2..ANY).contains(&distance)))
+    }
+
+    /// The value of exactly this pattern.
+    pub(crate) fn get(&self, pattern: &Pattern) -> Option<&T> {
+        match pattern {
+            Pattern::Any => self.any.as_deref(),
+            Pattern::Exact(host) => self.exact.get(host),
+            Pattern::Under(domain) => self.under.get(domain),
+        }
+    }
+
+    /// The values that match a lower-case host, nearest first.
+    pub(crate) fn by_distance<'a>(&'a self, host: &str) -> impl Iterator<Item = (&'a T, Distance)> {
+        let exact = self.exact.get(host).map(|found| (found, 0));
         // Without wildcards, the name need not be split.
         let dots = host.match_indices('.').take(if self.under.is_empty() { 0 } else { usize::MAX });
         let under = dots
             .enumerate()
-            .filter_map(|(labels, (dot, _))| Some((self.under.get(&host[dot + 1..])?, labels > 0)));
-        exact.into_iter().chain(under).chain(self.any.iter().map(|found| (&**found, false)))
+            .filter_map(|(labels, (dot, _))| Some((self.under.get(&host[dot + 1..])?, labels + 1)));
+        exact.into_iter().chain(under).chain(self.any.iter().map(|found| (&**found, ANY)))
     }
 }
 

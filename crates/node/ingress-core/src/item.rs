@@ -61,6 +61,11 @@ pub struct Item<'a> {
 /// The order that resolves conflicts: the older object first, then by name.
 pub(crate) type Precedence = (i64, String);
 
+/// The namespace of the object that has a precedence.
+pub(crate) fn namespace((_, key): &Precedence) -> &str {
+    key.split('/').next().unwrap_or_default()
+}
+
 impl<'a> Item<'a> {
     pub(crate) fn name(&self) -> &'a str {
         self.meta.name.as_deref().unwrap_or_default()

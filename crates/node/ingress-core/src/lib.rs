@@ -9,7 +9,7 @@
 //! Implements networking.k8s.io/v1 Ingress and the standard channel of the Gateway API. Where the specifications leave
 //! a choice:
 //! - Ingresses and Gateways share the cluster's ports and addresses, unless the class asks for a [`DedicatedGateway`].
-//!   Among conflicting rules, the oldest wins.
+//!   Among conflicting rules, the oldest wins, and a host belongs to the namespace that named it first.
 //! - On a shared port, a request that matches no rule of the most specific host falls through to less specific hosts.
 //! - `ImplementationSpecific` paths are prefixes. The regular expressions of routes must match the whole string.
 //! - A rule that uses an unsupported feature returns 500; it is never served without that feature.
@@ -18,6 +18,7 @@
 
 mod access;
 mod annotations;
+mod claims;
 mod classes;
 mod client;
 mod draft;
@@ -36,6 +37,7 @@ mod objects;
 mod path_regex;
 pub mod policy;
 mod ports;
+pub mod reach;
 mod routes;
 mod rule;
 mod shared;
@@ -47,7 +49,7 @@ mod warning;
 
 pub use access::{Access, BasicAuth, Checks, SecretFormat, Verdict};
 pub use annotations::access_annotations;
-pub use classes::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, NAME, is_made_default};
+pub use classes::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, MANAGED_BY, MANAGER, NAME, is_made_default};
 pub use draft::Draft;
 pub use gateway::{DedicatedGateway, ServiceType};
 pub use item::{Item, Kind};
@@ -94,9 +96,12 @@ pub fn is_used(world: &ClusterObjects<'_>) -> bool {
 #[must_use]
 pub fn evaluate(world: &ClusterObjects<'_>, lookup: &dyn Lookup, now: Timestamp) -> Outcome {
     let mut table = table::Builder::default();
-    let (summary, (mut statuses, warnings)) = ingress::evaluate(world, lookup, &mut table);
-    let (of_gateways, dedicated) = gateway::evaluate(world, lookup, &mut table, now);
+    // All objects claim their hosts before any rule is added.
+    let gateways = gateway::Gateways::claim(world, lookup, &mut table, now);
+    let (summary, (mut statuses, mut warnings)) = ingress::evaluate(world, lookup, &mut table);
+    let (of_gateways, dedicated) = gateways.evaluate(world, lookup, &mut table, now);
     statuses.extend(of_gateways);
+    warnings.extend(ingress::lost_paths(world, &table));
     let draft = Draft::new(table, summary);
     Outcome { table: draft.table(), draft, statuses, warnings, dedicated }
 }

@@ -2,14 +2,20 @@
 //!
 //! Routing takes one lookup for the host and one per matched path segment, regardless of the number of rules. Only the
 //! regular expressions of a host are tried one by one.
+//!
+//! Which namespace may have which rules is decided when they are added, by [claims](crate::claims). What depends on the
+//! request is decided here: a guest's rule has to spell out a longer path than older ones, a restriction stays within
+//! its namespace, and a request falls through only to what the owner of its host admits.
 
 use crate::access::Access;
+use crate::claims::Claim;
 use crate::guard::{Guard, Matched, Rank, normalize};
-use crate::hosts::{HostMap, Pattern};
-use crate::item::Precedence;
+use crate::hosts::{ANY, Distance, HostMap, Pattern};
+use crate::item::{Precedence, namespace};
 use crate::matching::{Conditions, Head, Weight};
-use crate::path_regex::PathRegex;
+use crate::path_regex::{PathRegex, prefix_length};
 use crate::rule::{Action, Rule};
+use http::{HeaderMap, Method};
 use regex_automata::meta::Regex;
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -22,6 +28,16 @@ pub(crate) enum Path {
     /// Whole segments.
     Prefix(String),
     Like(Arc<Regex>),
+}
+
+impl Path {
+    /// What all matching paths start with.
+    pub(crate) fn literal(&self) -> &str {
+        match self {
+            Self::Exact(path) | Self::Prefix(path) => path,
+            Self::Like(_) => "",
+        }
+    }
 }
 
 /// The precedence among rules that match equally well.
@@ -37,6 +53,10 @@ pub struct Route {
     one_label: bool,
     /// Whether it is a redirect to HTTPS.
     unless_offloaded: bool,
+    /// Whether its namespace is a guest on the host.
+    is_guest: bool,
+    /// Length of the path that it spells out.
+    literal_length: usize,
     /// Length of the matched path prefix, for a prefix match.
     pub matched: usize,
     /// What to do with a matching request.
@@ -47,7 +67,8 @@ impl Route {
     /// `number` tells the rules of one object apart.
     pub(crate) fn new(conditions: Arc<Conditions>, age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
         let order = Order(conditions.weight(), age, number);
-        Self { conditions, order, one_label: false, unless_offloaded: false, matched: 0, rule }
+        let (one_label, unless_offloaded, is_guest) = (false, false, false);
+        Self { conditions, order, one_label, unless_offloaded, is_guest, literal_length: 0, matched: 0, rule }
     }
 
     pub(crate) fn of_ingress(age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
@@ -57,6 +78,14 @@ impl Route {
     /// Makes [`Routes::find_offloaded`] skip it.
     pub(crate) fn unless_offloaded(self) -> Self {
         Self { unless_offloaded: true, ..self }
+    }
+
+    pub(crate) fn guest(self, is_guest: bool) -> Self {
+        Self { is_guest, ..self }
+    }
+
+    fn age(&self) -> &Precedence {
+        &self.order.1
     }
 
     fn is_of_ingress(&self, age: &Precedence) -> bool {
@@ -78,6 +107,7 @@ struct Paths {
     /// The regular expressions of Ingresses, in the order in which they are tried.
     regexes: Vec<(Arc<PathRegex>, Route)>,
     guards: Vec<Guard>,
+    owner: Option<Arc<Claim>>,
     /// The most segments of any path here. Lookups ignore segments beyond that.
     segments_max: usize,
 }
@@ -90,6 +120,7 @@ fn insert(routes: &mut Vec<Route>, route: Route) {
 
 impl Paths {
     fn add(&mut self, path: Path, mut route: Route) {
+        route.literal_length = prefix_length(path.literal());
         let (path, exact) = match path {
             Path::Like(regex) => {
                 let at = self.like.partition_point(|(_, known)| known.order <= route.order);
@@ -117,14 +148,42 @@ impl Paths {
         });
         self.regexes.retain(|(_, route)| !route.is_of_ingress(age));
         self.guards.retain(|guard| !(guard.of_ingress && guard.owner == *age));
-        self.known.is_empty() && self.like.is_empty() && self.regexes.is_empty() && self.guards.is_empty()
+        self.is_empty()
     }
 
-    fn find(&self, head: &Head<'_>, several_labels: bool, offloaded: bool) -> Option<(&Route, Matched<'_>)> {
-        let fits = |route: &&Route| {
-            let is_excluded = route.one_label && several_labels || route.unless_offloaded && offloaded;
-            !is_excluded && route.conditions.hold(head)
+    fn is_empty(&self) -> bool {
+        let has_no_rules = self.known.is_empty() && self.like.is_empty() && self.regexes.is_empty();
+        has_no_rules && self.guards.is_empty() && self.owner.is_none()
+    }
+
+    /// The rule that takes a request, among those that `allows` chooses.
+    fn find(&self, head: &Head<'_>, allows: &impl Fn(&Route) -> bool) -> Option<(&Route, Matched<'_>)> {
+        let mut found = self.best(head, allows)?;
+        while found.0.is_guest
+            && let Some(older) = self.older(head, found.0.age(), found.0.literal_length, allows)
+        {
+            found = older;
+        }
+        Some(found)
+    }
+
+    /// The older rule of another namespace that would take a request without a guest's, unless that spells out more of
+    /// the path. A path type, a header match or a long regular expression does not make a path longer.
+    fn older(
+        &self,
+        head: &Head<'_>,
+        guest: &Precedence,
+        literal_length: usize,
+        allows: &dyn Fn(&Route) -> bool,
+    ) -> Option<(&Route, Matched<'_>)> {
+        let is_rival = |route: &Route| {
+            route.age() < guest && namespace(route.age()) != namespace(guest) && allows(route)
         };
+        self.best(head, &is_rival).filter(|(route, _)| route.literal_length >= literal_length)
+    }
+
+    fn best(&self, head: &Head<'_>, allows: &impl Fn(&Route) -> bool) -> Option<(&Route, Matched<'_>)> {
+        let fits = |route: &&Route| allows(route) && route.conditions.hold(head);
         if let Some(route) = self.known.get(head.path).and_then(|at| at.exact.iter().find(fits)) {
             return Some((route, Matched::Plain(Rank::Exact)));
         }
@@ -158,13 +217,13 @@ impl Paths {
         }
     }
 
-    /// The restrictions of the guards that apply to a request, given the rule of this host that takes it.
+    /// The guards that apply to a request, given the rule of this host that takes it.
     fn guarding(
         &self,
         head: &Head<'_>,
         several_labels: bool,
         taken: Option<(&Route, Matched<'_>)>,
-    ) -> Vec<&Arc<Access>> {
+    ) -> Vec<&Guard> {
         if self.guards.is_empty() {
             return Vec::new();
         }
@@ -175,7 +234,7 @@ impl Paths {
                     .is_none_or(|(route, matched)| guard.overrides(matched, route.order.0, &route.order.1))
                 && guard.covers(head, &normalized, matches!(taken, Some((_, Matched::Regex(_)))))
         };
-        self.guards.iter().filter(applies).map(|guard| &guard.access).collect()
+        self.guards.iter().filter(applies).collect()
     }
 }
 
@@ -215,22 +274,79 @@ impl Routes {
         if let Some(listener) = self.listener(head.host) {
             return listener.lookup(head, offloaded);
         }
-        let mut found = RouteLookup::default();
+        // Each guard that covers the request, and whether it also applies to the rules of other namespaces.
+        let mut guards: Vec<(&Guard, bool)> = Vec::new();
+        // The owner of the most specific host that the request has fallen through.
+        let mut site: Option<&Claim> = None;
+        let mut found: Option<&Route> = None;
         for (paths, several_labels) in self.hosts.of(head.host).chain(self.rest.of(head.host)) {
-            let taken = paths.find(head, several_labels, offloaded);
-            found.restrictions.extend(paths.guarding(head, several_labels, taken));
-            let Some((route, _)) = taken else { continue };
-            found.route = Some(route);
-            if matches!(route.rule.action, Action::Forward(_)) {
-                found.restrictions.extend(&route.rule.access);
-                found.restrictions.dedup_by(|one, other| Arc::ptr_eq(one, other));
-            } else {
-                // No backend is reached, and a redirect to HTTPS has to come before the password prompt.
-                found.restrictions.clear();
+            let default = site.and_then(|site| self.default_backend(site, head.host));
+            let allows = |route: &Route| {
+                let is_admitted = |site: &Claim| match default {
+                    Some(default) if default < route.age() => site.trusts(namespace(route.age())),
+                    _ => site.admits(namespace(route.age())),
+                };
+                let is_excluded = route.one_label && several_labels || route.unless_offloaded && offloaded;
+                !is_excluded && site.is_none_or(is_admitted)
+            };
+            let (taken, owner) = (paths.find(head, &allows), paths.owner.as_deref());
+            for guard in paths.guarding(head, several_labels, taken) {
+                let owns = |claim: &Claim| claim.is_in(namespace(&guard.owner));
+                guards.push((guard, owner.is_none_or(owns) && (taken.is_some() || site.is_none_or(owns))));
             }
-            break;
+            if let Some((route, _)) = taken {
+                found = Some(route);
+                break;
+            }
+            site = site.or(owner.filter(|owner| !(owner.of_ingress && several_labels)));
         }
-        found
+        guards.retain(|(guard, is_owners)| {
+            *is_owners || found.is_none_or(|route| namespace(route.age()) == namespace(&guard.owner))
+        });
+        let mut restrictions: Vec<_> = guards.into_iter().map(|(guard, _)| &guard.access).collect();
+        match found.map(|route| &route.rule) {
+            Some(rule) if matches!(rule.action, Action::Forward(_)) => {
+                restrictions.extend(&rule.access);
+                restrictions.dedup_by(|one, other| Arc::ptr_eq(one, other));
+            }
+            // No backend is reached, and a redirect to HTTPS has to come before the password prompt.
+            Some(_) => restrictions.clear(),
+            None => {}
+        }
+        RouteLookup { route: found, restrictions }
+    }
+
+    /// The age of the default backend that the `owner` of a host has for it.
+    fn default_backend(&self, owner: &Claim, host: &str) -> Option<&Precedence> {
+        let all = self.rest.of(host).flat_map(|(paths, _)| paths.known.values()).flat_map(|at| &at.below);
+        all.map(Route::age).find(|age| owner.is_in(namespace(age)))
+    }
+
+    /// The owner of the most specific name or wildcard that matches a host.
+    pub(crate) fn owner(&self, host: &str) -> Option<(&Claim, Distance)> {
+        let mut all = self.listener(host).unwrap_or(self).hosts.by_distance(host);
+        all.find_map(|(paths, distance)| {
+            let owner = paths.owner.as_deref()?;
+            (distance != ANY && (distance < 2 || !owner.of_ingress)).then_some((owner, distance))
+        })
+    }
+
+    pub(crate) fn set_owner(&mut self, host: &Pattern, owner: Option<Arc<Claim>>) {
+        match owner {
+            Some(owner) => self.hosts.entry(host, Paths::default).owner = Some(owner),
+            None => self.hosts.take(host, |paths| {
+                paths.owner = None;
+                paths.is_empty()
+            }),
+        }
+    }
+
+    /// Whether a guest of this age loses a request for the path that its rule spells out.
+    pub(crate) fn is_taken(&self, host: &Pattern, literal: &str, age: &Precedence) -> bool {
+        let (path, headers) = (if literal.is_empty() { "/" } else { literal }, HeaderMap::new());
+        let head = Head { host: "", path, query: None, method: &Method::GET, headers: &headers };
+        let older = |paths: &Paths| paths.older(&head, age, prefix_length(literal), &|_| true).is_some();
+        self.hosts.get(host).is_some_and(older)
     }
 
     pub(crate) fn has_listeners(&self) -> bool {
@@ -261,7 +377,8 @@ impl Routes {
         self.hosts.entry(host, Paths::default).add(path, route);
     }
 
-    pub(crate) fn add_regex(&mut self, host: &Pattern, path: Arc<PathRegex>, route: Route) {
+    pub(crate) fn add_regex(&mut self, host: &Pattern, path: Arc<PathRegex>, mut route: Route) {
+        route.literal_length = path.literal_length;
         let known = &mut self.hosts.entry(host, Paths::default).regexes;
         let at =
             known.partition_point(|(other, its)| (other.order(), &its.order) <= (path.order(), &route.order));

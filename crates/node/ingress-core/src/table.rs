@@ -1,5 +1,6 @@
 //! The routing table: what each port serves, and the backends that its rules name.
 
+use crate::claims::Claims;
 use crate::hosts::Pattern;
 use crate::item::Precedence;
 use crate::ports::{Port, Socket, Transport};
@@ -76,6 +77,7 @@ pub enum PortName {
 #[derive(Default)]
 pub(crate) struct Builder {
     pub(crate) table: Table,
+    pub(crate) claims: Claims,
     numbers: HashMap<Backend, usize>,
 }
 

@@ -6,6 +6,8 @@ mod canary;
 mod draft;
 mod gateway;
 mod http_route;
+mod ownership;
+mod reach;
 
 use crate::*;
 use http::{HeaderMap, Method};

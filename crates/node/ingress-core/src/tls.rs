@@ -1,8 +1,9 @@
 //! TLS settings: what a port does with a server name, and how clients and backends are verified.
 
 use crate::access::Access;
-use crate::hosts::{HostMap, Pattern};
-use crate::item::Precedence;
+use crate::claims::Claim;
+use crate::hosts::{Distance, HostMap, Pattern};
+use crate::item::{Precedence, namespace};
 use crate::routes::Routes;
 use crate::rule::Split;
 use std::sync::Arc;
@@ -115,6 +116,12 @@ fn insert(known: &mut Vec<Certificate>, certificate: Certificate) {
     }
 }
 
+/// Whether an object that matches a server name at a distance must leave it to the name's `owner`: it is newer, no more
+/// specific, and in a namespace that the owner does not trust.
+fn defers(owner: Option<(&Claim, Distance)>, age: &Precedence, distance: Distance) -> bool {
+    owner.is_some_and(|(owner, own)| distance >= own && owner.age < *age && !owner.trusts(namespace(age)))
+}
+
 /// What a port serves with TLS.
 #[derive(Debug, Default, Clone)]
 pub struct TlsRoutes {
@@ -128,15 +135,20 @@ pub struct TlsRoutes {
 }
 
 impl TlsRoutes {
-    /// The certificates for a server name, oldest object first, so that a newer object cannot displace another's.
+    /// The certificates for a server name: the most specific first, then the oldest. Those that other namespaces added
+    /// to an owner's host come last, so that they displace none.
     pub fn certificates(&self, server_name: &str) -> impl Iterator<Item = &Secret> {
         let is_stream = self.stream(server_name).is_some();
-        let names = self.names.of(server_name);
-        names
-            .flat_map(
-                move |(name, _)| if is_stream { &name.stream_certificates } else { &name.https_certificates },
-            )
-            .map(|certificate| &certificate.secret)
+        let owner = self.routes.owner(server_name).filter(|_| !is_stream);
+        let mut all: Vec<(&Certificate, bool)> = Vec::new();
+        for (name, distance) in self.names.by_distance(server_name) {
+            let known = if is_stream { &name.stream_certificates } else { &name.https_certificates };
+            all.extend(known.iter().map(|one| (one, defers(owner, &one.age, distance))));
+        }
+        // A namespace that provides a host's certificate may provide a better one.
+        let provider = all.iter().find(|(_, defers)| !defers).map(|&(one, _)| namespace(&one.age));
+        all.sort_by_key(|(one, defers)| *defers && Some(namespace(&one.age)) != provider);
+        all.into_iter().map(|(one, _)| &one.secret)
     }
 
     /// The stream that takes a server name; `None` if HTTPS does. The most specific name wins, then the oldest object.
@@ -145,10 +157,18 @@ impl TlsRoutes {
         if !self.has_streams() {
             return None;
         }
-        let mut names = self.names.of(server_name).map(|(name, _)| name);
-        let name = names.find(|name| !name.streams.is_empty() || !name.https_certificates.is_empty())?;
-        let oldest = name.streams.first()?;
-        name.https_certificates.first().is_none_or(|https| oldest.age <= https.age).then_some(&oldest.stream)
+        let owner = self.routes.owner(server_name);
+        for (name, distance) in self.names.by_distance(server_name) {
+            // A stream for the owner's own name was admitted when it was added.
+            let wider = owner.filter(|(_, own)| distance > *own);
+            let stream = name.streams.iter().find(|one| !defers(wider, &one.age, distance));
+            let https = name.https_certificates.iter().find(|one| !defers(owner, &one.age, distance));
+            if stream.is_some() || https.is_some() {
+                let stream = stream.filter(|stream| https.is_none_or(|https| stream.age <= https.age));
+                return stream.map(|owned| &owned.stream);
+            }
+        }
+        None
     }
 
     /// Whether the server name can decide anything but the certificate.

@@ -1,5 +1,7 @@
 //! The Warning events of Ingresses, whose status has no conditions.
 
+use crate::claims::SHARED_WITH;
+use crate::hosts::Pattern;
 use crate::item::Item;
 
 /// A Warning event that an Ingress should get.
@@ -37,6 +39,38 @@ pub(crate) enum CanaryProblem {
     OtherRestrictions,
 }
 
+/// What an object cannot have on a host that another namespace owns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum HostProblem {
+    /// Anything.
+    NotShared,
+    /// This path.
+    Path(String),
+    /// A restriction of the whole host.
+    Restriction,
+    AppRoot,
+    /// Its TLS connections.
+    Stream,
+    Certificate,
+}
+
+impl HostProblem {
+    /// The message of an event or a condition. It does not name the other namespace.
+    pub(crate) fn text(&self, host: &Pattern) -> String {
+        let effect: &str = match self {
+            Self::NotShared => {
+                &format!("it is not served, since the owner's {SHARED_WITH} excludes this namespace")
+            }
+            Self::Path(path) => &format!("an older rule takes requests for {path}"),
+            Self::Restriction => "access restrictions apply only to the paths of this namespace",
+            Self::AppRoot => "app-root is ignored",
+            Self::Stream => "its TLS connections are not forwarded",
+            Self::Certificate => "this certificate is used only if the host has no other",
+        };
+        format!("Host {host} belongs to an older object in another namespace: {effect}")
+    }
+}
+
 /// What is wrong with an Ingress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Problem {
@@ -64,6 +98,8 @@ pub(crate) enum Problem {
     Passthrough(String),
     /// This host and path of a canary get no requests.
     Canary(String, CanaryProblem),
+    /// Another namespace owns this host.
+    Host(Pattern, HostProblem),
 }
 
 impl Problem {
@@ -132,6 +168,7 @@ impl Problem {
                     "TLS is not passed through for host {host}: ssl-passthrough needs an exact host with the path /"
                 ),
             ),
+            Self::Host(host, problem) => ("HostConflict", problem.text(host)),
             Self::Canary(path, problem) => {
                 let problem = match problem {
                     CanaryProblem::NoService => "its backend is not a Service",

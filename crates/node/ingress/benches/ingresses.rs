@@ -99,6 +99,7 @@ fn measure((count, rounds): (usize, usize)) {
         start: jiff::Timestamp::now(),
         listen: vec![[127, 0, 0, 1].into()],
         neighbours: None,
+        pod_cidrs: Vec::new(),
         cluster_domain: "cluster.local".into(),
         trusted_proxies: Default::default(),
     };

@@ -3,11 +3,11 @@
 //! The Gateway owns the Service, which owns the slices, so the garbage collector removes them with it. All servers apply
 //! the same Service, so no leader election is needed.
 
-use crate::publish::{DEDICATED, MANAGED_BY, MANAGER};
+use crate::publish::DEDICATED;
 use crate::upstream::ServiceEndpoints;
 use crate::watches::resource;
 use isopod_client::ObjectKey;
-use isopod_ingress_core::{DedicatedGateway, ServiceType, Socket};
+use isopod_ingress_core::{DedicatedGateway, MANAGED_BY, MANAGER, ServiceType, Socket};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};

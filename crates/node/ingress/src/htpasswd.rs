@@ -5,8 +5,12 @@ use base64::engine::general_purpose::STANDARD;
 use md5::{Digest, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
-/// One check at this cost takes about a second, and checks run one at a time for all Ingresses.
+/// One check at this cost takes about a second.
 const BCRYPT_COST_MAX: u32 = 14;
+/// The longest apr1 salt that Apache and OpenSSL write. It is hashed hundreds of times.
+const SALT_BYTES_MAX: usize = 8;
+/// No request can carry a longer `{PLAIN}` password, and the other formats are far shorter.
+const HASH_BYTES_MAX: usize = 1024;
 const APR1: &str = "$apr1$";
 /// The digits of crypt's base 64.
 const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -22,8 +26,12 @@ pub(crate) enum Hash<'a> {
 
 impl<'a> Hash<'a> {
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
+        if text.len() > HASH_BYTES_MAX {
+            return None;
+        }
         if let Some(rest) = text.strip_prefix(APR1) {
-            return rest.split_once('$').map(|(salt, checksum)| Self::Apr1 { salt, checksum });
+            let (salt, checksum) = rest.split_once('$')?;
+            return (salt.len() <= SALT_BYTES_MAX).then_some(Self::Apr1 { salt, checksum });
         }
         if let Ok(parts) = text.parse::<bcrypt::HashParts>() {
             return (parts.get_cost() <= BCRYPT_COST_MAX).then_some(Self::Bcrypt(text));
@@ -93,9 +101,20 @@ mod tests {
                 "{hash}"
             );
         }
-        let costly = bcrypt.replacen("$04$", "$15$", 1);
-        for unsupported in ["", "secret", "$6$salt$checksum", &costly] {
+        for unsupported in ["", "secret", "$6$salt$checksum"] {
             assert!(Hash::parse(unsupported).is_none(), "{unsupported}");
+        }
+    }
+
+    #[test]
+    fn a_hash_that_would_be_costly_to_check_is_refused() {
+        let bcrypt = bcrypt::hash("secret", 4).unwrap();
+        for (allowed, costly) in [
+            (bcrypt.replacen("$04$", "$14$", 1), bcrypt.replacen("$04$", "$15$", 1)),
+            ("$apr1$12345678$sum".to_owned(), "$apr1$123456789$sum".to_owned()),
+            (format!("{{PLAIN}}{}", "x".repeat(1000)), format!("{{PLAIN}}{}", "x".repeat(2000))),
+        ] {
+            assert!(Hash::parse(&allowed).is_some() && Hash::parse(&costly).is_none(), "{costly}");
         }
     }
 }

@@ -27,6 +27,7 @@ mod direct;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod gateway_api;
+mod hashing;
 mod htpasswd;
 mod http_server;
 mod listener;
@@ -41,6 +42,7 @@ mod proxy;
 mod proxy_protocol;
 mod publish;
 mod reports;
+mod shares;
 mod sources;
 mod standalone;
 mod stream;
@@ -73,6 +75,8 @@ pub struct Config {
     pub listen: Vec<IpAddr>,
     /// The clients that may connect directly, bypassing the Services. `None` allows all.
     pub neighbours: Option<Neighbours>,
+    /// The ranges that pods get their IPs from.
+    pub pod_cidrs: Vec<ipnet::IpNet>,
     /// The cluster's DNS domain, such as `cluster.local`.
     pub cluster_domain: String,
     /// The proxies in front of it that may report their clients' addresses.

@@ -1,9 +1,9 @@
 //! Basic authentication against the Secrets that Ingresses name in `auth-secret`.
 //!
 //! Each such Secret has a watch of its own, so no other Secret is read, and a changed password applies to the next
-//! request. Hashing is slow on purpose and anybody can ask for it, so it runs on one thread at a time, off the workers,
-//! and successful checks are cached.
+//! request. [`hashing`](crate::hashing) runs the checks.
 
+use crate::hashing::Hashing;
 use crate::htpasswd::Hash;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,38 +13,27 @@ use isopod_client::Informer;
 use isopod_ingress_core::{BasicAuth, PasswordProblem, Secret as SecretName, SecretFormat};
 use k8s_openapi::api::core::v1::Secret;
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::Arc;
-use tokio::sync::Semaphore;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio_util::sync::DropGuard;
 
 /// Longest `Authorization` header that is checked: the cost of apr1 grows with the password.
 const HEADER_BYTES_MAX: usize = 1024;
-/// Successful checks that are cached; the cache is emptied when it is full.
-const VERIFIED_MAX: usize = 4096;
 
 /// The watch of one Secret, which ends when this is dropped.
 pub(crate) type SecretWatch = (Informer<Secret>, DropGuard);
 
 /// The users of all Ingresses.
+#[derive(Default)]
 pub(crate) struct Passwords {
     secrets: Mutex<BTreeMap<SecretName, SecretWatch>>,
-    /// Digests of a hash together with its password.
-    verified: Mutex<HashSet<Vec<u8>>>,
-    /// Requests that wait for it are bounded by [`places`](crate::places).
-    hashing: Arc<Semaphore>,
-}
-
-impl Default for Passwords {
-    fn default() -> Self {
-        Self { secrets: Mutex::default(), verified: Mutex::default(), hashing: Arc::new(Semaphore::new(1)) }
-    }
+    hashing: Hashing,
 }
 
 impl Passwords {
     /// Watches the `wanted` Secrets and no others.
     pub(crate) fn follow(&self, wanted: &BTreeSet<SecretName>, watch: impl Fn(&SecretName) -> SecretWatch) {
+        let namespaces: BTreeSet<&str> = wanted.iter().map(|(namespace, _)| namespace.as_str()).collect();
+        self.hashing.retain(|namespace| namespaces.contains(namespace));
         let mut secrets = self.secrets.lock();
         secrets.retain(|name, _| wanted.contains(name));
         for name in wanted {
@@ -83,25 +72,7 @@ impl Passwords {
     pub(crate) async fn accept(&self, auth: &BasicAuth, headers: &HeaderMap) -> bool {
         let Some((user, password)) = credentials(headers) else { return false };
         let Some(hash) = self.hash_of(auth, &user) else { return false };
-        let key = [digest(&SHA256, hash.as_bytes()).as_ref(), &password].concat();
-        let key = digest(&SHA256, &key).as_ref().to_vec();
-        if self.verified.lock().contains(&key) {
-            return true;
-        }
-        let Ok(permit) = self.hashing.clone().acquire_owned().await else { return false };
-        let verify = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            Hash::parse(&hash).is_some_and(|hash| hash.verify(&password))
-        });
-        let is_valid = verify.await.unwrap_or(false);
-        if is_valid {
-            let mut verified = self.verified.lock();
-            if verified.len() >= VERIFIED_MAX {
-                verified.clear();
-            }
-            verified.insert(key);
-        }
-        is_valid
+        self.hashing.verify(&auth.secret.0, hash, password).await
     }
 
     fn hash_of(&self, auth: &BasicAuth, user: &[u8]) -> Option<String> {

@@ -6,7 +6,9 @@
 use crate::agents::{Announcement, Listeners};
 use crate::watches::resource;
 use isopod_client::ObjectKey;
-use isopod_ingress_core::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, NAME, Socket, Transport};
+use isopod_ingress_core::{
+    GATEWAY_CONTROLLER, INGRESS_CONTROLLER, MANAGED_BY, MANAGER, NAME, Socket, Transport,
+};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -17,8 +19,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 const NAMESPACE: &str = "kube-system";
-pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-pub(crate) const MANAGER: &str = "isopod-ingress";
 /// The label of the objects of dedicated Gateways.
 pub(crate) const DEDICATED: &str = "isopod.io/dedicated-gateway";
 const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";

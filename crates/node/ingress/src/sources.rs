@@ -4,7 +4,8 @@
 //! |---|---|
 //! | always | Ingresses, IngressClasses, and the GatewayClass CRD by name |
 //! | the Gateway API is installed | its kinds, and the metadata of CRDs and namespaces |
-//! | there is something to serve | Services, EndpointSlices |
+//! | there is something to serve | Services, EndpointSlices, NetworkPolicies |
+//! | the same, once a NetworkPolicy exists | the metadata of namespaces, and the pods of this node |
 //! | the same, on a server | Secrets of type `kubernetes.io/tls`, and the Nodes of [`agents`] |
 //! | an object names a CA bundle, a Secret for basic authentication or, on an agent, a certificate | that object |
 //!
@@ -17,6 +18,7 @@ use crate::gateway_api::{self, GatewayApi, WatchedKind};
 use crate::named::NamedWatches;
 use crate::passwords::{Passwords, SecretWatch};
 use crate::publish::{is_ours, is_published_by, service_key};
+use crate::upstream::reach::{self, Reach};
 use crate::upstream::{Cluster, ServiceEndpoints, Upstreams};
 use crate::watches::{Watcher, Watches, resource};
 use ipnet::IpNet;
@@ -58,6 +60,7 @@ struct Backends {
     secrets: Option<Informer<Secret>>,
     agents: Option<Informer<Node>>,
     keys: Arc<Keys>,
+    reach: Arc<Reach>,
 }
 
 /// Everything that is watched.
@@ -137,6 +140,7 @@ impl Sources {
         let backends = self.backends.as_ref().is_none_or(|backends| {
             backends.services.has_synced()
                 && backends.slices.has_synced()
+                && backends.reach.has_synced()
                 && backends.secrets.as_ref().is_none_or(Informer::has_synced)
                 && backends.agents.as_ref().is_none_or(Informer::has_synced)
         });
@@ -158,7 +162,8 @@ impl Sources {
         if wanted == self.backends.is_some() {
             return false;
         }
-        self.backends = wanted.then(|| self.watch_backends(upstreams, config.node_name.clone()));
+        self.backends = wanted.then(|| self.watch_backends(upstreams, config));
+        upstreams.restrict(self.backends.as_ref().map(|backends| backends.reach.clone()));
         upstreams.attach(self.backends.as_ref().map(|backends| {
             let (services, slices, keys) =
                 (backends.services.store(), backends.slices.store(), backends.keys.clone());
@@ -171,7 +176,8 @@ impl Sources {
         true
     }
 
-    fn watch_backends(&self, upstreams: &Arc<Upstreams>, node: String) -> Backends {
+    fn watch_backends(&self, upstreams: &Arc<Upstreams>, config: &Config) -> Backends {
+        let node = config.node_name.clone();
         let (watches, wake) = (self.watcher.watches(), self.watcher.wake.clone());
         let services = watches.follow(watches.informers.get::<Service>(), move |change| {
             if changes_access(change) {
@@ -206,7 +212,16 @@ impl Sources {
             Some(all) => TlsSecrets::All(all.store()),
             None => TlsSecrets::Named(self.secrets.clone()),
         }));
-        Backends { _watches: watches, services, slices, secrets, agents, keys }
+        let stores = (services.store(), slices.store());
+        let inputs = reach::Inputs {
+            node_name: config.node_name.clone(),
+            pod_cidrs: config.pod_cidrs.clone(),
+            services: services.clone(),
+            slices: slices.clone(),
+            service: Box::new(move |key| known(&stores.0, &stores.1, key)),
+        };
+        let reach = Reach::start(self.watcher.watches(), inputs);
+        Backends { _watches: watches, services, slices, secrets, agents, keys, reach }
     }
 
     /// Runs a full evaluation, and then watches exactly the Secrets and ConfigMaps that it looked up by name. `None` if

@@ -85,6 +85,7 @@ fn config(listen: Vec<IpAddr>, neighbours: Option<Neighbours>) -> Config {
         start: Timestamp::now(),
         listen,
         neighbours,
+        pod_cidrs: vec!["10.42.0.0/16".parse().unwrap()],
         cluster_domain: "cluster.local".into(),
         trusted_proxies: Default::default(),
     }
@@ -341,6 +342,74 @@ async fn access_annotations_are_enforced_or_deny() {
     service["metadata"]["annotations"] = json!({"haproxy.org/allow-list": "10.0.0.0/8"});
     api.put(SERVICES, service);
     becomes("the Service's restriction", || async { status(&[]).await == "403" }).await;
+    shutdown.cancel();
+    running.await.unwrap();
+}
+
+/// `closed` has a pod at 127.0.0.1, which routes of `d` name in three ways.
+#[tokio::test]
+async fn routes_follow_the_network_policies_of_other_namespaces() {
+    const POLICIES: &str = "apis/networking.k8s.io/v1/networkpolicies";
+    let (api, at) = (FakeApi::default(), server("one").await);
+    let closed = |mut object: Value| {
+        object["metadata"]["namespace"] = json!("closed");
+        object
+    };
+    let route = |name: &str, service: &str| {
+        let mut route = ingress(json!([]));
+        route["metadata"]["name"] = json!(name);
+        route["spec"]["rules"][0]["host"] = json!(name);
+        route["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"] = json!(service);
+        route
+    };
+    let peers = json!({"name": "peers", "annotations": {"isopod.dev/pod-labels": "{}"},
+        "labels": {"endpointslice.kubernetes.io/managed-by": "network-policy-peers.isopod.dev"}});
+    let pods = json!({"metadata": peers, "addressType": "IPv4", "endpoints": [{"addresses": ["127.0.0.1"]}]});
+    api.put(SLICES, closed(pods));
+    api.put("api/v1/namespaces", json!({"metadata": {"name": "d", "labels": {"team": "d"}}}));
+    for (resource, own) in
+        [(SERVICES, object("web", json!({"ports": [{"port": 80}]}))), (SLICES, slice(at, true))]
+    {
+        api.put(resource, closed(own.clone()));
+        api.put(resource, own);
+    }
+    api.put(SERVICES, object("alias", json!({"type": "ExternalName", "externalName": "web.closed.svc"})));
+    let asking = |mut route: Value| {
+        route["metadata"]["annotations"] =
+            json!({"nginx.ingress.kubernetes.io/auth-url": "http://web.closed.svc/"});
+        route
+    };
+    api.put(INGRESSES, route("alias", "alias"));
+    api.put(INGRESSES, route("slice", "web"));
+    api.put(INGRESSES, asking(route("auth", "web")));
+    api.put(INGRESSES, closed(asking(route("own", "web"))));
+    let (config, shutdown) = (config(vec![[127, 0, 0, 1].into()], None), CancellationToken::new());
+    let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
+    becomes("a port", || std::future::ready(port(&api, 80).is_some())).await;
+    let url = format!("http://127.0.0.1:{}/", port(&api, 80).unwrap());
+    // By the fast path, and by hyper.
+    let statuses = async || {
+        let mut all = Vec::new();
+        for host in ["alias", "slice", "auth", "own"] {
+            for method in ["GET", "DELETE"] {
+                let answer = curl(&["-i", "-X", method, "-H", &format!("host: {host}"), &url]).await;
+                all.push(answer.split(' ').nth(1).unwrap_or_default().to_owned());
+            }
+        }
+        all.join(" ")
+    };
+    let (open, refused) = ("200 200 200 200 200 200 200 200", "503 503 503 503 500 500 200 200");
+    becomes("all routes", || async { statuses().await == open }).await;
+
+    // The connections to the pod are still in the pools.
+    api.put(POLICIES, closed(object("deny", json!({"policyTypes": ["Ingress"]}))));
+    becomes("the refusal", || async { statuses().await == refused }).await;
+    becomes("its event", || async { events(&api).await.contains("BackendNotAllowed") }).await;
+    let from = json!([{"namespaceSelector": {"matchLabels": {"team": "d"}}}]);
+    api.put(POLICIES, closed(object("admit", json!({"ingress": [{"from": from}]}))));
+    becomes("the admission", || async { statuses().await == open }).await;
+    api.put("api/v1/namespaces", json!({"metadata": {"name": "d"}}));
+    becomes("the refusal without the label", || async { statuses().await == refused }).await;
     shutdown.cancel();
     running.await.unwrap();
 }

@@ -58,10 +58,13 @@ pub(crate) struct Group {
 }
 
 /// A pod with its namespace and, if known, the namespace's labels.
-pub(crate) struct NamespacedPod<'a> {
-    pub(crate) namespace: &'a str,
-    pub(crate) labels: Option<&'a Labels>,
-    pub(crate) pod: &'a Pod,
+pub struct NamespacedPod<'a> {
+    /// The name of its namespace.
+    pub namespace: &'a str,
+    /// The labels of its namespace.
+    pub labels: Option<&'a BTreeMap<String, String>>,
+    /// The pod.
+    pub pod: &'a Pod,
 }
 
 impl Group {
@@ -96,19 +99,24 @@ impl Group {
     }
 
     fn of(&self, placed: &NamespacedPod<'_>) -> Vec<Element> {
+        let ports = self.ports_of(placed).into_iter();
+        ports.flat_map(|port| placed.pod.ips.iter().map(move |ip| (*ip, port))).collect()
+    }
+
+    /// The ports with which a pod is a member: 0 in a group of pods, and none if it is not a member.
+    pub(crate) fn ports_of(&self, placed: &NamespacedPod<'_>) -> Vec<u16> {
         let NamespacedPod { namespace, labels, pod } = placed;
         match &self.members {
             Members::Port(protocol, name) => {
                 let ports = pod.ports.iter().filter(|(p, n, _)| (p, n) == (protocol, name));
-                ports.flat_map(|(_, _, port)| pod.ips.iter().map(|ip| (*ip, *port))).collect()
+                ports.map(|(_, _, port)| *port).collect()
             }
             Members::Pods { namespace: only, namespaces, pods } => {
                 let chosen = match only {
                     Some(only) => only == namespace,
                     None => labels.is_some_and(|labels| matches(namespaces, labels)),
                 };
-                let chosen = chosen && matches(pods, &pod.labels);
-                pod.ips.iter().filter(|_| chosen).map(|ip| (*ip, 0)).collect()
+                Vec::from_iter((chosen && matches(pods, &pod.labels)).then_some(0))
             }
         }
     }

@@ -18,13 +18,17 @@
 //!
 //! `accept` ends only one of the two hooks, so a connection between two pods must be allowed by the policies of both.
 
+mod connection;
 mod group;
 mod input;
 mod policy;
 mod ruleset;
 mod script;
 
+pub use connection::Connection;
+pub use group::NamespacedPod;
 pub use input::Pod;
+pub use isopod_proxy_core::input::Protocol;
 pub use ruleset::{Changes, Key, Ruleset};
 
 /// Name of the nftables tables, one per IP family.

@@ -1,6 +1,6 @@
 //! One policy: the pods it selects, and the traffic it allows as chain rules.
 
-use crate::group::{self, Kind, Namespaces};
+use crate::group::{self, Group, Kind, NamespacedPod, Namespaces};
 use ipnet::IpNet;
 use isopod_controller_manager_core::labels::matches;
 use isopod_proxy_core::input::{Family, Protocol};
@@ -109,6 +109,20 @@ impl Policy {
         self.rules(direction).is_some() && matches(&self.pods, labels)
     }
 
+    /// Whether a rule of a direction allows traffic to a port. `peer` is the other end, and `target` the destination pod.
+    pub(crate) fn allows(
+        &self,
+        direction: Direction,
+        peer: (IpNet, Option<&NamespacedPod<'_>>),
+        port: (Protocol, u16),
+        target: Option<&NamespacedPod<'_>>,
+    ) -> bool {
+        self.rules(direction).into_iter().flatten().any(|rule| {
+            rule.peers.as_ref().is_none_or(|all| all.iter().any(|one| one.has(peer.0, peer.1)))
+                && rule.ports.as_ref().is_none_or(|all| all.iter().any(|one| one.has(port, target)))
+        })
+    }
+
     /// Whether two policies allow the same traffic.
     pub(crate) fn says(&self, other: &Self) -> bool {
         (&self.pods, &self.ingress, &self.egress) == (&other.pods, &other.ingress, &other.egress)
@@ -192,6 +206,15 @@ impl Peer {
         Some(Self::Pods(Kind::Pods { namespaces, pods: group::text(peer.pod_selector.as_ref()) }))
     }
 
+    /// Whether it has all of these addresses, or this pod.
+    fn has(&self, addresses: IpNet, pod: Option<&NamespacedPod<'_>>) -> bool {
+        let overlaps = |range: &IpNet| range.contains(&addresses) || addresses.contains(range);
+        match self {
+            Self::Pods(kind) => pod.is_some_and(|pod| !Group::new(kind, 0).ports_of(pod).is_empty()),
+            Self::Block { range, except } => range.contains(&addresses) && !except.iter().any(overlaps),
+        }
+    }
+
     /// The matches for the peer. `None` if it matches nothing in this IP family.
     fn matching(
         &self,
@@ -232,6 +255,17 @@ impl Port {
             Some(IntOrString::String(name)) => PortMatch::Named(Kind::Port(protocol, name.clone())),
         };
         Some(Self { protocol, which })
+    }
+
+    fn has(&self, (protocol, number): (Protocol, u16), target: Option<&NamespacedPod<'_>>) -> bool {
+        self.protocol == protocol
+            && match &self.which {
+                PortMatch::Any => true,
+                PortMatch::Numbers(first, last) => (*first..=*last).contains(&number),
+                PortMatch::Named(kind) => {
+                    target.is_some_and(|pod| Group::new(kind, 0).ports_of(pod).contains(&number))
+                }
+            }
     }
 }
 

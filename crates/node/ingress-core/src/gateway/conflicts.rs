@@ -2,7 +2,10 @@
 
 use super::gateways::Gateway;
 use super::listeners::{Listener, Protocol};
+use crate::item::Precedence;
 use crate::table::{Builder, Table};
+use crate::warning::HostProblem;
+use std::collections::BTreeMap;
 
 /// Why two listeners of one Gateway cannot both be served.
 fn conflict(one: &Listener<'_>, other: &Listener<'_>) -> Option<&'static str> {
@@ -32,16 +35,16 @@ fn reject_conflicts(listeners: &mut [Listener<'_>]) {
     }
 }
 
-/// The order in which listeners get ports: those that can share one come first.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Claim {
+/// How a listener uses its port. Within a namespace, those that can share it come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PortUse {
     ByHostname,
     /// Client certificates are validated for a whole port, so that no other server name leads around them.
     SameClientValidation,
     Exclusive,
 }
 
-impl Claim {
+impl PortUse {
     fn of(listener: &Listener<'_>) -> Self {
         match listener.protocol {
             Some(Protocol::Tcp | Protocol::Udp) => Self::Exclusive,
@@ -54,34 +57,52 @@ impl Claim {
 /// Whether an Ingress or another Gateway has the listener's port in a way that it cannot share.
 fn is_taken(listener: &Listener<'_>, table: &Table) -> bool {
     let port = &listener.socket.port;
-    match Claim::of(listener) {
-        Claim::ByHostname => false,
-        Claim::SameClientValidation => table
-            .secure
-            .get(port)
-            .is_some_and(|tls| tls.has_https && tls.client_validation != listener.client_validation),
-        Claim::Exclusive => table.sockets().contains(&listener.socket),
+    if PortUse::of(listener) == PortUse::Exclusive {
+        return table.sockets().contains(&listener.socket);
     }
+    let https =
+        table.secure.get(port).filter(|tls| tls.has_https && listener.protocol == Some(Protocol::Https));
+    table.tcp.contains_key(port)
+        || https.is_some_and(|tls| tls.client_validation != listener.client_validation)
 }
 
-/// Opens the ports of the listeners that can be served. `gateways` has the oldest first.
-pub(super) fn open_ports(gateways: &mut [Gateway<'_>], table: &mut Builder) {
-    gateways.iter_mut().for_each(|gateway| reject_conflicts(&mut gateway.listeners));
-    for claim in [Claim::ByHostname, Claim::SameClientValidation, Claim::Exclusive] {
-        for gateway in gateways.iter_mut() {
-            let age = gateway.item.age();
-            for listener in gateway.listeners.iter_mut().filter(|one| one.served && Claim::of(one) == claim) {
-                if is_taken(listener, &table.table) {
-                    let text = "an Ingress or another Gateway uses this port, which the listener cannot share; \
-                                choose another port, or a class with dedicated Gateways";
-                    listener.reject("PortUnavailable", text);
-                } else {
-                    listener.open(&age, table);
-                }
-            }
+/// Sorts listeners in the order in which they get ports: the oldest first, except that one goes before the older ones of
+/// its namespace that share less.
+fn sort(listeners: &mut [&mut Listener<'_>]) {
+    let mut oldest = BTreeMap::<_, Precedence>::new();
+    for listener in listeners.iter() {
+        let key = (listener.socket, listener.namespace, PortUse::of(listener));
+        let age = oldest.entry(key).or_insert_with(|| listener.claim.age.clone());
+        if listener.claim.age < *age {
+            age.clone_from(&listener.claim.age);
         }
     }
-    for gateway in gateways {
-        gateway.listeners.iter().for_each(|listener| listener.guard(gateway.item.age(), table));
+    listeners.sort_by_cached_key(|listener| {
+        let (own, age) = (PortUse::of(listener), &listener.claim.age);
+        let stricter =
+            [PortUse::SameClientValidation, PortUse::Exclusive].into_iter().filter(|other| *other > own);
+        let ages = stricter.filter_map(|other| oldest.get(&(listener.socket, listener.namespace, other)));
+        (ages.fold(age, Ord::min).clone(), own, age.clone())
+    });
+}
+
+/// Opens the ports of the listeners that can be served.
+pub(super) fn open_ports(gateways: &mut [Gateway<'_>], table: &mut Builder) {
+    gateways.iter_mut().for_each(|gateway| reject_conflicts(&mut gateway.listeners));
+    let all = gateways.iter_mut().flat_map(|gateway| &mut gateway.listeners);
+    let mut served: Vec<_> = all.filter(|listener| listener.served).collect();
+    sort(&mut served);
+    for listener in served {
+        if listener.is_refused(table) {
+            let text = HostProblem::NotShared.text(&listener.host);
+            listener.reject("HostnameConflict", &text);
+        } else if is_taken(listener, &table.table) {
+            let text = "an Ingress or another Gateway uses this port, which the listener cannot share; \
+                        choose another port, or a class with dedicated Gateways";
+            listener.reject("PortUnavailable", text);
+        } else {
+            listener.open(table);
+        }
     }
+    gateways.iter().flat_map(|gateway| &gateway.listeners).for_each(|listener| listener.guard(table));
 }

@@ -5,6 +5,7 @@ use super::conditions::{Condition, changed, merged};
 use super::dedicated::DedicatedGateway;
 use super::listeners::Listener;
 use super::references::{Referrer, resolved, unresolved};
+use crate::claims::Claim;
 use crate::item::{Item, Kind, list, text};
 use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::ports::{Owner, Socket};
@@ -13,6 +14,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Maximum number of addresses in a Gateway's status.
 const ADDRESSES_MAX: usize = 16;
@@ -92,9 +94,15 @@ impl<'a> Gateway<'a> {
         let (kind, parent) = set.map_or((Kind::Gateway, self.item), |at| (Kind::ListenerSet, self.sets[at]));
         let gateway = (Referrer::new(Kind::Gateway, &self.item, world, lookup), self.item.spec());
         let owner = self.dedicated.as_ref().map_or(Owner::Shared, |dedicated| dedicated.owner);
+        let claim = Arc::new(Claim::new(&parent, set.map(|_| self.item.namespace())));
         for spec in list(parent.spec(), "listeners") {
-            let mut listener =
-                Listener::new(spec, owner, Referrer::new(kind, &parent, world, lookup), gateway);
+            let mut listener = Listener::new(
+                spec,
+                owner,
+                Referrer::new(kind, &parent, world, lookup),
+                gateway,
+                claim.clone(),
+            );
             listener.set = set;
             listener.served &= self.refused.is_none();
             self.listeners.push(listener);

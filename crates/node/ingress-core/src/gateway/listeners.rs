@@ -3,9 +3,10 @@
 use super::conditions::{Condition, merged};
 use super::references::{GROUP, Referrer, resolved, selects, unresolved};
 use crate::access::Access;
+use crate::claims::{Claim, Standing};
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
-use crate::item::{Kind, Precedence, list, port, text};
+use crate::item::{Kind, list, port, text};
 use crate::objects::Lookup;
 use crate::ports::{Owner, Port, Socket, Transport};
 use crate::routes::Routes;
@@ -75,7 +76,10 @@ pub(super) struct Listener<'a> {
     /// The route kinds that it accepts.
     kinds: Vec<Kind>,
     route_namespaces: &'a Value,
-    namespace: &'a str,
+    /// The namespace of its Gateway or ListenerSet.
+    pub(super) namespace: &'a str,
+    /// The claim of that object.
+    pub(super) claim: Arc<Claim>,
     certificates: Vec<Secret>,
     /// Whether it asks for client certificates, even if it cannot validate them.
     checks_clients: bool,
@@ -94,6 +98,7 @@ impl<'a> Listener<'a> {
         owner: Owner,
         parent: Referrer<'a>,
         gateway: (Referrer<'_>, &Value),
+        claim: Arc<Claim>,
     ) -> Self {
         let parsed = Protocol::parse(spec);
         let protocol = parsed.ok();
@@ -110,6 +115,7 @@ impl<'a> Listener<'a> {
             kinds: Vec::new(),
             route_namespaces: &spec["allowedRoutes"]["namespaces"],
             namespace: parent.namespace,
+            claim,
             certificates: Vec::new(),
             checks_clients: has_legacy_validation(spec),
             client_validation: None,
@@ -192,8 +198,31 @@ impl<'a> Listener<'a> {
             && selects(self.route_namespaces, "Same", self.namespace, namespace, lookup)
     }
 
+    /// Whether its routes are told apart by their hostnames.
+    pub(super) fn uses_hosts(&self) -> bool {
+        matches!(self.protocol, Some(Protocol::Http | Protocol::Https | Protocol::Tls(_)))
+    }
+
+    pub(super) fn has_hostname(&self) -> bool {
+        self.uses_hosts() && self.host != Pattern::Any
+    }
+
+    /// Whether its hostname belongs to another namespace, which does not share it.
+    pub(super) fn is_refused(&self, table: &Builder) -> bool {
+        self.has_hostname()
+            && table.claims.standing(self.socket.port, &self.host, &self.claim) == Standing::Refused
+    }
+
+    /// Like [`routes`](Self::routes), and tells them who owns a host.
+    pub(super) fn routes_of<'t>(&self, host: &Pattern, table: &'t mut Builder) -> &'t mut Routes {
+        let owner = table.claims.owner(self.socket.port, host);
+        let routes = self.routes(table);
+        routes.set_owner(host, owner);
+        routes
+    }
+
     /// Where the routes of an HTTP or HTTPS listener go. On a shared port, requests fall through to other listeners.
-    pub(super) fn routes<'t>(&self, table: &'t mut Builder) -> &'t mut Routes {
+    fn routes<'t>(&self, table: &'t mut Builder) -> &'t mut Routes {
         let port = self.socket.port;
         let is_secure = self.protocol == Some(Protocol::Https);
         let routes = if is_secure { &mut table.secure(port).routes } else { table.plain(port) };
@@ -201,17 +230,17 @@ impl<'a> Listener<'a> {
     }
 
     /// Opens the port, even if no route is attached.
-    pub(super) fn open(&self, age: &Precedence, table: &mut Builder) {
-        let port = self.socket.port;
+    pub(super) fn open(&self, table: &mut Builder) {
+        let (port, age) = (self.socket.port, &self.claim.age);
         let certificate =
             |secret: &Secret| Certificate { age: age.clone(), of_ingress: false, secret: secret.clone() };
         let certificates = self.certificates.iter().map(certificate);
         match self.protocol {
             Some(Protocol::Http) => {
-                self.routes(table);
+                self.routes_of(&self.host, table);
             }
             Some(Protocol::Https) => {
-                self.routes(table);
+                self.routes_of(&self.host, table);
                 table.secure(port).client_validation.clone_from(&self.client_validation);
                 certificates.for_each(|certificate| table.certificate(port, &self.host, certificate));
             }
@@ -226,13 +255,18 @@ impl<'a> Listener<'a> {
     }
 
     /// If it asks for client certificates and is not served, keeps less specific listeners from serving its hostname.
-    pub(super) fn guard(&self, owner: Precedence, table: &mut Builder) {
+    pub(super) fn guard(&self, table: &mut Builder) {
         let is_restricted = self.checks_clients && !self.served && self.host != Pattern::Any;
-        let port = self.socket.port;
-        let Some(secure) = table.table.secure.get_mut(&port).filter(|_| is_restricted) else { return };
+        if !is_restricted || self.is_refused(table) {
+            return;
+        }
+        let (port, owner) = (self.socket.port, self.claim.age.clone());
+        let host_owner = table.claims.owner(port, &self.host);
+        let Some(secure) = table.table.secure.get_mut(&port) else { return };
         let routes =
             if port.owner == Owner::Shared { &mut secure.routes } else { secure.routes.isolate(&self.host) };
         let (coverage, access) = (Coverage::all(Rank::Host), Arc::new(Access::Denied));
+        routes.set_owner(&self.host, host_owner);
         routes.add_guard(
             &self.host,
             Guard { coverage, conditions: Arc::default(), owner, of_ingress: false, access },

@@ -33,49 +33,84 @@ fn oldest_first<'a>(items: &[Item<'a>]) -> Vec<Item<'a>> {
     items
 }
 
-/// Adds the Gateways to a table that has the Ingresses. Returns the statuses to update and the dedicated Gateways.
-pub(crate) fn evaluate(
-    world: &ClusterObjects<'_>,
-    lookup: &dyn Lookup,
-    table: &mut Builder,
-    now: Timestamp,
-) -> (Vec<Status>, Vec<DedicatedGateway>) {
-    let classes: Vec<_> = world.gateway_classes.iter().filter(|class| is_our_gateway_class(class)).collect();
-    let mut statuses: Vec<_> = classes
-        .iter()
-        .filter_map(|class| class::status(class, world.has_experimental_channel, now))
-        .collect();
-    let gateway = |item: Item<'_>| {
-        classes.iter().find(|class| Some(class.name()) == text(item.spec(), "gatewayClassName")).copied()
-    };
-    let mut gateways: Vec<_> = oldest_first(&world.gateways)
-        .into_iter()
-        .filter_map(|item| Some(Gateway::new(item, gateway(item)?, world, lookup)))
-        .collect();
-    for set in oldest_first(&world.listener_sets) {
-        statuses.extend(listener_sets::attach(set, &mut gateways, world, lookup, now));
-    }
-    conflicts::open_ports(&mut gateways, table);
-    gateways.iter_mut().for_each(|gateway| gateway.find_addresses(world, lookup));
+/// The routes of each kind.
+fn routes_by_kind<'a>(world: &'a ClusterObjects<'a>) -> [(Kind, &'a [Item<'a>]); 5] {
+    [
+        (Kind::HttpRoute, &world.http_routes[..]),
+        (Kind::GrpcRoute, &world.grpc_routes[..]),
+        (Kind::TlsRoute, &world.tls_routes[..]),
+        (Kind::TcpRoute, &world.tcp_routes[..]),
+        (Kind::UdpRoute, &world.udp_routes[..]),
+    ]
+}
 
-    let mut policies = Policies::new(&oldest_first(&world.backend_tls_policies), world, lookup);
-    let mut attacher =
-        RouteAttacher { world, lookup, gateways: &mut gateways, policies: &mut policies, table, now };
-    for (kind, routes) in [
-        (Kind::HttpRoute, &world.http_routes),
-        (Kind::GrpcRoute, &world.grpc_routes),
-        (Kind::TlsRoute, &world.tls_routes),
-        (Kind::TcpRoute, &world.tcp_routes),
-        (Kind::UdpRoute, &world.udp_routes),
-    ] {
-        statuses.extend(oldest_first(routes).iter().filter_map(|route| attacher.attach(kind, route)));
-    }
-    matching::tidy();
+/// Our Gateways, before they are added to the table.
+pub(crate) struct Gateways<'a> {
+    /// Oldest first.
+    gateways: Vec<Gateway<'a>>,
+    statuses: Vec<Status>,
+}
 
-    statuses.extend(policies.statuses(now));
-    for gateway in &gateways {
-        statuses.extend(gateway.status(now));
-        statuses.extend(listener_sets::statuses(gateway, now));
+impl<'a> Gateways<'a> {
+    /// Reads the Gateways, and claims the hosts of their listeners and routes.
+    pub(crate) fn claim(
+        world: &'a ClusterObjects<'a>,
+        lookup: &'a dyn Lookup,
+        table: &mut Builder,
+        now: Timestamp,
+    ) -> Self {
+        let classes: Vec<_> =
+            world.gateway_classes.iter().filter(|class| is_our_gateway_class(class)).collect();
+        let mut statuses: Vec<_> = classes
+            .iter()
+            .filter_map(|class| class::status(class, world.has_experimental_channel, now))
+            .collect();
+        let gateway = |item: Item<'_>| {
+            classes.iter().find(|class| Some(class.name()) == text(item.spec(), "gatewayClassName")).copied()
+        };
+        let mut gateways: Vec<_> = oldest_first(&world.gateways)
+            .into_iter()
+            .filter_map(|item| Some(Gateway::new(item, gateway(item)?, world, lookup)))
+            .collect();
+        for set in oldest_first(&world.listener_sets) {
+            statuses.extend(listener_sets::attach(set, &mut gateways, world, lookup, now));
+        }
+        for listener in
+            gateways.iter().flat_map(|gateway| &gateway.listeners).filter(|one| one.has_hostname())
+        {
+            table.claims.add(listener.socket.port, &listener.host, &listener.claim);
+        }
+        for (kind, all) in routes_by_kind(world) {
+            all.iter().for_each(|route| routes::claim(kind, route, &gateways, lookup, &mut table.claims));
+        }
+        Self { gateways, statuses }
     }
-    (statuses, gateways.into_iter().filter_map(|gateway| gateway.dedicated).collect())
+
+    /// Adds the Gateways to a table that has the Ingresses. Returns the statuses to update and the dedicated Gateways.
+    pub(crate) fn evaluate(
+        self,
+        world: &'a ClusterObjects<'a>,
+        lookup: &'a dyn Lookup,
+        table: &mut Builder,
+        now: Timestamp,
+    ) -> (Vec<Status>, Vec<DedicatedGateway>) {
+        let Self { mut gateways, mut statuses } = self;
+        conflicts::open_ports(&mut gateways, table);
+        gateways.iter_mut().for_each(|gateway| gateway.find_addresses(world, lookup));
+
+        let mut policies = Policies::new(&oldest_first(&world.backend_tls_policies), world, lookup);
+        let mut attacher =
+            RouteAttacher { world, lookup, gateways: &mut gateways, policies: &mut policies, table, now };
+        for (kind, routes) in routes_by_kind(world) {
+            statuses.extend(oldest_first(routes).iter().filter_map(|route| attacher.attach(kind, route)));
+        }
+        matching::tidy();
+
+        statuses.extend(policies.statuses(now));
+        for gateway in &gateways {
+            statuses.extend(gateway.status(now));
+            statuses.extend(listener_sets::statuses(gateway, now));
+        }
+        (statuses, gateways.into_iter().filter_map(|gateway| gateway.dedicated).collect())
+    }
 }

@@ -8,6 +8,7 @@ use super::listener_sets::names;
 use super::listeners::{Listener, Protocol};
 use super::references::Referrer;
 use super::rules::ParsedRules;
+use crate::claims::{Claim, Claims, Standing};
 use crate::error::RuleError;
 use crate::hosts::Pattern;
 use crate::item::{Item, Kind, list, port, text};
@@ -15,12 +16,15 @@ use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::rule::Split;
 use crate::table::Builder;
 use crate::tls::{TlsMode, TlsStream};
+use crate::warning::HostProblem;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::Arc;
 
 /// A condition type that is present only while it is true.
 const PARTIAL: &str = "PartiallyInvalid";
+/// Another: the route loses a hostname or a path to another namespace.
+const CONFLICT: &str = "isopod.io/HostConflict";
 
 pub(super) struct RouteAttacher<'w, 'a> {
     pub(super) world: &'a ClusterObjects<'a>,
@@ -42,70 +46,129 @@ fn accept() -> Condition {
     Condition::yes("Accepted", "Accepted", "the route is attached")
 }
 
+/// The indices of the Gateway that a parentRef leads to, and of the ListenerSet if it names one.
+fn find_parent(gateways: &[Gateway<'_>], parent: &Value, namespace: &str) -> Option<(usize, Option<usize>)> {
+    gateways.iter().enumerate().find_map(|(at, gateway)| {
+        let set = gateway.sets.iter().position(|set| names(parent, namespace, Kind::ListenerSet, set));
+        (set.is_some() || names(parent, namespace, Kind::Gateway, &gateway.item)).then_some((at, set))
+    })
+}
+
+/// The listeners that a parentRef selects and that accept the route.
+fn attachments(
+    kind: Kind,
+    route: &Item<'_>,
+    parent: &Value,
+    listeners: &[Listener<'_>],
+    set: Option<usize>,
+    lookup: &dyn Lookup,
+) -> Result<Vec<Attachment>, Condition> {
+    let (section, number) = (text(parent, "sectionName"), port(&parent["port"]));
+    let is_named = |(_, listener): &(usize, &Listener<'_>)| {
+        listener.set == set
+            && section.is_none_or(|name| name == listener.name)
+            && number.is_none_or(|port| port == listener.socket.port.number)
+    };
+    let mut named: Vec<_> = listeners.iter().enumerate().filter(is_named).collect();
+    if named.is_empty() {
+        return Err(refuse("NoMatchingParent", "the parent has no such listener"));
+    }
+    named.retain(|(_, listener)| listener.allows(kind, route.namespace(), lookup));
+    if named.is_empty() {
+        return Err(refuse(
+            "NotAllowedByListeners",
+            "the listener's protocol or allowedRoutes excludes this route",
+        ));
+    }
+    let hosts: Vec<_> = match list(route.spec(), "hostnames") {
+        [] => vec![Pattern::Any],
+        hosts => hosts.iter().map(|host| Pattern::parse(host.as_str())).collect(),
+    };
+    let common =
+        |listener: &Listener<'_>| hosts.iter().filter_map(|host| host.common(&listener.host)).collect();
+    let mut found: Vec<Attachment> = named.into_iter().map(|(at, listener)| (at, common(listener))).collect();
+    found.retain(|(_, hosts)| !hosts.is_empty());
+    if found.is_empty() {
+        return Err(refuse("NoMatchingListenerHostname", "no listener matches a hostname of the route"));
+    }
+    Ok(found)
+}
+
+/// Claims the hostnames that a route has on the listeners that accept it.
+pub(super) fn claim(
+    kind: Kind,
+    route: &Item<'_>,
+    gateways: &[Gateway<'_>],
+    lookup: &dyn Lookup,
+    claims: &mut Claims,
+) {
+    for parent in list(route.spec(), "parentRefs") {
+        let Some((gateway, set)) = find_parent(gateways, parent, route.namespace()) else { continue };
+        let listeners = &gateways[gateway].listeners;
+        for (at, hosts) in attachments(kind, route, parent, listeners, set, lookup).unwrap_or_default() {
+            let listener = &listeners[at];
+            if listener.uses_hosts() {
+                let claim = Arc::new(Claim::new(route, Some(listener.namespace)));
+                hosts.iter().for_each(|host| claims.add(listener.socket.port, host, &claim));
+            }
+        }
+    }
+}
+
 impl<'a> RouteAttacher<'_, 'a> {
     /// Attaches a route to those of its parents that this controller manages. Older routes must come first.
     pub(super) fn attach(&mut self, kind: Kind, route: &Item<'a>) -> Option<Status> {
         let mut parents = Parents::of_route(route);
         for parent in list(route.spec(), "parentRefs") {
-            let Some((gateway, set)) = self.parent(parent, route.namespace()) else { continue };
-            let attachments =
-                self.attachments(kind, route, parent, self.gateways[gateway].listeners.iter(), set);
-            let conditions = match kind {
-                Kind::HttpRoute | Kind::GrpcRoute => self.attach_http(kind, route, gateway, attachments),
-                _ => self.attach_stream(kind, route, gateway, attachments),
+            let Some((gateway, set)) = find_parent(self.gateways, parent, route.namespace()) else {
+                continue;
             };
-            parents.set(parent, &conditions, &[PARTIAL], self.now);
+            let mut conflict = None;
+            let found = attachments(kind, route, parent, &self.gateways[gateway].listeners, set, self.lookup)
+                .and_then(|found| self.admit(route, gateway, found, &mut conflict));
+            let mut conditions = match kind {
+                Kind::HttpRoute | Kind::GrpcRoute => {
+                    self.attach_http(kind, route, gateway, found, &mut conflict)
+                }
+                _ => self.attach_stream(kind, route, gateway, found),
+            };
+            conditions.extend(conflict.map(|text| Condition::yes(CONFLICT, "HostnameConflict", &text)));
+            parents.set(parent, &conditions, &[PARTIAL, CONFLICT], self.now);
         }
         parents.finish(kind)
     }
 
-    /// The indices of the Gateway that a parentRef leads to, and of the ListenerSet if it names one.
-    fn parent(&self, parent: &Value, namespace: &str) -> Option<(usize, Option<usize>)> {
-        self.gateways.iter().enumerate().find_map(|(at, gateway)| {
-            let set = gateway.sets.iter().position(|set| names(parent, namespace, Kind::ListenerSet, set));
-            (set.is_some() || names(parent, namespace, Kind::Gateway, &gateway.item)).then_some((at, set))
-        })
-    }
-
-    /// The listeners that a parentRef selects and that accept the route.
-    fn attachments<'l>(
+    /// Removes the hostnames that other namespaces keep from a route. `conflict` gets the first reason.
+    fn admit(
         &self,
-        kind: Kind,
         route: &Item<'_>,
-        parent: &Value,
-        listeners: impl Iterator<Item = &'l Listener<'l>>,
-        set: Option<usize>,
+        gateway: usize,
+        mut attachments: Vec<Attachment>,
+        conflict: &mut Option<String>,
     ) -> Result<Vec<Attachment>, Condition> {
-        let (section, number) = (text(parent, "sectionName"), port(&parent["port"]));
-        let is_named = |(_, listener): &(usize, &Listener<'_>)| {
-            listener.set == set
-                && section.is_none_or(|name| name == listener.name)
-                && number.is_none_or(|port| port == listener.socket.port.number)
-        };
-        let mut named: Vec<_> = listeners.enumerate().filter(is_named).collect();
-        if named.is_empty() {
-            return Err(refuse("NoMatchingParent", "the parent has no such listener"));
+        for (at, hosts) in &mut attachments {
+            let listener = &self.gateways[gateway].listeners[*at];
+            if !listener.uses_hosts() {
+                continue;
+            }
+            let claim = Claim::new(route, Some(listener.namespace));
+            hosts.retain(|host| {
+                let problem = match self.table.claims.standing(listener.socket.port, host, &claim) {
+                    Standing::Refused => HostProblem::NotShared,
+                    Standing::Guest if matches!(listener.protocol, Some(Protocol::Tls(_))) => {
+                        HostProblem::Stream
+                    }
+                    _ => return true,
+                };
+                conflict.get_or_insert_with(|| problem.text(host));
+                false
+            });
         }
-        named.retain(|(_, listener)| listener.allows(kind, route.namespace(), self.lookup));
-        if named.is_empty() {
-            return Err(refuse(
-                "NotAllowedByListeners",
-                "the listener's protocol or allowedRoutes excludes this route",
-            ));
+        attachments.retain(|(_, hosts)| !hosts.is_empty());
+        match conflict {
+            Some(text) if attachments.is_empty() => Err(refuse("HostnameConflict", text)),
+            _ => Ok(attachments),
         }
-        let hosts: Vec<_> = match list(route.spec(), "hostnames") {
-            [] => vec![Pattern::Any],
-            hosts => hosts.iter().map(|host| Pattern::parse(host.as_str())).collect(),
-        };
-        let common =
-            |listener: &Listener<'_>| hosts.iter().filter_map(|host| host.common(&listener.host)).collect();
-        let mut found: Vec<Attachment> =
-            named.into_iter().map(|(at, listener)| (at, common(listener))).collect();
-        found.retain(|(_, hosts)| !hosts.is_empty());
-        if found.is_empty() {
-            return Err(refuse("NoMatchingListenerHostname", "no listener matches a hostname of the route"));
-        }
-        Ok(found)
     }
 
     /// `gateway` is the one that may start TLS to the backends.
@@ -127,6 +190,7 @@ impl<'a> RouteAttacher<'_, 'a> {
         route: &Item<'a>,
         gateway: usize,
         attachments: Result<Vec<Attachment>, Condition>,
+        conflict: &mut Option<String>,
     ) -> Vec<Condition> {
         let mut backends = self.backends(kind, route, attachments.is_ok().then_some(gateway));
         let rules = ParsedRules::new(&mut backends, attachments.is_ok());
@@ -140,8 +204,15 @@ impl<'a> RouteAttacher<'_, 'a> {
         for (at, hosts) in attachments {
             let listener = &mut gateway.listeners[at];
             listener.attached_routes += usize::from(rules.works);
-            if listener.served && has_addresses {
-                rules.add_to(listener.routes(self.table), &hosts, &route.age());
+            let claim = Claim::new(route, Some(listener.namespace));
+            for host in hosts.iter().filter(|_| listener.served && has_addresses) {
+                let is_guest =
+                    self.table.claims.standing(listener.socket.port, host, &claim) == Standing::Guest;
+                let routes = listener.routes_of(host, self.table);
+                if is_guest && let Some(path) = rules.lost_path(routes, host, &claim.age) {
+                    conflict.get_or_insert_with(|| HostProblem::Path(path.to_owned()).text(host));
+                }
+                rules.add_to(routes, host, &claim.age, is_guest);
             }
         }
         let faults = rules.faults.join("; ");

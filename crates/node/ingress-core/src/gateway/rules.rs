@@ -107,25 +107,31 @@ impl ParsedRules {
         Ok(rule)
     }
 
-    /// Adds the rules for these hosts. The restrictions of a route that does not work are added too, since its requests
+    /// The first path that a guest of this age loses on a host.
+    pub(super) fn lost_path(&self, routes: &Routes, host: &Pattern, age: &Precedence) -> Option<&str> {
+        let mut paths = self.rules.iter().flat_map(|(ways, _)| ways).map(|(path, _)| path.literal());
+        paths
+            .find(|path| routes.is_taken(host, path, age))
+            .map(|path| if path.is_empty() { "/" } else { path })
+    }
+
+    /// Adds the rules for a host. The restrictions of a route that does not work are added too, since its requests
     /// would otherwise go to other routes.
-    pub(super) fn add_to(&self, routes: &mut Routes, hosts: &[Pattern], age: &Precedence) {
-        for host in hosts {
-            for (coverage, conditions) in self.denied.iter().cloned() {
-                let access = Arc::new(Access::Denied);
-                routes.add_guard(
+    pub(super) fn add_to(&self, routes: &mut Routes, host: &Pattern, age: &Precedence, is_guest: bool) {
+        for (coverage, conditions) in self.denied.iter().cloned() {
+            let access = Arc::new(Access::Denied);
+            routes.add_guard(
+                host,
+                Guard { coverage, conditions, owner: age.clone(), of_ingress: false, access },
+            );
+        }
+        for (number, (ways, rule)) in self.rules.iter().enumerate().filter(|_| self.works) {
+            for (path, conditions) in ways {
+                routes.add(
                     host,
-                    Guard { coverage, conditions, owner: age.clone(), of_ingress: false, access },
+                    path.clone(),
+                    Route::new(conditions.clone(), age.clone(), number, rule.clone()).guest(is_guest),
                 );
-            }
-            for (number, (ways, rule)) in self.rules.iter().enumerate().filter(|_| self.works) {
-                for (path, conditions) in ways {
-                    routes.add(
-                        host,
-                        path.clone(),
-                        Route::new(conditions.clone(), age.clone(), number, rule.clone()),
-                    );
-                }
             }
         }
     }

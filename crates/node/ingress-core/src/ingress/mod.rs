@@ -4,13 +4,15 @@
 //! what they mean there, but its defaults do not apply: without an annotation there is no redirect and no limit.
 
 mod canary;
+mod ownership;
 mod policies;
 mod rules;
 mod settings;
 mod spec;
 
 use crate::access::Access;
-use crate::classes::IngressClasses;
+use crate::claims::{Claim, Standing};
+use crate::classes::{IngressClasses, default_sharing};
 use crate::hosts::Pattern;
 use crate::item::{Item, Kind, list, text};
 use crate::matching;
@@ -18,8 +20,7 @@ use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::ports::Socket;
 use crate::table::Builder;
 use crate::tls::Certificate;
-use crate::warning::Problem;
-use crate::warning::Warning;
+use crate::warning::{HostProblem, Problem, Warning};
 use canary::{Canaries, is_canary};
 use rules::RuleInserter;
 use serde_json::{Value, json};
@@ -71,7 +72,11 @@ pub(crate) fn evaluate(
     }
     // The warnings of a canary depend on the Ingresses that it was merged into.
     let all = [mains, canaries].concat();
-    all.iter().for_each(|ingress| summary.counts.add(ingress));
+    table.claims.default = default_sharing(&world.ingress_classes);
+    for ingress in &all {
+        summary.counts.add(ingress);
+        ownership::claim(ingress, table);
+    }
     for ingress in all {
         let problems = put(ingress, lookup, table, &mut summary);
         report(ingress, &problems, world, &mut reports);
@@ -79,8 +84,19 @@ pub(crate) fn evaluate(
     (summary, reports)
 }
 
+/// The warnings for the paths that Ingresses lose to other namespaces, once the table has all rules.
+pub(crate) fn lost_paths(world: &ClusterObjects<'_>, table: &Builder) -> Vec<Warning> {
+    let classes = IngressClasses::new(&world.ingress_classes);
+    let mut warnings = Vec::new();
+    for ingress in world.ingresses.iter().filter(|ingress| classes.has(ingress)) {
+        warnings.extend(ownership::lost_paths(ingress, table).iter().map(|problem| problem.warning(ingress)));
+    }
+    warnings
+}
+
 /// Updates the table for one Ingress. Returns `None` and leaves the table unchanged if that affects what is reported for
-/// other Ingresses: if ports would open or close, or a canary could gain or lose a main Ingress.
+/// other Ingresses: if ports would open or close, a canary could gain or lose a main Ingress, or a host is in several
+/// namespaces.
 pub(crate) fn change(
     (old, new): (Option<Item<'_>>, Option<Item<'_>>),
     world: &ClusterObjects<'_>,
@@ -94,6 +110,9 @@ pub(crate) fn change(
     old.iter().for_each(|old| after.remove(old));
     new.iter().for_each(|new| after.add(new));
     if (after.all > 0, after.secure > 0) != (before.all > 0, before.secure > 0) {
+        return None;
+    }
+    if ownership::affects_others(old.as_ref(), new.as_ref(), table) {
         return None;
     }
     match (&old, &new) {
@@ -112,10 +131,17 @@ pub(crate) fn change(
         _ => {}
     }
     summary.counts = after;
-    old.iter().for_each(|old| forget(old, table));
+    if let Some(old) = &old {
+        forget(old, table);
+        ownership::release(old, table);
+        ownership::set_owners(old, table);
+    }
     let mut reports = Reports::default();
     if let Some(new) = &new {
-        report(new, &put(new, lookup, table, summary), world, &mut reports);
+        ownership::claim(new, table);
+        let mut problems = put(new, lookup, table, summary);
+        problems.extend(ownership::lost_paths(new, table));
+        report(new, &problems, world, &mut reports);
     }
     matching::tidy();
     Some(reports)
@@ -138,6 +164,8 @@ fn put(ingress: &Item<'_>, lookup: &dyn Lookup, table: &mut Builder, summary: &m
     if secure {
         table.secure(HTTPS);
     }
+    ownership::set_owners(ingress, table);
+    let claim = &Claim::of_ingress(ingress);
     let (settings, mut problems) = Settings::of(ingress);
     if let Some(auth) = settings.access.as_deref().and_then(Access::basic_auth) {
         table.auth_secret(&auth.secret);
@@ -150,15 +178,21 @@ fn put(ingress: &Item<'_>, lookup: &dyn Lookup, table: &mut Builder, summary: &m
         problems.extend(canaries.problems(ingress));
     } else {
         let (settings, problems) = (&settings, &mut problems);
-        RuleInserter { ingress, settings, secure, lookup, table, canaries, number: 0, problems }.add();
+        RuleInserter { ingress, claim, settings, secure, lookup, table, canaries, number: 0, problems }.add();
     }
-    let missing = certificates(ingress, lookup, table);
+    let missing = certificates(ingress, claim, lookup, table, &mut problems);
     problems.extend(missing.into_iter().map(|secret| Problem::CertificateMissing(secret.to_owned())));
     problems
 }
 
 /// Adds the certificates, and returns the Secrets that are missing.
-fn certificates<'a>(ingress: &Item<'a>, lookup: &dyn Lookup, table: &mut Builder) -> BTreeSet<&'a str> {
+fn certificates<'a>(
+    ingress: &Item<'a>,
+    claim: &Claim,
+    lookup: &dyn Lookup,
+    table: &mut Builder,
+    problems: &mut Vec<Problem>,
+) -> BTreeSet<&'a str> {
     let mut missing = BTreeSet::new();
     for entry in list(ingress.spec(), "tls") {
         // Without a Secret, the default certificate is used.
@@ -167,6 +201,18 @@ fn certificates<'a>(ingress: &Item<'a>, lookup: &dyn Lookup, table: &mut Builder
             missing.insert(secret);
         }
         for host in certified_hosts(ingress, entry) {
+            let standing = table.claims.standing(HTTPS.into(), &host, claim);
+            let problem = match standing {
+                Standing::Guest if host != Pattern::Any => Some(HostProblem::Certificate),
+                Standing::Refused => Some(HostProblem::NotShared),
+                _ => None,
+            };
+            let problem = problem.map(|problem| Problem::Host(host.clone(), problem));
+            let new = problem.filter(|problem| !problems.contains(problem));
+            problems.extend(new);
+            if standing == Standing::Refused {
+                continue;
+            }
             let secret = (ingress.namespace().to_owned(), secret.to_owned());
             table.certificate(HTTPS, &host, Certificate { age: ingress.age(), of_ingress: true, secret });
         }

@@ -5,6 +5,7 @@ use super::settings::{HttpsRedirect, Settings};
 use super::spec::{HTTP, HTTPS, Location, certified_hosts, hosts, locations};
 use crate::access::Access;
 use crate::annotations::access_annotations;
+use crate::claims::{Claim, Standing};
 use crate::error::RuleError;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
@@ -17,7 +18,7 @@ use crate::routes::{Path, Route, Routes};
 use crate::rule::{Action, NewPath, Redirect, Rule, Split};
 use crate::table::{Backend, Builder, PortName};
 use crate::tls::{TlsMode, TlsStream};
-use crate::warning::Problem;
+use crate::warning::{HostProblem, Problem};
 use http::HeaderName;
 use std::sync::Arc;
 
@@ -46,6 +47,7 @@ impl Match {
 
 pub(super) struct RuleInserter<'a> {
     pub(super) ingress: &'a Item<'a>,
+    pub(super) claim: &'a Claim,
     pub(super) settings: &'a Settings<'a>,
     /// Whether port 443 is open.
     pub(super) secure: bool,
@@ -83,15 +85,28 @@ impl RuleInserter<'_> {
         }
     }
 
+    fn standing(&self, host: &Pattern) -> Standing {
+        self.table.claims.standing(HTTP.into(), host, self.claim)
+    }
+
     /// Adds what applies to a host as a whole.
     fn add_host(&mut self, host: &Pattern, has_no_paths: bool) {
         let Settings { access, whole_hosts, app_root, .. } = self.settings;
+        let is_guest = match self.standing(host) {
+            Standing::Refused => return self.report(Problem::Host(host.clone(), HostProblem::NotShared)),
+            standing => standing == Standing::Guest,
+        };
         if let Some(access) = access.as_ref().filter(|_| *whole_hosts || has_no_paths) {
             // A host without paths is how F5's controller restricts the other Ingresses of that host.
             let rank = if matches!(**access, Access::Denied) { Rank::Host } else { Rank::Prefix(0) };
             self.guard(host, Coverage::all(rank), access.clone());
+            if is_guest {
+                self.report(Problem::Host(host.clone(), HostProblem::Restriction));
+            }
         }
-        if let Some(redirect) = app_root {
+        if is_guest && app_root.is_some() {
+            self.report(Problem::Host(host.clone(), HostProblem::AppRoot));
+        } else if let Some(redirect) = app_root {
             let rule = Arc::new(Rule::new(Action::Redirect(redirect.clone())));
             self.on_both_ports(host, &Match::Plain(Path::Exact("/".to_owned())), &rule);
         }
@@ -179,14 +194,17 @@ impl RuleInserter<'_> {
 
     /// Passes the TLS connections for a host to the backend of its path `/`, or else to the default backend.
     fn pass_through(&mut self, host: &Pattern) {
-        let (Pattern::Exact(name) | Pattern::Under(name)) = host else { return };
+        match self.standing(host) {
+            Standing::Trusted => {}
+            Standing::Guest => return self.report(Problem::Host(host.clone(), HostProblem::Stream)),
+            Standing::Refused => return,
+        }
         let is_root = |location: &Location<'_>| {
             location.is_default() || location.path == "/" && Pattern::parse(location.host) == *host
         };
         let root = locations(self.ingress).find(is_root).filter(|_| matches!(host, Pattern::Exact(_)));
         let Some((root, (service, port))) = root.and_then(|root| Some((root, root.service()?))) else {
-            let star = if matches!(host, Pattern::Under(_)) { "*." } else { "" };
-            return self.report(Problem::Passthrough(format!("{star}{name}")));
+            return self.report(Problem::Passthrough(host.to_string()));
         };
         let backend = self.table.backend(Backend::new(self.ingress.namespace(), service, port));
         let (split, access) = (Arc::new(Split::one(backend)), self.access_to(&root));
@@ -195,10 +213,13 @@ impl RuleInserter<'_> {
     }
 
     fn route(&mut self, host: &Pattern, location: &Location<'_>, at: &Match, rule: &Arc<Rule>) {
+        if self.standing(host) == Standing::Refused {
+            return;
+        }
         let is_challenge = location.path.starts_with(ACME_CHALLENGE) && rule.access.is_none();
         if self.redirects_to_https(host) && !is_challenge {
             let redirect = Redirect { scheme: Some("https".to_owned()), status: 308, ..Redirect::default() };
-            let route = self.next_route(&Arc::new(Rule::new(Action::Redirect(redirect))));
+            let route = self.next_route(host, &Arc::new(Rule::new(Action::Redirect(redirect))));
             at.add(self.table.plain(HTTP), host, route.unless_offloaded());
         }
         self.on_both_ports(host, at, rule);
@@ -214,13 +235,14 @@ impl RuleInserter<'_> {
         }
     }
 
-    fn next_route(&mut self, rule: &Arc<Rule>) -> Route {
+    fn next_route(&mut self, host: &Pattern, rule: &Arc<Rule>) -> Route {
         self.number += 1;
         Route::of_ingress(self.ingress.age(), self.number, rule.clone())
+            .guest(self.standing(host) == Standing::Guest)
     }
 
     fn on_both_ports(&mut self, host: &Pattern, at: &Match, rule: &Arc<Rule>) {
-        let route = self.next_route(rule);
+        let route = self.next_route(host, rule);
         if self.secure {
             at.add(&mut self.table.secure(HTTPS).routes, host, route.clone());
         }
@@ -255,6 +277,9 @@ impl RuleInserter<'_> {
     }
 
     fn guard(&mut self, host: &Pattern, coverage: Coverage, access: Arc<Access>) {
+        if self.standing(host) == Standing::Refused {
+            return;
+        }
         let owner = self.ingress.age();
         let guard = Guard { coverage, conditions: Arc::default(), owner, of_ingress: true, access };
         if self.secure {

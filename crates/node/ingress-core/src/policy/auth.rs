@@ -60,6 +60,8 @@ fn split_while(text: &str, fits: impl Fn(char) -> bool) -> (&str, &str) {
 /// Asks a service whether to serve each request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExternalAuth {
+    /// The namespace of the Ingress, whose NetworkPolicies apply to the connection.
+    pub namespace: String,
     /// The service.
     pub url: AuthUrl,
     /// The method to ask with; `None` is GET.

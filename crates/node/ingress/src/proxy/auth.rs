@@ -48,8 +48,12 @@ pub(super) async fn check(
         let Parts { uri, headers, method, .. } = &*request;
         let (host, _) = forwarding::host(uri, headers).ok_or(BAD_HOST)?;
         let head = Head { host: &host, path: uri.path(), query: uri.query(), method, headers };
-        let service =
-            upstreams.auth_service(auth.url.host.as_deref().unwrap_or(&host), auth.url.port, auth.url.https);
+        let service = upstreams.auth_service(
+            &auth.namespace,
+            auth.url.host.as_deref().unwrap_or(&host),
+            auth.url.port,
+            auth.url.https,
+        );
         let signin = auth.signin.as_ref().map(|url| url.expand(&head, https));
         (auth.request(&head, headers, https).ok_or(BAD_PATH)?, signin, service)
     };

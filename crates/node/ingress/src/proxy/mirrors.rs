@@ -3,6 +3,7 @@
 
 use super::exchange::{Exchange, with_body};
 use super::timeouts::Timeouts;
+use crate::shares::Shares;
 use crate::upload::{Upload, drain};
 use crate::upstream::Balancer;
 use http::Request;
@@ -10,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Copies in flight. Each holds a connection, which the limits on clients do not count.
-const REQUESTS_MAX: usize = 256;
+/// Copies in flight, half of which can go to one namespace. Each holds a connection, which the limits on clients do not
+/// count.
+const REQUESTS_MAX: usize = 512;
 /// Bytes of request bodies that all mirrors together may lag behind.
 const BYTES_MAX: usize = 32 << 20;
 /// How long a copy may take, with its response.
@@ -19,20 +21,20 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The budget of all mirrors.
 pub(super) struct Mirrors {
-    requests: Arc<Semaphore>,
+    requests: Shares,
     bytes: Arc<Semaphore>,
 }
 
 impl Default for Mirrors {
     fn default() -> Self {
-        Self { requests: Arc::new(Semaphore::new(REQUESTS_MAX)), bytes: Arc::new(Semaphore::new(BYTES_MAX)) }
+        Self { requests: Shares::new(REQUESTS_MAX), bytes: Arc::new(Semaphore::new(BYTES_MAX)) }
     }
 }
 
 impl Mirrors {
     /// Starts to send a copy of a request that is about to be sent.
     pub(super) fn copy(&self, request: &mut Request<Upload>, mirror: &Arc<Balancer>) {
-        let Ok(permit) = self.requests.clone().try_acquire_owned() else {
+        let Some(permit) = self.requests.take(mirror.namespace()) else {
             return tracing::debug!("dropped a mirrored request, since too many are in flight");
         };
         let Some(body) = request.body_mut().tee(&self.bytes) else { return };

@@ -1,9 +1,11 @@
 //! The endpoints of one backend.
 //!
 //! Requests are distributed round-robin. An unreachable endpoint is skipped for a while, unless there is no other. A
-//! backend that is a DNS name is resolved by the requests that need it, so an unused one costs nothing.
+//! backend that is a DNS name is resolved by the requests that need it, so an unused one costs nothing. Every way to
+//! an endpoint passes the check of its [`reach`](super::reach).
 
 use super::cluster::{self, SharedCluster};
+use super::reach::SharedReach;
 use super::server::{KEPT_TIME_MAX, Protocol, Server, identity};
 use super::stream::BackendStream;
 use super::tls::TlsClient;
@@ -52,10 +54,12 @@ pub(crate) struct Balancer {
     turn: AtomicUsize,
     tls: Option<TlsClient>,
     cluster: SharedCluster,
+    backend: Backend,
+    reach: SharedReach,
 }
 
 impl Balancer {
-    pub(super) fn new(backend: &Backend, cluster: &SharedCluster) -> Arc<Self> {
+    pub(super) fn new(backend: &Backend, cluster: &SharedCluster, reach: &SharedReach) -> Arc<Self> {
         let port = match &backend.port {
             PortName::Number(number) => number.to_string(),
             PortName::Name(name) => name.clone(),
@@ -66,7 +70,19 @@ impl Balancer {
             turn: AtomicUsize::new(0),
             tls: backend.tls.as_ref().map(|tls| TlsClient::new(tls, cluster)),
             cluster: cluster.clone(),
+            backend: backend.clone(),
+            reach: reach.clone(),
         })
+    }
+
+    /// The namespace of the Service.
+    pub(crate) fn namespace(&self) -> &str {
+        &self.backend.namespace
+    }
+
+    fn is_allowed(&self, server: &Server) -> bool {
+        let reach = self.reach.load();
+        reach.as_ref().is_none_or(|reach| reach.allows(&self.backend, server.address, &server.last_check))
     }
 
     /// The servers for these addresses. Those that are `known` keep their connections.
@@ -158,12 +174,12 @@ impl Balancer {
 
     /// Whether an address is one of the endpoints.
     pub(crate) fn has(&self, address: SocketAddr) -> bool {
-        find(&self.members.load().servers, address).is_some()
+        find(&self.members.load().servers, address).is_some_and(|server| self.is_allowed(server))
     }
 
     /// The endpoint that an affinity cookie names.
     pub(crate) fn by_id(&self, id: u64) -> Option<Arc<Server>> {
-        self.members.load().servers.iter().find(|server| server.id == id).cloned()
+        self.members.load().servers.iter().find(|server| server.id == id && self.is_allowed(server)).cloned()
     }
 
     /// The next endpoint that has not been tried.
@@ -175,7 +191,10 @@ impl Balancer {
         let servers = &members.servers;
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % servers.len().max(1);
         let (before, after) = servers.split_at(first.min(servers.len()));
-        let mut order = after.iter().chain(before).filter(|server| !tried.contains(&server.address));
+        let mut order = after
+            .iter()
+            .chain(before)
+            .filter(|server| !tried.contains(&server.address) && self.is_allowed(server));
         order.clone().find(|server| !server.is_shunned()).or_else(|| order.next()).cloned()
     }
 

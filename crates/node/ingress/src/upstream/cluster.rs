@@ -3,14 +3,12 @@
 //! The proxy runs on the node, whose resolver does not know the cluster's names, so the names of Services are resolved
 //! to their endpoints here. Whoever can write a Service or an Ingress chooses these names, so none may lead to the
 //! node's loopback or to a link-local address, such as a cloud's metadata service. The addresses that are checked are
-//! the ones that are dialed.
+//! the ones that are dialed. NetworkPolicies are checked in [`reach`](super::reach).
 
 use arc_swap::ArcSwapOption;
 use isopod_client::ObjectKey;
-use isopod_ingress_core::endpoints::endpoints;
+use isopod_ingress_core::endpoints::{ServiceEndpoints, endpoints};
 use isopod_ingress_core::{Backend, PortName, Secret};
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use rustls::sign::CertifiedKey;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -27,8 +25,6 @@ const ALIASES_MAX: usize = 4;
 /// EC2's metadata service on IPv6, which is not link-local.
 const EC2_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// A Service and its EndpointSlices.
-pub(crate) type ServiceEndpoints = (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
 type ServiceLookup = dyn Fn(&ObjectKey) -> ServiceEndpoints + Send + Sync;
 type CertificateLookup = dyn Fn(&Secret) -> Option<Arc<CertifiedKey>> + Send + Sync;
 

@@ -2,18 +2,21 @@
 
 mod balancer;
 mod cluster;
+pub(crate) mod reach;
 pub(crate) mod server;
 pub(crate) mod stream;
 mod tls;
 
 pub(crate) use balancer::Balancer;
-pub(crate) use cluster::{Cluster, ServiceEndpoints};
+pub(crate) use cluster::Cluster;
+pub(crate) use isopod_ingress_core::endpoints::ServiceEndpoints;
 
 use cluster::SharedCluster;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::endpoints::{Endpoints, endpoints};
 use isopod_ingress_core::{Backend, BackendTls, Pages, PortName, Trust};
 use parking_lot::Mutex;
+use reach::{Reach, SharedReach};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,19 +27,29 @@ const AUTH_SERVICES_MAX: usize = 4096;
 /// The balancers of one Service, one per port.
 type Ports = Vec<(Backend, Arc<Balancer>)>;
 
+/// The namespace that uses an auth service, its host and port, and whether it has TLS.
+type AuthService = (String, String, u16, bool);
+
 /// The balancers of all backends.
 #[derive(Default)]
 pub(crate) struct Upstreams {
     services: Mutex<HashMap<ObjectKey, Ports>>,
-    /// By host, port and whether they use TLS.
-    auth_services: Mutex<HashMap<(String, u16, bool), Arc<Balancer>>>,
+    auth_services: Mutex<HashMap<AuthService, Arc<Balancer>>>,
     cluster: SharedCluster,
+    reach: SharedReach,
 }
 
 impl Upstreams {
     /// Sets where the names of Services and client certificates are looked up.
     pub(crate) fn attach(&self, cluster: Option<Cluster>) {
         self.cluster.store(cluster.map(Arc::new));
+    }
+
+    /// Sets what checks the addresses that routes connect to.
+    pub(crate) fn restrict(&self, reach: Option<Arc<Reach>>) {
+        self.reach.store(reach);
+        // Their endpoints have results of the previous one.
+        self.auth_services.lock().clear();
     }
 
     /// Replaces the set of balancers. Existing ones keep their connections.
@@ -78,13 +91,13 @@ impl Upstreams {
 
     /// A balancer with fixed endpoints.
     pub(crate) fn fixed(&self, backend: &Backend, addresses: &[SocketAddr]) -> Arc<Balancer> {
-        let balancer = Balancer::new(backend, &self.cluster);
+        let balancer = self.balancer(backend);
         balancer.set(Endpoints { addresses: addresses.to_vec(), http2: backend.http2, external: None });
         balancer
     }
 
     /// The balancer of an auth service. As in ingress-nginx, its certificate is not verified.
-    pub(crate) fn auth_service(&self, host: &str, port: u16, https: bool) -> Arc<Balancer> {
+    pub(crate) fn auth_service(&self, namespace: &str, host: &str, port: u16, https: bool) -> Arc<Balancer> {
         let mut known = self.auth_services.lock();
         if known.len() > AUTH_SERVICES_MAX {
             known.clear();
@@ -94,13 +107,13 @@ impl Upstreams {
             let tls = BackendTls { server_name: None, trust, subject_alt_names, client_certificate: None };
             let backend = Backend {
                 tls: https.then(|| Arc::new(tls)),
-                ..Backend::new("", host, PortName::Number(port))
+                ..Backend::new(namespace, host, PortName::Number(port))
             };
-            let balancer = Balancer::new(&backend, &self.cluster);
+            let balancer = self.balancer(&backend);
             balancer.set(Endpoints { external: Some((host.to_owned(), port)), ..Endpoints::default() });
             balancer
         };
-        known.entry((host.to_owned(), port, https)).or_insert_with(new).clone()
+        known.entry((namespace.to_owned(), host.to_owned(), port, https)).or_insert_with(new).clone()
     }
 
     /// Closes connections that have been idle for too long.
@@ -112,6 +125,10 @@ impl Upstreams {
         });
     }
 
+    fn balancer(&self, backend: &Backend) -> Arc<Balancer> {
+        Balancer::new(backend, &self.cluster, &self.reach)
+    }
+
     /// Adds a balancer, reusing the existing one if there is one.
     fn add(
         &self,
@@ -121,8 +138,7 @@ impl Upstreams {
     ) -> Arc<Balancer> {
         let key = ObjectKey::new(&backend.namespace, &backend.service);
         let same = before.and_then(|before| before.get(&key)?.iter().find(|(known, _)| known == backend));
-        let balancer =
-            same.map_or_else(|| Balancer::new(backend, &self.cluster), |(_, balancer)| balancer.clone());
+        let balancer = same.map_or_else(|| self.balancer(backend), |(_, balancer)| balancer.clone());
         all.entry(key).or_default().push((backend.clone(), balancer.clone()));
         balancer
     }

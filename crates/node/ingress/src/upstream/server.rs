@@ -1,5 +1,6 @@
 //! One endpoint of a backend, and its pool of connections.
 
+use super::reach::LastCheck;
 use super::stream::BackendStream;
 use super::tls::TlsClient;
 use crate::body::ResponseBody;
@@ -103,6 +104,7 @@ pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     /// Stands for the address in affinity cookies.
     pub(crate) id: u64,
+    pub(super) last_check: LastCheck,
     tls: Option<TlsClient>,
     /// Most recently used last.
     kept: Mutex<Vec<IdleConnection>>,
@@ -112,8 +114,16 @@ pub(crate) struct Server {
 
 impl Server {
     pub(super) fn new(address: SocketAddr, tls: Option<TlsClient>) -> Arc<Self> {
-        let (kept, http2, shunned_until_ms) = Default::default();
-        Arc::new(Self { address, id: identity(&address.to_string()), tls, kept, http2, shunned_until_ms })
+        let (last_check, kept, http2, shunned_until_ms) = Default::default();
+        Arc::new(Self {
+            address,
+            id: identity(&address.to_string()),
+            last_check,
+            tls,
+            kept,
+            http2,
+            shunned_until_ms,
+        })
     }
 
     pub(super) fn is_shunned(&self) -> bool {
