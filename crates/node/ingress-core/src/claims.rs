@@ -2,7 +2,7 @@
 //!
 //! A host belongs to the namespace of the oldest object that names it. By default, others are guests, which can add
 //! longer paths and nothing else: sharing a host by path is common, and an upgrade must not end it. With the annotation
-//! [`SHARED_WITH`], the owner admits only the namespaces that it lists. A Gateway admits the routes that it allows.
+//! [`SHARED_WITH`], the owner admits only the namespaces that it lists. A listener admits the routes that it allows.
 //!
 //! Hosts are owned for each port, and ports 80 and 443 count as one.
 
@@ -47,6 +47,7 @@ pub(crate) enum Standing {
 pub(crate) struct Claim {
     pub(crate) age: Precedence,
     pub(crate) of_ingress: bool,
+    of_listener: bool,
     /// The namespace of the Gateway or ListenerSet that it is attached to.
     via: Option<String>,
     sharing: Option<Arc<Sharing>>,
@@ -54,11 +55,22 @@ pub(crate) struct Claim {
 
 impl Claim {
     pub(crate) fn new(item: &Item<'_>, via: Option<&str>) -> Self {
-        Self { age: item.age(), of_ingress: false, via: via.map(str::to_owned), sharing: Sharing::of(item) }
+        Self {
+            age: item.age(),
+            of_ingress: false,
+            of_listener: false,
+            via: via.map(str::to_owned),
+            sharing: Sharing::of(item),
+        }
     }
 
     pub(crate) fn of_ingress(ingress: &Item<'_>) -> Self {
         Self { of_ingress: true, ..Self::new(ingress, None) }
+    }
+
+    /// The claim of a Gateway or ListenerSet to the hostnames of its listeners.
+    pub(crate) fn of_listeners(item: &Item<'_>, via: Option<&str>) -> Self {
+        Self { of_listener: true, ..Self::new(item, via) }
     }
 
     fn namespace(&self) -> &str {
@@ -86,7 +98,8 @@ impl Claim {
     }
 
     fn standing_of(&self, other: &Self) -> Standing {
-        if self.trusts(other.namespace()) || other.via.as_deref() == Some(self.namespace()) {
+        let is_attached = self.of_listener && other.via.as_deref() == Some(self.namespace());
+        if is_attached || self.trusts(other.namespace()) {
             Standing::Trusted
         } else if !self.is_open() {
             Standing::Refused

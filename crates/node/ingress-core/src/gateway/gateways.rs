@@ -94,7 +94,7 @@ impl<'a> Gateway<'a> {
         let (kind, parent) = set.map_or((Kind::Gateway, self.item), |at| (Kind::ListenerSet, self.sets[at]));
         let gateway = (Referrer::new(Kind::Gateway, &self.item, world, lookup), self.item.spec());
         let owner = self.dedicated.as_ref().map_or(Owner::Shared, |dedicated| dedicated.owner);
-        let claim = Arc::new(Claim::new(&parent, set.map(|_| self.item.namespace())));
+        let claim = Arc::new(Claim::of_listeners(&parent, set.map(|_| self.item.namespace())));
         for spec in list(parent.spec(), "listeners") {
             let mut listener = Listener::new(
                 spec,

@@ -258,6 +258,17 @@ fn the_routes_of_one_gateway_are_merged_unless_the_owner_objects() {
 }
 
 #[test]
+fn a_gateway_opens_to_its_routes_only_the_hostnames_of_its_listeners() {
+    let mut objects = site(&[(SHARE, "")]);
+    objects.listening("site/any", "HTTP", 80, None);
+    objects.listening("site/named", "HTTP", 80, Some("*.b.com")).annotate(&[(SHARE, "")]);
+    let longer = json!({"matches": [{"path": {"value": "/x"}}], "backendRefs": to("new")});
+    objects.routing("HTTPRoute", "new/one", "site/any", "a.com", longer.clone());
+    objects.routing("HTTPRoute", "new/two", "site/named", "x.b.com", longer);
+    objects.check(&[("a.com/x", "web"), ("x.b.com/x", "new")]);
+}
+
+#[test]
 fn a_newer_namespace_cannot_take_the_port_of_a_listener() {
     for (first, second) in [("TCP", "HTTP"), ("TCP", "TLS"), ("HTTP", "TCP"), ("UDP", "UDP")] {
         let mut objects = site(&[]);
