@@ -266,7 +266,9 @@ fn the_oldest_certificate_of_a_host_comes_first() {
     objects.add("Ingress", "a/four", ingress("fourth"));
     // Informers list objects by namespace and name.
     objects.0.sort_by_key(|(_, meta, _)| (meta.namespace.clone(), meta.name.clone()));
-    let (table, _) = objects.evaluate();
+    let Outcome { table, warnings, .. } = objects.outcome();
+    let told: Vec<_> = warnings.iter().map(|warning| (warning.name.as_str(), warning.reason)).collect();
+    assert_eq!(told, [("four", "HostConflict"), ("two", "HostConflict")]);
     let found = table.secure[&443.into()].certificates("a.com");
     let found: Vec<_> = found.map(|(namespace, name)| format!("{namespace}/{name}")).collect();
     assert_eq!(found, ["z/first", "y/second", "b/third", "a/fourth"]);
