@@ -383,10 +383,11 @@ async fn routes_follow_the_network_policies_of_other_namespaces() {
     api.put(INGRESSES, route("slice", "web"));
     api.put(INGRESSES, asking(route("auth", "web")));
     api.put(INGRESSES, closed(asking(route("own", "web"))));
-    let (config, shutdown) = (config(vec![[127, 0, 0, 1].into()], None), CancellationToken::new());
+    // The address that the proxy listens on is the node's, which no policy closes.
+    let (config, shutdown) = (config(vec![[127, 0, 0, 2].into()], None), CancellationToken::new());
     let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
     becomes("a port", || std::future::ready(port(&api, 80).is_some())).await;
-    let url = format!("http://127.0.0.1:{}/", port(&api, 80).unwrap());
+    let url = format!("http://127.0.0.2:{}/", port(&api, 80).unwrap());
     // By the fast path, and by hyper.
     let statuses = async || {
         let mut all = Vec::new();
