@@ -198,7 +198,7 @@ impl<'a> Listener<'a> {
             && selects(self.route_namespaces, "Same", self.namespace, namespace, lookup)
     }
 
-    /// Whether its routes are told apart by their hostnames.
+    /// Whether hostnames choose among its routes.
     pub(super) fn uses_hosts(&self) -> bool {
         matches!(self.protocol, Some(Protocol::Http | Protocol::Https | Protocol::Tls(_)))
     }
