@@ -425,7 +425,10 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
 fn check_scope(ctx: &Ctx, resource: &Resource) -> Result<(), Status> {
     let info = &ctx.info;
     let namespaced = resource.facts.namespaced;
-    let own = resource.facts.group.is_empty() && resource.facts.plural == "namespaces";
+    // A Namespace is authorized as if it were inside itself. Below another namespace, as in
+    // `/namespaces/a/namespaces/b`, a RoleBinding in `a` would grant access to it.
+    let is_namespace = resource.facts.group.is_empty() && resource.facts.plural == "namespaces";
+    let own = is_namespace && info.named_by_path && info.name == info.namespace;
     if !namespaced && !info.namespace.is_empty() && !own {
         return Err(Status::no_such_resource());
     }
