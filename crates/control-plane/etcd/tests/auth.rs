@@ -1,6 +1,8 @@
 //! Users and roles, with etcdctl as Debian ships it, with client certificates, and across a restart.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "auth/permissions.rs"]
+mod permissions;
 mod served;
 
 use std::path::Path;

@@ -36,12 +36,14 @@ pub(super) async fn time_to_live(
     engine: Arc<Engine>,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Error> {
-    let (id, keys) = (request.id, request.keys);
-    let check = |state: &State, caller: &Caller| {
-        state.auth().check_authenticated(caller)?;
-        if keys { state.check_lease_read(caller, id) } else { Ok(()) }
+    let authenticated = |state: &State, caller: &Caller| state.auth().check_authenticated(caller);
+    let response = engine.checked(authenticated, engine.lease_time_to_live(request)).await?;
+    // The keys are checked as they are returned, since the lease can get more of them while the leader is asked.
+    let readable = |state: &State, caller: &Caller| {
+        response.keys.iter().try_for_each(|key| state.auth().check_read(caller, key, &[]))
     };
-    engine.checked(check, engine.lease_time_to_live(request)).await
+    engine.checked(readable, async { Ok(()) }).await?;
+    Ok(response)
 }
 
 pub(super) async fn leases(
