@@ -1,9 +1,10 @@
 //! Forwards queries for names outside the cluster to upstream nameservers.
 //!
 //! Each attempt uses its own connected socket, so the source port is random and only that server can respond. A
-//! response must match the query's random ID and its question.
+//! response must match the query's random ID and its question. Identical queries [share](crate::coalesce) their attempts.
 
 use crate::cache::{Cache, CacheKey, cap_ttls};
+use crate::coalesce::Coalescer;
 use crate::config::Config;
 use crate::health::Health;
 use crate::metrics;
@@ -34,7 +35,7 @@ pub(crate) const UDP_PAYLOAD_BYTES: u16 = 1232;
 const DOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a query could not be answered.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum ForwardError {
     #[error("no upstream nameserver: resolv.conf lists none, or only this server")]
     NoServer,
@@ -51,6 +52,8 @@ pub(crate) struct Forwarder {
     uplinks: Mutex<ResolvConf>,
     health: Arc<Mutex<Health>>,
     slots: Semaphore,
+    /// By question, and by whether the client uses TCP.
+    in_progress: Coalescer<(CacheKey, bool), Result<Message, ForwardError>>,
     cache: Cache,
 }
 
@@ -69,6 +72,7 @@ impl Forwarder {
             resolv_conf: Mutex::new(resolv_conf),
             health: Arc::default(),
             slots: Semaphore::new(CONCURRENT_MAX),
+            in_progress: Coalescer::new(),
             cache: Cache::default(),
         }
     }
@@ -76,6 +80,7 @@ impl Forwarder {
     /// Forgets all answers and failures, because other servers are responsible from now on.
     pub(crate) fn reset(&self) {
         self.cache.clear();
+        self.in_progress.clear();
         *self.health.lock() = Health::default();
     }
 
@@ -106,6 +111,18 @@ impl Forwarder {
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
+        let forward = Box::pin(self.ask_and_cache(stub, name, wanted, dnssec, stream));
+        self.in_progress.run((question(name, wanted, dnssec), stream), forward).await
+    }
+
+    async fn ask_and_cache(
+        &self,
+        stub: Option<&[SocketAddr]>,
+        name: &Name,
+        wanted: RecordType,
+        dnssec: bool,
+        stream: bool,
+    ) -> Result<Message, ForwardError> {
         let default = self.resolv_conf.lock().servers();
         let uplinks = (stub.is_none() && self.uses_resolved()).then(|| self.uplinks.lock().servers());
         let uplinks = uplinks.filter(|servers| !servers.is_empty());
@@ -269,3 +286,6 @@ async fn over_tcp(server: SocketAddr, query: &Message) -> std::io::Result<Messag
     stream.read_exact(&mut buffer).await?;
     response_to(query, &buffer).ok_or_else(|| invalid("response is malformed or does not match the query"))
 }
+
+#[cfg(test)]
+mod tests;

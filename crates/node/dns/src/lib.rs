@@ -12,6 +12,7 @@
 
 mod cache;
 mod clients;
+mod coalesce;
 mod config;
 mod config_map;
 mod convert;
