@@ -162,6 +162,10 @@ impl Manifest {
                 manifest.schema_version
             )));
         }
+        // A scanner or a signature check could take it for one image, and the runtime for another.
+        if !manifest.manifests.is_empty() && (manifest.config.is_some() || !manifest.layers.is_empty()) {
+            return Err(Error::invalid("invalid image manifest: it is both a manifest and an index"));
+        }
         let blobs = manifest.config.iter().chain(&manifest.layers).chain(&manifest.manifests);
         for descriptor in blobs {
             check_digest(&descriptor.digest)
@@ -243,6 +247,18 @@ mod tests {
 
     fn digest(digit: char) -> String {
         format!("sha256:{}", digit.to_string().repeat(64))
+    }
+
+    #[test]
+    fn a_document_that_is_both_a_manifest_and_an_index_is_refused() {
+        let blob = serde_json::json!({"digest": digest('0')});
+        for (field, value) in [("config", blob.clone()), ("layers", serde_json::json!([blob]))] {
+            let mut document = serde_json::json!({"schemaVersion": 2, "manifests": [blob]});
+            assert!(Manifest::parse(document.to_string().as_bytes()).is_ok());
+            document[field] = value;
+            let error = Manifest::parse(document.to_string().as_bytes()).unwrap_err().to_string();
+            assert!(error.ends_with("both a manifest and an index"), "{error}");
+        }
     }
 
     #[test]
