@@ -433,7 +433,7 @@ mod tests {
     use super::*;
 
     /// The seconds, within the first ten minutes, at which a loop reconciles a key that is queued once.
-    async fn passes(retry: Option<Exponential>, creations: usize, fails: bool) -> Vec<u64> {
+    async fn passes(retry: Option<Exponential>, creations: usize, plan: fn() -> Plan) -> Vec<u64> {
         let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
             Err::<http::Response<kube::client::Body>, tower::BoxError>("no API server".into())
         });
@@ -451,7 +451,7 @@ mod tests {
             executor: Arc::new(Executor::new(kube::Client::new(service, "d"), "test")),
             work: Work::Pure(Box::new(move |_, _| {
                 log.lock().push(start.elapsed().as_secs());
-                Plan { retry: fails, ..Plan::nothing() }
+                plan()
             })),
         });
         let key = ObjectKey::new("d", "a");
@@ -463,13 +463,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_expectation_that_is_never_met_ends_with_a_pass() {
-        assert_eq!(passes(None, 0, false).await, [0]);
-        assert_eq!(passes(None, 1, false).await, [0, 301]);
+        assert_eq!(passes(None, 0, Plan::nothing).await, [0]);
+        assert_eq!(passes(None, 1, Plan::nothing).await, [0, 301]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_loop_can_have_its_own_back_off() {
         let backoff = Exponential::new(Duration::from_secs(1), Duration::from_secs(60));
-        assert_eq!(passes(Some(backoff), 0, true).await[..9], [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+        let fail = || Plan { retry: true, ..Plan::nothing() };
+        assert_eq!(passes(Some(backoff), 0, fail).await[..9], [0, 1, 3, 7, 15, 31, 63, 123, 183]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_fails_one_pass_and_the_loop_goes_on() {
+        let backoff = Exponential::new(Duration::from_secs(250), Duration::from_secs(250));
+        assert_eq!(passes(Some(backoff), 0, || panic!("a malformed object")).await, [0, 250, 500]);
     }
 }

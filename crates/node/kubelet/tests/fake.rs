@@ -8,6 +8,8 @@ mod admission;
 mod cleanup;
 #[path = "fake/connections.rs"]
 mod connections;
+#[path = "fake/confinement.rs"]
+mod confinement;
 #[path = "fake/credentials.rs"]
 mod credentials;
 #[path = "fake/devices.rs"]

@@ -544,6 +544,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_container_that_names_no_user_runs_as_the_user_of_its_image() {
+        let dir = tempfile::tempdir().unwrap();
+        let snapshot = Snapshot::new(dir.path());
+        std::fs::create_dir(snapshot.rootfs()).unwrap();
+        let image = ImageConfig { user: "1000:2000".to_owned(), ..ImageConfig::default() };
+        let user = user(&snapshot, &ContainerConfig::default(), &image).unwrap();
+        assert_eq!((user.uid, user.gid), (1000, 2000));
+    }
+
+    #[test]
     fn signals() {
         for (name, number) in [
             ("SIGTERM", Some(15)),

@@ -79,6 +79,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_volume_of_an_image_is_never_filled_from_the_host() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (rootfs, host) = (tmp.path().join("rootfs"), tmp.path().join("host"));
+        for dir in [&rootfs.join("own"), &host] {
+            std::fs::create_dir_all(dir).unwrap();
+            std::fs::write(dir.join("file"), "").unwrap();
+        }
+        std::os::unix::fs::symlink(&host, rootfs.join("absolute")).unwrap();
+        std::os::unix::fs::symlink("../host", rootfs.join("relative")).unwrap();
+        for (path, is_filled) in
+            [("/own", true), ("/../host", false), ("/absolute", false), ("/relative", false)]
+        {
+            let container = tempfile::tempdir().unwrap();
+            let made = make(container.path(), &rootfs, &[path.to_owned()], &[], None).unwrap();
+            assert_eq!(made[0].1.join("file").exists(), is_filled, "{path}");
+        }
+    }
+
+    #[test]
     fn places_that_are_no_images_to_fill() {
         let tmp = tempfile::tempdir().unwrap();
         for path in ["/", "/srv/..", "/proc", "/srv/../proc/self"] {

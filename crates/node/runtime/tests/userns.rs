@@ -69,6 +69,16 @@ async fn root_of_a_pod_is_nobody_on_the_node() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_in_a_user_namespace_is_in_the_cgroup_of_its_pod() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&with_users(node.sandbox("pod"), |_| {})).await;
+    let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
+    node.start(&id).await;
+    let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", process(&node.runtime, &id).await)).unwrap();
+    assert!(cgroups.contains(&format!("{}/pod/", node.cgroup)), "{cgroups}");
+}
+
 async fn check_owners(node: Node) {
     let sandbox = node.run_sandbox(&with_users(node.sandbox("pod"), |_| {})).await;
     let volume = node.dir.path().join("volume");

@@ -51,3 +51,26 @@ async fn the_backend_judges_images_and_the_default_applies_when_it_fails() {
         server.stop();
     }
 }
+
+#[tokio::test]
+async fn the_images_of_ephemeral_containers_are_reviewed() {
+    let backend = Reviewer::start(review).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, json!({"imagePolicy": {"kubeConfigFile": backend.kubeconfig()}}).to_string())
+        .unwrap();
+    let server = guarded_server_with(|config| {
+        config.admission.enabled.push("ImagePolicyWebhook".into());
+        config.admission.disabled.push("ServiceAccount".into());
+        config.admission.read_file(file.path()).unwrap();
+    })
+    .await;
+    let caller = Caller::new(&server);
+    let created = caller.post(PODS, &pod("i:1")).await.body;
+    let uri = format!("{PODS}/{}/ephemeralcontainers", created["metadata"]["name"].as_str().unwrap());
+    for (image, code) in [("debug:latest", 403), ("debug:1", 200)] {
+        let patch = json!({"spec": {"ephemeralContainers": [{"name": "debug", "image": image}]}});
+        let answer = caller.patch(&uri, "strategic-merge-patch+json", &patch).await;
+        assert_eq!(answer.code, code, "{image}: {}", answer.body);
+    }
+    server.stop();
+}

@@ -50,6 +50,7 @@ mod registry;
 mod request_options;
 mod runtime_config;
 mod scale;
+mod scope;
 mod services;
 mod storage_migration;
 mod storage_versions;

@@ -92,3 +92,19 @@ async fn a_token_request_can_name_the_accounts_uid() {
     }
     server.stop();
 }
+
+#[tokio::test]
+async fn a_mirror_pod_cannot_reference_a_resource_claim() {
+    let server = guarded_server().await;
+    let node = Caller::new(&server).post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}})).await.body;
+    let kubelet = Caller::of(&server, "system:node:n1", &["system:nodes"]);
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": node["metadata"]["uid"], "controller": true});
+    for (claims, code) in [(json!([{"name": "gpu", "resourceClaimName": "theirs"}]), 422), (json!([]), 201)] {
+        let pod = json!({
+            "metadata": {"name": "p", "annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": [owner]},
+            "spec": {"nodeName": "n1", "containers": [{"name": "c", "image": "i"}], "resourceClaims": claims}});
+        let answer = kubelet.post(&format!("{DEFAULT}/pods"), &pod).await;
+        assert_eq!(answer.code, code, "{}", answer.body);
+    }
+    server.stop();
+}

@@ -9,6 +9,7 @@ mod disruption;
 mod garbage;
 mod jobs;
 mod live_reads;
+mod namespaces;
 mod selectors;
 mod serving_certificates;
 mod status;

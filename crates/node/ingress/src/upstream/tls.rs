@@ -261,6 +261,7 @@ mod tests {
             (Trust::Unverified, "c.com", vec![], true),
             (bundle(&ca), "c.com", vec![dns("d.com"), uri("spiffe://a/b")], true),
             (bundle(&ca), "c.com", vec![dns("x.b.com")], true),
+            (bundle(&ca), "c.com", vec![dns("y.x.b.com")], false),
             (bundle(&ca), "c.com", vec![dns("*.b.com")], true),
             (bundle(&ca), "a.com", vec![dns("d.com"), uri("spiffe://a/c")], false),
         ] {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 
+mod abuse;
 mod annotations;
 mod direct;
 mod filters;

@@ -142,3 +142,39 @@ async fn a_panic_stays_in_its_request() {
     assert_eq!(caller.get("/readyz").await.bytes, b"ok");
     server.stop();
 }
+
+#[tokio::test]
+async fn a_json_patch_is_limited_in_operations_and_copied_bytes() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let map = json!({"metadata": {"name": "a"}, "data": {"small": "x", "large": "x".repeat(100_000)}});
+    assert_eq!(caller.post(MAPS, &map).await.code, 201);
+    let test = json!({"op": "test", "path": "/data/small", "value": "x"});
+    // Each copy replaces the one before it, so the object itself stays small.
+    let copy = json!({"op": "copy", "from": "/data/large", "path": "/data/copy"});
+    for (operation, count, code) in
+        [(&test, 10_000, 200), (&test, 10_001, 413), (&copy, 30, 200), (&copy, 40, 422)]
+    {
+        let patch = Value::Array(vec![operation.clone(); count]);
+        let answer = caller.patch(&format!("{MAPS}/a"), "json-patch+json", &patch).await;
+        assert_eq!(answer.code, code, "{count} times {operation}: {}", answer.body["message"]);
+    }
+}
+
+#[tokio::test]
+async fn an_endpoint_slice_cannot_have_a_loopback_or_link_local_address() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    for (family, address, code) in [
+        ("IPv4", "192.0.2.1", 201),
+        ("IPv4", "127.0.0.1", 422),
+        ("IPv4", "169.254.0.1", 422),
+        ("IPv6", "::1", 422),
+        ("IPv6", "fe80::1", 422),
+    ] {
+        let slice = json!({"metadata": {"generateName": "s-"}, "addressType": family,
+            "endpoints": [{"addresses": [address]}]});
+        let answer = caller.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await;
+        assert_eq!(answer.code, code, "{address}: {}", answer.body);
+    }
+}

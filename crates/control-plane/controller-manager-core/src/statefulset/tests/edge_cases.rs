@@ -180,3 +180,30 @@ fn a_revision_that_is_being_deleted_is_not_deleted_again() {
     Arc::make_mut(&mut w.revisions[0]).metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
     assert!(history::truncate(&w.revisions, |_| false, 0).is_empty());
 }
+
+#[test]
+fn a_revision_restores_the_template_and_nothing_else() {
+    let mut w =
+        world(json!({"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 3}}}));
+    w.settle();
+    w.update("v2");
+    w.settle();
+    // Whoever may write ControllerRevisions chooses the data of the current one.
+    let revision = Arc::make_mut(&mut w.revisions[0]);
+    let mut data = value_of(revision.data.as_ref().unwrap());
+    let metadata = json!({"name": "forged", "namespace": "kube-system"});
+    data["spec"]["serviceName"] = json!("forged");
+    data["spec"]["volumeClaimTemplates"] = json!([{"metadata": metadata}]);
+    data["spec"]["template"]["metadata"]["namespace"] = json!("kube-system");
+    data["spec"]["template"]["spec"]["containers"][0]["image"] = json!("restored");
+    data["metadata"] = metadata;
+    revision.data = Some(typed(&data).unwrap());
+
+    w.pods.remove("db-0");
+    w.settle();
+    let pod = value_of(&w.pods["db-0"]);
+    assert_eq!(pod["spec"]["containers"][0]["image"], "restored");
+    assert_eq!(pod["metadata"]["namespace"], "d");
+    assert!(!pod.to_string().contains("forged"), "{pod}");
+    assert!(w.claims.is_empty());
+}
