@@ -1,6 +1,7 @@
 //! Tidiness that compilers do not check: sizes of files, headers, lint inheritance, words, dependency edges, and the
 //! manual.
 
+mod advisories;
 mod cycles;
 mod environment;
 mod fields;
