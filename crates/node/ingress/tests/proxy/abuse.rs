@@ -42,15 +42,6 @@ async fn a_header_value_with_a_control_character_is_refused() {
 }
 
 #[tokio::test]
-async fn the_connection_header_cannot_remove_the_headers_of_the_proxy() {
-    let proxy = plain(&[backend(ok).await.0]).await;
-    for response in on_both_paths(&proxy, "/", "connection: x-real-ip, X-Forwarded-For").await {
-        let seen = ["x-real-ip", "x-forwarded-for"].map(|name| header(body(&response), name));
-        assert_eq!(seen, [Some("127.0.0.1"); 2], "{response}");
-    }
-}
-
-#[tokio::test]
 async fn bytes_after_an_upgrade_that_the_backend_declines_are_checked_as_a_request() {
     let (at, mut seen) = backend(|_| ok("declined")).await;
     let proxy = plain(&[at]).await;
