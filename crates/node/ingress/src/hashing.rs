@@ -52,6 +52,15 @@ impl Hashing {
         self.run(namespace, key, move || Hash::parse(&hash).is_some_and(|hash| hash.verify(&password))).await
     }
 
+    /// Takes as long as a [`Self::verify`] that fails.
+    pub(crate) async fn discard(&self, namespace: &str, hash: String, password: Vec<u8>) {
+        let fail = move || {
+            std::hint::black_box(Hash::parse(&hash).map(|hash| hash.verify(&password)));
+            false
+        };
+        self.run(namespace, Vec::new(), fail).await;
+    }
+
     fn tenant(&self, namespace: &str) -> Arc<Tenant> {
         let new = || Arc::new(Tenant { turn: Arc::new(Semaphore::new(1)), verified: Mutex::default() });
         self.tenants.lock().entry(namespace.to_owned()).or_insert_with(new).clone()

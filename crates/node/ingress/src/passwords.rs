@@ -71,14 +71,23 @@ impl Passwords {
     /// Whether a request carries the name and password of a user of `auth`.
     pub(crate) async fn accept(&self, auth: &BasicAuth, headers: &HeaderMap) -> bool {
         let Some((user, password)) = credentials(headers) else { return false };
-        let Some(hash) = self.hash_of(auth, &user) else { return false };
-        self.hashing.verify(&auth.secret.0, hash, password).await
+        let (namespace, name) = &auth.secret;
+        let Some(secret) = self.informer(auth).and_then(|informer| informer.store().find(namespace, name))
+        else {
+            return false;
+        };
+        self.check(namespace, &users(&secret, auth.format), &user, password).await
     }
 
-    fn hash_of(&self, auth: &BasicAuth, user: &[u8]) -> Option<String> {
-        let secret = self.informer(auth)?.store().find(&auth.secret.0, &auth.secret.1)?;
-        let (_, hash) = users(&secret, auth.format).into_iter().find(|(name, _)| name.as_bytes() == user)?;
-        Some(hash.to_owned())
+    /// An unknown user costs as much as the first known one, so that the time of a refusal does not show who exists.
+    async fn check(&self, namespace: &str, users: &[(&str, &str)], user: &[u8], password: Vec<u8>) -> bool {
+        if let Some((_, hash)) = users.iter().find(|(name, _)| name.as_bytes() == user) {
+            return self.hashing.verify(namespace, (*hash).to_owned(), password).await;
+        }
+        if let Some((_, hash)) = users.first() {
+            self.hashing.discard(namespace, (*hash).to_owned(), password).await;
+        }
+        false
     }
 }
 
@@ -104,4 +113,27 @@ fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
     let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
     Some((decoded[..colon].to_vec(), decoded[colon + 1..].to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_user_is_refused_only_after_hashing() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let (passwords, hash) = (Passwords::default(), bcrypt::hash("right", 4).unwrap());
+            let users = [("ada", hash.as_str())];
+            let check = |user: &'static [u8]| passwords.check("a", &users, user, b"right".to_vec());
+            assert!(check(b"ada").await);
+            // No hashing can finish while the only thread is taken.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            let mut unknown = std::pin::pin!(check(b"bob"));
+            assert!(futures::poll!(&mut unknown).is_pending());
+            drop(release);
+            assert!(!unknown.await);
+        });
+    }
 }
