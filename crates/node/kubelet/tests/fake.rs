@@ -6,10 +6,10 @@
 mod admission;
 #[path = "fake/cleanup.rs"]
 mod cleanup;
-#[path = "fake/connections.rs"]
-mod connections;
 #[path = "fake/confinement.rs"]
 mod confinement;
+#[path = "fake/connections.rs"]
+mod connections;
 #[path = "fake/credentials.rs"]
 mod credentials;
 #[path = "fake/devices.rs"]

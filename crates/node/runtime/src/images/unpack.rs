@@ -57,7 +57,7 @@ fn unpack_within(stream: impl Read, dir: &Path, lower: LowerLayers, bytes_max: u
     let mut reader = Reader::new(stream);
     while let Some(entry) = reader.next_entry()? {
         unpacker.usage.inodes += 1;
-        if unpacker.usage.inodes > ENTRIES_MAX {
+        if unpacker.usage.inodes + unpacker.directories.implied > ENTRIES_MAX {
             return Err(Error::TooLarge(format!("layer has more than {ENTRIES_MAX} entries")));
         }
         let path = clean(&entry.name);

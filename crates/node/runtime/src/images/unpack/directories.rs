@@ -31,11 +31,13 @@ pub(super) struct Directories {
     /// Set at the end, since adding entries changes a directory's mtime.
     times: Vec<(PathBuf, TimeSpec)>,
     times_bytes: usize,
+    /// How many were created without an entry of their own. One entry can imply thousands.
+    pub(super) implied: u64,
 }
 
 impl Directories {
     pub(super) fn new(root: File, lower: LowerLayers) -> Self {
-        Self { root: root.into(), lower, last: None, times: Vec::new(), times_bytes: 0 }
+        Self { root: root.into(), lower, last: None, times: Vec::new(), times_bytes: 0, implied: 0 }
     }
 
     /// Opens a directory, creating it and its parents if they are missing.
@@ -98,6 +100,7 @@ impl Directories {
             clear(parent.as_fd(), name)?;
         }
         mkdirat(parent, name, Mode::from_bits_truncate(0o755)).what(what)?;
+        self.implied += 1;
         let fd = self.open(path).what(what)?;
         fchmod(&fd, Mode::from_bits_truncate(0o755)).what(what)?;
         if is_hidden {
@@ -178,6 +181,16 @@ mod tests {
         // `TempDir` would open every level at once.
         isopod_dir_tree::remove(&root.path().join("d")).unwrap();
         made.unwrap();
+    }
+
+    #[test]
+    fn implied_directories_are_counted_once() {
+        let root = tempfile::tempdir().unwrap();
+        let mut directories = directories(root.path());
+        for path in ["a/b/c", "a/d", "a/b"] {
+            directories.get(Path::new(path)).unwrap();
+        }
+        assert_eq!(directories.implied, 4);
     }
 
     #[test]
