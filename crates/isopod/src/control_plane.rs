@@ -87,7 +87,7 @@ async fn store(
     }
     let quota = Quota::new(config.quota_bytes, &config.data_dir);
     if cluster::is_clustered(config) {
-        let server = cluster::server(config);
+        let server = cluster::server(config)?;
         let member = Member::open(&server, quota.bytes(), pki, services).await?;
         // Serve snapshots before waiting for quorum: if quorum is lost, this member's data is all that is left.
         let snapshots = snapshot::serve(config, member.engine.clone(), parts, shutdown)?;
@@ -131,8 +131,9 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
     api.upgrade_files = Some(crate::upgrade::served_directory(&config.data_dir));
     api.kubelet_tls = Some(served.to_kubelets.clone());
     api.proxy_client = Some(served.proxy_client.clone());
-    api.authentication.client_ca_pem = pki.client_ca.certificate_pem().to_owned();
-    api.authentication.front_proxy_ca_pem = pki.front_proxy_ca.certificate_pem().to_owned();
+    api.authentication.client_ca = Some(Arc::new(ClientTrust::new(pki.client_ca.certificate_pem())?));
+    api.authentication.front_proxy_ca =
+        Some(Arc::new(ClientTrust::new(pki.front_proxy_ca.certificate_pem())?));
     api.authentication.front_proxy_names = vec!["front-proxy-client".into()];
     api.authentication.service_accounts = Some(Arc::new(tokens));
     api.authentication.bootstrap_tokens = true;
@@ -372,10 +373,12 @@ fn node_mask_ipv6(cluster: &[IpNet]) -> u8 {
 
 fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_manager::Config> {
     let signer = Signer::new(tokens(config, pki)?);
+    let fixed =
+        |ca: &Arc<isopod_pki::Authority>| Some(Arc::new(isopod_pki::reload::Reloading::fixed(ca.clone())));
     let signing_cas = SigningCas {
-        client: Some(pki.client_ca.clone()),
-        kubelet_client: Some(pki.client_ca.clone()),
-        kubelet_serving: Some(pki.serving_ca.clone()),
+        client: fixed(&pki.client_ca),
+        kubelet_client: fixed(&pki.client_ca),
+        kubelet_serving: fixed(&pki.serving_ca),
     };
     let names = isopod_pki::apiserver_identity(&pki_config(config));
     let addresses = names.addresses.iter().map(IpAddr::to_string);
@@ -385,7 +388,7 @@ fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_man
         cluster_cidrs: config.cluster_cidrs.clone(),
         node_cidr_mask_size_ipv6: node_mask_ipv6(&config.cluster_cidrs),
         service_cidrs: config.service_cidrs.clone(),
-        root_ca: Some(pki.serving_ca.certificate_pem().to_owned()),
+        root_ca: Some(pki.serving_ca.certificate_pem().to_owned().into()),
         node_monitor_grace_period: config.node_monitor_grace_period,
         terminated_pod_gc_threshold: config.flags.terminated_pod_gc_threshold.into(),
         token_signer: Some(Arc::new(signer)),

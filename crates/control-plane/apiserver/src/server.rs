@@ -30,9 +30,6 @@ pub enum Error {
     /// The configuration is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The certificates given for authentication cannot be used.
-    #[error("authentication: {0}")]
-    Authentication(#[from] isopod_pki::Error),
     /// The audit log cannot be started.
     #[error(transparent)]
     Audit(#[from] crate::audit::Error),
@@ -118,7 +115,7 @@ impl ApiServer {
             );
             virtual_resources.extend(authorization.virtual_resources);
             let layers = Layers {
-                authenticators: authn::layers(&config.authentication, &objects)?,
+                authenticators: authn::layers(&config.authentication, &objects),
                 authorizers: authorization.authorizers,
                 admission,
                 virtual_resources,

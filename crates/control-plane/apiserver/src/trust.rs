@@ -2,17 +2,17 @@
 //!
 //! Bundles are parsed in the same way as those of webhooks.
 
+use std::path::Path;
 use std::sync::Arc;
 
-use isopod_pki::tls::certificates;
-use isopod_pki::{Error, Leaf};
-use parking_lot::RwLock;
-use rustls::client::ResolvesClientCert;
+use isopod_api::yaml;
+use isopod_pki::reload::Files;
+use isopod_pki::tls::ServingCertificate;
+use isopod_pki::{CaBundle, Error};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::sign::CertifiedKey;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use crate::webhook::trust::verifier;
@@ -25,11 +25,30 @@ fn unusable(what: &'static str) -> impl Fn(&dyn std::fmt::Display) -> Error {
     move |reason| Error::Tls { what, reason: reason.to_string() }
 }
 
-fn certified_key(leaf: &Leaf) -> Result<CertifiedKey, Error> {
-    let fail = unusable("client certificate");
-    let key = PrivateKeyDer::from_pem_slice(leaf.key_pem.as_bytes()).map_err(|error| fail(&error))?;
-    CertifiedKey::from_der(certificates(&leaf.certificate_pem)?, key, &provider())
-        .map_err(|error| fail(&error))
+/// Why a certificate, key or CA that a configuration file names cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PemError {
+    #[error("{field}: {why}")]
+    Read { field: &'static str, why: String },
+    #[error(transparent)]
+    Invalid(#[from] Error),
+}
+
+impl PemError {
+    /// The field at fault and the reason. Invalid content is attributed to `content`.
+    pub(crate) fn at(self, content: &'static str) -> (&'static str, String) {
+        match self {
+            Self::Read { field, why } => (field, why),
+            Self::Invalid(error) => (content, error.to_string()),
+        }
+    }
+}
+
+/// Reads the file that `field` names.
+pub(crate) fn read_pem(files: &mut Files, field: &'static str, path: &str) -> Result<String, PemError> {
+    let fail = |error: &dyn std::fmt::Display| PemError::Read { field, why: format!("{path}: {error}") };
+    let bytes = std::fs::read(files.add(Path::new(path))).map_err(|error| fail(&error))?;
+    Ok(yaml::text(&bytes).map_err(|error| fail(&error))?.into_owned())
 }
 
 /// How to verify the server's certificate.
@@ -37,6 +56,8 @@ fn certified_key(leaf: &Leaf) -> Result<CertifiedKey, Error> {
 pub enum Trust<'a> {
     /// It must be signed by a CA in this PEM bundle, or be in the bundle itself.
     Bundle(&'a str),
+    /// As `Bundle`, with the content that the bundle has at each handshake.
+    Current(&'a CaBundle),
     /// It must be signed by one of the system's root CAs.
     Machine,
     /// No verification.
@@ -44,37 +65,10 @@ pub enum Trust<'a> {
 }
 
 /// A client certificate that can be rotated; new connections present the new one.
-#[derive(Debug)]
-pub struct ShownCertificate(RwLock<Arc<CertifiedKey>>);
+pub type ShownCertificate = ServingCertificate;
 
-impl ShownCertificate {
-    /// Presents `leaf`.
-    ///
-    /// # Errors
-    /// If it is invalid.
-    pub fn new(leaf: &Leaf) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(RwLock::new(Arc::new(certified_key(leaf)?)))))
-    }
-
-    /// Presents `leaf` on new connections.
-    ///
-    /// # Errors
-    /// If it is invalid; the previous certificate stays in use.
-    pub fn replace(&self, leaf: &Leaf) -> Result<(), Error> {
-        let key = Arc::new(certified_key(leaf)?);
-        *self.0.write() = key;
-        Ok(())
-    }
-}
-
-impl ResolvesClientCert for ShownCertificate {
-    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().clone())
-    }
-
-    fn has_certs(&self) -> bool {
-        true
-    }
+fn bundle_verifier(pem: &str) -> Result<Arc<dyn ServerCertVerifier>, Error> {
+    verifier(Some(pem.as_bytes())).map_err(|error| unusable("authority")(&error))
 }
 
 /// A client's configuration. `protocols` are ALPN names in order of preference.
@@ -91,6 +85,7 @@ pub fn client_config(
         .map_err(|error| unusable("provider")(&error))?;
     let verifier: Result<Arc<dyn ServerCertVerifier>, _> = match trust {
         Trust::Bundle(pem) => verifier(Some(pem.as_bytes())),
+        Trust::Current(bundle) => Ok(bundle.verifier(bundle_verifier)),
         Trust::Machine => verifier(None),
         Trust::Anyone => Ok(Arc::new(AnyServer(provider()))),
     };
@@ -100,6 +95,10 @@ pub fn client_config(
         Some(shown) => builder.with_client_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesClientCert>),
         None => builder.with_no_client_auth(),
     };
+    if shown.is_some() || matches!(trust, Trust::Current(_)) {
+        // A resumed session would keep a replaced certificate or CA in effect.
+        config.resumption = Resumption::disabled();
+    }
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     Ok(Arc::new(config))
 }
@@ -152,6 +151,7 @@ mod tests {
     use super::*;
     use crate::authn::tests_support::pki;
     use isopod_pki::Identity;
+    use isopod_pki::tls::certificates;
 
     #[test]
     fn a_bundle_has_authorities_or_the_server_itself() {

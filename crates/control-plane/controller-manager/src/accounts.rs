@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_client::Clock;
 use isopod_client::connect::ConnectError;
+use isopod_client::{Clock, KubeconfigTls, Servers};
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -49,16 +49,15 @@ pub struct Accounts {
 /// # Errors
 /// The file is unreadable or names no server.
 pub async fn without_credentials(kubeconfig: &Path) -> Result<kube::Client, ConnectError> {
+    let tls = KubeconfigTls::of(kubeconfig).map(KubeconfigTls::without_credentials);
     let file = isopod_client::read_kubeconfig(kubeconfig)?;
     let options = kube::config::KubeConfigOptions::default();
     let config = kube::Config::from_custom_kubeconfig(file, &options).await;
     let mut config =
         config.map_err(|source| ConnectError::Kubeconfig { path: kubeconfig.to_owned(), source })?;
     config.auth_info = kube::config::AuthInfo::default();
-    // Connect to the API server directly, ignoring proxy environment variables.
-    config.proxy_url = None;
     isopod_client::Component::ControllerManager.identify(&mut config);
-    isopod_client::from_config(config)
+    Ok(Servers::new(config)?.following(tls).client())
 }
 
 impl Accounts {

@@ -103,8 +103,8 @@ pub struct Config {
     pub terminated_pod_gc_threshold: i64,
     /// Force-detach volumes that are still in use on an unready node after six minutes (true).
     pub force_detach_on_timeout: bool,
-    /// PEM of the CA that signs the API server's certificate, published in every namespace.
-    pub root_ca: Option<String>,
+    /// The CA that signs the API server's certificate, published in every namespace.
+    pub root_ca: Option<isopod_pki::CaBundle>,
     /// Signer for tokens in Secrets; without it that controller does not run.
     pub token_signer: Option<Arc<dyn TokenSigner>>,
     /// Signer for CSRs; without it, they are neither approved nor signed.

@@ -123,7 +123,7 @@ impl Member {
             to_clients: ServingCertificate::new(&pki.etcd_server)?,
             to_members: ServingCertificate::new(&pki.etcd_peer)?,
         };
-        member.serve(pki, peers, clients, services)?;
+        member.serve(pki, &server.tls_options, peers, clients, services)?;
         Ok(member)
     }
 
@@ -244,6 +244,7 @@ impl Member {
     fn serve(
         &self,
         pki: &Pki,
+        options: &isopod_pki::TlsOptions,
         peers: TcpListener,
         clients: Vec<TcpListener>,
         services: &mut Services,
@@ -251,7 +252,7 @@ impl Member {
         let Services { parts, end } = services;
         let only_ours = Clients::Required { ca_pem: pki.etcd_ca.certificate_pem().to_owned() };
         let server = |shown: &Arc<ServingCertificate>| {
-            isopod_pki::tls::server_config(shown.clone(), &only_ours, &["h2"])
+            isopod_pki::tls::server_config_with(shown.clone(), &only_ours, &["h2"], options)
         };
         let mut client = isopod_pki::tls::client_config(pki.etcd_ca.certificate_pem(), None, &["h2"])?;
         Arc::make_mut(&mut client).client_auth_cert_resolver = self.to_members.clone();

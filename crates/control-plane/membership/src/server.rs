@@ -33,6 +33,8 @@ pub struct Server {
     pub join: Option<Join>,
     /// Disk space that its member of the store holds in advance, in bytes; 0 for none.
     pub disk_reserve_bytes: u64,
+    /// The TLS versions and cipher suites of its member's client and peer ports.
+    pub tls_options: isopod_pki::TlsOptions,
 }
 
 impl Server {

@@ -198,6 +198,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
         let dns = ClusterDns::new(&node, settings.cluster_dns);
         let ingress = Ingress {
             node_name: node.name.clone(),
+            tls_options: args.worker.tls.parse()?,
             node_ips: node.addresses.clone(),
             cluster_cidrs: node.cluster_cidrs.clone(),
             cluster_domain: node.cluster_domain.clone(),

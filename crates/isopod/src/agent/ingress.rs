@@ -22,6 +22,7 @@ const USER: &str = "isopod:ingress";
 /// The settings of a node's ingress controller.
 pub(crate) struct Ingress {
     pub(super) node_name: String,
+    pub(super) tls_options: isopod_pki::TlsOptions,
     pub(super) node_ips: Vec<IpAddr>,
     pub(super) cluster_cidrs: Vec<IpNet>,
     pub(super) cluster_domain: String,
@@ -34,6 +35,7 @@ impl Ingress {
     pub(crate) fn of_server(config: &Config) -> Result<Self> {
         Ok(Self {
             node_name: config.node_name.clone(),
+            tls_options: config.flags.api.tls.parse()?,
             node_ips: config.node_ips.clone(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             cluster_domain: config.flags.cluster_domain.clone(),
@@ -46,6 +48,7 @@ impl Ingress {
     fn config(&self) -> isopod_ingress::Config {
         isopod_ingress::Config {
             node_name: self.node_name.clone(),
+            tls_options: self.tls_options.clone(),
             start: self.start,
             listen: Vec::new(),
             neighbours: None,

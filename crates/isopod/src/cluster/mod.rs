@@ -31,15 +31,16 @@ pub(crate) fn settings(config: &Config) -> Settings {
 }
 
 /// This server as a member of an HA cluster.
-pub(crate) fn server(config: &Config) -> Server {
-    Server {
+pub(crate) fn server(config: &Config) -> Result<Server> {
+    Ok(Server {
         data_dir: config.data_dir.clone(),
         name: config.node_name.clone(),
         address: config.node_ip(),
         settings: settings(config),
         join: config.join.clone(),
         disk_reserve_bytes: config.disk_reserve_bytes,
-    }
+        tls_options: config.flags.api.tls.parse()?,
+    })
 }
 
 /// Validates the HA settings and, when joining, fetches the cluster's shared keys. Runs before anything else.
@@ -72,7 +73,7 @@ pub(crate) async fn prepare(config: &Config) -> Result<()> {
             settings.display()
         );
     }
-    let server = server(config);
+    let server = server(config)?;
     crate::certificates::clock::retry_until_set(SystemClock, || async { Ok(server.prepare().await?) }).await
 }
 

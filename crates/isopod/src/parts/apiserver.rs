@@ -3,15 +3,15 @@
 use super::envtest::Components;
 use super::etcd_overrides::{self, EtcdOverride};
 use super::serving_certificate::CertificateSource;
+use super::tls_files::{self, TlsFile};
 use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_apiserver::authn::{IdentityHeaders, ServiceAccountTokens};
 use isopod_apiserver::egress::Egress;
-use isopod_apiserver::trust::ShownCertificate;
 use isopod_apiserver::{ApiServer, Controllers};
 use isopod_pki::Identity;
-use isopod_pki::tls::{ClientTls, Clients, server_config_with};
+use isopod_pki::tls::{Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -194,12 +194,14 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
     config.node_ports = flags.service_node_port_range.clone();
     config.storage_prefix = flags.etcd_prefix.trim_matches('/').to_owned();
     config.event_ttl_seconds = u32::try_from(flags.event_ttl.as_secs()).context("--event-ttl")?;
-    if let Some(path) = &flags.client_ca_file {
-        config.authentication.client_ca_pem = super::read("client-ca-file", path)?;
-    }
-    if let Some(path) = &flags.requestheader_client_ca_file {
-        config.authentication.front_proxy_ca_pem = super::read("requestheader-client-ca-file", path)?;
-    }
+    let file = |flag, path: &Option<PathBuf>| path.as_deref().map(|path| TlsFile::new(flag, path));
+    let trust = |flag, path: &Option<PathBuf>| {
+        let path = path.as_deref().filter(|path| !super::is_empty(path));
+        path.map(|path| TlsFile::new(flag, path).client_trust()).transpose()
+    };
+    config.authentication.client_ca = trust("client-ca-file", &flags.client_ca_file)?;
+    config.authentication.front_proxy_ca =
+        trust("requestheader-client-ca-file", &flags.requestheader_client_ca_file)?;
     config.authentication.front_proxy_names.clone_from(&flags.requestheader_allowed_names);
     config.authentication.front_proxy_headers = IdentityHeaders {
         username: flags.requestheader_username_headers.clone(),
@@ -208,20 +210,21 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
         extra_prefix: flags.requestheader_extra_headers_prefix.clone(),
     };
     if let (Some(cert), Some(key)) = (&flags.proxy_client_cert_file, &flags.proxy_client_key_file) {
-        let leaf = super::leaf("proxy-client-cert-file", cert, "proxy-client-key-file", key)?;
-        config.proxy_client = Some(ShownCertificate::new(&leaf)?);
+        let key = TlsFile::new("proxy-client-key-file", key);
+        config.proxy_client = Some(TlsFile::new("proxy-client-cert-file", cert).certificate(key)?);
     }
     let tokens = Arc::new(tokens(flags, &config.external_address())?);
     config.authentication.service_accounts = Some(Arc::clone(&tokens));
     config.authentication.bootstrap_tokens = true;
     if let (Some(cert), Some(key)) = (&flags.kubelet_client_certificate, &flags.kubelet_client_key) {
-        let leaf = super::leaf("kubelet-client-certificate", cert, "kubelet-client-key", key)?;
-        let ca = match &flags.kubelet_certificate_authority {
-            Some(path) => super::read("kubelet-certificate-authority", path)?,
-            None => config.authentication.client_ca_pem.clone(),
-        };
-        let tls = isopod_pki::tls::client_config(&ca, Some(&leaf), &["http/1.1"])?;
-        config.kubelet_tls = Some(ClientTls::new(tls));
+        let ca = file("kubelet-certificate-authority", &flags.kubelet_certificate_authority)
+            .or_else(|| file("client-ca-file", &flags.client_ca_file))
+            .context(
+                "--kubelet-client-certificate needs --kubelet-certificate-authority or --client-ca-file",
+            )?;
+        let (cert, key) =
+            (TlsFile::new("kubelet-client-certificate", cert), TlsFile::new("kubelet-client-key", key));
+        config.kubelet_tls = Some(tls_files::to_kubelets(ca, cert, key)?);
     }
     if let Some(path) = &flags.egress_selector_config_file {
         let egress = Egress::parse(super::read("egress-selector-config-file", path)?.as_bytes());
@@ -295,8 +298,8 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
         }
     });
     let mut config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
-    let hint = format!("{}{}", config.authentication.client_ca_pem, config.authentication.front_proxy_ca_pem);
-    let clients = if hint.is_empty() { Clients::Anonymous } else { Clients::Optional { hint_pem: hint } };
+    let cas = config.authentication.client_cas();
+    let clients = if cas.is_empty() { Clients::Anonymous } else { Clients::JudgedByAny(cas) };
     let options = flags.api.tls.options()?;
     let files = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone());
     let source = CertificateSource { files, directory: flags.cert_dir.as_deref(), stem: "apiserver" };

@@ -2,31 +2,36 @@
 
 use isopod_controller_manager::certificate::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, Subject};
 use isopod_controller_manager::{CertificateSigner, SignerError};
+use isopod_pki::reload::Reloading;
 use isopod_pki::{Authority, RequestedUsage, possession};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A CA, which follows its files if flags name them.
+pub(crate) type SigningCa = Arc<Reloading<Arc<Authority>>>;
+
 /// The CA of each signer.
 #[derive(Default)]
 pub(crate) struct SigningCas {
     /// For API client certificates.
-    pub(crate) client: Option<Arc<Authority>>,
+    pub(crate) client: Option<SigningCa>,
     /// For kubelet client certificates.
-    pub(crate) kubelet_client: Option<Arc<Authority>>,
+    pub(crate) kubelet_client: Option<SigningCa>,
     /// For kubelet serving certificates.
-    pub(crate) kubelet_serving: Option<Arc<Authority>>,
+    pub(crate) kubelet_serving: Option<SigningCa>,
 }
 
 impl SigningCas {
-    fn of(&self, signer: &str) -> Option<&Authority> {
-        match signer {
-            CLIENT => self.client.as_deref(),
-            KUBELET_CLIENT => self.kubelet_client.as_deref(),
-            KUBELET_SERVING => self.kubelet_serving.as_deref(),
-            _ => None,
-        }
+    fn of(&self, signer: &str) -> Option<Arc<Authority>> {
+        let ca = match signer {
+            CLIENT => &self.client,
+            KUBELET_CLIENT => &self.kubelet_client,
+            KUBELET_SERVING => &self.kubelet_serving,
+            _ => return None,
+        };
+        ca.as_ref().map(|ca| ca.current())
     }
 }
 

@@ -4,6 +4,7 @@ use super::certificate_signer::SigningCas;
 use super::election::ElectionFlags;
 use super::feature_gates;
 use super::serving::{self, ServingFlags};
+use super::tls_files::TlsFile;
 use super::token_signer::Signer;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -14,6 +15,7 @@ use isopod_controller_manager::{
     Accounts, Autoscaling, CertificateSigner, Config, TokenSigner, leader_election, without_credentials,
 };
 use isopod_pki::Authority;
+use isopod_pki::reload::Reloading;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -164,9 +166,14 @@ pub(crate) struct Flags {
 fn signing_cas(flags: &Flags) -> Result<SigningCas> {
     let load = |flag: &str, cert: &Option<PathBuf>, key: &Option<PathBuf>| match (cert, key) {
         (None, None) => Ok(None),
-        (Some(cert), Some(key)) => Authority::from_files(cert, key)
+        (Some(cert), Some(key)) => {
+            let (cert, key) = (cert.clone(), key.clone());
+            Reloading::new(move |files| {
+                Authority::from_files(files.add(&cert), files.add(&key)).map(Arc::new)
+            })
             .map(|authority| Some(Arc::new(authority)))
-            .with_context(|| format!("--{flag}-cert-file, --{flag}-key-file")),
+            .with_context(|| format!("--{flag}-cert-file, --{flag}-key-file"))
+        }
         _ => bail!("--{flag}-cert-file and --{flag}-key-file must be specified together"),
     };
     let f = flags;
@@ -212,7 +219,8 @@ fn masks(flags: &Flags) -> (u8, u8) {
 
 /// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
-    let root_ca = flags.root_ca_file.as_deref().map(|p| super::read("root-ca-file", p)).transpose()?;
+    let root_ca = flags.root_ca_file.as_deref().filter(|path| !super::is_empty(path));
+    let root_ca = root_ca.map(|path| TlsFile::new("root-ca-file", path).bundle()).transpose()?;
     let token_signer = match &flags.service_account_private_key_file {
         Some(path) => {
             let key = super::read("service-account-private-key-file", path)?;

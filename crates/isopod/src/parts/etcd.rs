@@ -1,11 +1,11 @@
 //! `isopod etcd`. As upstream, it uses renewed certificates without a restart, which `kubeadm upgrade` relies on.
 
-use super::certificate_reload::CertificateFiles;
+use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use isopod_apiserver::trust::ShownCertificate;
 use isopod_client::clock::{Clock, SystemClock};
-use isopod_pki::tls::{Clients, ServingCertificate};
+use isopod_pki::TlsOptions;
+use isopod_pki::tls::{Clients, client_config, server_config_with};
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -95,6 +95,8 @@ pub(crate) struct Flags {
     #[arg(default_value_t = false, action = clap::ArgAction::Set)]
     #[arg(value_name = "BOOL", help_heading = "TLS")]
     client_cert_auth: bool,
+    #[command(flatten)]
+    tls: super::etcd_tls::EtcdTlsFlags,
     /// Total size of keys and values above which writes are rejected; 0 means 2 GiB
     #[arg(long, default_value_t = 0, value_name = "BYTES", help_heading = "Storage and limits")]
     quota_backend_bytes: u64,
@@ -170,27 +172,24 @@ async fn listen(flag: &str, urls: &[String], tls: bool) -> Result<Vec<TcpListene
     Ok(listeners)
 }
 
-fn tls(flags: &Flags) -> Result<Option<Arc<rustls::ServerConfig>>> {
+fn tls(flags: &Flags, options: &TlsOptions) -> Result<Option<Arc<rustls::ServerConfig>>> {
     let (Some(cert), Some(key)) = (&flags.cert_file, &flags.key_file) else {
         if flags.cert_file.is_some() || flags.key_file.is_some() || flags.client_cert_auth {
             bail!("--cert-file and --key-file must be specified together, and --client-cert-auth needs both");
         }
         return Ok(None);
     };
-    let leaf = super::leaf("cert-file", cert, "key-file", key)?;
+    let serving = TlsFile::new("cert-file", cert).certificate(TlsFile::new("key-file", key))?;
     let clients = match (&flags.trusted_ca_file, flags.client_cert_auth) {
-        (Some(ca), true) => Clients::Required { ca_pem: super::read("trusted-ca-file", ca)? },
+        (Some(ca), true) => Clients::Verified(TlsFile::new("trusted-ca-file", ca).client_trust()?),
         (None, true) => bail!("--client-cert-auth needs --trusted-ca-file"),
         _ => Clients::Anonymous,
     };
-    let serving = ServingCertificate::new(&leaf)?;
-    CertificateFiles::of_flags(["cert-file", "key-file"], (cert.clone(), key.clone()))
-        .follow(serving.clone());
-    Ok(Some(isopod_pki::tls::server_config(serving, &clients, &["h2", "http/1.1"])?))
+    Ok(Some(server_config_with(serving, &clients, &["h2", "http/1.1"], options)?))
 }
 
 /// Peer TLS.
-fn peer_tls(flags: &Flags) -> Result<Option<isopod_etcd::PeerTls>> {
+fn peer_tls(flags: &Flags, options: &TlsOptions) -> Result<Option<isopod_etcd::PeerTls>> {
     let (Some(cert), Some(key)) = (&flags.peer_cert_file, &flags.peer_key_file) else {
         if flags.peer_cert_file.is_some() || flags.peer_key_file.is_some() || flags.peer_client_cert_auth {
             bail!(
@@ -203,18 +202,15 @@ fn peer_tls(flags: &Flags) -> Result<Option<isopod_etcd::PeerTls>> {
     let Some(ca) = &flags.peer_trusted_ca_file else {
         bail!("--peer-cert-file needs --peer-trusted-ca-file: peers are authenticated by their certificates");
     };
-    let ca_pem = super::read("peer-trusted-ca-file", ca)?;
-    let leaf = super::leaf("peer-cert-file", cert, "peer-key-file", key)?;
-    let (serving, shown) = (ServingCertificate::new(&leaf)?, ShownCertificate::new(&leaf)?);
-    let mut client = isopod_pki::tls::client_config(&ca_pem, None, &["h2"])?;
+    let ca = TlsFile::new("peer-trusted-ca-file", ca);
+    let bundle = ca.bundle()?;
+    let shown = TlsFile::new("peer-cert-file", cert).certificate(TlsFile::new("peer-key-file", key))?;
+    let mut client = client_config(&bundle.pem(), None, &["h2"])?;
     Arc::make_mut(&mut client).client_auth_cert_resolver = shown.clone();
-    let clients = if flags.peer_client_cert_auth { Clients::Required { ca_pem } } else { Clients::Anonymous };
-    let server = isopod_pki::tls::server_config(serving.clone(), &clients, &["h2"])?;
-    let files = CertificateFiles::of_flags(["peer-cert-file", "peer-key-file"], (cert.clone(), key.clone()));
-    files.follow_with(move |leaf| {
-        serving.replace(leaf)?;
-        Ok(shown.replace(leaf)?)
-    });
+    bundle.verify_servers_of(Arc::make_mut(&mut client));
+    let clients =
+        if flags.peer_client_cert_auth { Clients::Verified(ca.client_trust()?) } else { Clients::Anonymous };
+    let server = server_config_with(shown, &clients, &["h2"], options)?;
     Ok(Some(isopod_etcd::PeerTls { server, client }))
 }
 
@@ -287,12 +283,13 @@ pub(crate) fn with_environment(
 /// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     let auth_token = auth_token(&flags.auth_token)?;
-    let tls = tls(&flags)?;
+    let options = flags.tls.options()?;
+    let tls = tls(&flags, &options)?;
     let listeners = isopod_etcd::Listeners {
         client: listen("listen-client-urls", &flags.listen_client_urls, tls.is_some()).await?,
         metrics: listen("listen-metrics-urls", &flags.listen_metrics_urls, false).await?,
     };
-    let peer_tls = peer_tls(&flags)?;
+    let peer_tls = peer_tls(&flags, &options)?;
     let peers = listen("listen-peer-urls", &flags.listen_peer_urls, peer_tls.is_some()).await?;
     let others = flags.initial_cluster.iter().any(|pair| !pair.starts_with(&format!("{}=", flags.name)));
     if others && peers.is_empty() {
@@ -429,8 +426,8 @@ mod tests {
     #[test]
     fn tls_between_members_needs_its_files() {
         for args in [&["--peer-client-cert-auth"][..], &["--peer-cert-file=a", "--peer-key-file=b"]] {
-            assert!(peer_tls(&flags(args)).is_err());
+            assert!(peer_tls(&flags(args), &TlsOptions::default()).is_err());
         }
-        assert!(peer_tls(&flags(&[])).expect("none").is_none());
+        assert!(peer_tls(&flags(&[]), &TlsOptions::default()).expect("none").is_none());
     }
 }

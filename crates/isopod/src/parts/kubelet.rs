@@ -3,9 +3,9 @@
 //! Without a kubeconfig it runs in standalone mode, as upstream: it has static pods and no HTTPS server, whose requests
 //! only an API server could authorize.
 
-use super::kubelet_reload::TlsFiles;
 use super::kubelet_root::Root;
 use super::kubelet_tuning::Tuning;
+use super::tls_files::TlsFile;
 use crate::agent::{self, Node};
 use crate::flags::{ComponentFlags, WorkerFlags};
 use anyhow::{Context, Result, ensure};
@@ -56,8 +56,7 @@ pub(crate) struct Flags {
     /// Port to serve HTTPS on
     #[arg(long, default_value_t = 10250, value_name = "PORT", help_heading = "Serving and certificates")]
     port: u16,
-    /// Serving certificate; reloaded when it changes if --rotate-server-certificates=false [default: requested
-    /// with a CertificateSigningRequest]
+    /// Serving certificate; reloaded when it changes [default: requested with a CertificateSigningRequest]
     #[arg(long, requires = "tls_private_key_file")]
     #[arg(value_name = "FILE", help_heading = "Serving and certificates")]
     tls_cert_file: Option<PathBuf>,
@@ -108,14 +107,22 @@ impl Flags {
         let own = certificates::self_signed(&name, &self.node_ip)?;
         // Without a CA, nobody can sign a client certificate that is trusted.
         let clients = match &self.client_ca_file {
-            Some(file) => ClientTrust::new(&super::read("client-ca-file", file)?)?,
-            None => ClientTrust::new(&own.certificate_pem)?,
+            Some(file) => TlsFile::new("client-ca-file", file).client_trust()?,
+            None => Arc::new(ClientTrust::new(&own.certificate_pem)?),
         };
-        let given = match (&self.tls_cert_file, &self.tls_private_key_file) {
-            (Some(cert), Some(key)) => Some(super::leaf("tls-cert-file", cert, "tls-private-key-file", key)?),
-            _ => None,
+        let (serving, given) = match (&self.tls_cert_file, &self.tls_private_key_file) {
+            (Some(cert), Some(key)) if cert.is_file() && key.is_file() => {
+                let shown = TlsFile::new("tls-cert-file", cert)
+                    .certificate(TlsFile::new("tls-private-key-file", key))?;
+                (shown, Some(super::leaf("tls-cert-file", cert, "tls-private-key-file", key)?))
+            }
+            // A pipe can be read only once.
+            (Some(cert), Some(key)) => {
+                let leaf = super::leaf("tls-cert-file", cert, "tls-private-key-file", key)?;
+                (ServingCertificate::new(&leaf)?, Some(leaf))
+            }
+            _ => (ServingCertificate::new(&own)?, None),
         };
-        let serving = ServingCertificate::new(given.as_ref().unwrap_or(&own))?;
         let addresses = if self.node_ip.is_empty() {
             crate::config::node_addresses(&self.cluster_cidr)
         } else {
@@ -131,7 +138,7 @@ impl Flags {
             run_dir: self.run_dir.clone(),
             cluster_cidrs: self.cluster_cidr.clone(),
             service_cidrs: self.service_cluster_ip_range.clone(),
-            tls: Tls { serving, clients: Arc::new(clients) },
+            tls: Tls { serving, clients },
             tls_options: self.worker.tls.options()?,
             port: self.port,
             labels: registration.labels()?,
@@ -164,12 +171,12 @@ impl Flags {
     /// rotation replaces it.
     async fn connect(
         &self,
-        node: &mut Node,
+        node: &Node,
         given: Option<Leaf>,
         directory: &Path,
         shutdown: &CancellationToken,
     ) -> Result<kube::Client> {
-        let (Some(kubeconfig), Some(client_ca)) = (&self.kubeconfig, &self.client_ca_file) else {
+        let (Some(kubeconfig), Some(_)) = (&self.kubeconfig, &self.client_ca_file) else {
             tracing::info!("no --kubeconfig: running only static pods, without the HTTPS server");
             return Ok(certificates::no_client());
         };
@@ -185,15 +192,12 @@ impl Flags {
             None => format!("--kubeconfig: {}", kubeconfig.display()),
         };
         let client = kubeconfigs.client(shutdown.clone()).await.context(flag)?;
-        let mut serving_files = self.tls_cert_file.clone().zip(self.tls_private_key_file.clone());
         if self.rotate_server_certificates {
             let kept =
                 certificates::Serving { node: &node.name, addresses: &node.addresses, given, signers: None };
-            node.tls.serving = certificates::keep_serving(client.clone(), kept, directory, shutdown.clone())?;
-            serving_files = None;
+            let shown = node.tls.serving.clone();
+            certificates::keep_serving_in(shown, client.clone(), kept, directory, shutdown.clone())?;
         }
-        let reload = TlsFiles::new(client_ca.clone(), serving_files).follow(node.tls.clone());
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(reload));
         Ok(client)
     }
 }
@@ -216,13 +220,13 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         service.display()
     );
     let root = Root::new(flags.root_dir.as_deref(), endpoints.is_some())?;
-    let (mut node, given) = flags.node(&root)?;
+    let (node, given) = flags.node(&root)?;
     // Errors in it are reported before anything is written.
     flags.kubelet_config(&node, &root)?;
     let certificate_dir = root.prepare()?;
     crate::shutdown::until_signal(async |shutdown| {
         tokio::spawn(crate::process::feed_watchdog());
-        let client = flags.connect(&mut node, given, &certificate_dir, &shutdown).await?;
+        let client = flags.connect(&node, given, &certificate_dir, &shutdown).await?;
         let config = flags.kubelet_config(&node, &root)?;
         let informers = Informers::new(client.clone(), shutdown.clone());
         let mut parts = JoinSet::new();

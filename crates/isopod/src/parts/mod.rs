@@ -2,7 +2,6 @@
 
 mod api_server_names;
 pub(crate) mod apiserver;
-mod certificate_reload;
 pub(crate) mod certificate_signer;
 pub(crate) mod controller_manager;
 mod election;
@@ -10,13 +9,13 @@ pub(crate) mod envtest;
 pub(crate) mod etcd;
 mod etcd_features;
 mod etcd_overrides;
+mod etcd_tls;
 pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
 pub(crate) mod kubelet;
 pub(crate) mod kubelet_file;
 mod kubelet_host;
 mod kubelet_placing;
-mod kubelet_reload;
 mod kubelet_resources;
 mod kubelet_root;
 mod kubelet_shutdown;
@@ -28,13 +27,15 @@ pub(crate) mod runtime;
 pub(crate) mod scheduler;
 pub(crate) mod serving;
 mod serving_certificate;
+pub(crate) mod tls_files;
 pub(crate) mod token_signer;
 pub(crate) mod upstream;
 
 use crate::flag_file::text as read;
 use anyhow::{Context, Result};
 use std::path::Path;
-use std::sync::Arc;
+
+pub(crate) use tls_files::etcd_client;
 
 /// A client from the kubeconfig named by a flag.
 pub(crate) async fn client(path: &Path, component: isopod_client::Component) -> Result<kube::Client> {
@@ -48,25 +49,7 @@ pub(crate) fn leaf(cert_flag: &str, cert: &Path, key_flag: &str, key: &Path) -> 
     Ok(isopod_pki::Leaf { certificate_pem: read(cert_flag, cert)?, key_pem: read(key_flag, key)? })
 }
 
-/// A client of an etcd.
-pub(crate) async fn etcd_client(
-    servers: &[String],
-    ca: Option<&Path>,
-    cert: Option<&Path>,
-    key: Option<&Path>,
-) -> Result<Arc<dyn isopod_kv::Store>> {
-    let tls = match ca {
-        None => None,
-        Some(ca) => Some(isopod_kv::grpc::TlsConfig {
-            ca_pem: read("etcd-cafile", ca)?.into_bytes(),
-            server_name: None,
-            identity: match (cert, key) {
-                (Some(cert), Some(key)) => {
-                    Some((read("etcd-certfile", cert)?.into_bytes(), read("etcd-keyfile", key)?.into_bytes()))
-                }
-                _ => None,
-            },
-        }),
-    };
-    isopod_kv::grpc::connect(servers, tls).context("failed to connect to etcd")
+/// Whether a CA file is empty, which at startup means the same as no file.
+fn is_empty(path: &Path) -> bool {
+    path == Path::new("/dev/null") || path.metadata().is_ok_and(|file| file.is_file() && file.len() == 0)
 }

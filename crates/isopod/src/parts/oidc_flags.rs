@@ -1,5 +1,6 @@
 //! Upstream's `--oidc-*` flags: shorthand for an `AuthenticationConfiguration` with one issuer.
 
+use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_api::{Value, json};
@@ -51,8 +52,16 @@ impl OidcFlags {
         if let Some(unknown) = self.oidc_signing_algs.iter().find(|a| !ALGORITHMS.contains(&a.as_str())) {
             bail!("--oidc-signing-algs: {unknown:?} must be one of {}", ALGORITHMS.join(", "));
         }
-        let configuration = self.configuration(url, client)?;
-        let issuers = Issuers::new(&configuration, own, &self.oidc_signing_algs);
+        let mut configuration = self.configuration(url, client)?;
+        let issuers = match &self.oidc_ca_file {
+            Some(path) if !super::is_empty(path) => {
+                let ca = TlsFile::new("oidc-ca-file", path).bundle()?;
+                // Otherwise the system's CAs would be loaded, and never used.
+                configuration["jwt"][0]["issuer"]["certificateAuthority"] = json!(ca.pem().to_string());
+                Issuers::with_ca(&configuration, &ca, own, &self.oidc_signing_algs)
+            }
+            _ => Issuers::new(&configuration, own, &self.oidc_signing_algs),
+        };
         Ok(Some(issuers.context("--oidc-issuer-url")?))
     }
 
@@ -63,10 +72,7 @@ impl OidcFlags {
             _ if self.oidc_username_claim == "email" => String::new(),
             _ => format!("{url}#"),
         };
-        let mut issuer = json!({"url": url, "audiences": [client]});
-        if let Some(path) = &self.oidc_ca_file {
-            issuer["certificateAuthority"] = json!(super::read("oidc-ca-file", path)?);
-        }
+        let issuer = json!({"url": url, "audiences": [client]});
         let mut mappings = json!({"username": {"claim": self.oidc_username_claim, "prefix": prefix}});
         if let Some(claim) = &self.oidc_groups_claim {
             mappings["groups"] = json!({"claim": claim, "prefix": self.oidc_groups_prefix});

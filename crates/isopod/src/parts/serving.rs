@@ -1,12 +1,13 @@
 //! Flags for a standalone component's health and metrics endpoints, served over TLS and by default on loopback.
 
 use super::serving_certificate::CertificateSource;
+use super::tls_files::TlsFile;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::SystemClock;
 use isopod_component_server::{Delegated, Endpoint, ExtraMetrics, Memory};
 use isopod_metrics::Target;
-use isopod_pki::tls::{ClientTrust, Clients, server_config_with};
+use isopod_pki::tls::{Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -59,9 +60,9 @@ pub(crate) async fn start(
     let identity = isopod_pki::Identity::server("localhost", ["localhost".to_owned()], [flags.bind_address]);
     let shown =
         CertificateSource { files, directory: flags.cert_dir.as_deref(), stem: component }.load(&identity)?;
-    let ca = flags.client_ca_file.as_deref().map(|path| super::read("client-ca-file", path)).transpose()?;
-    let trust = ca.map(|pem| ClientTrust::new(&pem)).transpose().context("--client-ca-file")?;
-    let delegated = Delegated::new(client, trust.map(Arc::new), Memory::default());
+    let trust =
+        flags.client_ca_file.as_deref().map(|path| TlsFile::new("client-ca-file", path).client_trust());
+    let delegated = Delegated::new(client, trust.transpose()?, Memory::default());
     let clients = Clients::Optional { hint_pem: String::new() };
     let tls = server_config_with(shown, &clients, &["http/1.1"], &flags.tls.options()?)?;
     let address = SocketAddr::new(flags.bind_address, port);

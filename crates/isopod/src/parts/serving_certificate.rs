@@ -3,7 +3,7 @@
 //! `--tls-cert-file` comes first, then the pair in `--cert-dir`. A missing pair is generated and self-signed. Unlike
 //! upstream, the API server has no default directory.
 
-use super::certificate_reload::CertificateFiles;
+use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::tls::ServingCertificate;
@@ -33,11 +33,7 @@ impl CertificateSource<'_> {
             (None, Some(directory)) => pair_in(directory, self.stem, identity).context("--cert-dir")?,
             (None, None) => return Ok(ServingCertificate::new(&self_signed(identity)?)?),
         };
-        let leaf = super::leaf("tls-cert-file", &certificate, "tls-private-key-file", &key)?;
-        let serving = ServingCertificate::new(&leaf)
-            .with_context(|| format!("{}, {}", certificate.display(), key.display()))?;
-        CertificateFiles::new((certificate, key)).follow(serving.clone());
-        Ok(serving)
+        TlsFile::new("tls-cert-file", &certificate).certificate(TlsFile::new("tls-private-key-file", &key))
     }
 }
 

@@ -71,6 +71,7 @@ mod snapshots;
 mod snapshotters;
 mod static_pods;
 mod steady_load;
+mod tls;
 mod traces;
 mod upgrade;
 mod user_namespace;

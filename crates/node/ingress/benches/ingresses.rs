@@ -96,6 +96,7 @@ fn measure((count, rounds): (usize, usize)) {
     let stop = CancellationToken::new();
     let config = Config {
         node_name: "node-1".into(),
+        tls_options: Default::default(),
         start: jiff::Timestamp::now(),
         listen: vec![[127, 0, 0, 1].into()],
         neighbours: None,

@@ -71,7 +71,12 @@ fn run_as(
         let mut controller = Controller {
             role,
             sources: Sources::new(watcher, role, proxy.passwords.clone()),
-            open: OpenPorts::new(proxy.clone(), config.listen.clone(), config.trusted_proxies.clone()),
+            open: OpenPorts::new(
+                proxy.clone(),
+                config.listen.clone(),
+                config.tls_options.clone(),
+                config.trusted_proxies.clone(),
+            ),
             proxy,
             has_class: false,
             has_gateway_class: false,

@@ -69,6 +69,8 @@ use std::net::IpAddr;
 pub struct Config {
     /// Name of the node that it runs on.
     pub node_name: String,
+    /// The TLS versions and cipher suites of the ports that terminate TLS.
+    pub tls_options: isopod_pki::TlsOptions,
     /// When the server started.
     pub start: Timestamp,
     /// Addresses of the node to listen on: those of the pod network's gateway, or the node's own.

@@ -78,10 +78,11 @@ impl Listener {
     pub(crate) fn new(
         proxy: &Arc<Proxy>,
         port: Port,
+        tls_options: &isopod_pki::TlsOptions,
         trusted_proxies: TrustedProxies,
         stop: &CancellationToken,
     ) -> Arc<Self> {
-        let tls = TlsServer::new(proxy.clone(), port, stop.clone());
+        let tls = TlsServer::new(proxy.clone(), port, tls_options, stop.clone());
         Arc::new(Self { proxy: proxy.clone(), port, trusted_proxies, tls, stop: stop.clone() })
     }
 

@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use isopod_handover::{Owner, Registration};
 use isopod_ingress_core::{Socket, Transport};
+use isopod_pki::TlsOptions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -34,14 +35,20 @@ struct OpenPort {
 pub(crate) struct OpenPorts {
     proxy: Arc<Proxy>,
     ips: Vec<IpAddr>,
+    tls_options: TlsOptions,
     trusted_proxies: TrustedProxies,
     open: BTreeMap<Socket, OpenPort>,
 }
 
 impl OpenPorts {
     /// Every socket will listen on each of `ips`.
-    pub(crate) fn new(proxy: Arc<Proxy>, ips: Vec<IpAddr>, trusted_proxies: TrustedProxies) -> Self {
-        Self { proxy, ips, trusted_proxies, open: BTreeMap::new() }
+    pub(crate) fn new(
+        proxy: Arc<Proxy>,
+        ips: Vec<IpAddr>,
+        tls_options: TlsOptions,
+        trusted_proxies: TrustedProxies,
+    ) -> Self {
+        Self { proxy, ips, tls_options, trusted_proxies, open: BTreeMap::new() }
     }
 
     /// The sockets that are served, with the addresses at which they listen.
@@ -81,9 +88,13 @@ impl OpenPorts {
     fn bind(&self, socket: Socket, source_ranges: Vec<IpNet>) -> OpenPort {
         let (Socket { port, transport }, stop) = (socket, self.proxy.stop.child_token());
         let server = match transport {
-            Transport::Tcp => {
-                Server::Tcp(Listener::new(&self.proxy, port, self.trusted_proxies.clone(), &stop))
-            }
+            Transport::Tcp => Server::Tcp(Listener::new(
+                &self.proxy,
+                port,
+                &self.tls_options,
+                self.trusted_proxies.clone(),
+                &stop,
+            )),
             Transport::Udp => {
                 let source_ranges = ArcSwap::from_pointee(source_ranges);
                 Server::Udp(Arc::new(UdpListener { proxy: self.proxy.clone(), port, source_ranges }))

@@ -93,8 +93,14 @@ async fn start(
     let stop = proxy.stop.clone();
     proxy.serve(routing);
     // A standalone proxy does not restart in place.
-    let (at, _) =
-        listener::Listener::new(&proxy, 80.into(), crate::TrustedProxies::default(), &stop).open(at)?;
+    let (at, _) = listener::Listener::new(
+        &proxy,
+        80.into(),
+        &Default::default(),
+        crate::TrustedProxies::default(),
+        &stop,
+    )
+    .open(at)?;
     Ok(StandaloneProxy { at, stop })
 }
 

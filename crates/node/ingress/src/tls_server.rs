@@ -6,13 +6,17 @@
 use crate::certificates::{DEFAULT, PROVIDER};
 use crate::proxy::Proxy;
 use isopod_ingress_core::{ClientValidation, Port};
+use isopod_pki::TlsOptions;
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme, SupportedProtocolVersion,
+};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -36,8 +40,9 @@ pub(crate) struct Https {
 }
 
 impl TlsServer {
-    pub(crate) fn new(proxy: Arc<Proxy>, port: Port, stop: CancellationToken) -> Self {
-        let resolver = Arc::new(Resolver { proxy, port });
+    pub(crate) fn new(proxy: Arc<Proxy>, port: Port, options: &TlsOptions, stop: CancellationToken) -> Self {
+        let (provider, versions) = (Arc::new(options.provider()), options.versions());
+        let resolver = Arc::new(Resolver { proxy, port, provider, versions });
         let streams = Arc::new(config(resolver.clone(), WebPkiClientVerifier::no_client_auth())).into();
         Self { resolver, stop, https: Mutex::default(), streams }
     }
@@ -74,8 +79,10 @@ impl TlsServer {
 }
 
 fn config(resolver: Arc<Resolver>, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
-    let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider has what the default versions need");
+    let builder = ServerConfig::builder_with_provider(resolver.provider.clone());
+    let builder = builder
+        .with_protocol_versions(resolver.versions)
+        .expect("the options have suites for their versions");
     builder.with_client_cert_verifier(clients).with_cert_resolver(resolver)
 }
 
@@ -89,6 +96,8 @@ fn verifier(validation: &ClientValidation) -> Option<Arc<dyn ClientCertVerifier>
 struct Resolver {
     proxy: Arc<Proxy>,
     port: Port,
+    provider: Arc<CryptoProvider>,
+    versions: &'static [&'static SupportedProtocolVersion],
 }
 
 impl std::fmt::Debug for Resolver {
@@ -105,8 +114,16 @@ impl ResolvesServerCert for Resolver {
         let mut keys = routing.keys.iter().flat_map(|keys| {
             secure.certificates(&name).filter_map(|(namespace, name)| keys.get(namespace, name))
         });
-        // Pick a certificate whose signature scheme the client supports.
-        let fits = |key: &Arc<CertifiedKey>| key.key.choose_scheme(hello.signature_schemes()).is_some();
+        // Pick a certificate whose signature scheme the client supports, and that a common cipher suite can use.
+        let fits = |key: &Arc<CertifiedKey>| {
+            let mut common = self
+                .provider
+                .cipher_suites
+                .iter()
+                .filter(|suite| hello.cipher_suites().contains(&suite.suite()));
+            key.key.choose_scheme(hello.signature_schemes()).is_some()
+                && common.any(|suite| suite.usable_for_signature_algorithm(key.key.algorithm()))
+        };
         keys.find(fits).or_else(|| DEFAULT.clone())
     }
 }

@@ -82,6 +82,7 @@ async fn curl(arguments: &[&str]) -> String {
 fn config(listen: Vec<IpAddr>, neighbours: Option<Neighbours>) -> Config {
     Config {
         node_name: "node-1".into(),
+        tls_options: Default::default(),
         start: Timestamp::now(),
         listen,
         neighbours,

@@ -10,7 +10,9 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::kubeconfig::read_kubeconfig;
+use crate::kubeconfig_tls::KubeconfigTls;
 use crate::request_metrics::{Measured, host};
+use crate::servers::Servers;
 use crate::transport;
 use crate::user_agent::{self, Component};
 
@@ -72,7 +74,8 @@ pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<kube::Client, Connec
     from_kubeconfig_as(path, Component::Command)
 }
 
-/// As [`from_kubeconfig`], for a component.
+/// As [`from_kubeconfig`], for a component. Unless that is a command, its CA and client certificate are reloaded when
+/// they change.
 ///
 /// # Errors
 /// When the file is unreadable, incomplete or its credentials are unusable.
@@ -82,13 +85,17 @@ pub fn from_kubeconfig_as(
 ) -> BoxFuture<'_, Result<kube::Client, ConnectError>> {
     Box::pin(async move {
         let fail = |source| ConnectError::Kubeconfig { path: path.to_owned(), source };
+        let tls = if component == Component::Command { None } else { KubeconfigTls::of(path) };
         let options = KubeConfigOptions::default();
         let mut config =
             kube::Config::from_custom_kubeconfig(read_kubeconfig(path)?, &options).await.map_err(fail)?;
         // Connect to the API server directly, ignoring proxy environment variables.
         config.proxy_url = None;
         component.identify(&mut config);
-        from_config(config)
+        match tls {
+            Some(tls) => Ok(Servers::new(config)?.following(Some(tls)).client()),
+            None => from_config(config),
+        }
     })
 }
 

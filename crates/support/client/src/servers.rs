@@ -7,7 +7,7 @@
 //! Credentials, trusted CAs and the server list can be replaced while requests are in flight.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::connect::{ConnectError, unmeasured};
+use crate::kubeconfig_tls::KubeconfigTls;
 use crate::request_metrics::{Measurement, host};
 use crate::{recovery, user_agent};
 
@@ -55,6 +56,7 @@ struct State {
 struct Inner {
     state: RwLock<State>,
     doubt: Notify,
+    kubeconfig: OnceLock<KubeconfigTls>,
 }
 
 /// API servers of one cluster, and the credentials for them.
@@ -81,7 +83,20 @@ impl Servers {
         let url = config.cluster_url.clone();
         let current = connect(&config, &url, CancellationToken::new())?;
         let state = State { config, urls: vec![url], current };
-        Ok(Self(Arc::new(Inner { state: RwLock::new(state), doubt: Notify::new() })))
+        Ok(Self(Arc::new(Inner {
+            state: RwLock::new(state),
+            doubt: Notify::new(),
+            kubeconfig: OnceLock::new(),
+        })))
+    }
+
+    /// Applies changes of a kubeconfig's CA and client certificate before each request. Only the first call counts.
+    #[must_use]
+    pub fn following(self, kubeconfig: Option<KubeconfigTls>) -> Self {
+        if let Some(kubeconfig) = kubeconfig {
+            self.0.kubeconfig.get_or_init(|| kubeconfig);
+        }
+        self
     }
 
     /// A client that sends each request to the server in use at that time.
@@ -107,6 +122,9 @@ impl Servers {
         request: Request<Body>,
         target: Option<Target>,
     ) -> Result<Response<AbortableBody>, tower::BoxError> {
+        if let Some(kubeconfig) = self.0.kubeconfig.get() {
+            kubeconfig.apply(&self);
+        }
         let server = self.0.state.read().current.clone();
         let measurement = Measurement::start(&request);
         let answer = tokio::select! {

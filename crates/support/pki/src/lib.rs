@@ -11,6 +11,8 @@
 //! - Keys are ECDSA P-256, which is strong and takes microseconds to generate.
 
 mod authority;
+mod bundle;
+mod client_trust;
 pub mod clock;
 mod error;
 mod files;
@@ -21,6 +23,7 @@ mod kubeconfig;
 mod layout;
 mod leaf;
 pub mod possession;
+pub mod reload;
 mod request;
 pub mod rotation;
 pub mod shared;
@@ -29,6 +32,7 @@ pub mod tls;
 mod tls_options;
 
 pub use authority::{Authority, key_fingerprints};
+pub use bundle::{CaBundle, MakeVerifier};
 pub use error::Error;
 pub use files::{make_directory, write_private};
 pub use kubeconfig::{Credentials, kubeconfig};

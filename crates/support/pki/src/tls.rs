@@ -1,30 +1,29 @@
-//! TLS configurations for servers and clients. All use one crypto provider, and certificates can be replaced without
-//! closing connections.
+//! TLS configurations for servers and clients. All use one crypto provider, and certificates can be replaced, or follow
+//! their files, without closing connections.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
 use rustls::client::ResolvesClientCert;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
-};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+pub use crate::client_trust::ClientTrust;
+use crate::client_trust::Handshake;
 use crate::error::Error;
 use crate::leaf::Leaf;
+use crate::reload::{Files, Reloading};
 use crate::tls_options::TlsOptions;
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn unusable(what: &'static str) -> impl Fn(&dyn std::fmt::Display) -> Error {
+pub(crate) fn unusable(what: &'static str) -> impl Fn(&dyn Display) -> Error {
     move |reason| Error::Tls { what, reason: reason.to_string() }
 }
 
@@ -64,9 +63,9 @@ fn certified_key(leaf: &Leaf) -> Result<CertifiedKey, Error> {
     Ok(certified)
 }
 
-/// A serving certificate that can be replaced; new connections get the new one.
-#[derive(Debug, Default)]
-pub struct ServingCertificate(RwLock<Option<Arc<CertifiedKey>>>);
+/// A certificate with its key that can be replaced; new connections get the new one.
+#[derive(Debug)]
+pub struct ServingCertificate(Reloading<Option<Arc<CertifiedKey>>>);
 
 impl ServingCertificate {
     /// Serves `leaf`.
@@ -74,12 +73,23 @@ impl ServingCertificate {
     /// # Errors
     /// When it cannot be used.
     pub fn new(leaf: &Leaf) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(RwLock::new(Some(Arc::new(certified_key(leaf)?))))))
+        Ok(Arc::new(Self(Reloading::fixed(Some(Arc::new(certified_key(leaf)?))))))
+    }
+
+    /// Serves what `read` returns, which is [reloaded](Reloading::new) when its files change.
+    ///
+    /// # Errors
+    /// When it cannot be read or used.
+    pub fn reloading<E: From<Error> + Display + 'static>(
+        read: impl Fn(&mut Files) -> Result<Leaf, E> + Send + 'static,
+    ) -> Result<Arc<Self>, E> {
+        let load = move |files: &mut Files| Ok::<_, E>(Some(Arc::new(certified_key(&read(files)?)?)));
+        Ok(Arc::new(Self(Reloading::new(load)?)))
     }
 
     /// Starts without a certificate: handshakes fail until one is set.
     pub fn awaited() -> Arc<Self> {
-        Arc::default()
+        Arc::new(Self(Reloading::fixed(None)))
     }
 
     /// Serves `leaf` from now on.
@@ -87,26 +97,30 @@ impl ServingCertificate {
     /// # Errors
     /// When it cannot be used; the old one then stays.
     pub fn replace(&self, leaf: &Leaf) -> Result<(), Error> {
-        let key = Arc::new(certified_key(leaf)?);
-        *self.0.write() = Some(key);
+        self.0.replace(Some(Arc::new(certified_key(leaf)?)));
         Ok(())
+    }
+
+    /// The certificate for new connections. It is the same allocation until it is replaced.
+    pub fn current(&self) -> Option<Arc<CertifiedKey>> {
+        self.0.current()
     }
 }
 
 impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.read().clone()
+        self.current()
     }
 }
 
-/// For a certificate that is used on both ends of connections, as that of an etcd peer.
+/// For a client certificate, or one that is used on both ends of connections, as that of an etcd peer.
 impl ResolvesClientCert for ServingCertificate {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.0.read().clone()
+        self.current()
     }
 
     fn has_certs(&self) -> bool {
-        self.0.read().is_some()
+        self.current().is_some()
     }
 }
 
@@ -123,6 +137,10 @@ pub enum Clients {
     },
     /// Like `Optional`, with the currently trusted CAs as the hint.
     Judged(Arc<ClientTrust>),
+    /// Like `Judged`, for a server with several kinds of clients.
+    JudgedByAny(Vec<Arc<ClientTrust>>),
+    /// The client must present a certificate signed by a currently trusted CA.
+    Verified(Arc<ClientTrust>),
     /// The client must present a certificate signed by a CA of this bundle.
     Required {
         /// Trusted CAs, in PEM.
@@ -155,19 +173,17 @@ pub fn server_config_with(
     let builder = ServerConfig::builder_with_provider(Arc::new(options.provider()))
         .with_protocol_versions(options.versions())
         .map_err(|error| unusable("provider")(&error))?;
-    let builder = match clients {
-        Clients::Anonymous => builder.with_no_client_auth(),
-        Clients::Optional { hint_pem } => {
-            let hints = if hint_pem.is_empty() { Vec::new() } else { roots(hint_pem)?.subjects() };
-            builder.with_client_cert_verifier(Arc::new(AnyClientCertificate { hints, provider: provider() }))
-        }
-        Clients::Judged(trust) => {
-            let hints = trust.subjects();
-            builder.with_client_cert_verifier(Arc::new(AnyClientCertificate { hints, provider: provider() }))
-        }
-        Clients::Required { ca_pem } => builder.with_client_cert_verifier(client_verifier(ca_pem)?),
+    let fixed = |pem: &str| ClientTrust::new(pem).map(Arc::new);
+    let verifier = match clients {
+        Clients::Anonymous => rustls::server::WebPkiClientVerifier::no_client_auth(),
+        Clients::Optional { hint_pem } if hint_pem.is_empty() => Handshake::optional(Vec::new()),
+        Clients::Optional { hint_pem } => Handshake::optional(vec![fixed(hint_pem)?]),
+        Clients::Judged(trust) => Handshake::optional(vec![trust.clone()]),
+        Clients::JudgedByAny(trusts) => Handshake::optional(trusts.clone()),
+        Clients::Verified(trust) => Handshake::required(trust.clone()),
+        Clients::Required { ca_pem } => Handshake::required(fixed(ca_pem)?),
     };
-    let mut config = builder.with_cert_resolver(certificate);
+    let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     // Resumption would skip the client's certificate; sessions are long and few, so nothing is lost.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -204,124 +220,42 @@ pub fn client_config(
 
 /// A client's configuration that can be replaced; new connections are made with the new one.
 #[derive(Debug)]
-pub struct ClientTls(RwLock<Arc<ClientConfig>>);
+pub struct ClientTls(Reloading<Arc<ClientConfig>>);
 
 impl ClientTls {
     /// Begins with `config`.
     pub fn new(config: Arc<ClientConfig>) -> Arc<Self> {
-        Arc::new(Self(RwLock::new(config)))
+        Arc::new(Self(Reloading::fixed(config)))
+    }
+
+    /// Uses what `load` returns, which is [reloaded](Reloading::new) when its files change.
+    ///
+    /// # Errors
+    /// The first call fails.
+    pub fn reloading<E: Display + 'static>(
+        load: impl Fn(&mut Files) -> Result<Arc<ClientConfig>, E> + Send + 'static,
+    ) -> Result<Arc<Self>, E> {
+        Ok(Arc::new(Self(Reloading::new(load)?)))
     }
 
     /// Uses `config` from now on.
     pub fn replace(&self, config: Arc<ClientConfig>) {
-        *self.0.write() = config;
+        self.0.replace(config);
     }
 
     /// The configuration for new connections.
     pub fn current(&self) -> Arc<ClientConfig> {
-        self.0.read().clone()
-    }
-}
-
-/// Verifies client certificates.
-pub struct ClientTrust(RwLock<Arc<dyn ClientCertVerifier>>);
-
-fn client_verifier(ca_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca_pem)?), provider()).build();
-    verifier.map_err(|error| unusable("authority")(&error))
-}
-
-impl ClientTrust {
-    /// Trusts the CAs of a PEM bundle.
-    ///
-    /// # Errors
-    /// The bundle is invalid.
-    pub fn new(ca_pem: &str) -> Result<Self, Error> {
-        Ok(Self(RwLock::new(client_verifier(ca_pem)?)))
-    }
-
-    /// Replaces the trusted CAs with those of this bundle.
-    ///
-    /// # Errors
-    /// The bundle is invalid; the old one stays in use.
-    pub fn replace(&self, ca_pem: &str) -> Result<(), Error> {
-        let verifier = client_verifier(ca_pem)?;
-        *self.0.write() = verifier;
-        Ok(())
-    }
-
-    /// The subjects of the CAs, which a server advertises to its clients.
-    fn subjects(&self) -> Vec<DistinguishedName> {
-        self.0.read().root_hint_subjects().to_vec()
-    }
-
-    /// Checks that the chain (leaf first) leads to a trusted CA, permits client authentication, and is valid at `now`
-    /// (Unix time in seconds). The error is for the log, not for the client.
-    ///
-    /// # Errors
-    /// The chain is not trusted.
-    pub fn verify(&self, chain: &[CertificateDer<'_>], now: u64) -> Result<(), rustls::Error> {
-        let (own, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now));
-        let verifier = self.0.read().clone();
-        verifier.verify_client_cert(own, intermediates, now).map(|_| ())
-    }
-}
-
-/// Accepts any certificate whose key the client holds.
-#[derive(Debug)]
-struct AnyClientCertificate {
-    hints: Vec<DistinguishedName>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ClientCertVerifier for AnyClientCertificate {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.hints
-    }
-
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.0.current()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
     use std::time::Duration;
 
     use super::*;
-    use crate::{Authority, Identity};
+    use crate::{Authority, CaBundle, Identity};
 
     #[test]
     fn trust_is_by_authority_purpose_and_time() {
@@ -342,5 +276,114 @@ mod tests {
         assert!(!verdict(&ca, &Identity::server("web", ["web".to_owned()], []), 0), "a server's certificate");
         trust.replace(other.certificate_pem()).expect("another bundle");
         assert!(verdict(&other, &client, 0) && !verdict(&ca, &client, 0), "the bundle was replaced");
+    }
+
+    /// A CA named `name`, and a certificate of it for both ends of a connection.
+    fn issued(directory: &Path, name: &str) -> (String, Leaf) {
+        let now = jiff::Timestamp::now();
+        let (ca, _) = Authority::ensure(directory, name, name, now).unwrap();
+        let identity = Identity { client: true, ..Identity::server("web", ["web".to_owned()], []) };
+        (ca.certificate_pem().to_owned(), ca.issue(&identity, Duration::from_secs(3600), now).unwrap())
+    }
+
+    fn read(files: &mut Files, path: &Path) -> Result<String, Error> {
+        std::fs::read_to_string(files.add(path)).map_err(crate::files::io("read", path))
+    }
+
+    fn connects(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>) -> bool {
+        let client = rustls::ClientConnection::new(client.clone(), "web".try_into().unwrap()).unwrap();
+        let server = rustls::ServerConnection::new(server.clone()).unwrap();
+        let (mut from, mut to) = (rustls::Connection::from(client), rustls::Connection::from(server));
+        for _ in 0..6 {
+            let mut flight = Vec::new();
+            while from.wants_write() {
+                from.write_tls(&mut flight).unwrap();
+            }
+            let mut rest = flight.as_slice();
+            while !rest.is_empty() {
+                to.read_tls(&mut rest).unwrap();
+                if to.process_new_packets().is_err() {
+                    return false;
+                }
+            }
+            std::mem::swap(&mut from, &mut to);
+        }
+        !from.is_handshaking() && !to.is_handshaking()
+    }
+
+    #[test]
+    fn a_new_pair_is_served_only_once_it_is_complete_and_matches() {
+        let directory = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| issued(directory.path(), name));
+        let paths = ["crt", "key"].map(|name| directory.path().join(name));
+        let write = |certificate: &str, key: &str| {
+            std::fs::write(&paths[0], certificate).unwrap();
+            std::fs::write(&paths[1], key).unwrap();
+        };
+        write(&old.1.certificate_pem, &old.1.key_pem);
+        let [certificate, key] = paths.clone();
+        let shown = ServingCertificate::reloading(move |files| {
+            Ok::<_, Error>(Leaf { certificate_pem: read(files, &certificate)?, key_pem: read(files, &key)? })
+        });
+        let shown = shown.unwrap();
+        let server = server_config(shown.clone(), &Clients::Anonymous, &[]).unwrap();
+        let served = |certificate: &str, key: &str| {
+            write(certificate, key);
+            shown.0.expire();
+            [&old, &new].map(|(ca, _)| connects(&client_config(ca, None, &[]).unwrap(), &server))
+        };
+        assert_eq!(served(&new.1.certificate_pem, &old.1.key_pem), [true, false], "mismatched");
+        assert_eq!(served(&new.1.certificate_pem[..200], &new.1.key_pem), [true, false], "cut off");
+        assert_eq!(served(&new.1.certificate_pem, &new.1.key_pem), [false, true]);
+    }
+
+    #[test]
+    fn a_client_of_a_removed_ca_is_refused_and_the_new_ca_is_advertised() {
+        let directory = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| issued(directory.path(), name));
+        let path = directory.path().join("ca");
+        std::fs::write(&path, &old.0).unwrap();
+        let file = path.clone();
+        let trust = Arc::new(ClientTrust::reloading(move |files| read(files, &file)).unwrap());
+        let shown = ServingCertificate::new(&old.1).unwrap();
+        let server = server_config(shown, &Clients::Verified(trust.clone()), &[]).unwrap();
+        let optional = Handshake::optional(vec![trust.clone()]);
+        let accepted = |bundle: &str| {
+            std::fs::write(&path, bundle).unwrap();
+            trust.0.expire();
+            [Some(&old.1), Some(&new.1), None]
+                .map(|leaf| connects(&client_config(&old.0, leaf, &[]).unwrap(), &server))
+        };
+        let advertised = || format!("{:?}", optional.root_hint_subjects());
+        let subjects = |pem: &str| format!("{:?}", roots(pem).unwrap().subjects());
+        assert_eq!(accepted(&format!("{}{}", new.0, &old.0[..200])), [true, false, false], "cut off");
+        assert_eq!(advertised(), subjects(&old.0));
+        assert_eq!(accepted(&format!("{}{}", new.0, old.0)), [true, true, false]);
+        assert_eq!(accepted(&new.0), [false, true, false]);
+        assert_eq!(advertised(), subjects(&new.0));
+    }
+
+    #[test]
+    fn a_server_of_a_removed_ca_is_refused_although_it_offers_resumption() {
+        let directory = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| issued(directory.path(), name));
+        let path = directory.path().join("ca");
+        std::fs::write(&path, &old.0).unwrap();
+        let file = path.clone();
+        let bundle = CaBundle::reloading(move |files| read(files, &file)).unwrap();
+        let mut client = client_config(&old.0, None, &[]).unwrap();
+        bundle.verify_servers_of(Arc::make_mut(&mut client));
+        let servers = [&old, &new].map(|(_, leaf)| {
+            let builder = ServerConfig::builder_with_provider(provider());
+            let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+            Arc::new(builder.with_cert_resolver(ServingCertificate::new(leaf).unwrap()))
+        });
+        assert!(connects(&client, &servers[0]));
+        std::fs::write(&path, "").unwrap();
+        bundle.0.expire();
+        assert!(connects(&client, &servers[0]), "an empty file is not used");
+        std::fs::write(&path, &new.0).unwrap();
+        bundle.0.expire();
+        assert!(!connects(&client, &servers[0]) && connects(&client, &servers[1]));
     }
 }

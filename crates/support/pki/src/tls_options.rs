@@ -94,7 +94,8 @@ impl TlsOptions {
         &self.skipped
     }
 
-    pub(crate) fn versions(&self) -> &'static [&'static SupportedProtocolVersion] {
+    /// The versions to serve.
+    pub fn versions(&self) -> &'static [&'static SupportedProtocolVersion] {
         if self.tls12_suites.as_ref().is_some_and(Vec::is_empty) {
             &ONLY_TLS13
         } else {
@@ -102,7 +103,8 @@ impl TlsOptions {
         }
     }
 
-    pub(crate) fn provider(&self) -> CryptoProvider {
+    /// A provider with the permitted suites, which include some for each of the [versions](Self::versions).
+    pub fn provider(&self) -> CryptoProvider {
         let mut provider = rustls::crypto::ring::default_provider();
         if let Some(permitted) = &self.tls12_suites {
             provider.cipher_suites.retain(|suite| {

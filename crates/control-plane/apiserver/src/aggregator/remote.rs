@@ -20,6 +20,7 @@ use isopod_apiserver_core::apiservices::{Reference, endpoints};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use rustls::sign::CertifiedKey;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
@@ -85,6 +86,9 @@ pub(crate) struct Remote {
     tls: Result<Tls, Arc<TlsConfigError>>,
     egress: Egress,
     shared: Mutex<HashMap<SocketAddr, Http2Sender>>,
+    shown: Option<Arc<ShownCertificate>>,
+    /// The client certificate of the shared connections.
+    presented: Mutex<Option<Arc<CertifiedKey>>>,
     learned: Mutex<RemoteState>,
 }
 
@@ -137,6 +141,8 @@ impl Remote {
             stop: shutdown.child_token(),
             outages: Mutex::default(),
             shared: Mutex::default(),
+            shown: shown.cloned(),
+            presented: Mutex::default(),
             learned: Mutex::default(),
         }
     }
@@ -195,6 +201,17 @@ impl Remote {
         Ok(tokio::time::timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(late)?)
     }
 
+    /// Stops using the connections of a replaced client certificate. The server checks it at each request, and would
+    /// refuse them once it expires.
+    fn retire_outdated_connections(&self) {
+        let mut presented = self.presented.lock();
+        let current = self.shown.as_ref().and_then(|shown| shown.current());
+        if presented.as_ref().map(Arc::as_ptr) != current.as_ref().map(Arc::as_ptr) {
+            *presented = current;
+            self.shared.lock().clear();
+        }
+    }
+
     /// Sends a request whose URI is the path alone.
     pub(super) async fn send(
         &self,
@@ -202,6 +219,7 @@ impl Remote {
         mut request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, RemoteError> {
         let path = request.uri().clone();
+        self.retire_outdated_connections();
         let known = self.shared.lock().get(&address).cloned();
         if let Some(mut shared) = known.filter(|shared| !shared.is_closed()) {
             *request.uri_mut() = absolute(address, &path)?;

@@ -27,6 +27,7 @@ pub(crate) mod tests_support;
 use std::sync::Arc;
 
 use isopod_client::Clock;
+use isopod_pki::tls::ClientTrust;
 
 pub use bearer::BearerTokens;
 pub use keys::KeyError;
@@ -38,10 +39,10 @@ use crate::layers::{Authenticator, Authorizer, Objects, VirtualResource};
 /// Configuration of authentication.
 #[derive(Clone, Default)]
 pub struct Config {
-    /// The client CA bundle (PEM). Empty disables client certificate authentication.
-    pub client_ca_pem: String,
-    /// The front-proxy CA bundle (PEM). Empty disables front-proxy authentication.
-    pub front_proxy_ca_pem: String,
+    /// The CAs of clients; `None` disables client certificate authentication.
+    pub client_ca: Option<Arc<ClientTrust>>,
+    /// The CAs of front proxies; `None` disables front-proxy authentication.
+    pub front_proxy_ca: Option<Arc<ClientTrust>>,
     /// The common names allowed for front proxies. Empty allows any certificate signed by the front-proxy CA.
     pub front_proxy_names: Vec<String>,
     /// The headers in which a front proxy sends the user's identity.
@@ -65,43 +66,42 @@ pub struct Config {
 impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config")
-            .field("client_certificates", &!self.client_ca_pem.is_empty())
-            .field("front_proxy", &!self.front_proxy_ca_pem.is_empty())
+            .field("client_certificates", &self.client_ca.is_some())
+            .field("front_proxy", &self.front_proxy_ca.is_some())
             .field("bootstrap_tokens", &self.bootstrap_tokens)
             .finish_non_exhaustive()
     }
 }
 
 impl Config {
+    /// The CAs of all clients that may present a certificate.
+    pub fn client_cas(&self) -> Vec<Arc<ClientTrust>> {
+        self.client_ca.iter().chain(&self.front_proxy_ca).cloned().collect()
+    }
+
     fn clock(&self) -> Arc<dyn Clock> {
         self.clock.clone().unwrap_or_else(|| Arc::new(isopod_client::SystemClock))
     }
 }
 
 /// Builds the authenticator chain, in order. `objects` reads service accounts and tokens.
-///
-/// # Errors
-/// If a CA bundle is invalid.
-pub fn layers(
-    config: &Config,
-    objects: &Arc<dyn Objects>,
-) -> Result<Vec<Arc<dyn Authenticator>>, isopod_pki::Error> {
+pub fn layers(config: &Config, objects: &Arc<dyn Objects>) -> Vec<Arc<dyn Authenticator>> {
     let clock = config.clock();
     let mut layers: Vec<Arc<dyn Authenticator>> = Vec::new();
-    if !config.front_proxy_ca_pem.is_empty() {
+    if let Some(trust) = &config.front_proxy_ca {
         let names = config.front_proxy_names.clone();
         layers.push(Arc::new(request_header::RequestHeader::new(
-            &config.front_proxy_ca_pem,
+            trust.clone(),
             names,
             config.front_proxy_headers.clone(),
             clock.clone(),
-        )?));
+        )));
     }
-    if !config.client_ca_pem.is_empty() {
-        layers.push(Arc::new(x509::ClientCertificate::new(&config.client_ca_pem, clock)?));
+    if let Some(trust) = &config.client_ca {
+        layers.push(Arc::new(x509::ClientCertificate::new(trust.clone(), clock)));
     }
     layers.push(Arc::new(BearerTokens::new(config, objects)));
-    Ok(layers)
+    layers
 }
 
 /// Builds the TokenRequest, TokenReview and SelfSubjectReview endpoints. `restricts_nodes` is whether NodeRestriction is

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use http::{HeaderMap, HeaderName};
 use isopod_api::identity::{GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
 use isopod_client::Clock;
+use isopod_pki::tls::ClientTrust;
 
 use super::groups::with_authenticated_group;
 use super::x509::Verifier;
@@ -65,12 +66,12 @@ pub(super) struct RequestHeader {
 
 impl RequestHeader {
     pub(super) fn new(
-        ca_pem: &str,
+        trust: Arc<ClientTrust>,
         names: Vec<String>,
         headers: IdentityHeaders,
         clock: Arc<dyn Clock>,
-    ) -> Result<Self, isopod_pki::Error> {
-        Ok(Self { verifier: Verifier::new(ca_pem, clock)?, names, headers })
+    ) -> Self {
+        Self { verifier: Verifier::new(trust, clock), names, headers }
     }
 }
 
@@ -149,12 +150,11 @@ mod tests {
         let clock = Arc::new(ManualClock::new(now));
         let names = vec!["front-proxy-client".to_owned()];
         let authenticator = RequestHeader::new(
-            pki.front_proxy_ca.certificate_pem(),
+            Arc::new(ClientTrust::new(pki.front_proxy_ca.certificate_pem()).expect("a CA")),
             names,
             IdentityHeaders::default(),
             clock,
-        )
-        .expect("authenticator");
+        );
         let parts =
             parts(&[("x-remote-user", "jane"), ("x-remote-group", "devs"), ("x-remote-extra-a%2fb", "c")]);
         let peer = |pem: &str| PeerCertificates(certificates(pem).expect("chain").into());

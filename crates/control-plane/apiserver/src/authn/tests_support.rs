@@ -118,3 +118,55 @@ impl Objects for Fixed {
         Err(Status::internal("fixed objects"))
     }
 }
+
+/// A server named `peer` with a CA of its own, which requires a client certificate of that CA.
+pub(crate) struct Peer {
+    ca_pem: String,
+    leaf: isopod_pki::Leaf,
+}
+
+impl Peer {
+    pub(crate) fn new() -> Self {
+        let mut parameters = rcgen::CertificateParams::default();
+        parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let ca_pem = parameters.self_signed(&key).unwrap().pem();
+        let nowhere = std::path::Path::new("");
+        let ca =
+            isopod_pki::Authority::from_pem((nowhere, &ca_pem), (nowhere, &key.serialize_pem())).unwrap();
+        let mut identity = isopod_pki::Identity::server("peer", ["peer".to_owned()], []);
+        identity.client = true;
+        let leaf = ca.issue(&identity, std::time::Duration::from_secs(3600), jiff::Timestamp::now()).unwrap();
+        Self { ca_pem, leaf }
+    }
+
+    /// Writes the files `ca`, `crt` and `key` that its clients need.
+    pub(crate) fn write(&self, directory: &std::path::Path) {
+        for (name, pem) in
+            [("ca", &self.ca_pem), ("crt", &self.leaf.certificate_pem), ("key", &self.leaf.key_pem)]
+        {
+            std::fs::write(directory.join(name), pem).unwrap();
+        }
+    }
+
+    /// The connection, if the handshake succeeds.
+    pub(crate) async fn accept(
+        &self,
+        stream: tokio::io::DuplexStream,
+    ) -> Option<tokio_rustls::server::TlsStream<tokio::io::DuplexStream>> {
+        use isopod_pki::tls::{Clients, ServingCertificate, server_config};
+        let clients = Clients::Required { ca_pem: self.ca_pem.clone() };
+        let tls = server_config(ServingCertificate::new(&self.leaf).unwrap(), &clients, &[]).unwrap();
+        tokio_rustls::TlsAcceptor::from(tls).accept(stream).await.ok()
+    }
+}
+
+/// Waits until changed files have been reloaded.
+pub(crate) async fn eventually(holds: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(30), wait).await.expect("the files are reloaded");
+}

@@ -1,7 +1,7 @@
 //! Client certificate authentication: the common name is the user, and the organizations are the groups.
 //!
 //! The chain is checked on every request, to catch certificates that expire during a long connection. The result is
-//! cached for a minute, since verification costs more than the rest of a request.
+//! cached for a minute or until the CAs change, since verification costs more than the rest of a request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ const REMEMBERED_MAX: usize = 2 * crate::limits::CONNECTIONS_MAX;
 
 /// Verifies certificate chains against one CA bundle and caches the results.
 pub(super) struct Verifier {
-    trust: ClientTrust,
+    trust: Arc<ClientTrust>,
     clock: Arc<dyn Clock>,
     verified: Mutex<Verified>,
 }
 
-/// Verified subjects by chain digest, with the expiry of the cache entry.
-type Verified = HashMap<[u8; 32], (Arc<Subject>, i64)>;
+/// Verified subjects by chain digest, with the expiry of the cache entry and the CA bundle that it is valid for.
+type Verified = HashMap<[u8; 32], (Arc<Subject>, i64, Arc<str>)>;
 
 /// The subject of a certificate.
 pub(super) struct Subject {
@@ -53,8 +53,8 @@ const FINGERPRINT: &str = "X509SHA256=";
 const UID_OID: &str = "1.3.6.1.4.1.57683.2";
 
 impl Verifier {
-    pub(super) fn new(ca_pem: &str, clock: Arc<dyn Clock>) -> Result<Self, isopod_pki::Error> {
-        Ok(Self { trust: ClientTrust::new(ca_pem)?, clock, verified: Mutex::default() })
+    pub(super) fn new(trust: Arc<ClientTrust>, clock: Arc<dyn Clock>) -> Self {
+        Self { trust, clock, verified: Mutex::default() }
     }
 
     /// Returns the subject if the chain leads to a trusted CA.
@@ -66,7 +66,9 @@ impl Verifier {
         let mut digest = Sha256::new();
         chain.iter().for_each(|certificate| digest.update(certificate));
         let digest: [u8; 32] = digest.finalize().into();
-        if let Some((subject, until)) = self.verified.lock().get(&digest)
+        let bundle = self.trust.pem();
+        if let Some((subject, until, trusted)) = self.verified.lock().get(&digest)
+            && Arc::ptr_eq(trusted, &bundle)
             && now < *until
         {
             return Ok(subject.clone());
@@ -78,7 +80,7 @@ impl Verifier {
         if verified.len() >= REMEMBERED_MAX {
             verified.clear();
         }
-        verified.insert(digest, (subject.clone(), (now + REMEMBERED_SECONDS).min(subject.expiry)));
+        verified.insert(digest, (subject.clone(), (now + REMEMBERED_SECONDS).min(subject.expiry), bundle));
         Ok(subject)
     }
 }
@@ -123,8 +125,8 @@ pub(crate) fn has_named(user: &UserInfo) -> bool {
 pub(super) struct ClientCertificate(Verifier);
 
 impl ClientCertificate {
-    pub(super) fn new(ca_pem: &str, clock: Arc<dyn Clock>) -> Result<Self, isopod_pki::Error> {
-        Verifier::new(ca_pem, clock).map(Self)
+    pub(super) fn new(trust: Arc<ClientTrust>, clock: Arc<dyn Clock>) -> Self {
+        Self(Verifier::new(trust, clock))
     }
 }
 
@@ -176,8 +178,8 @@ mod tests {
     async fn names_groups_and_expiry() {
         let (pki, now) = pki();
         let clock = Arc::new(ManualClock::new(now));
-        let authenticator =
-            ClientCertificate::new(pki.client_ca.certificate_pem(), clock.clone()).expect("authenticator");
+        let trust = Arc::new(ClientTrust::new(pki.client_ca.certificate_pem()).expect("a CA"));
+        let authenticator = ClientCertificate::new(trust, clock.clone());
         let identity = isopod_pki::Identity::client("jane", Some("devs"));
         let leaf = pki.client_ca.issue(&identity, Duration::from_secs(30), now).expect("leaf");
         let peer = PeerCertificates(certificates(&leaf.certificate_pem).expect("chain").into());
@@ -194,6 +196,17 @@ mod tests {
         assert!(authenticator.authenticate_now(&foreign).await.is_err(), "another authority");
         let none = authenticator.authenticate_now(&PeerCertificates::default()).await;
         assert!(none.expect("no error").is_none());
+    }
+
+    #[test]
+    fn a_cached_client_is_refused_once_its_ca_is_removed() {
+        let (pki, now) = pki();
+        let trust = Arc::new(ClientTrust::new(pki.client_ca.certificate_pem()).unwrap());
+        let verifier = Verifier::new(trust.clone(), Arc::new(ManualClock::new(now)));
+        let chain = certificates(&pki.admin.certificate_pem).unwrap();
+        assert!(verifier.verify(&chain).is_ok());
+        trust.replace(pki.etcd_ca.certificate_pem()).unwrap();
+        assert!(verifier.verify(&chain).is_err());
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Publishes the trusted CAs to extension API servers in `kube-system/extension-apiserver-authentication`.
 
+use std::sync::Arc;
+
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
@@ -9,15 +11,35 @@ use crate::objects::Objects;
 const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "extension-apiserver-authentication";
 
+/// The CA bundles, which change with their files.
+pub(super) fn bundles(config: &Config) -> Vec<Arc<str>> {
+    config.client_cas().iter().map(|trust| trust.pem()).collect()
+}
+
+/// Publishes the CAs if they are no longer the `published` ones. Only a change of its own files makes a server write, so
+/// servers with different files do not keep overwriting each other.
+pub(super) async fn follow(
+    config: &Config,
+    objects: &dyn Objects,
+    published: &mut Vec<Arc<str>>,
+) -> Result<(), Status> {
+    let current = bundles(config);
+    if current != *published {
+        ensure(config, objects).await?;
+        *published = current;
+    }
+    Ok(())
+}
+
 pub(super) async fn ensure(config: &Config, objects: &dyn Objects) -> Result<(), Status> {
     let mut data = json!({});
-    if !config.client_ca_pem.is_empty() {
-        data["client-ca-file"] = json!(config.client_ca_pem);
+    if let Some(trust) = &config.client_ca {
+        data["client-ca-file"] = json!(trust.pem().to_string());
     }
-    if !config.front_proxy_ca_pem.is_empty() {
+    if let Some(trust) = &config.front_proxy_ca {
         let list = |items: &[String]| json!(json!(items).to_string());
         let headers = &config.front_proxy_headers;
-        data["requestheader-client-ca-file"] = json!(config.front_proxy_ca_pem);
+        data["requestheader-client-ca-file"] = json!(trust.pem().to_string());
         data["requestheader-allowed-names"] = list(&config.front_proxy_names);
         data["requestheader-username-headers"] = list(&headers.username);
         data["requestheader-uid-headers"] = list(&headers.uid);

@@ -59,6 +59,7 @@ pub(crate) struct Tools {
 /// Creates and reconciles the built-in objects, then starts the background tasks that run until shutdown.
 pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     let Tools { clock, registry, objects, allocator, flow, shutdown, .. } = tools.clone();
+    let published = authentication_config::bundles(&tools.config.authentication);
     if let Err(status) = retry_while_unavailable(|| ensure(&tools)).await {
         // An existing cluster has to be served while its store is full: deletes are the way out.
         if !is_insufficient_storage(&status)
@@ -73,7 +74,7 @@ pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     tokio::spawn(services::repair::run(allocator, Arc::clone(&clock), shutdown.clone()));
     tokio::spawn(flow::configure::keep(flow, objects, clock, shutdown.clone()));
     tokio::spawn(identity_lease::keep(tools.clone()));
-    tokio::spawn(keep_present(tools.clone()));
+    tokio::spawn(keep_present(tools.clone(), published));
     tokio::spawn(kubernetes_service::keep(tools));
     for feed in registry.stores.all() {
         tokio::spawn(compact::run(Arc::clone(feed), shutdown.clone()));
@@ -113,8 +114,8 @@ async fn ensure_later(tools: Tools) {
     }
 }
 
-/// Recreates deleted objects that the cluster cannot work without, until shutdown.
-async fn keep_present(tools: Tools) {
+/// Recreates deleted objects that the cluster cannot work without, and publishes changed CAs, until shutdown.
+async fn keep_present(tools: Tools, mut published: Vec<Arc<str>>) {
     loop {
         tokio::select! {
             () = tools.shutdown.cancelled() => return,
@@ -122,6 +123,10 @@ async fn keep_present(tools: Tools) {
         }
         if let Err(status) = restore(&tools).await {
             tracing::warn!(error = status.message, "failed to recreate a built-in object");
+        }
+        let config = &tools.config.authentication;
+        if let Err(status) = authentication_config::follow(config, &*tools.objects, &mut published).await {
+            tracing::warn!(error = status.message, "failed to publish the reloaded client CAs");
         }
     }
 }

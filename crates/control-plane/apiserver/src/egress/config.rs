@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use isopod_api::yaml;
-use isopod_pki::Leaf;
+use isopod_pki::{CaBundle, Leaf};
 use isopod_plugin_api::Socket;
 use rustls::pki_types::ServerName;
 use serde::Deserialize;
 
 use super::{DialMode, Egress, Proxy};
-use crate::trust::{ShownCertificate, Trust, client_config};
+use crate::trust::{PemError, ShownCertificate, Trust, client_config, read_pem};
 
 /// An invalid authorization configuration.
 #[derive(Debug, thiserror::Error)]
@@ -183,20 +183,19 @@ fn tcp(to: &Tcp) -> Result<Proxy, Fault> {
 }
 
 fn config(tls: &Tls) -> Result<Arc<rustls::ClientConfig>, Fault> {
-    let read = |field: &'static str, path: &str| {
-        let bytes = std::fs::read(Path::new(path)).map_err(|error| (field, format!("{path}: {error}")))?;
-        let text = yaml::text(&bytes).map_err(|error| (field, format!("{path}: {error}")))?;
-        Ok::<_, Fault>(text.into_owned())
-    };
     const CERTIFICATE: &str = "transport.tcp.tlsConfig.clientCert";
     const AUTHORITY: &str = "transport.tcp.tlsConfig.caBundle";
-    let leaf = Leaf {
-        certificate_pem: read(CERTIFICATE, &tls.client_cert)?,
-        key_pem: read("transport.tcp.tlsConfig.clientKey", &tls.client_key)?,
-    };
-    let shown = ShownCertificate::new(&leaf).map_err(|error| (CERTIFICATE, error.to_string()))?;
-    let authority = if tls.ca_bundle.is_empty() { None } else { Some(read(AUTHORITY, &tls.ca_bundle)?) };
-    let trust = authority.as_deref().map_or(Trust::Machine, Trust::Bundle);
+    let (certificate, key, ca) = (tls.client_cert.clone(), tls.client_key.clone(), tls.ca_bundle.clone());
+    let shown = ShownCertificate::reloading(move |files| {
+        let certificate_pem = read_pem(files, CERTIFICATE, &certificate)?;
+        let key_pem = read_pem(files, "transport.tcp.tlsConfig.clientKey", &key)?;
+        Ok::<_, PemError>(Leaf { certificate_pem, key_pem })
+    });
+    let shown = shown.map_err(|error| error.at(CERTIFICATE))?;
+    let has_ca = !ca.is_empty();
+    let bundle = has_ca.then(|| CaBundle::reloading(move |files| read_pem(files, AUTHORITY, &ca)));
+    let bundle = bundle.transpose().map_err(|error| error.at(AUTHORITY))?;
+    let trust = bundle.as_ref().map_or(Trust::Machine, Trust::Current);
     client_config(trust, Some(&shown), &["http/1.1"]).map_err(|error| (AUTHORITY, error.to_string()))
 }
 
@@ -250,5 +249,26 @@ mod tests {
         }
         let other = Egress::parse(b"kind: Config").expect_err("another document");
         assert!(other.to_string().starts_with("it is of kind \"Config\""), "{other}");
+    }
+
+    #[tokio::test]
+    async fn a_replaced_ca_and_client_certificate_apply_to_new_connections() {
+        use crate::authn::tests_support::{Peer, eventually};
+        let (directory, old, new) = (tempfile::tempdir().unwrap(), Peer::new(), Peer::new());
+        old.write(directory.path());
+        let [ca_bundle, client_cert, client_key] =
+            ["ca", "crt", "key"].map(|name| directory.path().join(name).display().to_string());
+        let connector =
+            tokio_rustls::TlsConnector::from(config(&Tls { ca_bundle, client_cert, client_key }).unwrap());
+        let reaches = async |peer: &Peer| {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let name = ServerName::try_from("peer").unwrap();
+            let (opened, accepted) = tokio::join!(connector.connect(name, near), peer.accept(far));
+            opened.is_ok() && accepted.is_some()
+        };
+        assert!(reaches(&old).await && !reaches(&new).await);
+        new.write(directory.path());
+        eventually(async || reaches(&new).await).await;
+        assert!(!reaches(&old).await);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) enum ClientConfigError {
     ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
 }
 
-/// A failure to load the token or client certificate for a webhook. Messages contain no secrets.
+/// A failure to load the token for a webhook. Messages contain no secrets.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CredentialsError {
     #[error("{}: {error}", path.display())]
@@ -35,8 +35,6 @@ pub(super) enum CredentialsError {
     Encoding { path: PathBuf, error: isopod_api::yaml::Error },
     #[error("not a valid HTTP header value")]
     InvalidHeader,
-    #[error(transparent)]
-    Certificate(#[from] isopod_pki::Error),
 }
 
 /// A failure to send a request to a webhook or to receive the response headers.

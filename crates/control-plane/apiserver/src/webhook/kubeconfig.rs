@@ -1,7 +1,7 @@
 //! Reads the kubeconfig of an authentication or authorization webhook.
 //!
 //! The file gives the server's URL, how to verify it, and the client credentials. As in upstream, requests go to the
-//! URL's path. Certificates and tokens in separate files can be rotated at run time; new connections use the current
+//! URL's path. Certificates, CAs and tokens in separate files can be rotated at run time; new connections use the current
 //! ones. The server must use HTTPS and is dialed directly.
 
 use std::path::{Path, PathBuf};
@@ -12,13 +12,14 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use isopod_api::{Value, json, yaml};
 use isopod_client::connect::ConnectError;
-use isopod_pki::Leaf;
+use isopod_pki::reload::Files;
+use isopod_pki::{CaBundle, Leaf};
 use rustls::pki_types::ServerName;
 
 use super::connection::Connections;
 use super::error::CredentialsError;
 use super::{Address, Endpoint};
-use crate::trust::{ShownCertificate, Trust, client_config};
+use crate::trust::{PemError, ShownCertificate, Trust, client_config, read_pem};
 
 /// An unusable webhook kubeconfig. Messages contain no secrets.
 #[derive(Debug, thiserror::Error)]
@@ -45,8 +46,6 @@ pub(super) struct Credentials {
     header: Option<HeaderValue>,
     token_file: Option<PathBuf>,
     certificate: Option<Arc<ShownCertificate>>,
-    /// The certificate and key files, if they can be rotated.
-    certificate_files: Option<(PathBuf, PathBuf)>,
 }
 
 fn secret(text: &str) -> Result<HeaderValue, CredentialsError> {
@@ -76,21 +75,6 @@ impl Credentials {
     pub(super) fn certificate(&self) -> Option<Arc<ShownCertificate>> {
         self.certificate.clone()
     }
-
-    /// Reloads the client certificate; if that fails, the previous one stays in use.
-    pub(super) fn renew(&self) {
-        let (Some(shown), Some((certificate, key))) = (&self.certificate, &self.certificate_files) else {
-            return;
-        };
-        let replaced = leaf(certificate, key).and_then(|leaf| Ok(shown.replace(&leaf)?));
-        if let Err(error) = replaced {
-            tracing::warn!(%error, "failed to reload webhook client certificate, keeping the previous one");
-        }
-    }
-}
-
-fn leaf(certificate: &Path, key: &Path) -> Result<Leaf, CredentialsError> {
-    Ok(Leaf { certificate_pem: text_of(certificate)?, key_pem: text_of(key)? })
 }
 
 /// The current context of a kubeconfig: its cluster and its user.
@@ -123,18 +107,32 @@ impl Context {
     }
 }
 
-/// Reads PEM data that is either inline in base64 or in a separate file.
-fn pem(
-    entry: &Value,
-    data: &'static str,
-    file: &'static str,
-) -> Result<Option<String>, (&'static str, String)> {
-    let given = |field: &str| entry[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-    if let Some(text) = given(data) {
+/// PEM data in a kubeconfig.
+enum Pem {
+    Inline(String),
+    /// The field, and the file that it names.
+    File(&'static str, String),
+}
+
+impl Pem {
+    /// The data that is inline in base64, or else the file.
+    fn of(
+        entry: &Value,
+        data: &'static str,
+        file: &'static str,
+    ) -> Result<Option<Pem>, (&'static str, String)> {
+        let given = |field: &str| entry[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+        let Some(text) = given(data) else { return Ok(given(file).map(|path| Pem::File(file, path))) };
         let decoded = STANDARD.decode(text.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        return decoded.map(Some).ok_or_else(|| (data, "not base64-encoded PEM".to_owned()));
+        decoded.map(|pem| Some(Pem::Inline(pem))).ok_or_else(|| (data, "not base64-encoded PEM".to_owned()))
     }
-    given(file).map(|path| text_of(Path::new(&path)).map_err(|why| (file, why.to_string()))).transpose()
+
+    fn read(&self, files: &mut Files) -> Result<String, PemError> {
+        match self {
+            Pem::Inline(pem) => Ok(pem.clone()),
+            Pem::File(field, path) => read_pem(files, field, path),
+        }
+    }
 }
 
 pub(super) fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
@@ -157,16 +155,18 @@ pub(super) fn credentials(user: &Value) -> Result<Credentials, (&'static str, St
                 .map_err(|why| ("username", why.to_string()))?,
         );
     }
-    let certificate = pem(user, "client-certificate-data", "client-certificate")?;
-    let key = pem(user, "client-key-data", "client-key")?;
+    let certificate = Pem::of(user, "client-certificate-data", "client-certificate")?;
+    let key = Pem::of(user, "client-key-data", "client-key")?;
     match (certificate, key) {
         (None, None) => {}
-        (Some(certificate_pem), Some(key_pem)) => {
-            let shown = ShownCertificate::new(&Leaf { certificate_pem, key_pem });
-            made.certificate = Some(shown.map_err(|error| ("client-certificate", error.to_string()))?);
-            let in_files = given("client-certificate-data").or(given("client-key-data")).is_none();
-            let files = given("client-certificate").zip(given("client-key")).filter(|_| in_files);
-            made.certificate_files = files.map(|(certificate, key)| (certificate.into(), key.into()));
+        (Some(certificate), Some(key)) => {
+            let shown = ShownCertificate::reloading(move |files| {
+                Ok::<_, PemError>(Leaf {
+                    certificate_pem: certificate.read(files)?,
+                    key_pem: key.read(files)?,
+                })
+            });
+            made.certificate = Some(shown.map_err(|error| error.at("client-certificate"))?);
         }
         (Some(_), None) => return Err(("client-key", "the certificate needs its key".to_owned())),
         (None, Some(_)) => return Err(("client-certificate", "the key needs its certificate".to_owned())),
@@ -184,11 +184,14 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
         return Err(("proxy-url", "webhooks are reached directly".to_owned()));
     }
     let (address, path) = Address::new(&json!({"url": url})).map_err(|why| ("server", why.to_string()))?;
-    let bundle = pem(&cluster, "certificate-authority-data", "certificate-authority")?;
+    let bundle = Pem::of(&cluster, "certificate-authority-data", "certificate-authority")?;
+    let is_verified = cluster["insecure-skip-tls-verify"] != true;
+    let bundle = bundle.filter(|_| is_verified).map(|pem| CaBundle::reloading(move |files| pem.read(files)));
+    let bundle = bundle.transpose().map_err(|error| error.at("certificate-authority"))?;
     let trust = match &bundle {
-        _ if cluster["insecure-skip-tls-verify"] == true => Trust::Anyone,
-        Some(bundle) => Trust::Bundle(bundle),
-        None => Trust::Machine,
+        Some(bundle) => Trust::Current(bundle),
+        None if is_verified => Trust::Machine,
+        None => Trust::Anyone,
     };
     let credentials = credentials(&user)?;
     let tls = client_config(trust, credentials.certificate.as_ref(), &["http/1.1"])
@@ -275,5 +278,27 @@ mod tests {
             let header = credentials.authorization().expect("a header").expect("a token");
             assert_eq!(header, format!("Bearer {token}"));
         }
+    }
+
+    #[tokio::test]
+    async fn a_replaced_ca_and_client_certificate_apply_to_new_connections() {
+        use crate::authn::tests_support::{Peer, eventually};
+        let (directory, old, new) = (tempfile::tempdir().unwrap(), Peer::new(), Peer::new());
+        old.write(directory.path());
+        let text = "current-context: c\ncontexts: [{name: c, context: {cluster: a, user: u}}]\n\
+            clusters: [{name: a, cluster: {server: 'https://peer', certificate-authority: ca}}]\n\
+            users: [{name: u, user: {client-certificate: crt, client-key: key}}]\n";
+        std::fs::write(directory.path().join("kubeconfig"), text).unwrap();
+        let endpoint = Endpoint::of_kubeconfig(&directory.path().join("kubeconfig")).unwrap();
+        let reaches = async |peer: &Peer| {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let (opened, accepted) =
+                tokio::join!(endpoint.connections.open(Box::new(near)), peer.accept(far));
+            opened.is_ok() && accepted.is_some()
+        };
+        assert!(reaches(&old).await && !reaches(&new).await);
+        new.write(directory.path());
+        eventually(async || reaches(&new).await).await;
+        assert!(!reaches(&old).await);
     }
 }

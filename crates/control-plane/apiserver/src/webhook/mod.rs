@@ -196,7 +196,6 @@ impl Endpoint {
                 return Ok((connection, answer));
             }
         }
-        self.credentials.renew();
         let egress = if self.in_cluster { objects.egress() } else { Egress::default() };
         let mut connection = self.connections.open(self.address.dial(objects, &egress).await?).await?;
         let answer = connection.send(request()?).await?;

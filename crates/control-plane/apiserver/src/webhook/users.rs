@@ -75,6 +75,8 @@ impl WebhookUsers {
         if let Some(certificate) = credentials.certificate() {
             let mut tls = ClientConfig::clone(&*trust::config(super::ca_bundle(config)?.as_deref())?);
             tls.client_auth_cert_resolver = certificate;
+            // A resumed session would keep a replaced certificate in effect.
+            tls.resumption = rustls::client::Resumption::disabled();
             endpoint.connections =
                 Connections::new(Arc::new(tls), ServerName::try_from(endpoint.address.host())?);
         }

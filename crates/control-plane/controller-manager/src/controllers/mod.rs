@@ -176,7 +176,7 @@ mod tests {
             allocate_node_cidrs: true,
             local_volumes: true,
             cluster_cidrs: vec!["10.42.0.0/16".parse().unwrap()],
-            root_ca: Some("PEM".to_owned()),
+            root_ca: Some("PEM".to_owned().into()),
             token_signer: Some(Arc::new(StubSigner)),
             certificate_signer: Some(Arc::new(StubSigner)),
             ..Config::default()

@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_client::{Change, Informer, ObjectKey, Scope};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::service_account::{ROOT_CA_NAME, default_account, root_ca};
 use isopod_controller_manager_core::token_secret;
+use isopod_pki::CaBundle;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
 use parking_lot::Mutex;
 use tracing::warn;
@@ -15,6 +17,9 @@ use tracing::warn;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::request;
+
+/// How often a root CA that comes from a file is checked, since nothing else uses it in an idle cluster.
+const ROOT_CA_CHECK: Duration = Duration::from_secs(5);
 
 pub(crate) fn register_default_accounts(context: &Context) -> Option<Running> {
     let namespaces = context.informers.get::<Namespace>();
@@ -47,10 +52,36 @@ pub(crate) fn register_root_ca(context: &Context) -> Option<Running> {
         }
     });
     let (namespaces, maps) = (namespaces.store(), maps.store());
-    Some(control.run(move |key, _| match namespaces.get(key) {
-        Some(namespace) => root_ca(&namespace, maps.find(key.name(), ROOT_CA_NAME).as_deref(), &bundle),
+    let (queue, all, current) = (control.queue(), namespaces.clone(), bundle.clone());
+    let running = control.run(move |key, _| match namespaces.get(key) {
+        Some(namespace) => {
+            root_ca(&namespace, maps.find(key.name(), ROOT_CA_NAME).as_deref(), &current.pem())
+        }
         None => Plan::nothing(),
-    }))
+    });
+    Some(following(running, Some(bundle), move || all.keys().into_iter().for_each(|key| queue.add(key))))
+}
+
+/// Runs a loop, and calls `changed` whenever the root CA's file has changed.
+fn following(running: Running, bundle: Option<CaBundle>, changed: impl Fn() + Send + 'static) -> Running {
+    let Some(bundle) = bundle.filter(CaBundle::has_file) else { return running };
+    let mut seen = bundle.pem();
+    let follow = async move {
+        loop {
+            tokio::time::sleep(ROOT_CA_CHECK).await;
+            let current = bundle.pem();
+            if current != seen {
+                seen = current;
+                changed();
+            }
+        }
+    };
+    Box::pin(async move {
+        tokio::select! {
+            () = running => {}
+            () = follow => {}
+        }
+    })
 }
 
 /// Index of token Secrets by `namespace/account`.
@@ -77,6 +108,7 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
     });
     let references = remove_references(context, &secrets);
     let (accounts, secrets) = (accounts.store(), secrets.store());
+    let (queue, all) = (control.queue(), secrets.clone());
     let tokens = control.run_with_reads(move |key, _, client| {
         let (accounts, secrets, signer, root) =
             (accounts.clone(), secrets.clone(), signer.clone(), root.clone());
@@ -91,6 +123,7 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
             let sign = |account: &ServiceAccount| {
                 signer.sign(account.namespace(), account.name(), account.uid(), secret.name())
             };
+            let root = root.as_ref().map(CaBundle::pem);
             let plan = token_secret::reconcile(&secret, account.as_deref(), root.as_deref(), sign);
             Ok(plan.unwrap_or_else(|error| {
                 warn!(%key, %error, "failed to sign a service account token");
@@ -98,6 +131,8 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
             }))
         }
     });
+    let requeue = move || all.keys().into_iter().for_each(|key| queue.add(key));
+    let tokens = following(tokens, context.config.root_ca.clone(), requeue);
     Some(Box::pin(async move {
         futures::join!(tokens, references);
     }))

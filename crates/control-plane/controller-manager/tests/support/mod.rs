@@ -59,7 +59,7 @@ impl Controllers {
         let apiserver = server.clone();
         let clients: Clients = Arc::new(move |name| apiserver.in_process(identity(name)));
         let informers = Informers::new(wrap_informers(clients("kube-controller-manager")), stop.clone());
-        let mut config = Config { root_ca: Some("PEM".to_owned()), ..Config::default() };
+        let mut config = Config { root_ca: Some("PEM".to_owned().into()), ..Config::default() };
         change(&mut config);
         let token = stop.clone();
         let task = tokio::spawn(async move { run(config, clients, informers, token).await.unwrap() });

@@ -5,6 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
 use isopod_api::{Value, json};
+use isopod_pki::CaBundle;
+use isopod_pki::reload::{Files, Reloading};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
@@ -104,17 +106,19 @@ impl ExtenderConfig {
 }
 
 /// Reads PEM from a base64 `…Data` field, or else from a file.
-fn pem(data: &str, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, ClientError> {
+fn pem(data: &str, file: Option<&PathBuf>, files: &mut Files) -> Result<Option<Vec<u8>>, ClientError> {
     if !data.is_empty() {
         return Ok(Some(STANDARD.decode(data)?));
     }
-    file.map(|path| std::fs::read(path).map_err(|source| ClientError::Read { path: path.clone(), source }))
-        .transpose()
+    let Some(path) = file else { return Ok(None) };
+    std::fs::read(files.add(path))
+        .map(Some)
+        .map_err(|source| ClientError::Read { path: path.clone(), source })
 }
 
 /// Requests to one extender.
 pub(super) struct Connection {
-    client: kube::Client,
+    client: Reloading<kube::Client>,
     url: String,
     timeout: Duration,
 }
@@ -122,35 +126,42 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(config: &ExtenderConfig) -> Result<Self, ClientError> {
         let url = config.url_prefix.trim_end_matches('/').to_owned();
+        let (settings, to) = (config.clone(), url.clone());
+        let client = Reloading::new(move |files| Self::client(&settings, &to, files))?;
+        Ok(Connection { client, url, timeout: config.timeout()? })
+    }
+
+    fn client(config: &ExtenderConfig, url: &str, files: &mut Files) -> Result<kube::Client, ClientError> {
         let mut to = kube::Config::new(url.parse()?);
         let tls = config.tls_config.clone().unwrap_or_default();
-        let ca = pem(&tls.ca_data, tls.ca_file.as_ref())?;
+        let ca = pem(&tls.ca_data, tls.ca_file.as_ref(), files)?;
         // The pod is retried after its backoff. Retrying here would block all other pods.
         to.default_retry = false;
         // As upstream: with `enableHTTPS` and no CA, the server certificate is not verified.
         to.accept_invalid_certs = tls.insecure || config.enable_https && ca.is_none();
         to.tls_server_name = Some(tls.server_name).filter(|name| !name.is_empty());
         if let Some(ca) = ca {
+            if !to.accept_invalid_certs && url.starts_with("https") {
+                CaBundle::check(&String::from_utf8_lossy(&ca))?;
+            }
             let roots = CertificateDer::pem_slice_iter(&ca).map(|der| der.map(|der| der.as_ref().to_vec()));
             to.root_cert = Some(roots.collect::<Result<_, _>>()?);
         }
-        let certificate = pem(&tls.cert_data, tls.cert_file.as_ref())?;
-        let key = pem(&tls.key_data, tls.key_file.as_ref())?;
+        let certificate = pem(&tls.cert_data, tls.cert_file.as_ref(), files)?;
+        let key = pem(&tls.key_data, tls.key_file.as_ref(), files)?;
         if let Some((certificate, key)) = certificate.zip(key) {
             let auth = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
             to.auth_info = isopod_api::object::typed(&auth)?;
         }
-        let timeout = config.timeout()?;
-        let client = isopod_client::connect::unmeasured(&to).map_err(ClientError::Build)?;
-        Ok(Connection { client, url, timeout })
+        isopod_client::connect::unmeasured(&to).map_err(ClientError::Build)
     }
 
     pub(super) async fn post(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
         let request = http::Request::post(format!("/{verb}"))
             .header(CONTENT_TYPE, "application/json")
             .body(arguments.to_string().into_bytes())?;
-        let url = &self.url;
-        match tokio::time::timeout(self.timeout, self.client.request_text(request)).await {
+        let (url, client) = (&self.url, self.client.current());
+        match tokio::time::timeout(self.timeout, client.request_text(request)).await {
             Err(_) => {
                 Err(CallError::Timeout { url: url.clone(), verb: verb.to_owned(), timeout: self.timeout })
             }

@@ -67,6 +67,8 @@ pub(super) enum ClientError {
     #[error(transparent)]
     Pem(#[from] rustls_pki_types::pem::Error),
     #[error(transparent)]
+    Ca(#[from] isopod_pki::Error),
+    #[error(transparent)]
     Credentials(#[from] serde_json::Error),
     #[error(transparent)]
     Timeout(#[from] isopod_api::duration::ParseError),

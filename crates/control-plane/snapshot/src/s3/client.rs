@@ -63,8 +63,8 @@ impl<'a> Client<'a> {
                 .redirect(reqwest::redirect::Policy::none())
         };
         let http = match &location.endpoint_ca {
-            Some(pem) => {
-                let ca_certs = reqwest::Certificate::from_pem_bundle(pem.as_bytes())
+            Some(bundle) => {
+                let ca_certs = reqwest::Certificate::from_pem_bundle(bundle.pem().as_bytes())
                     .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?;
                 builder().tls_certs_only(ca_certs).build()?
             }

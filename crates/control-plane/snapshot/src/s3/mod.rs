@@ -58,7 +58,7 @@ pub struct Location {
     pub credentials: Credentials,
     /// PEM bundle of CAs that verify the endpoint's certificate. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub endpoint_ca: Option<String>,
+    pub endpoint_ca: Option<isopod_pki::CaBundle>,
 }
 
 impl Location {

@@ -4,7 +4,7 @@ use super::error::unusable;
 use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use isopod_client::{Clock, Component, Servers, SystemClock, read_kubeconfig};
+use isopod_client::{Clock, Component, KubeconfigTls, Servers, SystemClock, read_kubeconfig};
 use isopod_pki::{Identity, Leaf};
 use kube::config::{AuthInfo, KubeConfigOptions};
 use std::path::Path;
@@ -19,12 +19,13 @@ pub(super) async fn rotating(
     directory: &Path,
     shutdown: CancellationToken,
 ) -> Result<kube::Client, Error> {
+    let tls = KubeconfigTls::of(kubeconfig);
     let config = load(kubeconfig).await?;
     let Some(given) = given(&config)? else {
         // Without a certificate there is none to renew.
         return Ok(isopod_client::from_kubeconfig_as(kubeconfig, Component::Kubelet).await?);
     };
-    Ok(connect(config, Some(given), directory, None, shutdown)?.client())
+    Ok(connect(config, Some(given), directory, None, shutdown)?.following(tls).client())
 }
 
 /// Connects to the API servers with the given certificate, or a newer one in the directory. The certificate is

@@ -13,7 +13,7 @@ pub use bootstrap::{Kubeconfigs, no_client};
 pub use client::{FILE as CLIENT_FILE, connect};
 pub use error::Error;
 pub use request::{Purpose, request, request_replacement};
-pub use serving::{FILE as SERVING_FILE, Serving, keep_serving, self_signed};
+pub use serving::{FILE as SERVING_FILE, Serving, keep_serving, keep_serving_in, self_signed};
 
 use error::unusable;
 use isopod_backoff::Backoff;

@@ -48,6 +48,22 @@ pub fn keep_serving(
     directory: &Path,
     shutdown: CancellationToken,
 ) -> Result<Arc<ServingCertificate>, Error> {
+    let shown = ServingCertificate::awaited();
+    keep_serving_in(shown.clone(), client, serving, directory, shutdown)?;
+    Ok(shown)
+}
+
+/// Like [`keep_serving`], for a certificate that also follows files: the later of a renewal and a change is served.
+///
+/// # Errors
+/// The given certificate is unusable.
+pub fn keep_serving_in(
+    shown: Arc<ServingCertificate>,
+    client: kube::Client,
+    serving: Serving<'_>,
+    directory: &Path,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
     let Serving { node, addresses, given, signers } = serving;
     let user = format!("system:node:{node}");
     let organization = Some("system:nodes".to_owned());
@@ -57,14 +73,13 @@ pub fn keep_serving(
     let path = directory.join(FILE);
     let kept = Certificate::kept(&path, Purpose::Serving).filter(|kept| kept.identity == identity);
     let current = newer(given, kept);
-    let shown = match &current {
-        Some(current) => ServingCertificate::new(&current.leaf)?,
-        None => ServingCertificate::new(&self_signed(node, addresses)?)?,
-    };
+    match &current {
+        Some(current) => shown.replace(&current.leaf)?,
+        None => shown.replace(&self_signed(node, addresses)?)?,
+    }
     let keeper = CertificateRotator { purpose: Purpose::Serving, identity, path, client, signers };
-    let renewed = shown.clone();
     tokio::spawn(async move {
-        keeper.run(current, |leaf| Ok(renewed.replace(leaf)?), shutdown).await;
+        keeper.run(current, |leaf| Ok(shown.replace(leaf)?), shutdown).await;
     });
-    Ok(shown)
+    Ok(())
 }

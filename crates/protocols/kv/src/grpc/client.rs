@@ -1,6 +1,7 @@
 //! [`Store`] as calls to the current endpoint.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
@@ -20,14 +21,16 @@ use crate::{
 
 /// A client for a list of endpoints. Calls are cheap, since a channel is a handle to a shared connection.
 pub(super) struct Client {
-    channels: Vec<Channel>,
+    /// Returns one channel for each endpoint.
+    channels: Box<dyn Fn() -> Arc<[Channel]> + Send + Sync>,
+    endpoints: usize,
     /// Index of the endpoint that answered last.
     current: AtomicUsize,
 }
 
 impl Client {
-    pub(super) fn new(channels: Vec<Channel>) -> Client {
-        Client { channels, current: AtomicUsize::new(0) }
+    pub(super) fn new(channels: impl Fn() -> Arc<[Channel]> + Send + Sync + 'static) -> Client {
+        Client { endpoints: channels().len(), channels: Box::new(channels), current: AtomicUsize::new(0) }
     }
 
     /// Makes one attempt at the current endpoint, and switches to the next if it is unavailable.
@@ -36,9 +39,10 @@ impl Client {
         F: Future<Output = Result<R, Error>>,
     {
         let index = self.current.load(Ordering::Relaxed);
-        let result = call(self.channels[index].clone()).await;
+        let channels = (self.channels)();
+        let result = call(channels[index].clone()).await;
         if matches!(&result, Err(error) if error.is_unavailable()) {
-            let next = (index + 1) % self.channels.len();
+            let next = (index + 1) % channels.len();
             // Losing this race is fine: another call has switched already.
             let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
         }
@@ -51,7 +55,7 @@ impl Client {
         F: Future<Output = Result<R, Error>>,
     {
         let mut result = self.once(&call).await;
-        for _ in 1..self.channels.len().max(2) {
+        for _ in 1..self.endpoints.max(2) {
             match &result {
                 Err(error) if error.is_unavailable() => result = self.once(&call).await,
                 _ => break,

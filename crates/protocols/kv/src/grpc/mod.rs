@@ -50,7 +50,14 @@ impl std::fmt::Debug for TlsConfig {
 /// # Errors
 /// The list is empty, or an endpoint or certificate is invalid.
 pub fn connect(endpoints: &[String], tls: Option<TlsConfig>) -> Result<Arc<dyn Store>, Error> {
-    Ok(Arc::new(client::Client::new(channels(endpoints, tls.as_ref())?)))
+    let channels: Arc<[Channel]> = channels(endpoints, tls.as_ref())?.into();
+    Ok(connect_through(move || channels.clone()))
+}
+
+/// A client whose credentials can change. Each request uses what `current` returns: [`channels`] for the same endpoints.
+/// Open watches stay on their connection.
+pub fn connect_through(current: impl Fn() -> Arc<[Channel]> + Send + Sync + 'static) -> Arc<dyn Store> {
+    Arc::new(client::Client::new(current))
 }
 
 /// The lazily connected channels behind [`connect`], for callers that use other services of etcd.

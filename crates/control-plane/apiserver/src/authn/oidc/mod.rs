@@ -16,11 +16,13 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use isopod_api::identity::UserInfo;
 use isopod_api::{Value, yaml};
+use isopod_pki::CaBundle;
 use jiff::Timestamp;
 
 use super::jwt;
 use crate::layers::AuthenticationError;
 use crate::reload::{self, WatchedFile};
+use crate::trust::{Trust, client_config};
 use identity::{ClaimError, Mapping};
 use provider::{Provider, SignatureError};
 
@@ -106,6 +108,26 @@ impl Issuers {
             own: own.to_vec(),
             file: None,
         })
+    }
+
+    /// Like [`Self::new`], and verifies the issuers' certificates against the current content of `ca`.
+    ///
+    /// # Errors
+    /// The configuration is invalid.
+    pub fn with_ca(
+        configuration: &Value,
+        ca: &CaBundle,
+        own: &[String],
+        algorithms: &[String],
+    ) -> Result<Issuers, Error> {
+        let invalid = |error: &dyn std::fmt::Display| Error::Fields(error.to_string());
+        let trust =
+            client_config(Trust::Current(ca), None, &["http/1.1"]).map_err(|error| invalid(&error))?;
+        let mut issuers = settings::issuers(configuration.to_string().as_bytes(), own, algorithms)?;
+        for issuer in &mut issuers {
+            issuer.provider = Arc::new(issuer.provider.trusting(&trust).map_err(|error| invalid(&error))?);
+        }
+        Ok(Issuers { current: ArcSwap::from_pointee(issuers), own: own.to_vec(), file: None })
     }
 
     /// Loads a configuration file, which is reloaded when it changes.

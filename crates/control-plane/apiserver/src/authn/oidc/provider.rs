@@ -100,6 +100,11 @@ impl Provider {
         })
     }
 
+    /// A provider for the same issuer with other TLS settings.
+    pub(super) fn trusting(&self, trust: &Arc<ClientConfig>) -> Result<Provider, reqwest::Error> {
+        Self::new(&self.issuer, Some(&self.discovery), trust, self.algorithms.clone())
+    }
+
     /// Verifies the token's signature.
     pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<(), SignatureError> {
         let jws = Jws::parse(token)?;

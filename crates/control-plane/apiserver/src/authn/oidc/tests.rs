@@ -108,6 +108,21 @@ fn token(key: &SigningKey, url: &str, more: &Value) -> String {
 }
 
 #[tokio::test]
+async fn the_issuer_is_verified_against_the_current_ca_file() {
+    let key = key();
+    let (issuer, other) = (server(set(&[&key])).await, server(set(&[])).await);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, &other.authority).unwrap();
+    let path = file.path().display().to_string();
+    let ca = CaBundle::reloading(move |files| crate::trust::read_pem(files, "ca", &path)).unwrap();
+    let issuers = Issuers::with_ca(&by_claims(&issuer), &ca, &[], &algorithms()).unwrap();
+    let token = token(&key, &issuer.url, &json!({}));
+    assert!(issuers.authenticate(&token, now()).await.is_err());
+    std::fs::write(&file, &issuer.authority).unwrap();
+    crate::authn::tests_support::eventually(async || issuers.authenticate(&token, now()).await.is_ok()).await;
+}
+
+#[tokio::test]
 async fn a_rule_revokes_a_token_by_its_id() {
     const ID: &str = "authentication.kubernetes.io/credential-id";
     let key = key();

@@ -400,7 +400,8 @@ fn api_config(pki: &isopod_pki::Pki, address: IpAddr, port: u16) -> isopod_apise
         &["http/1.1"],
     );
     api.kubelet_tls = Some(isopod_pki::tls::ClientTls::new(tls.unwrap()));
-    api.authentication.client_ca_pem = pki.client_ca.certificate_pem().to_owned();
+    api.authentication.client_ca =
+        Some(Arc::new(isopod_pki::tls::ClientTrust::new(pki.client_ca.certificate_pem()).unwrap()));
     api.authentication.service_accounts = Some(Arc::new(tokens));
     // An infeasible resize must reach the kubelet.
     api.admission.disabled = vec!["PodResizeValidator".to_owned()];
