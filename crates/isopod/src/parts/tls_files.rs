@@ -98,3 +98,52 @@ fn etcd_tls(
     let identity = leaf.map(|leaf| (leaf.certificate_pem.into_bytes(), leaf.key_pem.into_bytes()));
     Ok(isopod_kv::grpc::TlsConfig { ca_pem: ca_pem.into_bytes(), identity, server_name: None })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_client::{Clock, SystemClock};
+    use isopod_pki::Identity;
+    use isopod_pki::tls::{Clients, server_config};
+    use std::time::Duration;
+
+    #[tokio::test]
+    async fn connections_to_kubelets_use_the_current_files() -> Result<()> {
+        let identity = Identity { client: true, ..Identity::server("n", ["n".to_owned()], []) };
+        let issue = || Leaf::self_signed(&identity, Duration::from_secs(3600), SystemClock.now());
+        let (old, new, directory) = (issue()?, issue()?, tempfile::tempdir()?);
+        let [certificate, key] = ["crt", "key"].map(|name| TlsFile::new(name, &directory.path().join(name)));
+        let write = |leaf: &Leaf| {
+            std::fs::write(&certificate.path, &leaf.certificate_pem)?;
+            std::fs::write(&key.path, &leaf.key_pem)
+        };
+        write(&old)?;
+        let tls = to_kubelets(certificate.clone(), certificate.clone(), key.clone())?;
+        let reaches = async |kubelet: &Leaf| {
+            let clients = Clients::Required { ca_pem: kubelet.certificate_pem.clone() };
+            let server = server_config(ServingCertificate::new(kubelet)?, &clients, &[])?;
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let connect = tokio_rustls::TlsConnector::from(tls.current()).connect("n".try_into()?, near);
+            tokio::try_join!(connect, tokio_rustls::TlsAcceptor::from(server).accept(far))?;
+            anyhow::Ok(())
+        };
+        reaches(&old).await?;
+        write(&new)?;
+        let reloaded = async {
+            while reaches(&new).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), reloaded).await?;
+        assert!(reaches(&old).await.is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn invalid_content_is_reported_with_its_flag() -> Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        let error = TlsFile::new("client-ca-file", file.path()).client_trust().expect_err("no CA");
+        assert_eq!(error.to_string(), format!("--client-ca-file: {}", file.path().display()));
+        Ok(())
+    }
+}

@@ -327,3 +327,49 @@ impl Aggregator {
         Ok(addresses)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::{BodyExt as _, Empty};
+    use isopod_pki::tls::{Clients, certificates, server_config};
+
+    use super::*;
+    use crate::authn::tests_support::pki;
+
+    #[tokio::test]
+    async fn a_connection_is_shared_until_the_client_certificate_is_replaced() {
+        let (pki, _) = pki();
+        let clients = Clients::Optional { hint_pem: String::new() };
+        let tls = server_config(ShownCertificate::new(&pki.apiserver).unwrap(), &clients, &["h2"]).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let presented = Arc::new(Mutex::new(Vec::new()));
+        let seen = presented.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let stream = tokio_rustls::TlsAcceptor::from(tls.clone()).accept(stream).await.unwrap();
+                seen.lock().push(stream.get_ref().1.peer_certificates().unwrap().to_vec());
+                let service = hyper::service::service_fn(|_: Request<Incoming>| {
+                    std::future::ready(Ok::<_, http::Error>(Response::new(Empty::<bytes::Bytes>::new())))
+                });
+                let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+                tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
+            }
+        });
+        let shown = ShownCertificate::new(&pki.front_proxy_client).unwrap();
+        let to = Reference { namespace: "default".into(), name: "api".into(), port: 443 };
+        let (spec, stop) = (json!({"insecureSkipTLSVerify": true}), CancellationToken::new());
+        let remote = Remote::new("a", &spec, to, &Arc::default(), Some(&shown), Egress::default(), &stop);
+        let send = async || {
+            let body: RequestBody = Empty::new().map_err(|never| match never {}).boxed_unsync();
+            remote.send(address, Request::new(body)).await.unwrap();
+        };
+        send().await;
+        send().await;
+        shown.replace(&pki.admin).unwrap();
+        send().await;
+        let expected =
+            [&pki.front_proxy_client, &pki.admin].map(|leaf| certificates(&leaf.certificate_pem).unwrap());
+        assert_eq!(*presented.lock(), expected);
+    }
+}

@@ -173,3 +173,54 @@ impl Connection {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_client::{Clock, SystemClock};
+    use isopod_pki::tls::{Clients, ServingCertificate, server_config};
+    use isopod_pki::{Identity, Leaf};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn an_extender_is_reached_once_the_files_have_its_ca_and_a_certificate_that_it_trusts() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let identity = Identity { client: true, ..Identity::server("e", [], [[127, 0, 0, 1].into()]) };
+        let issue = || Leaf::self_signed(&identity, Duration::from_secs(3600), SystemClock.now()).unwrap();
+        let (old, new, directory) = (issue(), issue(), tempfile::tempdir().unwrap());
+        let clients = Clients::Required { ca_pem: new.certificate_pem.clone() };
+        let tls = server_config(ServingCertificate::new(&new).unwrap(), &clients, &[]).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url_prefix = format!("https://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let Ok(mut stream) = tokio_rustls::TlsAcceptor::from(tls.clone()).accept(stream).await else {
+                    continue;
+                };
+                while stream.read_u8().await.is_ok_and(|byte| byte != b'}') {}
+                let response = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
+                let _ = stream.write_all(response).await;
+                let _ = stream.shutdown().await;
+            }
+        });
+        let [certificate, key] = ["crt", "key"].map(|name| directory.path().join(name));
+        let write = |leaf: &Leaf| {
+            std::fs::write(&certificate, &leaf.certificate_pem).unwrap();
+            std::fs::write(&key, &leaf.key_pem).unwrap();
+        };
+        write(&old);
+        let (ca_file, cert_file) = (Some(certificate.clone()), Some(certificate.clone()));
+        let tls_config =
+            Some(TlsConfig { ca_file, cert_file, key_file: Some(key.clone()), ..TlsConfig::default() });
+        let config = ExtenderConfig { url_prefix, tls_config, ..ExtenderConfig::default() };
+        let (connection, arguments) = (Connection::new(&config).unwrap(), json!({}));
+        assert!(connection.post("filter", &arguments).await.is_err());
+        write(&new);
+        let reloaded = async {
+            while connection.post("filter", &arguments).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), reloaded).await.unwrap();
+    }
+}
