@@ -1,5 +1,5 @@
-//! The certificate, key and CA files that flags name. Each is [reloaded](isopod_pki::reload) when it changes, as after a
-//! renewal by kubeadm or cert-manager.
+//! The certificate, key and CA files that flags name. Each is [reloaded](isopod_pki::reload) when it changes, as after
+//! a renewal by kubeadm or cert-manager.
 
 use anyhow::{Context, Result};
 use isopod_pki::reload::{Files, Reloading};

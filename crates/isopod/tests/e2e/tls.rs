@@ -157,7 +157,8 @@ fn the_control_plane_follows_its_certificate_and_ca_files() -> Result<()> {
          --service-account-issuer=https://issuer --service-account-signing-key-file=old/sa.key",
     )?;
     host.published("old", AUTHENTICATION, "client-ca-file", "client-ca.crt")?;
-    let kubeconfig = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+    let kubeconfig = json!({"current-context": "c",
+        "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
         "clusters": [{"name": "c",
             "cluster": {"server": "https://127.0.0.1:6443", "certificate-authority": "live/serving-ca.crt"}}],
         "users": [{"name": "u", "user": {"client-certificate": "live/admin.crt", "client-key": "live/admin.key"}}]});

@@ -1,8 +1,8 @@
 //! Values that are loaded from certificate, key and CA files, and loaded again when the files change.
 //!
-//! The files are checked when the value is used, at most once a second, so a value that is not in use costs nothing. They
-//! are compared by content, since two writes can leave the same size and modification time. Files that fail to load, as
-//! they may while they are replaced, leave the previous value in use.
+//! The files are checked when the value is used, at most once a second, so a value that is not in use costs nothing.
+//! They are compared by content, since two writes can leave the same size and modification time. Files that fail to
+//! load, as they may while they are replaced, leave the previous value in use.
 
 use std::fmt::Display;
 use std::fs::File;

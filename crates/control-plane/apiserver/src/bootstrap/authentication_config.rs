@@ -16,8 +16,8 @@ pub(super) fn bundles(config: &Config) -> Vec<Arc<str>> {
     config.client_cas().iter().map(|trust| trust.pem()).collect()
 }
 
-/// Publishes the CAs if they are no longer the `published` ones. Only a change of its own files makes a server write, so
-/// servers with different files do not keep overwriting each other.
+/// Publishes the CAs if they are no longer the `published` ones. Only a change of its own files makes a server write,
+/// so servers with different files do not keep overwriting each other.
 pub(super) async fn follow(
     config: &Config,
     objects: &dyn Objects,

@@ -1,8 +1,8 @@
 //! Reads the kubeconfig of an authentication or authorization webhook.
 //!
 //! The file gives the server's URL, how to verify it, and the client credentials. As in upstream, requests go to the
-//! URL's path. Certificates, CAs and tokens in separate files can be rotated at run time; new connections use the current
-//! ones. The server must use HTTPS and is dialed directly.
+//! URL's path. Certificates, CAs and tokens in separate files can be rotated at run time; new connections use the
+//! current ones. The server must use HTTPS and is dialed directly.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

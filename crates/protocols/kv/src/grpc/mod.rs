@@ -54,8 +54,8 @@ pub fn connect(endpoints: &[String], tls: Option<TlsConfig>) -> Result<Arc<dyn S
     Ok(connect_through(move || channels.clone()))
 }
 
-/// A client whose credentials can change. Each request uses what `current` returns: [`channels`] for the same endpoints.
-/// Open watches stay on their connection.
+/// A client whose credentials can change. Each request uses what `current` returns: [`channels`] for the same
+/// endpoints. Open watches stay on their connection.
 pub fn connect_through(current: impl Fn() -> Arc<[Channel]> + Send + Sync + 'static) -> Arc<dyn Store> {
     Arc::new(client::Client::new(current))
 }
