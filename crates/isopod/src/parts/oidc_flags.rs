@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_api::{Value, json};
 use isopod_apiserver::authn::oidc::{ALGORITHMS, Issuers};
+use isopod_pki::CaBundle;
 use std::path::PathBuf;
 
 /// The flags.
@@ -52,27 +53,27 @@ impl OidcFlags {
         if let Some(unknown) = self.oidc_signing_algs.iter().find(|a| !ALGORITHMS.contains(&a.as_str())) {
             bail!("--oidc-signing-algs: {unknown:?} must be one of {}", ALGORITHMS.join(", "));
         }
-        let mut configuration = self.configuration(url, client)?;
-        let issuers = match &self.oidc_ca_file {
-            Some(path) if !super::is_empty(path) => {
-                let ca = TlsFile::new("oidc-ca-file", path).bundle()?;
-                // Otherwise the system's CAs would be loaded, and never used.
-                configuration["jwt"][0]["issuer"]["certificateAuthority"] = json!(ca.pem().to_string());
-                Issuers::with_ca(&configuration, &ca, own, &self.oidc_signing_algs)
-            }
-            _ => Issuers::new(&configuration, own, &self.oidc_signing_algs),
+        let ca = self.oidc_ca_file.as_deref().filter(|path| !super::is_empty(path));
+        let ca = ca.map(|path| TlsFile::new("oidc-ca-file", path).bundle()).transpose()?;
+        let configuration = self.configuration(url, client, ca.as_ref())?;
+        let issuers = match &ca {
+            Some(ca) => Issuers::with_ca(&configuration, ca, own, &self.oidc_signing_algs),
+            None => Issuers::new(&configuration, own, &self.oidc_signing_algs),
         };
         Ok(Some(issuers.context("--oidc-issuer-url")?))
     }
 
-    fn configuration(&self, url: &str, client: &str) -> Result<Value> {
+    fn configuration(&self, url: &str, client: &str, ca: Option<&CaBundle>) -> Result<Value> {
         let prefix = match self.oidc_username_prefix.as_deref() {
             Some("-") => String::new(),
             Some(prefix) if !prefix.is_empty() => prefix.to_owned(),
             _ if self.oidc_username_claim == "email" => String::new(),
             _ => format!("{url}#"),
         };
-        let issuer = json!({"url": url, "audiences": [client]});
+        let mut issuer = json!({"url": url, "audiences": [client]});
+        if let Some(ca) = ca {
+            issuer["certificateAuthority"] = json!(ca.pem().to_string());
+        }
         let mut mappings = json!({"username": {"claim": self.oidc_username_claim, "prefix": prefix}});
         if let Some(claim) = &self.oidc_groups_claim {
             mappings["groups"] = json!({"claim": claim, "prefix": self.oidc_groups_prefix});
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn they_are_a_configuration() {
-        let jwt = |more: &[&str]| flags(more).configuration("https://a", "b").expect("fine")["jwt"][0].take();
+        let jwt =
+            |more: &[&str]| flags(more).configuration("https://a", "b", None).expect("fine")["jwt"][0].take();
         let short = jwt(&[]);
         assert_eq!(short["issuer"], json!({"url": "https://a", "audiences": ["b"]}));
         assert_eq!(short["claimMappings"], json!({"username": {"claim": "sub", "prefix": "https://a#"}}));

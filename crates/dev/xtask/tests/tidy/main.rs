@@ -126,8 +126,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-netpolicy-core"
         | "isopod-proxy-core" => 1,
         // What every shell may use.
-        "isopod-client"
-        | "isopod-handover"
+        "isopod-handover"
         | "isopod-http-connection"
         | "isopod-pki"
         | "isopod-streaming"
@@ -135,12 +134,14 @@ fn layer(name: &str) -> u8 {
         | "isopod-mount-table"
         | "isopod-userns"
         | "isopod-dir-tree" => 2,
+        // It follows the files of a kubeconfig with `pki`.
+        "isopod-client" => 3,
         // For shells too, and stands on the layer below.
-        "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" => 3,
+        "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" => 4,
         // They stand on shells: the store, and a kubelet's certificates.
-        "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 5,
-        "isopod" => 6,
-        _ => 4,
+        "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 6,
+        "isopod" => 7,
+        _ => 5,
     }
 }
 
