@@ -5,6 +5,7 @@
 pub mod admission;
 pub mod apiservices;
 pub mod audit;
+pub mod bootstrap_token;
 pub mod flowcontrol;
 pub mod kinds;
 pub mod managedfields;

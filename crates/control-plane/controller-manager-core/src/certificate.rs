@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
-use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 /// The signer of API server client certificates.
@@ -18,6 +17,8 @@ pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// The signer of kubelet serving certificates.
 pub const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 
+/// The reason of an `Approved` condition that a controller has set.
+const AUTO_APPROVED: &str = "AutoApproved";
 /// The shortest lifetime that can be requested.
 const LIFE_MIN: Duration = Duration::from_secs(600);
 /// How long CSRs are kept: issued, denied and failed ones, and pending ones.
@@ -90,22 +91,10 @@ pub fn recognise(request: &CertificateSigningRequest, subject: &Subject) -> Vec<
     own.then_some(renewed).into_iter().chain([first]).collect()
 }
 
-/// The Ready node, if any, for which someone else requests a client certificate. Permission to join nodes must not
-/// allow impersonating an existing one. Upstream's approver does not check this; kubeadm does, on the joining side.
-pub fn taken_over<N: AsRef<Node>>(
-    request: &CertificateSigningRequest,
-    subject: &Subject,
-    node: impl Fn(&str) -> Option<N>,
-) -> Option<String> {
-    if request.spec.signer_name != KUBELET_CLIENT
-        || request.spec.username.as_deref() == Some(&*subject.common_name)
-    {
-        return None;
-    }
-    let name = subject.common_name.strip_prefix("system:node:")?;
-    let node = node(name)?;
-    let conditions = node.as_ref().status.as_ref()?.conditions.as_deref()?;
-    conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True").then(|| name.to_owned())
+/// Whether the CSR was approved by a controller, and not by a person.
+pub fn is_auto_approved(request: &CertificateSigningRequest) -> bool {
+    let mut conditions = request.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == "Approved" && c.reason.as_deref() == Some(AUTO_APPROVED))
 }
 
 /// The CSR with an `Approved` condition.
@@ -114,7 +103,12 @@ pub fn approved(
     message: &str,
     now: Timestamp,
 ) -> CertificateSigningRequest {
-    with_condition(request, "Approved", "AutoApproved", message, now)
+    with_condition(request, "Approved", AUTO_APPROVED, message, now)
+}
+
+/// The CSR with a `Denied` condition.
+pub fn denied(request: &CertificateSigningRequest, why: &str, now: Timestamp) -> CertificateSigningRequest {
+    with_condition(request, "Denied", "AutoDenied", why, now)
 }
 
 /// The CSR with a `Failed` condition.
@@ -292,22 +286,6 @@ mod tests {
         assert_eq!(rights(&own, &Subject { common_name: "admin".into(), ..node(0) }), "");
         let more = vec!["system:nodes".into(), "system:masters".into()];
         assert_eq!(rights(&own, &Subject { organizations: more, ..node(0) }), "");
-    }
-
-    #[test]
-    fn a_live_node_is_not_taken_over() {
-        let taken = |user: &str, ready: &str| {
-            let conditions = json!([{"type": "Ready", "status": ready}]);
-            let node: Node =
-                isopod_api::object::typed(&json!({"metadata": {}, "status": {"conditions": conditions}}))
-                    .unwrap();
-            let node = std::sync::Arc::new(node);
-            let find = |name: &str| (name == "a").then(|| node.clone());
-            taken_over(&request(KUBELET_CLIENT, user, &KEYS), &self::node(0), find)
-        };
-        assert_eq!(taken("system:bootstrap:abcdef", "True"), Some("a".to_owned()));
-        assert_eq!(taken("system:bootstrap:abcdef", "Unknown"), None);
-        assert_eq!(taken("system:node:a", "True"), None, "it renews its own");
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub mod autoscaling;
 pub mod bootstrap_signer;
 pub mod bootstrap_token;
 pub mod certificate;
+pub mod certificate_requester;
 pub mod claim;
 pub mod cronjob;
 pub mod daemonset;

@@ -38,14 +38,14 @@ pub trait CertificateSigner: Send + Sync + 'static {
     fn expiry(&self, certificate: &[u8]) -> Option<Timestamp>;
     /// Whether this process has the CA of a signer.
     fn has_ca(&self, signer: &str) -> bool;
-    /// Whether a request (PEM) proves, in its CSR's annotations, that it comes from the holder of an earlier kubelet
-    /// client certificate for its name.
-    fn is_from_holder(
+    /// If a request (PEM) proves, in its CSR's annotations, that it comes from the holder of an earlier kubelet client
+    /// certificate for its name: when that certificate expires.
+    fn proven_expiry(
         &self,
         _request: &[u8],
         _annotations: &std::collections::BTreeMap<String, String>,
-    ) -> bool {
-        false
+    ) -> Option<Timestamp> {
+        None
     }
     /// Signs a validated request and returns the certificate (PEM). `usages` are those of the CSR's spec.
     fn sign(

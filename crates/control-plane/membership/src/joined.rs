@@ -95,9 +95,16 @@ async fn become_node(join: &Join, node: &str, data_dir: &Path, kubelet_dir: &Pat
     let token = join.token(Joiner::Node).await?;
     let settings = NodeSettings::read(&settings_object(&join.server, &token).await?)?;
     let joined = Joined { node: node.to_owned(), servers: vec![join.server.clone()], settings };
-    certify(&joined, &token, None, data_dir, kubelet_dir).await?;
+    certify(&joined, &token, stored_certificate(kubelet_dir).as_ref(), data_dir, kubelet_dir).await?;
     join.token.accept(data_dir);
     Ok(joined)
+}
+
+/// The node's client certificate and key, if it has them.
+pub(crate) fn stored_certificate(kubelet_dir: &Path) -> Option<Leaf> {
+    let pem = std::fs::read_to_string(kubelet_dir.join(certificates::CLIENT_FILE)).ok()?;
+    isopod_pki::not_after(pem.as_bytes())?;
+    Some(Leaf { certificate_pem: pem.clone(), key_pem: pem })
 }
 
 /// The path of the node settings in the API.

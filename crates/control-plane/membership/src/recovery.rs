@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_backoff::Backoff;
-use isopod_kubelet::certificates::CLIENT_FILE;
 use isopod_pki::Leaf;
 use tracing::{debug, info, warn};
 
 use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
-use crate::joined::{Joined, certify, settings_api_path, settings_object};
+use crate::joined::{Joined, certify, settings_api_path, settings_object, stored_certificate};
 use crate::node_settings::NodeSettings;
 use crate::shared_secret::Joiner;
 use crate::token::Token;
@@ -101,9 +100,7 @@ impl Recovery {
     }
 
     fn certificate(&self) -> Option<Leaf> {
-        let pem = std::fs::read_to_string(self.kubelet_dir.join(CLIENT_FILE)).ok()?;
-        isopod_pki::not_after(pem.as_bytes())?;
-        Some(Leaf { certificate_pem: pem.clone(), key_pem: pem })
+        stored_certificate(&self.kubelet_dir)
     }
 
     /// Whether the stored credentials work with the server.

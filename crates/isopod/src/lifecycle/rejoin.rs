@@ -54,10 +54,7 @@ pub(crate) async fn rejoin(args: RejoinArgs) -> Result<()> {
     } else {
         check_node_token(&request.target()?).await.with_context(|| unchanged(&request))?;
         request.write(data_dir)?;
-        step(
-            begin,
-            &format!("the certificate is issued once the Node {name} is not Ready, in up to a minute"),
-        );
+        step(begin, &format!("without the key of the Node {name}, the certificate takes up to a minute"));
     }
     let mut agent = None;
     if let Some(unit) = &unit {

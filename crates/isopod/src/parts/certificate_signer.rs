@@ -56,9 +56,9 @@ impl CertificateSigner for SigningCas {
         self.of(signer).is_some()
     }
 
-    fn is_from_holder(&self, request: &[u8], annotations: &BTreeMap<String, String>) -> bool {
-        let proof = annotations.get(possession::ANNOTATION).zip(self.of(KUBELET_CLIENT));
-        proof.is_some_and(|(proof, ca)| possession::verify(proof, request, ca.certificate_pem()))
+    fn proven_expiry(&self, request: &[u8], annotations: &BTreeMap<String, String>) -> Option<Timestamp> {
+        let (proof, ca) = annotations.get(possession::ANNOTATION).zip(self.of(KUBELET_CLIENT))?;
+        possession::expiry(proof).filter(|_| possession::verify(proof, request, ca.certificate_pem()))
     }
 
     fn sign(

@@ -131,6 +131,10 @@ fn certificate_requests_of_kubelets_are_approved_and_signed() -> Result<()> {
             ["create", "-f", "-", "--as=system:bootstrap:abcdef", "--as-group=system:bootstrappers"];
         run(&mut cluster.kubectl_command(&arguments), Some(&object.to_string()))
     };
+    let token = "-n=kube-system create secret generic bootstrap-token-abcdef --type=bootstrap.kubernetes.io/token \
+        --from-literal=token-id=abcdef --from-literal=token-secret=0123456789abcdef \
+        --from-literal=usage-bootstrap-authentication=true";
+    cluster.kubectl(&token.split(' ').collect::<Vec<_>>())?;
     let role = "--clusterrole=system:node-bootstrapper";
     cluster.kubectl(&["create", "clusterrolebinding", "a", role, "--group=system:bootstrappers"])?;
     let role = "--clusterrole=system:certificates.k8s.io:certificatesigningrequests:nodeclient";

@@ -2,12 +2,14 @@
 //!
 //! A join token alone does not get a certificate for a Node that is Ready. A Node stays Ready for a while after its
 //! machine stops, and after a whole cluster was off, so the machine itself adds this proof: its earlier certificate, and
-//! a signature of the CSR with that certificate's key.
+//! a signature of the CSR with that certificate's key. The CSR has the name and the new public key, so a copied proof
+//! only gets another certificate for a key that the copier lacks.
 
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
 use rcgen::SigningKey;
 
 use crate::authority::parse_key;
@@ -37,7 +39,7 @@ pub fn prove(previous: &Leaf, request_pem: &[u8]) -> Result<String, Error> {
     Ok(format!("{}.{}", STANDARD.encode(&chain[0]), STANDARD.encode(signature)))
 }
 
-/// Whether the proof was made for this CSR, with a certificate that a CA of the bundle issued for its common name.
+/// Whether the proof was made for this CSR, with a client certificate that a CA of the bundle issued for its subject.
 pub fn verify(proof: &str, request_pem: &[u8], ca_bundle_pem: &str) -> bool {
     let verified = || {
         let (certificate, signature) = proof.split_once('.')?;
@@ -52,9 +54,20 @@ pub fn verify(proof: &str, request_pem: &[u8], ca_bundle_pem: &str) -> bool {
         let message = message(request_pem);
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
         let is_signed = algorithms.iter().any(|it| it.verify_signature(key, &message, &signature).is_ok());
-        Some(is_issued && is_signed && name == requested_names(request_pem).ok()?.common_name)
+        let requested = requested_names(request_pem).ok()?;
+        let groups = previous.subject().iter_organization().map(|group| group.as_str().ok());
+        let has_groups = groups.eq(requested.organizations.iter().map(|group| Some(group.as_str())));
+        let is_client = previous.extended_key_usage().ok()?.is_some_and(|usage| usage.value.client_auth);
+        Some(is_issued && is_signed && is_client && has_groups && name == requested.common_name)
     };
     verified() == Some(true)
+}
+
+/// When the certificate in a proof expires. It means nothing unless the proof is [verified](verify).
+pub fn expiry(proof: &str) -> Option<Timestamp> {
+    let der = STANDARD.decode(proof.split_once('.')?.0).ok()?;
+    let (_, previous) = x509_parser::parse_x509_certificate(&der).ok()?;
+    Timestamp::from_second(previous.validity().not_after.timestamp()).ok()
 }
 
 #[cfg(test)]
@@ -83,5 +96,23 @@ mod tests {
         assert!(!holds(&issue(&other, "a"), &request), "another CA");
         assert!(!holds(&Leaf { key_pem: issue(&ca, "a").key_pem, ..own }, &request), "another key");
         assert!(!verify("", &request, ca.certificate_pem()) && !verify("AA==.AA==", &request, ""));
+    }
+
+    #[test]
+    fn only_a_client_certificate_with_the_requested_group_proves_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let now = "2001-01-01T00:00:00Z".parse().unwrap();
+        let ca = Authority::ensure(directory.path(), "ca", "ca", now).unwrap().0;
+        let node = Identity::client("system:node:a", Some("system:nodes"));
+        let request = certificate_request(&node).unwrap().0.into_bytes();
+        let holds = |identity: &Identity| {
+            let leaf = ca.issue(identity, Duration::from_secs(60), now).unwrap();
+            let proof = prove(&leaf, &request).unwrap();
+            assert_eq!(expiry(&proof), crate::not_after(leaf.certificate_pem.as_bytes()));
+            verify(&proof, &request, ca.certificate_pem())
+        };
+        assert!(holds(&node));
+        assert!(!holds(&Identity::client("system:node:a", None)), "a user of that name");
+        assert!(!holds(&Identity { client: false, server: true, ..node.clone() }), "a serving certificate");
     }
 }

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_api::Value;
 use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
+use isopod_apiserver_core::bootstrap_token::{EXTRA_KEY, credential_id};
 use jiff::Timestamp;
 
 use crate::layers::{AuthenticationError, Objects};
@@ -68,7 +69,9 @@ fn check(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<UserI
     groups.sort_unstable();
     groups.dedup();
     groups.push(GROUP_AUTHENTICATED.to_owned());
-    Some(UserInfo { name: format!("system:bootstrap:{id}"), groups, ..UserInfo::default() })
+    let credential = credential_id(object["metadata"]["uid"].as_str().unwrap_or_default(), secret.as_bytes());
+    let extra = [(EXTRA_KEY.to_owned(), vec![credential])].into();
+    Some(UserInfo { name: format!("system:bootstrap:{id}"), groups, extra, ..UserInfo::default() })
 }
 
 /// Compares in constant time, to prevent timing attacks.
@@ -100,6 +103,7 @@ mod tests {
             token(&[("auth-extra-groups", "system:bootstrappers:workers,system:bootstrappers:workers")])
                 .expect("valid");
         assert_eq!(user.name, "system:bootstrap:abcdef");
+        assert_eq!(user.extra[EXTRA_KEY], [credential_id("", b"0123456789abcdef")]);
         assert_eq!(
             user.groups,
             ["system:bootstrappers", "system:bootstrappers:workers", "system:authenticated"]

@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use isopod_client::{Change, ObjectKey, Store};
 use isopod_controller_manager_core::certificate::{
-    self, ApprovableCsr, approved, failed, judge, kept_until, life, recognise, wants_signature,
+    self, ApprovableCsr, approved, denied, failed, judge, kept_until, life, recognise, wants_signature,
 };
+use isopod_controller_manager_core::certificate_requester::check_node;
 use isopod_controller_manager_core::kubelet_serving;
 use isopod_controller_manager_core::plan::{Action, Plan, Tolerate};
 use k8s_openapi::ByteString;
@@ -20,6 +21,8 @@ use kube::Api;
 use kube::api::PostParams;
 use tracing::{info, warn};
 
+use super::certificate_requester::{node_in_use, token_end};
+use crate::CertificateSigner;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, SyncResult, Unobserved};
@@ -40,11 +43,6 @@ fn update(request: &CertificateSigningRequest, subresource: &'static str) -> Pla
     plan
 }
 
-fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
 pub(crate) fn register_approving(context: &Context) -> Option<Running> {
     let signer = context.config.certificate_signer.clone()?;
     let requests = context.informers.get::<CertificateSigningRequest>();
@@ -52,10 +50,15 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
     control.workers(1);
     control.of(&requests);
     let nodes = context.informers.get::<Node>();
-    // A CSR for a node that is alive waits until it no longer is.
+    // A CSR for a node that is in use waits until it no longer is.
     let waiting = requests.store();
     control.on(&nodes, move |queue, change| {
-        if matches!(change, Change::Updated { old, new } if is_ready(old) && !is_ready(new)) {
+        let is_freed = match change {
+            Change::Added(_) => false,
+            Change::Updated { old, new } => check_node(old, None).is_err() && check_node(new, None).is_ok(),
+            Change::Deleted(_) => true,
+        };
+        if is_freed {
             for request in waiting.list().iter().filter(|request| certificate::is_pending(request)) {
                 queue.add(ObjectKey::of(request.as_ref()));
             }
@@ -70,14 +73,20 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
             // A CSR that does not parse is never approved.
             let Ok(subject) = signer.subject(&request.spec.request.0) else { return SyncResult::default() };
             let known = recognise(&request, &subject);
-            if let Some(node) = certificate::taken_over(&request, &subject, |name| nodes.find("", name))
-                && !request
-                    .metadata
-                    .annotations
-                    .as_ref()
-                    .is_some_and(|annotations| signer.is_from_holder(&request.spec.request.0, annotations))
-            {
-                info!(%key, node, "not approving CSR: the node is alive and the requester is someone else");
+            if known.is_empty() {
+                return SyncResult::default();
+            }
+            match token_end(&context, &request).await {
+                Ok(None) => {}
+                Ok(Some(why)) => {
+                    info!(%key, %why, "denying CSR");
+                    let plan = update(&denied(&request, &why.to_string(), context.now()), "approval");
+                    return executor.run(plan, &Unobserved).await;
+                }
+                Err(error) => return SyncResult::failed(error),
+            }
+            if let Some(why) = node_in_use(&signer, &nodes, &request, &subject) {
+                info!(%key, node = subject.common_name, %why, "not approving CSR: delete the Node or approve manually");
                 return SyncResult { requeue_after: Some(RIGHT_RETRY), ..SyncResult::default() };
             }
             for how in &known {
@@ -91,8 +100,7 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
                     Err(error) => return SyncResult::failed(error),
                 }
             }
-            let again = (!known.is_empty()).then_some(RIGHT_RETRY);
-            SyncResult { requeue_after: again, ..SyncResult::default() }
+            SyncResult { requeue_after: Some(RIGHT_RETRY), ..SyncResult::default() }
         }
         .boxed()
     }))
@@ -219,39 +227,65 @@ pub(crate) fn register_signing(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "certificate-csrsigning", ACCOUNT);
     control.workers(1);
     control.of(&requests);
-    let (requests, context) = (requests.store(), context.clone());
-    Some(control.run(move |key, _| {
+    let nodes = context.informers.get::<Node>();
+    control.needs(&nodes);
+    let (requests, nodes, context) = (requests.store(), nodes.store(), context.clone());
+    Some(control.run_async(move |key, executor| {
         // Another process may have this signer's CA.
         let is_due = |request: &Arc<CertificateSigningRequest>| {
             wants_signature(request) && signer.has_ca(&request.spec.signer_name)
         };
-        let Some(request) = requests.get(key).filter(is_due) else { return Plan::nothing() };
-        let pem = &request.spec.request.0;
-        let refused = |why: &str| update(&failed(&request, why, context.now()), "status");
-        let subject = match signer.subject(pem) {
-            Ok(subject) => subject,
-            Err(why) => return refused(&why.to_string()),
-        };
-        match judge(&request, &subject) {
-            None => return Plan::nothing(),
-            Some(Err(why)) => return refused(&why.to_string()),
-            Some(Ok(())) => {}
+        let found = requests.get(&key).filter(is_due);
+        let (signer, nodes, context) = (Arc::clone(&signer), nodes.clone(), context.clone());
+        async move {
+            let Some(request) = found else { return SyncResult::default() };
+            let plan = match token_end(&context, &request).await {
+                Ok(None) => sign(&context, &signer, &nodes, &request),
+                Ok(Some(why)) => update(&failed(&request, &why.to_string(), context.now()), "status"),
+                Err(error) => return SyncResult::failed(error),
+            };
+            executor.run(plan, &Unobserved).await
         }
-        let life = life(&request, context.config.certificate_life);
-        match signer.sign(&request.spec.signer_name, pem, certificate::usages(&request), life, context.now())
-        {
-            Ok(certificate) => {
-                let mut signed = (*request).clone();
-                signed.status.get_or_insert_default().certificate =
-                    Some(ByteString(certificate.into_bytes()));
-                update(&signed, "status")
-            }
-            Err(error) => {
-                warn!(%key, %error, "failed to sign CSR");
-                Plan { retry: true, ..Plan::nothing() }
-            }
-        }
+        .boxed()
     }))
+}
+
+/// Signs an approved CSR, or marks it as failed.
+fn sign(
+    context: &Context,
+    signer: &Arc<dyn CertificateSigner>,
+    nodes: &Store<Node>,
+    request: &CertificateSigningRequest,
+) -> Plan {
+    let pem = &request.spec.request.0;
+    let refused = |why: &str| update(&failed(request, why, context.now()), "status");
+    let subject = match signer.subject(pem) {
+        Ok(subject) => subject,
+        Err(why) => return refused(&why.to_string()),
+    };
+    match judge(request, &subject) {
+        None => return Plan::nothing(),
+        Some(Err(why)) => return refused(&why.to_string()),
+        Some(Ok(())) => {}
+    }
+    // The node may have come back since the approval. An administrator's approval overrides that.
+    if certificate::is_auto_approved(request)
+        && let Some(why) = node_in_use(signer, nodes, request, &subject)
+    {
+        return refused(&why.to_string());
+    }
+    let life = life(request, context.config.certificate_life);
+    match signer.sign(&request.spec.signer_name, pem, certificate::usages(request), life, context.now()) {
+        Ok(certificate) => {
+            let mut signed = request.clone();
+            signed.status.get_or_insert_default().certificate = Some(ByteString(certificate.into_bytes()));
+            update(&signed, "status")
+        }
+        Err(error) => {
+            warn!(key = %ObjectKey::of(request), %error, "failed to sign CSR");
+            Plan { retry: true, ..Plan::nothing() }
+        }
+    }
 }
 
 pub(crate) fn register_cleaner(context: &Context) -> Option<Running> {

@@ -3,6 +3,7 @@
 mod attach_detach;
 mod autoscaling;
 mod bootstrap_signer;
+mod certificate_requester;
 mod certificates;
 mod cluster_role;
 mod cronjob;

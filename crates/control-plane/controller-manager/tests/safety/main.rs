@@ -8,6 +8,7 @@ mod adoption;
 mod disruption;
 mod garbage;
 mod jobs;
+mod join_requests;
 mod live_reads;
 mod namespaces;
 mod selectors;

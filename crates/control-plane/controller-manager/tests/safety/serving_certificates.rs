@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::support::Cluster;
 use crate::{get, wait_for};
 
-const OF_A: &str = "\
+pub(crate) const OF_A: &str = "\
 -----BEGIN CERTIFICATE REQUEST-----
 MIHqMIGRAgEAMC8xFTATBgNVBAoMDHN5c3RlbTpub2RlczEWMBQGA1UEAwwNc3lz
 dGVtOm5vZGU6YTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABOEENeta3s346Btf
@@ -23,7 +23,7 @@ Y0o8CMKgADAKBggqhkjOPQQDAgNIADBFAiEAthY0eirGf4LzR2iUpyM6PnOeGuHC
 ae2pFjVcQx6T1ZYCIHK/FVQf2TZUda/C3R6amEFNvqRp8rX03V0CdwcE8IJN
 -----END CERTIFICATE REQUEST-----
 ";
-const OF_B: &str = "\
+pub(crate) const OF_B: &str = "\
 -----BEGIN CERTIFICATE REQUEST-----
 MIHqMIGRAgEAMC8xFTATBgNVBAoMDHN5c3RlbTpub2RlczEWMBQGA1UEAwwNc3lz
 dGVtOm5vZGU6YjBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABLLHsfDvsx04K+Oq

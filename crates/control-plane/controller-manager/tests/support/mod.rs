@@ -117,6 +117,10 @@ impl Cluster {
         self.server.in_process(user(name, groups))
     }
 
+    pub fn client_as(&self, user: UserInfo) -> Client {
+        self.server.in_process(user)
+    }
+
     pub fn api(
         &self,
         api_version: &str,

@@ -52,6 +52,10 @@ fn a_cluster_comes_back_after_thirteen_months() -> Result<()> {
     servers[0].kubectl(&["exec", "old", "--", "sh", "-c", "echo kept >/tmp/data"])?;
 
     agent.kill();
+    let ready =
+        serde_json::json!({"type": "Ready", "lastHeartbeatTime": format!("{:.0}", thirteen_months_ago())});
+    let last_seen = serde_json::json!({"status": {"conditions": [ready]}}).to_string();
+    servers[0].kubectl(&["patch", "node", "node-4", "--subresource=status", "-p", &last_seen])?;
     servers.iter_mut().for_each(Server::kill);
     reissue::agent(
         &agent.directory.join("data"),
