@@ -134,6 +134,7 @@ fn node(
         flags: args.worker.node.clone(),
         components: args.components.clone(),
         tuning: crate::parts::kubelet_tuning::Tuning::default(),
+        is_standalone_kubelet: false,
     })
 }
 

@@ -153,6 +153,7 @@ impl Flags {
                 ..ComponentFlags::default()
             },
             tuning: self.tuning.clone(),
+            is_standalone_kubelet: true,
         };
         Ok((node, given))
     }
@@ -231,11 +232,19 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         let informers = Informers::new(client.clone(), shutdown.clone());
         let mut parts = JoinSet::new();
         if let Some(endpoints) = endpoints {
-            agent::start_on(&node, config, endpoints, client.clone(), &mut parts, &shutdown)?;
+            let mut config = config;
             // Other runtimes leave NetworkPolicies to their CNI plugins.
             if endpoints.socket() == service {
-                agent::enforce_policies_by_status(&node, client, informers, &mut parts, &shutdown);
+                agent::enforce_external_policies(
+                    &node,
+                    &mut config,
+                    client.clone(),
+                    informers,
+                    &mut parts,
+                    &shutdown,
+                );
             }
+            agent::start_on(&node, config, endpoints, client, &mut parts, &shutdown)?;
         } else {
             let network =
                 agent::start_node_with(node, config, None, client, informers, &mut parts, &shutdown).await?;

@@ -1,5 +1,6 @@
 //! A cluster on a machine where nftables is unavailable, as on some container hosts.
 
+use crate::other_runtimes::Node;
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, run_ok, until};
@@ -73,4 +74,47 @@ fn pods_names_services_and_host_ports_without_nftables() -> Result<()> {
     ask(&outside, &host_port, "hosted")?;
     cluster.terminate()?;
     contains(&cluster.isopod(&["down", "--purge"], &[])?, "links and rules removed")
+}
+
+/// A pod that a policy selects waits with an event until the policy is deleted. A `hostNetwork` pod does not.
+fn a_selected_pod_waits(cluster: &Cluster) -> Result<()> {
+    let deny = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, spec: {podSelector: {}}}";
+    cluster.apply(&format!("---\n{deny}"))?;
+    for (name, host_network) in [("hosted", true), ("held", false)] {
+        let spec = format!(r#"--overrides={{"spec": {{"hostNetwork": {host_network}}}}}"#);
+        let pod = ["run", name, "--image", BUSYBOX, &spec, "--", "sleep", "1000"];
+        until("the pod is created", MINUTE, || cluster.kubectl(&pod))?;
+    }
+    cluster.kubectl(&["wait", "--for=condition=Ready", "pod/hosted", "--timeout=60s"])?;
+    until("the pod has an event", MINUTE, || {
+        let events = cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=held"])?;
+        contains(&events, "a NetworkPolicy selects the pod, but this node cannot use nftables")
+    })?;
+    contains(&cluster.kubectl(&["get", "pod", "held", "-o=jsonpath={.status.phase}"])?, "Pending")?;
+    cluster.kubectl(&["delete", "networkpolicy", "deny"])?;
+    cluster.kubectl(&["wait", "--for=condition=Ready", "pod/held", "--timeout=90s"]).map(drop)
+}
+
+#[test]
+fn a_pod_waits_while_its_network_policy_cannot_be_enforced() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    cluster.refuse_netfilter();
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
+    a_selected_pod_waits(&cluster)
+}
+
+#[test]
+fn a_pod_on_containerd_waits_while_its_network_policy_cannot_be_enforced() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let mut node = Node::new(cluster.directory.path().join("containerd"))?;
+    node.containerd(&cluster.host, "containerd-2.1")?;
+    cluster.add_flag(&format!("--container-runtime-endpoint={}", node.endpoint()));
+    cluster.refuse_netfilter();
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    a_selected_pod_waits(&cluster)
 }

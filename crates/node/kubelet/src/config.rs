@@ -135,6 +135,8 @@ pub struct Config {
     pub resolv_conf: PathBuf,
     /// Where the node's own DNS server listens, if it has one; empty until it does.
     pub node_dns: Option<tokio::sync::watch::Receiver<Vec<SocketAddr>>>,
+    /// Holds back the containers of pods on the pod network.
+    pub start_gate: Option<std::sync::Arc<dyn crate::StartGate>>,
     /// Maximum number of pods.
     pub max_pods: u32,
     /// Extra labels of the node.
@@ -265,6 +267,7 @@ impl Config {
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
             node_dns: None,
+            start_gate: None,
             max_pods: 110,
             node_labels: BTreeMap::new(),
             provider_id: None,

@@ -1,6 +1,7 @@
 //! Syncs the ruleset to the kernel. On a node without nftables, records events on the pods whose policies are
 //! unenforced.
 
+use crate::NotEnforced;
 use crate::kernel::Kernel;
 use isopod_client::{EventRecorder, EventType, Store, object_reference};
 use isopod_netfilter::NftablesError;
@@ -24,7 +25,7 @@ impl Enforcer {
         let Err(error) = isopod_netfilter::probe().await else {
             return Self::Nftables(Kernel::default(), OwnTables::new(TABLE));
         };
-        tracing::warn!(%error, "nftables is unavailable, network policies are not enforced on this node");
+        tracing::warn!(%error, "nftables is unavailable, pods that a network policy selects do not start on this node");
         // If only some nftables features are missing, the rules of an earlier run would otherwise stay forever.
         if let Err(error) = crate::purge().await {
             tracing::warn!(%error, "failed to remove network policy rules of a previous run");
@@ -64,6 +65,14 @@ impl Enforcer {
                 *told = isolated;
                 Ok(())
             }
+        }
+    }
+
+    /// Why no policy can be enforced on this node, if so.
+    pub(crate) fn obstacle(&self) -> Option<NotEnforced> {
+        match self {
+            Self::Nftables(..) => None,
+            Self::Nobody { why, .. } => Some(NotEnforced::NoNftables(why.clone())),
         }
     }
 

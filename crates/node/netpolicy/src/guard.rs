@@ -8,9 +8,37 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The longest a pod waits for its policies. Without the API server they are unknown, but static pods must still start:
-/// the API server may depend on one.
+/// How long one attempt waits for a pod's policies. It then fails, so that the pod gets an event and can be deleted.
 const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Why a pod must not start yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NotEnforced {
+    /// The API server is unavailable, or does not have the pod.
+    #[error("waiting for NetworkPolicies: the node has not read them and the pod from the API server yet")]
+    NotSynced,
+    /// The node lacks the permission.
+    #[error("waiting for NetworkPolicies: the node is forbidden to list them")]
+    Forbidden,
+    /// The kernel rejected the rules.
+    #[error("waiting for NetworkPolicies: failed to apply their rules: {0}")]
+    Rejected(String),
+    /// The node has no nftables.
+    #[error(
+        "a NetworkPolicy selects the pod, but this node cannot use nftables ({0}); with --disable-network-policy it \
+         runs pods without their policies"
+    )]
+    NoNftables(String),
+}
+
+/// Waits until the rules of a sandbox are in effect.
+pub(crate) async fn wait_for_rules(shared: &Shared, sandbox: Sandbox) -> Result<(), NotEnforced> {
+    let (done, told) = oneshot::channel();
+    shared.wait(PodWaiter { pod: sandbox.key(), sandbox, done });
+    // The sender is also dropped at shutdown.
+    let answer = tokio::time::timeout(WAIT_MAX, told).await.ok().and_then(Result::ok);
+    answer.unwrap_or(Err(NotEnforced::NotSynced))
+}
 
 pub(crate) struct Guard {
     pub(crate) network: Arc<dyn PodNetwork>,
@@ -32,14 +60,9 @@ impl PodNetwork for Guard {
             return Ok(ips);
         }
         sandbox.ips.clone_from(&ips);
-        let (done, told) = oneshot::channel();
-        let waiting = PodWaiter { pod: sandbox.key(), uid: sandbox.uid.clone(), done };
-        self.shared.attached(sandbox);
-        let pod = waiting.pod.clone();
-        self.shared.wait(waiting);
-        if tokio::time::timeout(WAIT_MAX, told).await.is_err() {
-            tracing::warn!(%pod, "starting pod before its network policies are synced");
-        }
+        self.shared.attached(sandbox.clone());
+        // The runtime detaches a sandbox that has failed.
+        wait_for_rules(&self.shared, sandbox).await.map_err(Error::unavailable)?;
         Ok(ips)
     }
 
@@ -55,5 +78,53 @@ impl PodNetwork for Guard {
 
     async fn set_pod_cidr(&self, pod_cidr: &str) -> Result<(), Error> {
         self.network.set_pod_cidr(pod_cidr).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Policies;
+
+    struct OneAddress;
+
+    #[async_trait]
+    impl PodNetwork for OneAddress {
+        async fn attach(&self, _: PodNetworkRequest) -> Result<Vec<IpAddr>, Error> {
+            Ok(vec![[10, 42, 0, 2].into()])
+        }
+
+        async fn detach(&self, _: PodNetworkRequest) -> Result<(), Error> {
+            Ok(())
+        }
+    }
+
+    async fn attach(policies: &Policies) -> Result<(), String> {
+        let request = PodNetworkRequest {
+            netns_path: String::new(),
+            namespace: "ns".into(),
+            name: "web".into(),
+            uid: "web".into(),
+            sandbox_id: "1".into(),
+            host_ports: Vec::new(),
+            annotations: Default::default(),
+        };
+        policies.guard(Arc::new(OneAddress)).attach(request).await.map(drop).map_err(|error| error.message)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_does_not_start_before_the_policies_are_read() {
+        let policies = Policies::default();
+        for _ in 0..2 {
+            assert_eq!(attach(&policies).await, Err(NotEnforced::NotSynced.to_string()));
+        }
+        assert_eq!(policies.0.take().waiting.len(), 1, "attempts that have ended do not pile up");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_does_not_start_when_enforcement_stops() {
+        let policies = Policies::default();
+        let (attached, ()) = tokio::join!(biased; attach(&policies), async { drop(policies.0.take()) });
+        assert_eq!(attached, Err(NotEnforced::NotSynced.to_string()));
     }
 }

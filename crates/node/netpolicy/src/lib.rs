@@ -6,7 +6,7 @@
 //!
 //! As upstream requires, a pod is isolated before its first container starts. The pod network is wrapped in a
 //! [`guard`](Policies::guard), which reports a pod's IPs before the API has them and returns to the runtime only once
-//! the pod's rules are in effect.
+//! the pod's rules are in effect. If they cannot be, it fails, and the kubelet records an event and retries.
 
 mod enforcer;
 mod guard;
@@ -14,6 +14,7 @@ mod kernel;
 mod sandboxes;
 mod watch;
 
+pub use guard::NotEnforced;
 pub use kernel::Kernel;
 pub use sandboxes::Sandbox;
 
@@ -33,6 +34,9 @@ pub struct Config {
     pub node_name: String,
     /// The cluster's pod CIDRs, which determine the IP families.
     pub cluster_cidrs: Vec<ipnet::IpNet>,
+    /// Whether the cluster opts in by allowing the node to list policies. Upstream's roles do not, and leave them to the
+    /// CNI plugin. Otherwise pods wait while the node is forbidden to.
+    pub is_opt_in: bool,
 }
 
 impl Config {
@@ -55,9 +59,17 @@ impl Policies {
     }
 
     /// Takes the IPs of pods from their status, for an external runtime whose pod network cannot be
-    /// [guarded](Self::guard). A pod is then isolated only once the kubelet has reported its IPs.
+    /// [guarded](Self::guard). The kubelet must then [`isolate`](Self::isolate) a pod before it starts a container.
     pub fn use_reported_ips(&self) {
         self.0.uses_reported_ips.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Waits until the rules of an external runtime's sandbox are in effect.
+    ///
+    /// # Errors
+    /// They are not, so the pod must not start yet.
+    pub async fn isolate(&self, sandbox: Sandbox) -> Result<(), NotEnforced> {
+        guard::wait_for_rules(&self.0, sandbox).await
     }
 
     /// Registers sandboxes that a previous process attached. Call before [`run`](Self::run).

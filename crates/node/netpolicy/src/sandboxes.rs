@@ -1,5 +1,6 @@
 //! Pending work for the next sync: changed objects, pods that got IPs, and callers waiting for their rules.
 
+use crate::NotEnforced;
 use isopod_client::ObjectKey;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -42,8 +43,15 @@ pub(crate) fn is_pod(object: &Pod, uid: &str) -> bool {
 /// A waiter for a pod's rules to take effect.
 pub(crate) struct PodWaiter {
     pub(crate) pod: ObjectKey,
-    pub(crate) uid: String,
-    pub(crate) done: oneshot::Sender<()>,
+    pub(crate) sandbox: Sandbox,
+    pub(crate) done: oneshot::Sender<Result<(), NotEnforced>>,
+}
+
+impl PodWaiter {
+    pub(crate) fn answer(self, answer: Result<(), NotEnforced>) {
+        // The waiter may have timed out.
+        let _ = self.done.send(answer);
+    }
 }
 
 /// The kinds of watched objects.
@@ -72,9 +80,9 @@ pub(crate) struct Shared {
     dirty: Mutex<DirtyKeys>,
     /// By id.
     sandboxes: Mutex<BTreeMap<String, Sandbox>>,
-    /// The node is forbidden to list policies, so pods must not wait for them.
-    refused: AtomicBool,
-    /// No sandboxes are recorded, so the pods' IPs are taken from their status.
+    /// What every waiter is told while the node is forbidden to list policies.
+    while_forbidden: Mutex<Option<Result<(), NotEnforced>>>,
+    /// Sandboxes are recorded only as they start, so the other pods' IPs are taken from their status.
     pub(crate) uses_reported_ips: AtomicBool,
     pub(crate) wake: Notify,
 }
@@ -97,18 +105,20 @@ impl Shared {
     /// Registers a waiter that is notified when a pod's rules are in effect.
     pub(crate) fn wait(&self, waiting: PodWaiter) {
         let mut dirty = self.dirty.lock();
-        if !self.refused.load(Ordering::Relaxed) {
-            dirty.waiting.push(waiting);
-            self.wake.notify_one();
+        if let Some(answer) = self.while_forbidden.lock().clone() {
+            return waiting.answer(answer);
         }
+        dirty.waiting.retain(|earlier| !earlier.done.is_closed());
+        dirty.waiting.push(waiting);
+        self.wake.notify_one();
     }
 
-    /// Records whether listing policies is forbidden. If so, releases all waiters.
-    pub(crate) fn set_refused(&self, refused: bool) {
+    /// Sets what all waiters are told because listing policies is forbidden; `None` once it is allowed.
+    pub(crate) fn set_forbidden(&self, answer: Option<Result<(), NotEnforced>>) {
         let mut dirty = self.dirty.lock();
-        self.refused.store(refused, Ordering::Relaxed);
-        if refused {
-            dirty.waiting.clear();
+        self.while_forbidden.lock().clone_from(&answer);
+        if let Some(answer) = answer {
+            dirty.waiting.drain(..).for_each(|waiting| waiting.answer(answer.clone()));
         }
     }
 
@@ -140,14 +150,15 @@ impl Shared {
 
     /// The addresses that a pod has on this node.
     pub(crate) fn addresses(&self, pod: &Pod) -> Vec<IpAddr> {
-        if self.uses_reported_ips.load(Ordering::Relaxed) {
-            let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
-            return reported.filter_map(|reported| reported.ip.parse().ok()).collect();
-        }
         let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
         let sandboxes = self.sandboxes.lock();
         let own = sandboxes.values().filter(|s| (Some(&*s.namespace), Some(&*s.name)) == (namespace, name));
-        own.filter(|s| is_pod(pod, &s.uid)).flat_map(|s| s.ips.clone()).collect()
+        let attached: Vec<_> = own.filter(|s| is_pod(pod, &s.uid)).flat_map(|s| s.ips.clone()).collect();
+        if attached.is_empty() && self.uses_reported_ips.load(Ordering::Relaxed) {
+            let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+            return reported.filter_map(|reported| reported.ip.parse().ok()).collect();
+        }
+        attached
     }
 }
 
@@ -197,20 +208,20 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_what_is_never_told() {
+    fn waiters_are_answered_at_once_while_listing_is_forbidden() {
         let shared = Shared::default();
         let wait = || {
-            let (done, told) = oneshot::channel();
-            shared.wait(PodWaiter { pod: ObjectKey::new("ns", "web"), uid: String::new(), done });
+            let ((done, told), sandbox) = (oneshot::channel(), sandbox("1", "web", "10.42.0.2"));
+            shared.wait(PodWaiter { pod: sandbox.key(), sandbox, done });
             told
         };
         let mut before = wait();
         assert_eq!(before.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-        shared.set_refused(true);
+        shared.set_forbidden(Some(Err(NotEnforced::Forbidden)));
         for mut waiting in [before, wait()] {
-            assert_eq!(waiting.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+            assert_eq!(waiting.try_recv(), Ok(Err(NotEnforced::Forbidden)));
         }
-        shared.set_refused(false);
+        shared.set_forbidden(None);
         assert_eq!(wait().try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
 }

@@ -1,8 +1,8 @@
 //! The watch loop: runs [`Enforcer::sync`] when API objects or sandboxes change.
 
-use crate::Config;
 use crate::enforcer::Enforcer;
-use crate::sandboxes::{DirtyKeys, Kind, PodWaiter, Shared, is_pod};
+use crate::sandboxes::{DirtyKeys, Kind, PodWaiter, Sandbox, Shared, is_pod};
+use crate::{Config, NotEnforced};
 use isopod_backoff::Backoff;
 use isopod_client::{EventRecorder, Informer, Informers, ObjectKey, Scope};
 use isopod_controller_manager_core::endpointslice::MANAGED_BY;
@@ -14,6 +14,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::api::ListParams;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -86,6 +87,10 @@ impl Follower<'_> {
         }
         for name in &dirty.pods {
             let pod = peers.pods.store().get(name);
+            if pod.is_none() {
+                // The record of an external runtime's sandbox, which nobody detaches.
+                self.shared.detached(&name.to_string());
+            }
             let pod = pod.and_then(|pod| Pod::local(&pod, self.shared.addresses(&pod)));
             self.rules.set_pod(key(name), pod);
         }
@@ -101,31 +106,57 @@ impl Follower<'_> {
     fn knows(&self, waiting: &PodWaiter) -> bool {
         let has_policies = !self.policies.store().list_namespace(waiting.pod.namespace()).is_empty();
         let known = |peers: &Peers| {
-            peers.pods.store().get(&waiting.pod).is_some_and(|pod| is_pod(&pod, &waiting.uid))
+            // A terminated pod gets no rules, and the mirror of a static pod is one until its status is updated.
+            let pod = peers.pods.store().get(&waiting.pod);
+            pod.is_some_and(|pod| {
+                is_pod(&pod, &waiting.sandbox.uid) && Pod::local(&pod, Vec::new()).is_some()
+            })
         };
         !has_policies || self.peers.as_ref().is_some_and(known)
     }
 }
 
-/// Waits until this node may list policies. Another distribution's control plane may not grant that; pods then start
-/// without enforcement.
-async fn permission(informers: &Informers, shared: &Shared) {
+/// Waits until this node may list policies, which another distribution's control plane may not grant.
+async fn permission(config: &Config, informers: &Informers, shared: &Shared) {
     let api = kube::Api::<NetworkPolicy>::all(informers.client());
     let (mut told, mut backoff) = (false, Backoff::new(RETRY_MIN, RETRY_MAX));
-    // Connection errors are left to the informers, which retry.
-    while let Err(kube::Error::Api(status)) = api.list(&ListParams::default().limit(1)).await
-        && status.code == 403
-    {
-        shared.set_refused(true);
-        if !std::mem::replace(&mut told, true) {
-            tracing::warn!(
-                why = status.message,
-                "network policies are not enforced: this node is forbidden to list them"
-            );
+    loop {
+        match api.list(&ListParams::default().limit(1)).await {
+            Ok(_) => break,
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                shared.set_forbidden(Some(if config.is_opt_in {
+                    Ok(())
+                } else {
+                    Err(NotEnforced::Forbidden)
+                }));
+                if !std::mem::replace(&mut told, true) {
+                    tracing::warn!(
+                        why = status.message,
+                        "network policies are not enforced: this node is forbidden to list them"
+                    );
+                }
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+            // The informer notices first that the API server is back, but not that it forbids the list.
+            Err(_) => {
+                let policies = informers.get::<NetworkPolicy>();
+                if tokio::time::timeout(backoff.next_delay(), policies.wait_synced()).await.is_ok() {
+                    break;
+                }
+            }
         }
-        tokio::time::sleep(backoff.next_delay()).await;
     }
-    shared.set_refused(false);
+    shared.set_forbidden(None);
+}
+
+/// Answers the waiters whose rules were part of a sync. An `obstacle` concerns only the pods that a policy selects.
+fn release(ready: Vec<PodWaiter>, rules: &Ruleset, obstacle: Option<NotEnforced>) {
+    let isolated =
+        if obstacle.is_some() && !ready.is_empty() { rules.isolated() } else { Default::default() };
+    for waiting in ready {
+        let own = obstacle.clone().filter(|_| isolated.contains(&key(&waiting.pod)));
+        waiting.answer(own.map_or(Ok(()), Err));
+    }
 }
 
 /// Watches the API and syncs forever.
@@ -135,7 +166,7 @@ pub(crate) async fn run(
     recorder: &EventRecorder,
     shared: &Arc<Shared>,
 ) {
-    permission(informers, shared).await;
+    permission(config, informers, shared).await;
     let policies = informers.get::<NetworkPolicy>();
     follow(&policies, shared, Kind::Policy);
     let mut enforcer = Enforcer::find().await;
@@ -151,11 +182,16 @@ pub(crate) async fn run(
         }
         let mut dirty = shared.take();
         waiting.append(&mut dirty.waiting);
+        waiting.retain(|waiting| !waiting.done.is_closed());
         // Checked before the objects are read, so that everything known at this point is included in this sync.
         let (ready, later): (Vec<_>, Vec<_>) =
             waiting.into_iter().partition(|waiting| follower.knows(waiting));
         waiting = later;
-        for PodWaiter { pod, .. } in &ready {
+        for PodWaiter { pod, sandbox, .. } in &ready {
+            if follower.peers.is_some() && shared.uses_reported_ips.load(Ordering::Relaxed) {
+                // One record for each pod, which its next sandbox replaces.
+                shared.attached(Sandbox { id: pod.to_string(), ..sandbox.clone() });
+            }
             let policies = follower.policies.store().list_namespace(pod.namespace());
             dirty.policies.extend(policies.iter().map(|policy| ObjectKey::of(&**policy)));
             dirty.pods.insert(pod.clone());
@@ -166,15 +202,12 @@ pub(crate) async fn run(
         match enforcer.sync(&mut follower.rules, pods.as_ref(), recorder).await {
             Ok(()) => {
                 backoff.reset();
-                for waiting in ready {
-                    // The waiter may have timed out.
-                    let _ = waiting.done.send(());
-                }
+                release(ready, &follower.rules, enforcer.obstacle());
             }
             Err(error) => {
                 let pause = backoff.next_delay();
                 tracing::warn!(%error, retry_in = ?pause, "failed to apply network policies");
-                waiting.extend(ready);
+                release(ready, &follower.rules, Some(NotEnforced::Rejected(error.to_string())));
                 next = next.min(Instant::now() + pause);
             }
         }
@@ -189,6 +222,63 @@ pub(crate) async fn run(
             if !enforcer.check(&mut follower.rules).await {
                 tracing::warn!("network policy rules are missing from the kernel, restoring them");
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_proxy_core::input::Family;
+    use serde_json::json;
+    use tokio::sync::oneshot;
+
+    #[test]
+    fn rejected_rules_hold_back_only_the_pods_that_a_policy_selects() {
+        let mut rules = Ruleset::new(vec![Family::V4]);
+        let policy = json!({"metadata": {}, "spec": {"podSelector": {"matchLabels": {"app": "web"}}}});
+        rules.set_policy(("ns".into(), "deny".into()), Some(&serde_json::from_value(policy).unwrap()));
+        let rejected = NotEnforced::Rejected("no memory".into());
+        for (name, want) in [("web", Err(rejected.clone())), ("other", Ok(()))] {
+            let (pod, labels) = (ObjectKey::new("ns", name), [("app".to_owned(), name.to_owned())].into());
+            let ips: Vec<std::net::IpAddr> = vec![[10, 42, 0, 2].into()];
+            rules.set_pod(key(&pod), Some(Pod { labels, ips: ips.clone(), ports: Vec::new(), local: true }));
+            let sandbox =
+                Sandbox { id: name.into(), namespace: "ns".into(), name: name.into(), uid: name.into(), ips };
+            let (done, mut told) = oneshot::channel();
+            release(vec![PodWaiter { pod, sandbox, done }], &rules, Some(rejected.clone()));
+            assert_eq!(told.try_recv(), Ok(want));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_may_not_list_policies_starts_pods_only_if_they_are_opt_in() {
+        for (is_opt_in, want) in [(false, Err(NotEnforced::Forbidden)), (true, Ok(()))] {
+            // The API server is not up yet at the first request.
+            let mut codes = [503].into_iter();
+            let server = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+                let code: u16 = codes.next().unwrap_or(403);
+                let status = json!({"kind": "Status", "status": "Failure", "code": code}).to_string();
+                let body = kube::client::Body::from(status.into_bytes());
+                std::future::ready(http::Response::builder().status(code).body(body))
+            });
+            let stop = tokio_util::sync::CancellationToken::new();
+            let informers = Informers::new(kube::Client::new(server, "default"), stop.clone());
+            let config = Config { node_name: "a".into(), cluster_cidrs: Vec::new(), is_opt_in };
+            let (shared, name) = (Shared::default(), String::from("web"));
+            let sandbox = Sandbox {
+                id: name.clone(),
+                namespace: "ns".into(),
+                uid: name.clone(),
+                name,
+                ips: Vec::new(),
+            };
+            let answer = tokio::select! {
+                () = permission(&config, &informers, &shared) => None,
+                answer = crate::guard::wait_for_rules(&shared, sandbox) => Some(answer),
+            };
+            assert_eq!(answer, Some(want));
+            stop.cancel();
         }
     }
 }

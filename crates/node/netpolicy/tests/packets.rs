@@ -111,7 +111,7 @@ impl World {
         let (policies, shutdown) = (Policies::default(), CancellationToken::new());
         policies.take_over(attached.iter().map(|n| sandbox(*n, &[address(*n)])));
         let cluster_cidrs = ["10.42.0.0/16", "fd42::/64"].map(|range| range.parse().unwrap()).into();
-        let config = Config { node_name: "node-1".into(), cluster_cidrs };
+        let config = Config { node_name: "node-1".into(), cluster_cidrs, is_opt_in: false };
         let informers = Informers::new(self.api.client(), shutdown.clone());
         let recorder = EventRecorder::new(self.api.client(), "network-policy", "node-1");
         let running = tokio::spawn(policies.clone().run(config, informers, recorder, shutdown.clone()));
@@ -346,7 +346,22 @@ fn a_pod_is_isolated_before_it_starts() {
 }
 
 #[test]
-fn a_node_without_nftables_tells_the_pods() {
+fn a_pod_of_an_external_runtime_is_isolated_before_its_address_is_reported() {
+    on_a_node(async |world| {
+        world.put_policy("deny", json!({"podSelector": {}}));
+        let (policies, shutdown, running) = world.start(&[]);
+        policies.use_reported_ips();
+        policies.isolate(sandbox(0, &[address(0)])).await.unwrap();
+        assert!(run("nft list ruleset").contains("to-10.42.0.2"));
+        world.api.delete("api/v1/pods", "ns", "web");
+        rules(|rules| !rules.contains("to-10.42.0.2")).await;
+        shutdown.cancel();
+        running.await.unwrap();
+    });
+}
+
+#[test]
+fn a_node_without_nftables_starts_no_pod_that_a_policy_selects() {
     without_netfilter(|| {
         on_a_node(async |world| {
             world.put_policy("deny", json!({"podSelector": {"matchLabels": {"app": "web"}}}));
@@ -362,8 +377,11 @@ fn a_node_without_nftables_tells_the_pods() {
             };
             assert_eq!(event.involved_object.name.as_deref(), Some("web"));
             assert_eq!(event.reason.as_deref(), Some("PolicyNotEnforced"));
-            // Pods start all the same.
-            policies.guard(Arc::new(Addresses)).attach(request(1)).await.unwrap();
+            // Only a pod that no policy selects starts.
+            let network = policies.guard(Arc::new(Addresses));
+            network.attach(request(1)).await.unwrap();
+            let refused = network.attach(request(0)).await.unwrap_err();
+            assert!(refused.message.contains("cannot use nftables"), "{refused}");
             shutdown.cancel();
             running.await.unwrap();
         });

@@ -15,7 +15,7 @@ use crate::logs::layout::{ContainerLog, PodLogs, PodName};
 use crate::node::devices;
 use crate::pods::steps;
 use crate::volumes::MountedVolumes;
-use crate::{hooks, metrics, sandbox_config, security, userns};
+use crate::{hooks, metrics, sandbox_config, security, start_gate, userns};
 
 /// A postStart hook has no timeout; this one only bounds a hook that hangs.
 const HOOK_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -40,6 +40,8 @@ pub(crate) enum LaunchFailure {
     #[error(transparent)]
     Devices(#[from] devices::Error),
     #[error(transparent)]
+    Held(isopod_cri::Error),
+    #[error(transparent)]
     Create(isopod_cri::Error),
     #[error(transparent)]
     Start(isopod_cri::Error),
@@ -56,6 +58,7 @@ impl LaunchFailure {
             | Self::TargetNotFound(_)
             | Self::ContainerConfig(_)
             | Self::SandboxConfig(_)
+            | Self::Held(_)
             | Self::Devices(_) => LaunchFault::Config,
             Self::Create(_) => LaunchFault::Create,
             Self::Start(_) => LaunchFault::Run,
@@ -114,6 +117,7 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
     if !l.is_static && tokio::time::timeout(SERVICES_WAIT, kubelet.services.wait_synced()).await.is_err() {
         return Err(LaunchFailure::ServicesNotSynced);
     }
+    start_gate::pass(kubelet, pod, &l.sandbox).await.map_err(LaunchFailure::Held)?;
     let target_id = match (security::target(pod, role, &l.container), &l.target_id) {
         (Some(name), None) => {
             return Err(LaunchFailure::TargetNotFound(name.to_owned()));
