@@ -9,6 +9,7 @@ use crate::config::{Config, ExternalEtcd, Quota};
 use crate::parts::certificate_signer::SigningCas;
 use crate::parts::feature_gates;
 use crate::parts::token_signer::Signer;
+use crate::readers::Readers;
 use crate::snapshot;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
@@ -39,8 +40,10 @@ const START_WAIT_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct ControlPlane {
     pub(crate) api: Arc<ApiServer>,
     pub(crate) pki: Arc<Pki>,
-    /// Informers shared by the components of this process.
+    /// The informers of the controller manager and of the server's own tasks.
     pub(crate) informers: Informers,
+    /// The informers of the other components.
+    pub(crate) readers: Readers,
     /// Replaced when it is renewed.
     kubelet_serving: Arc<ServingCertificate>,
     /// Ends when any part fails.
@@ -238,8 +241,10 @@ impl ControlPlane {
         let _ = started.send(());
         info!(%address, "API server is ready");
         let reader = api.in_process(component("system:kube-controller-manager"));
+        let informers = Informers::new(reader, shutdown.clone());
         let mut plane = ControlPlane {
-            informers: Informers::new(reader, shutdown.clone()),
+            readers: Readers::new(&api, &informers, &config.node_name).await,
+            informers,
             kubelet_serving: served.kubelet.clone(),
             pki: Arc::new(pki),
             api,
@@ -311,7 +316,7 @@ impl ControlPlane {
             tls: &self.kubelet_tls()?,
             tls_options: &config.flags.api.tls.parse()?,
             admin: self.admin_client(),
-            scheduler: self.client("system:kube-scheduler"),
+            scheduler: self.readers.scheduler.clone(),
         };
         crate::monitoring::server::start(server, &self.informers, shutdown)
     }
@@ -333,7 +338,7 @@ impl ControlPlane {
     /// Starts the scheduler and the controllers, with leader election only in an HA cluster.
     fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
         let identity = cluster::is_clustered(config).then(|| config.node_name.clone());
-        let (client, informers) = (self.client("system:kube-scheduler"), self.informers.clone());
+        let (client, informers) = (self.readers.scheduler.client(), self.readers.scheduler.clone());
         let scheduler = isopod_scheduler::Config {
             leader_elect: identity.as_deref().map(isopod_scheduler::leader_election),
             gang_scheduling: feature_gates::parse(&config.flags.api.feature_gates)?.has(Gate::GangScheduling),

@@ -22,7 +22,7 @@ const PRIVATE: [&str; 5] = ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192
 
 /// Which nodes' queries the DNS server answers.
 pub(super) enum Role {
-    /// Those of every node. The informers are the control plane's, and supply the Nodes.
+    /// Those of every node. The informers have the node's identity, and supply the Nodes.
     Server(Informers),
     /// Those of this node only.
     Agent,

@@ -76,7 +76,7 @@ impl Ingress {
         plane: &mut ControlPlane,
         shutdown: &CancellationToken,
     ) {
-        let (client, informers, stop) = (plane.client(USER), plane.informers.clone(), shutdown.clone());
+        let (client, informers, stop) = (plane.client(USER), plane.readers.ingress.clone(), shutdown.clone());
         plane.parts.spawn(async move {
             if !is_enabled {
                 if let Err(error) = isopod_ingress::remove(client, self.node_name).await {
@@ -97,7 +97,8 @@ impl Ingress {
 
     /// On a server without a node, publishes the listeners of agents and writes statuses, once an agent is chosen.
     pub(crate) fn run_without_node(self, plane: &mut ControlPlane, shutdown: &CancellationToken) {
-        let (nodes, client, stop) = (plane.informers.get::<Node>(), plane.client(USER), shutdown.clone());
+        let (nodes, client, stop) =
+            (plane.readers.ingress.get::<Node>(), plane.client(USER), shutdown.clone());
         let mut is_chosen = follow_choice(&nodes);
         plane.parts.spawn(async move {
             if stop.run_until_cancelled(until(&mut is_chosen, true)).await.is_some() {

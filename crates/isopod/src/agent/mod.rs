@@ -7,6 +7,7 @@ mod ingress;
 mod other_runtime;
 mod pod_cidr;
 mod pod_network;
+mod policy_gate;
 mod replaced;
 pub(crate) mod runtime;
 pub(crate) mod saved_flags;
@@ -72,6 +73,8 @@ pub(crate) struct Node {
     pub(crate) flags: NodeFlags,
     pub(crate) components: ComponentFlags,
     pub(crate) tuning: Tuning,
+    /// Whether the control plane may be upstream's, which need not let nodes read NetworkPolicies.
+    pub(crate) is_standalone_kubelet: bool,
 }
 
 impl Node {
@@ -195,8 +198,8 @@ pub(crate) async fn start_node_with(
     let Some(pod_network) = network.shared() else {
         let endpoints =
             node.flags.runtime.external(&node.run_dir).context("the node has no container runtime")?;
-        start_on(&node, config, endpoints, client.clone(), parts, shutdown)?;
-        enforce_policies_by_status(&node, client, informers, parts, shutdown);
+        enforce_external_policies(&node, &mut config, client.clone(), informers, parts, shutdown);
+        start_on(&node, config, endpoints, client, parts, shutdown)?;
         return Ok(network);
     };
     let (runtime, streams) = runtime::open(runtime::Options {
@@ -250,9 +253,10 @@ pub(crate) async fn start_node_with(
     Ok(network)
 }
 
-/// Enforces NetworkPolicies for the pods of a runtime in another process, once their IP addresses are in their status.
-pub(crate) fn enforce_policies_by_status(
+/// Enforces NetworkPolicies for the pods of a runtime in another process, and makes the kubelet wait for them.
+pub(crate) fn enforce_external_policies(
     node: &Node,
+    kubelet: &mut isopod_kubelet::Config,
     client: kube::Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
@@ -260,6 +264,9 @@ pub(crate) fn enforce_policies_by_status(
 ) {
     let policies = Policies::default();
     policies.use_reported_ips();
+    if !node.components.disable_network_policy {
+        kubelet.start_gate = Some(Arc::new(policy_gate::PolicyGate(policies.clone())));
+    }
     run_policies(policies, node, client, informers, parts, shutdown);
 }
 
@@ -275,8 +282,11 @@ fn run_policies(
     if node.components.disable_network_policy {
         return;
     }
-    let config =
-        isopod_netpolicy::Config { node_name: node.name.clone(), cluster_cidrs: node.cluster_cidrs.clone() };
+    let config = isopod_netpolicy::Config {
+        node_name: node.name.clone(),
+        cluster_cidrs: node.cluster_cidrs.clone(),
+        is_opt_in: node.is_standalone_kubelet,
+    };
     let recorder =
         EventRecorder::new(client, "network-policy", &node.name).of(isopod_metrics::Target::Kubelet);
     let stop = shutdown.clone();
@@ -343,29 +353,30 @@ pub(crate) async fn start(
         flags: config.flags.node.clone(),
         components: config.flags.components.clone(),
         tuning: Tuning::default(),
+        is_standalone_kubelet: false,
     };
     let node = node.prepare(&config.kubelet)?;
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
-    node.offer_metrics(client.clone(), plane.informers.clone(), shutdown)?;
+    node.offer_metrics(client.clone(), plane.readers.node.clone(), shutdown)?;
     // Servers connect to each other directly, so none is behind NAT.
     let (_, hidden) = watch::channel(None);
     let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);
     let network =
-        start_node(node, Some(dns.local()), client, plane.informers.clone(), &mut plane.parts, shutdown)
+        start_node(node, Some(dns.local()), client, plane.readers.node.clone(), &mut plane.parts, shutdown)
             .await?;
     label_control_plane(plane.admin_client(), &config.node_name, &mut plane.parts, shutdown);
-    network.follow_service_cidrs(&plane.informers, shutdown);
+    network.follow_service_cidrs(&plane.readers.node, shutdown);
     let client = plane.client("system:kube-proxy");
     if network.built_in().is_some() {
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);
         run_routes(client.clone(), node, ranges, Some(wireguard), &mut plane.parts, shutdown);
     }
-    run_proxy(config, dns.local(), client, plane.informers.clone(), &mut plane.parts, shutdown)?;
+    run_proxy(config, dns.local(), client, plane.readers.proxy.clone(), &mut plane.parts, shutdown)?;
     ingress.run_on_server(config.flags.ingress, network.clone(), plane, shutdown);
     // DNS writes its Service under its own identity.
     let informers = Informers::new(plane.client("system:kube-dns"), shutdown.clone());
-    dns.run(Role::Server(plane.informers.clone()), network, informers, &mut plane.parts, shutdown);
+    dns.run(Role::Server(plane.readers.node.clone()), network, informers, &mut plane.parts, shutdown);
     Ok(())
 }
 

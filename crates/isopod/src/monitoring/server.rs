@@ -30,15 +30,18 @@ pub(crate) struct Config<'a> {
     pub(crate) tls_options: &'a isopod_pki::TlsOptions,
     /// Writes the objects.
     pub(crate) admin: kube::Client,
-    /// The scheduler's identity.
-    pub(crate) scheduler: kube::Client,
+    /// The scheduler's informers, which have its identity.
+    pub(crate) scheduler: Informers,
 }
 
 /// Runs in the background until `shutdown`. `informers` are the controller manager's.
 pub(crate) fn start(config: Config<'_>, informers: &Informers, shutdown: &CancellationToken) -> Result<()> {
     let credentials = Credentials::new(config.tls, config.tls_options)?;
     let endpoints = [
-        (SCHEDULER, credentials.endpoint(SCHEDULER, config.scheduler, Some(resources(informers.clone())))),
+        (
+            SCHEDULER,
+            credentials.endpoint(SCHEDULER, config.scheduler.client(), Some(resources(config.scheduler))),
+        ),
         (CONTROLLER_MANAGER, credentials.endpoint(CONTROLLER_MANAGER, informers.client(), None)),
     ];
     let on = |ip| -> Vec<Listener> {

@@ -1,10 +1,11 @@
 //! The shared informer factory: one watch and one typed cache per kind, process and scope.
 //!
-//! Another consumer costs only an index and a handler. In exchange, all users of a factory read with one identity:
-//! in `isopod server`, the controller manager's, which may read everything. Writes use separate identities.
+//! Another consumer costs only an index and a handler. All users of a factory read with its identity. A component with
+//! another identity has a factory of its own, which [borrows](Informers::borrowing) the informers of those resources
+//! that its identity may read anyway.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use kube::Resource;
@@ -53,7 +54,12 @@ struct Inner {
     client: kube::Client,
     shutdown: CancellationToken,
     running: Mutex<HashMap<Slot, Running>>,
+    /// Another factory, and the resources whose informers are taken from it.
+    lender: Option<(Informers, HashSet<GroupResource>)>,
 }
+
+/// An API group, empty for the core group, and the plural name of one of its resources.
+pub type GroupResource = (String, String);
 
 /// A shared informer factory that starts each informer on first use; clones share the informers.
 #[derive(Clone)]
@@ -62,7 +68,25 @@ pub struct Informers(Arc<Inner>);
 impl Informers {
     /// A factory whose informers list and watch with `client` until `shutdown`.
     pub fn new(client: kube::Client, shutdown: CancellationToken) -> Self {
-        Self(Arc::new(Inner { client, shutdown, running: Mutex::default() }))
+        Self(Arc::new(Inner { client, shutdown, running: Mutex::default(), lender: None }))
+    }
+
+    /// A factory for the identity of `client`. It shares this factory's typed informers of the `authorized` resources,
+    /// which that identity must be allowed to list and watch in all namespaces. It reads all others with `client`.
+    #[must_use]
+    pub fn borrowing(&self, client: kube::Client, authorized: HashSet<GroupResource>) -> Self {
+        let (shutdown, lender) = (self.0.shutdown.clone(), Some((self.clone(), authorized)));
+        Self(Arc::new(Inner { client, shutdown, running: Mutex::default(), lender }))
+    }
+
+    /// The factory that runs the informers of a resource.
+    fn reader_of(&self, group: &str, plural: &str) -> &Self {
+        match &self.0.lender {
+            Some((lender, authorized)) if authorized.contains(&(group.to_owned(), plural.to_owned())) => {
+                lender
+            }
+            _ => self,
+        }
     }
 
     /// The client the informers use.
@@ -83,7 +107,7 @@ impl Informers {
     where
         K: Resource<DynamicType = ()> + DeserializeOwned + Send + Sync + 'static,
     {
-        self.shared(String::new(), scope, |client, scope, stop| {
+        self.reader_of(&K::group(&()), &K::plural(&())).shared(String::new(), scope, |client, scope, stop| {
             Informer::spawn(scope.watch(client, K::url_path(&(), None)), slim, stop)
         })
     }
