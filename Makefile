@@ -9,7 +9,7 @@ RELEASE_DIR ?= $(or $(CARGO_TARGET_DIR),target)/release-files
 dist_of = $(or $(CARGO_TARGET_DIR),target)/$(subst amd64,x86_64,$(subst arm64,aarch64,$1))-unknown-linux-gnu/dist/isopod
 export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH)
 # Crates whose unit tests mount, change owners, or use nftables and other system packages.
-NEED_ROOT := kubelet runtime dir-tree proxy network netfilter netpolicy l4-forwarder dns local-network local-snapshot
+NEED_ROOT := kubelet runtime dir-tree trusted-file proxy network netfilter netpolicy l4-forwarder dns local-network local-snapshot
 # End-to-end tests mostly wait, so more of them run at once than there are cores.
 E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 RELEASE_BUILD = $(CARGO) build --release --package isopod

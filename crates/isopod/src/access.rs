@@ -61,7 +61,7 @@ impl AccessFlags {
         let mut merged = Kubeconfig::default();
         for path in self.files()? {
             merged = merged
-                .merge(isopod_client::read_kubeconfig(&path)?)
+                .merge(isopod_client::read_user_kubeconfig(&path)?)
                 .context("failed to merge kubeconfigs")?;
         }
         let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };

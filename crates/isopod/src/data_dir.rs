@@ -1,6 +1,6 @@
 //! Keeps the data directory private to its owner, since it contains keys and the cluster's state.
 
-use crate::process;
+use crate::{foreign_entries, process};
 use anyhow::{Context, Result, bail};
 use isopod_kubelet::LOCAL_VOLUME_DIR;
 use isopod_mount_table::Mount;
@@ -38,9 +38,19 @@ const NOBODYS: &[&str] = &["lost+found"];
 /// Creates the directory with mode 0700, or restricts an existing one to that mode.
 ///
 /// Fails without changes if it belongs to another user, or if it is accessible to others and holds foreign files: it
-/// may be `/tmp`.
+/// may be `/tmp`. Also fails if another user has put files into it, or could replace it.
 pub(crate) fn prepare(path: &Path) -> Result<()> {
+    if !path.exists() {
+        foreign_entries::require_safe_place(path, false)?;
+    }
     isopod_pki::make_directory(path)?;
+    restrict(path)?;
+    // Again, since others could write until now.
+    foreign_entries::refuse(path)?;
+    foreign_entries::require_safe_place(path, path.join("lock").exists())
+}
+
+fn restrict(path: &Path) -> Result<()> {
     let metadata = std::fs::metadata(path).with_context(|| format!("failed to stat {}", path.display()))?;
     let (owner, own) = (metadata.uid(), geteuid().as_raw());
     if owner != own {
@@ -61,6 +71,7 @@ pub(crate) fn prepare(path: &Path) -> Result<()> {
             path.display()
         );
     }
+    foreign_entries::refuse(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
         .with_context(|| format!("failed to restrict {}", path.display()))
 }
@@ -89,13 +100,13 @@ pub(crate) fn lock(data_dir: &Path) -> Result<Flock<File>> {
     }
 }
 
-/// Fails if the user may not enter the directory, which would otherwise look empty.
+/// Fails if the user may not enter the directory, which would otherwise look empty, or if another user has put files into it.
 pub(crate) fn require_entry(path: &Path) -> Result<()> {
     let within = std::fs::metadata(path.join("lock"));
     if within.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         bail!("permission denied for {}: use sudo", path.display());
     }
-    Ok(())
+    foreign_entries::refuse(path)
 }
 
 /// Refuses a directory that is not a data directory, before all of it is removed.
@@ -227,5 +238,20 @@ mod tests {
             assert!(error.contains("belongs to user 12345, but isopod runs as user 0"), "{error}");
             assert_eq!(mode(&theirs), 0o755);
         }
+    }
+
+    #[test]
+    fn a_new_directory_is_refused_where_others_could_replace_it() {
+        let tmp = tempfile::tempdir().unwrap();
+        let [used, new] = ["used", "new"].map(|name| tmp.path().join(name));
+        prepare(&used).unwrap();
+        // As under umask 000.
+        std::fs::write(used.join("lock"), "").unwrap();
+        std::fs::set_permissions(used.join("lock"), std::fs::Permissions::from_mode(0o666)).unwrap();
+        prepare(&used).unwrap();
+        std::fs::set_permissions(tmp.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
+        prepare(&used).unwrap();
+        assert!(format!("{:#}", prepare(&new).unwrap_err()).contains("chmod go-w"));
+        assert!(!new.exists());
     }
 }

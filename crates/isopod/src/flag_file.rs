@@ -2,18 +2,17 @@
 
 use anyhow::{Context, Result, ensure};
 use isopod_api::yaml::{self, Document};
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Larger than any real configuration file. Guards against a wrong path such as /dev/zero.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// Reads the file that `flag` names.
+/// Reads the file that `flag` names, unless another user controls it.
 pub(crate) fn bytes(flag: &str, path: &Path) -> Result<Vec<u8>> {
     let location = || format!("--{flag}: failed to read {}", path.display());
     let mut bytes = Vec::new();
-    File::open(path)
+    isopod_trusted_file::open(path)
         .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))
         .with_context(location)?;
     let fits = bytes.len() as u64 <= BYTES_MAX;
@@ -136,6 +135,7 @@ pub(crate) fn files(flag: &str, path: &Path, extensions: &[&str]) -> Result<Vec<
         extensions.iter().any(|known| extension == *known) && !file.is_dir()
     });
     files.sort();
+    files.iter().try_for_each(|file| isopod_trusted_file::check_entry(file)).with_context(location)?;
     Ok(files)
 }
 
@@ -159,6 +159,19 @@ mod tests {
         assert!(error.starts_with(&format!("{location}: line 2: byte 0xfc is not UTF-8")), "{error}");
         let endless = text("config", Path::new("/dev/zero")).expect_err("endless").to_string();
         assert_eq!(endless, "--config: /dev/zero is larger than 4 MiB");
+    }
+
+    #[test]
+    fn a_file_that_other_users_can_write_is_refused() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().canonicalize()?.join("a.conf");
+        std::fs::write(&path, "")?;
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o666))?;
+        for error in [text("config", &path).err(), files("config-dir", directory.path(), &["conf"]).err()] {
+            let error = format!("{:#}", error.context("it was read")?);
+            assert!(error.ends_with(&format!("`chmod go-w {}`", path.display())), "{error}");
+        }
+        Ok(())
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod data_dir;
 mod demo;
 mod flag_file;
 mod flags;
+mod foreign_entries;
 mod handover;
 mod image;
 mod import;
@@ -36,6 +37,7 @@ mod monitoring;
 mod node_ip;
 mod parts;
 mod process;
+mod readers;
 #[cfg(test)]
 mod reference;
 mod rejoin;
@@ -268,6 +270,9 @@ fn main() -> ExitCode {
     // With transparent huge pages, which many systems enable by default, the allocator's arenas would take twice the
     // memory.
     let _ = set_thp_disable(true);
+    if let Some(invoker) = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok()) {
+        isopod_trusted_file::trust_user(invoker);
+    }
     let (cli, mut translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
     // TLS clients use the process's default crypto provider.
     let _ = rustls::crypto::ring::default_provider().install_default();

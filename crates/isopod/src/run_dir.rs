@@ -22,6 +22,8 @@ fn read_path(file: &Path) -> Option<PathBuf> {
 /// Creates the run directory and records each directory in the other.
 pub(crate) fn claim(data_dir: &Path, run_dir: &Path) -> Result<()> {
     isopod_pki::make_directory(run_dir)?;
+    crate::foreign_entries::refuse(run_dir)?;
+    crate::foreign_entries::require_safe_place(run_dir, data_dir.join(RUN_DIR_FILE).exists())?;
     for (file, path) in [(data_dir.join(RUN_DIR_FILE), run_dir), (run_dir.join(OWNER_FILE), data_dir)] {
         let path = std::path::absolute(path)?;
         if read_path(&file).as_ref() != Some(&path) {

@@ -1,4 +1,6 @@
 //! Reads the manifest files of a directory and its subdirectories, following symbolic links.
+//!
+//! A file or subdirectory that another user controls counts as unreadable, so it is neither applied nor pruned.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -65,7 +67,12 @@ pub(crate) fn is_manifest(name: &str) -> bool {
 
 /// The files in the order of their names. `watch` is called for each directory and symbolic link before it is read.
 pub(crate) fn scan(directory: &Path, watch: &dyn Fn(&Path)) -> io::Result<Vec<File>> {
-    let mut scan = Scan { watch, files: Vec::new(), entries: 0 };
+    scan_below(directory.parent().unwrap_or(directory), directory, watch)
+}
+
+/// `named` is the part of the directory's path that the administrator chose.
+fn scan_below(named: &Path, directory: &Path, watch: &dyn Fn(&Path)) -> io::Result<Vec<File>> {
+    let mut scan = Scan { named, watch, files: Vec::new(), entries: 0 };
     scan.directory(directory, "")?;
     if scan.entries > ENTRIES_MAX {
         return Err(io::Error::other(format!("it has more than {ENTRIES_MAX} entries")));
@@ -77,10 +84,16 @@ pub(crate) fn scan(directory: &Path, watch: &dyn Fn(&Path)) -> io::Result<Vec<Fi
 /// The manifests in a directory of static pods that define other objects than pods.
 pub fn files_with_other_kinds(directory: &Path) -> Vec<String> {
     let has_other = |file: &File| file.objects.iter().flatten().any(|object| object.kind() != "Pod");
-    scan(directory, &|_| {}).into_iter().flatten().filter(has_other).map(|file| file.name).collect()
+    scan_below(directory, directory, &|_| {})
+        .into_iter()
+        .flatten()
+        .filter(has_other)
+        .map(|file| file.name)
+        .collect()
 }
 
 struct Scan<'a> {
+    named: &'a Path,
     watch: &'a dyn Fn(&Path),
     files: Vec<File>,
     entries: usize,
@@ -92,7 +105,9 @@ impl Scan<'_> {
             return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} deep")));
         }
         (self.watch)(path);
-        for entry in fs::read_dir(path)? {
+        let entries = fs::read_dir(path)?;
+        isopod_trusted_file::check_below(self.named, path)?;
+        for entry in entries {
             self.entries += 1;
             if self.entries > ENTRIES_MAX {
                 break;
@@ -131,7 +146,7 @@ impl Scan<'_> {
             )));
         }
         let version = (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec());
-        self.files.push(File::new(name, version, &fs::read(path)?));
+        self.files.push(File::new(name, version, &isopod_trusted_file::read_below(self.named, path)?));
         Ok(())
     }
 }
@@ -185,5 +200,18 @@ mod tests {
         for file in isopod_testkit::saved(&text) {
             file.check(read(&file.bytes), &expected);
         }
+    }
+
+    #[test]
+    fn a_manifest_that_other_users_can_write_is_skipped() {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, mode) in [("a.yaml", 0o644), ("b.yaml", 0o666)] {
+            let path = directory.path().join(name);
+            fs::write(&path, MAP).unwrap();
+            fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+        }
+        let files = scan(directory.path(), &|_| {}).unwrap();
+        assert!(files[0].objects.is_ok());
+        assert!(files[1].objects.as_ref().is_err_and(|fault| fault.error.contains("chmod go-w")));
     }
 }

@@ -108,6 +108,6 @@ impl WatchedFile {
             return None;
         }
         looked.1 = found;
-        Some(std::fs::read(&self.file))
+        Some(isopod_trusted_file::read(&self.file))
     }
 }

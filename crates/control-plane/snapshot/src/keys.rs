@@ -60,7 +60,9 @@ impl Protection {
 /// # Errors
 /// The file cannot be read, or the passphrase is too short.
 pub fn read_passphrase(path: &Path) -> Result<Secret, Error> {
-    let text = std::fs::read_to_string(path).map_err(error::file("read --passphrase-file", path))?;
+    let text = isopod_trusted_file::open(path)
+        .and_then(std::io::read_to_string)
+        .map_err(error::file("read --passphrase-file", path))?;
     let text = text.trim_end_matches(['\n', '\r']);
     if text.len() < PASSPHRASE_MIN {
         return refused(format!(

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_kubelet::{CredentialProviders, CredentialVerification};
 use isopod_runtime::images::{Proxies, Registries, RegistryFiles, SharedStores};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The default of `--private-registry`. Unlike a file that the flag names, it need not exist.
@@ -37,8 +37,23 @@ impl RegistryFlags {
             directory: self.registry_config_path.clone(),
         };
         let proxies = Proxies::read(|name| std::env::var(name).ok());
-        Registries { endpoints: Arc::new(move |image| files.endpoints(image)), proxies }
+        let endpoints = move |image: &isopod_cri::Reference| {
+            check_registry_files(&files)
+                .map_err(|error| isopod_runtime::Error::Invalid(error.to_string()))?;
+            files.endpoints(image)
+        };
+        Registries { endpoints: Arc::new(endpoints), proxies }
     }
+}
+
+/// Fails if another user controls a file that decides where images come from.
+fn check_registry_files(files: &RegistryFiles) -> std::io::Result<()> {
+    let entries = |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten();
+    if files.file.exists() {
+        isopod_trusted_file::check(&files.file)?;
+    }
+    let mut found = entries(&files.directory).flat_map(|registry| entries(&registry.path()));
+    found.try_for_each(|file| isopod_trusted_file::check_below(&files.directory, &file.path()))
 }
 
 /// Registry and image credential settings.
@@ -125,5 +140,23 @@ mod tests {
         );
         assert_eq!(read("NeverVerifyAllowlistedImages").expect("a policy"), expected);
         assert!(read("Sometimes").is_err());
+    }
+
+    #[test]
+    fn registry_files_that_other_users_can_write_fail_the_pull() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let (file, hosts) = (directory.path().join("registries.yaml"), directory.path().join("certs.d"));
+        std::fs::create_dir_all(hosts.join("docker.io"))?;
+        let flags =
+            RegistryFlags { private_registry: Some(file.clone()), registry_config_path: hosts.clone() };
+        let (registries, image) = (flags.load(), isopod_cri::Reference::parse("busybox")?);
+        for (path, text) in [(file, "mirrors: {}"), (hosts.join("docker.io/hosts.toml"), "")] {
+            std::fs::write(&path, text)?;
+            for (mode, is_read) in [(0o666, false), (0o644, true)] {
+                std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(mode))?;
+                assert_eq!((registries.endpoints)(&image).is_ok(), is_read, "{} {mode:o}", path.display());
+            }
+        }
+        Ok(())
     }
 }

@@ -39,7 +39,9 @@ impl ClustersDirArgs {
             }
             None => ROOT_DEFAULT.into(),
         };
-        Ok(StateDir::new(path))
+        let state = StateDir::new(path);
+        state.check()?;
+        Ok(state)
     }
 
     fn given(&self) -> Option<PathBuf> {

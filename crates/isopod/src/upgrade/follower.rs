@@ -45,6 +45,7 @@ pub(crate) struct Upgrades {
 /// the caller then returns, and the process executes the binary that won, or exits.
 pub(crate) async fn prepare(data_dir: &Path, flags: &RemoteUpgradeFlags) -> Result<Option<Upgrades>> {
     let requests = signal(SignalKind::user_defined1()).context("failed to handle SIGUSR1")?;
+    crate::foreign_entries::refuse(data_dir)?;
     if let Some(switch) = own_switch(data_dir) {
         return trial::run(data_dir, switch).await.map(|()| None);
     }

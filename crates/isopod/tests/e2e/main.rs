@@ -30,6 +30,7 @@ mod envtest;
 mod etcdutl;
 mod fake_nodes;
 mod firewall;
+mod foreign_files;
 mod full_disk;
 mod full_store;
 mod gvisor;

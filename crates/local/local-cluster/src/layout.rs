@@ -68,7 +68,15 @@ impl StateDir {
     pub fn create(&self) -> Result<()> {
         [self.images(), self.snapshots_dir(), self.clusters_dir()].iter().try_for_each(|path| {
             DirBuilder::new().recursive(true).mode(0o700).create(path).failed_on("create", path)
-        })
+        })?;
+        self.check()
+    }
+
+    /// Fails if another user controls the directory, and with it what the clusters run.
+    pub fn check(&self) -> Result<()> {
+        [self.images(), self.snapshots_dir(), self.clusters_dir()]
+            .iter()
+            .try_for_each(|path| isopod_trusted_file::check_entry(path).failed_on("use", path))
     }
 
     /// The shared image store.
@@ -194,7 +202,9 @@ impl ClusterDir {
     pub(crate) fn open(&self) -> Result<File> {
         match File::open(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::NotFound(self.name.clone())),
-            opened => opened.failed_on("open", &self.path),
+            opened => isopod_trusted_file::check_below(self.state.path(), &self.path)
+                .and(opened)
+                .failed_on("open", &self.path),
         }
     }
 }
@@ -272,5 +282,15 @@ mod tests {
         std::fs::remove_dir(cluster.path()).unwrap();
         state.create_cluster(&name).unwrap();
         assert!(matches!(cluster.confirm_lock(old), Err(Error::NotFound(_))));
+    }
+
+    #[test]
+    fn a_directory_that_other_users_can_write_gets_no_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+        let created = StateDir::new(directory.path().to_owned()).create_cluster(&"a".parse().unwrap());
+        assert!(
+            matches!(created, Err(Error::Io { source, .. }) if source.to_string().contains("chmod go-w"))
+        );
     }
 }

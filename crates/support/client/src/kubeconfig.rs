@@ -10,9 +10,21 @@ use crate::connect::ConnectError;
 /// Reads the kubeconfig at `path`.
 ///
 /// # Errors
-/// When the file is unreadable or not a valid kubeconfig.
+/// When the file is unreadable, not a valid kubeconfig, or controlled by another user: it can name programs to run.
 pub fn read_kubeconfig(path: &Path) -> Result<Kubeconfig, ConnectError> {
-    let bytes = std::fs::read(path).map_err(|source| ConnectError::Read { path: path.to_owned(), source })?;
+    parse(path, isopod_trusted_file::read(path))
+}
+
+/// Reads the kubeconfig of a command that a user runs. As with kubectl, its owner and mode do not matter.
+///
+/// # Errors
+/// When the file is unreadable or not a valid kubeconfig.
+pub fn read_user_kubeconfig(path: &Path) -> Result<Kubeconfig, ConnectError> {
+    parse(path, std::fs::read(path))
+}
+
+fn parse(path: &Path, content: std::io::Result<Vec<u8>>) -> Result<Kubeconfig, ConnectError> {
+    let bytes = content.map_err(|source| ConnectError::Read { path: path.to_owned(), source })?;
     let mut config: Kubeconfig =
         yaml::from_slice(&bytes).map_err(|source| ConnectError::Parse { path: path.to_owned(), source })?;
     let directory = path.parent().unwrap_or(Path::new(""));

@@ -36,7 +36,7 @@ pub use event_recorder::{EventRecorder, EventType, object_reference};
 pub use expectations::Expectations;
 pub use in_process::{InProcessIdentity, in_process};
 pub use informer::{Change, Informer, Subscription};
-pub use informers::{Informers, Scope};
+pub use informers::{GroupResource, Informers, Scope};
 pub use key::ObjectKey;
 pub use kubeconfig::read_kubeconfig;
 pub use kubeconfig_tls::KubeconfigTls;
@@ -46,3 +46,5 @@ pub use servers::Servers;
 pub use store::Store;
 pub use user_agent::Component;
 pub use workqueue::WorkQueue;
+
+pub use kubeconfig::read_user_kubeconfig;

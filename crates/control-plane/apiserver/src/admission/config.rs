@@ -194,7 +194,8 @@ impl Config {
 }
 
 fn read(path: &Path) -> Result<Value, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    let bytes = isopod_trusted_file::read(path)
+        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     yaml::from_slice(&bytes).map_err(|source| ConfigError::Parse { path: path.to_owned(), source })
 }
 

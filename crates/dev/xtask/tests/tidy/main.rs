@@ -111,6 +111,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-cron"
         | "isopod-csi-translation"
         | "isopod-precompiled-serde"
+        | "isopod-trusted-file"
         | "isopod-kv"
         | "isopod-cri"
         | "isopod-plugin-api" => 0,

@@ -116,6 +116,7 @@ pub(super) async fn ask(
     limit: Duration,
 ) -> Result<Response, ExecError> {
     let request = serde_json::to_vec(request).map_err(ExecError::EncodeRequest)?;
+    isopod_trusted_file::check_entry(program).map_err(ExecError::Spawn)?;
     let mut command = Command::new(program);
     command.args(&provider.args).envs(provider.env.iter().map(|variable| (&variable.name, &variable.value)));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -181,6 +182,10 @@ mod tests {
     const VERSION: &str = "credentialprovider.kubelet.k8s.io/v1";
 
     async fn run(script: &str, limit: Duration) -> Result<Response, ExecError> {
+        run_with(Path::new("/bin/sh"), script, limit).await
+    }
+
+    async fn run_with(shell: &Path, script: &str, limit: Duration) -> Result<Response, ExecError> {
         let provider: Provider = isopod_api::object::typed(&isopod_api::json!({
             "apiVersion": VERSION, "args": ["-c", script, "plugin"], "env": [{"name": "SECRET", "value": "s3cret"}],
         }))
@@ -193,7 +198,17 @@ mod tests {
             service_account_token: "",
             service_account_annotations: &none,
         };
-        ask(Path::new("/bin/sh"), &provider, &request, limit).await
+        ask(shell, &provider, &request, limit).await
+    }
+
+    #[tokio::test]
+    async fn a_plugin_that_other_users_can_write_is_not_run() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("plugin");
+        std::fs::write(&path, "#!/bin/sh\n").unwrap();
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+        let ran = run_with(&path, "", Duration::from_secs(60)).await;
+        assert!(ran.is_err_and(|error| error.to_string().contains("chmod go-w")));
     }
 
     #[tokio::test]

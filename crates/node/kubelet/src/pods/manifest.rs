@@ -75,13 +75,17 @@ pub(super) enum ManifestError {
 /// Larger manifests are refused.
 const MANIFEST_MAX: u64 = 1 << 20;
 
-/// Reads one manifest and applies API defaults. Returns the pod and any warnings.
-pub(super) fn read(path: &Path, reader: ManifestReader<'_>) -> Result<(Pod, Vec<String>), ManifestError> {
+/// Reads one manifest and applies API defaults. Returns the pod and any warnings. `named` is the static pod path.
+pub(super) fn read(
+    named: &Path,
+    path: &Path,
+    reader: ManifestReader<'_>,
+) -> Result<(Pod, Vec<String>), ManifestError> {
     let size = fs::metadata(path)?.len();
     if size > MANIFEST_MAX {
         return Err(ManifestError::TooLarge(size));
     }
-    let bytes = fs::read(path)?;
+    let bytes = isopod_trusted_file::read_below(named, path)?;
     parse(&bytes, path, reader)
 }
 

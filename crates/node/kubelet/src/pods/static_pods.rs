@@ -73,7 +73,7 @@ impl StaticPods {
         let reader = ManifestReader { node: &config.node_name, pods_dir: &pods_dir, validate: self.validate };
         match manifests(&self.path) {
             Ok(files) => {
-                let found = scan(files, reader, &mut self.adoption, &self.known);
+                let found = scan(&self.path, files, reader, &mut self.adoption, &self.known);
                 self.known = sync(&self.kubelet, found, &self.known);
             }
             // The pods keep running.
@@ -153,6 +153,7 @@ impl Manifests {
 
 /// Reads the files, and keeps one pod of each name.
 fn scan(
+    named: &Path,
     files: Vec<PathBuf>,
     reader: ManifestReader<'_>,
     adoption: &mut Adoption,
@@ -160,7 +161,7 @@ fn scan(
 ) -> Manifests {
     let mut found = Manifests::default();
     for path in files.into_iter().rev() {
-        let entry = match manifest::read(&path, reader) {
+        let entry = match manifest::read(named, &path, reader) {
             Ok((mut pod, remarks)) => {
                 adoption.apply(&mut pod, &path);
                 (Arc::new(pod), remarks)
@@ -210,7 +211,7 @@ mod tests {
 
     fn scan(dir: &Path, known: &Manifests) -> Manifests {
         let reader = ManifestReader { node: "n1", pods_dir: dir, validate: |_| Vec::new() };
-        super::scan(manifests(dir).unwrap(), reader, &mut Adoption::default(), known)
+        super::scan(dir, manifests(dir).unwrap(), reader, &mut Adoption::default(), known)
     }
 
     #[test]
@@ -229,6 +230,16 @@ mod tests {
         let found = scan(dir.path(), &found);
         assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&first]);
         assert!(found.faults.is_empty());
+    }
+
+    #[test]
+    fn a_manifest_that_other_users_can_write_does_not_run() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("web.yaml");
+        fs::write(&path, MANIFEST).unwrap();
+        fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o666)).unwrap();
+        let found = scan(dir.path(), &Manifests::default());
+        assert!(found.pods.is_empty() && found.faults[&path].contains("chmod go-w"));
     }
 
     #[test]

@@ -148,7 +148,7 @@ impl Cni {
         let mut files: Vec<PathBuf> = entries.filter(is_ours).collect();
         files.sort();
         let file = files.first().ok_or_else(|| Error::NoCniConfig(directory.clone()))?;
-        let bytes = std::fs::read(file).map_err(Error::io("read", file))?;
+        let bytes = isopod_trusted_file::read_entry(file).map_err(Error::io("read", file))?;
         List::parse(&bytes).map_err(|fault| Error::BadCniConfig(file.clone(), fault))
     }
 

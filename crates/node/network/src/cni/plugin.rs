@@ -36,6 +36,12 @@ pub(crate) async fn run(
         let places: Vec<_> = directories.iter().map(|dir| dir.display().to_string()).collect();
         return Err(Error::NoPlugin(program.to_owned(), places.join(", ")));
     };
+    // The plugin runs its IPAM plugin itself.
+    let ipam = input["ipam"]["type"].as_str();
+    let ipam = ipam.and_then(|ipam| directories.iter().map(|dir| dir.join(ipam)).find(|path| path.is_file()));
+    for binary in std::iter::once(&path).chain(&ipam) {
+        isopod_trusted_file::check_entry(binary).map_err(|error| failed(error.to_string()))?;
+    }
     let output = output(&path, directories, command, attachment, input)
         .await
         .map_err(|error| failed(error.to_string()))?;
@@ -89,4 +95,27 @@ async fn output(
     tokio::time::timeout(TIMEOUT, both)
         .await
         .map_err(|_| std::io::Error::other(format!("no answer in {} s", TIMEOUT.as_secs())))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[tokio::test]
+    async fn a_plugin_or_its_ipam_plugin_that_other_users_can_write_is_not_run() {
+        let directory = tempfile::tempdir().unwrap();
+        for (name, mode) in [("good", 0o755), ("open", 0o777)] {
+            let path = directory.path().join(name);
+            std::fs::write(&path, "#!/bin/sh\n").unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let directories = [directory.path().to_owned()];
+        for (program, ipam) in [("open", "good"), ("good", "open")] {
+            let input = serde_json::json!({"ipam": {"type": ipam}});
+            let error =
+                run(&directories, program, Command::Add, &Attachment::default(), &input).await.unwrap_err();
+            assert!(error.to_string().contains("open has mode 0777"), "{error}");
+        }
+    }
 }
