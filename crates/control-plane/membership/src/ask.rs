@@ -235,7 +235,15 @@ async fn ask(
     tls: Arc<ClientConfig>,
     token: Option<&Token>,
 ) -> Result<isopod_api::Value, Error> {
-    let (status, body) = send(server, path, tls, token).await?;
+    // A new cluster accepts tokens shortly before it has published its node settings.
+    let mut pauses = std::iter::repeat_n(Duration::from_millis(100), 50);
+    let (status, body) = loop {
+        let answer = send(server, path, tls.clone(), token).await?;
+        match pauses.next().filter(|_| answer.0 == http::StatusCode::NOT_FOUND && token.is_some()) {
+            Some(pause) => tokio::time::sleep(pause).await,
+            None => break answer,
+        }
+    };
     match status.as_u16() {
         200 => serde_json::from_slice(&body).context("the response is not a JSON object"),
         401 => Err(refused("the token is unknown to the cluster or has expired")),
