@@ -168,8 +168,11 @@ fn signing_cas(flags: &Flags) -> Result<SigningCas> {
         (None, None) => Ok(None),
         (Some(cert), Some(key)) => {
             let (cert, key) = (cert.clone(), key.clone());
+            let (cert_flag, key_flag) = (format!("{flag}-cert-file"), format!("{flag}-key-file"));
             Reloading::new(move |files| {
-                Authority::from_files(files.add(&cert), files.add(&key)).map(Arc::new)
+                let cert_pem = crate::flag_file::text(&cert_flag, files.add(&cert))?;
+                let key_pem = crate::flag_file::text(&key_flag, files.add(&key))?;
+                anyhow::Ok(Arc::new(Authority::from_pem((&cert, &cert_pem), (&key, &key_pem))?))
             })
             .map(|authority| Some(Arc::new(authority)))
             .with_context(|| format!("--{flag}-cert-file, --{flag}-key-file"))

@@ -91,7 +91,7 @@ fn read(directory: &Path) -> Vec<Description> {
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_description).collect();
     paths.sort();
     let parse = |path: PathBuf| {
-        let text = std::fs::read(&path).map_err(|error| error.to_string());
+        let text = isopod_trusted_file::read_entry(&path).map_err(|error| error.to_string());
         let read =
             text.and_then(|text| isopod_api::yaml::from_slice(&text).map_err(|error| error.to_string()));
         read.inspect_err(|error| tracing::warn!(path = %path.display(), error, "failed to load CDI spec"))
@@ -212,6 +212,16 @@ mod tests {
         let cdi_devices = names.iter().map(|name| CdiDevice { name: (*name).to_owned() }).collect();
         let envs = vec![KeyValue { key: "GPU".into(), value: b"none".to_vec() }];
         ContainerConfig { cdi_devices, envs, ..ContainerConfig::default() }
+    }
+
+    #[test]
+    fn a_spec_that_others_can_write_is_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.yaml");
+        std::fs::write(&path, "cdiVersion: 0.6.0\nkind: x.com/gpu\ndevices: []\n").unwrap();
+        assert_eq!(read(dir.path()).len(), 1);
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o666)).unwrap();
+        assert_eq!(read(dir.path()).len(), 0);
     }
 
     #[test]

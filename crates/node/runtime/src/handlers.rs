@@ -66,15 +66,13 @@ impl Handlers {
         let is_label = handler.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
         let custom = Some(self.custom.join(handler)).filter(|path| is_label && path.is_file());
         let usual = || self.find(PROGRAMS.iter().find(|(name, _)| *name == handler)?.1);
-        custom
-            .or_else(usual)
-            .map(Some)
-            .ok_or_else(|| Error::NotFound(format!("no runtime for {handler:?} is configured")))
+        let missing = || Error::NotFound(format!("no runtime for {handler:?} is configured"));
+        trusted(custom.or_else(usual).ok_or_else(missing)?).map(Some)
     }
 
     /// The CRIU binary, if it is installed.
-    pub(crate) fn criu(&self) -> Option<PathBuf> {
-        self.find("criu")
+    pub(crate) fn criu(&self) -> Result<Option<PathBuf>, Error> {
+        self.find("criu").map(trusted).transpose()
     }
 
     fn find(&self, program: &str) -> Option<PathBuf> {
@@ -95,6 +93,12 @@ impl Handlers {
         })
         .collect()
     }
+}
+
+/// These programs run as root.
+fn trusted(program: PathBuf) -> Result<PathBuf, Error> {
+    isopod_trusted_file::check(&program).map_err(|e| Error::Precondition(e.to_string()))?;
+    Ok(program)
 }
 
 #[cfg(test)]
@@ -120,5 +124,19 @@ mod tests {
         std::os::unix::fs::symlink(dir.path().join("runsc"), custom.join("gvisor")).unwrap();
         let is_sandboxed = |handler| is_gvisor(&handlers.program(handler).unwrap().unwrap());
         assert_eq!(["runsc", "gvisor", "wasm"].map(is_sandboxed), [true, true, false]);
+    }
+
+    #[test]
+    fn a_program_that_others_can_write_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["crun", "criu"] {
+            let path = dir.path().join(name);
+            std::fs::write(&path, "").unwrap();
+            std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
+        }
+        let handlers = Handlers::of(dir.path().to_owned());
+        for error in [handlers.program("crun").unwrap_err(), handlers.criu().unwrap_err()] {
+            assert!(error.to_string().contains("chmod go-w"), "{error}");
+        }
     }
 }

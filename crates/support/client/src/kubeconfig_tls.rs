@@ -128,6 +128,6 @@ fn pem(entry: &Value, field: &'static str, files: &mut Files) -> Result<Option<S
         return decoded.map(Some).ok_or(Error::Encoding(field));
     }
     let Some(path) = entry[field].as_str().map(Path::new) else { return Ok(None) };
-    let text = std::fs::read_to_string(regular(files.add(path))?);
+    let text = isopod_trusted_file::open(regular(files.add(path))?).and_then(std::io::read_to_string);
     text.map(Some).map_err(|error| Error::Read { path: path.to_owned(), error })
 }

@@ -55,8 +55,8 @@ fn secret(text: &str) -> Result<HeaderValue, CredentialsError> {
 }
 
 fn text_of(path: &Path) -> Result<String, CredentialsError> {
-    let bytes =
-        std::fs::read(path).map_err(|error| CredentialsError::Read { path: path.to_owned(), error })?;
+    let bytes = isopod_trusted_file::read(path)
+        .map_err(|error| CredentialsError::Read { path: path.to_owned(), error })?;
     let text =
         yaml::text(&bytes).map_err(|error| CredentialsError::Encoding { path: path.to_owned(), error })?;
     Ok(text.into_owned())

@@ -41,7 +41,7 @@ impl Inner {
         if !location.is_absolute() {
             return Err(CriError::invalid_argument(format!("location {location:?} is not absolute")));
         }
-        let Some(criu) = self.config.handlers.criu() else {
+        let Some(criu) = self.config.handlers.criu()? else {
             return Err(CriError::unknown("checkpoint/restore support not available: criu is not installed"));
         };
         let _changing = container.changing.lock().await;

@@ -5,7 +5,6 @@ mod hosts_toml;
 mod registries_yaml;
 
 use std::fmt::Display;
-use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
@@ -56,7 +55,7 @@ fn within(place: impl Display, error: impl Display) -> Error {
 
 fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    isopod_trusted_file::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > BYTES_MAX {
         return Err(io::Error::other(format!("the file is larger than {} MiB", BYTES_MAX >> 20)));
     }
