@@ -136,7 +136,7 @@ pub struct Config {
     /// Where the node's own DNS server listens, if it has one; empty until it does.
     pub node_dns: Option<tokio::sync::watch::Receiver<Vec<SocketAddr>>>,
     /// Holds back the containers of pods on the pod network.
-    pub start_gate: Option<std::sync::Arc<dyn crate::StartGate>>,
+    pub start_gate: Option<std::sync::Arc<dyn crate::start_gate::StartGate>>,
     /// Maximum number of pods.
     pub max_pods: u32,
     /// Extra labels of the node.

@@ -6,11 +6,7 @@
 use std::fmt::Debug;
 
 use futures::future::BoxFuture;
-use isopod_cri::{Error, v1};
-use isopod_kubelet_core::spec;
-use k8s_openapi::api::core::v1::Pod;
-
-use crate::kubelet::Kubelet;
+use isopod_cri::{Error, RuntimeService, v1};
 
 /// Decides when the containers of a pod on the pod network may start.
 pub trait StartGate: Debug + Send + Sync {
@@ -18,12 +14,13 @@ pub trait StartGate: Debug + Send + Sync {
     fn wait(&self, sandbox: v1::PodSandboxStatus) -> BoxFuture<'_, Result<(), Error>>;
 }
 
-/// Waits for the kubelet's gate, if it has one.
-pub(crate) async fn pass(kubelet: &Kubelet, pod: &Pod, sandbox: &str) -> Result<(), Error> {
-    let Some(gate) = kubelet.config.start_gate.as_ref().filter(|_| !spec::host_network(pod)) else {
-        return Ok(());
-    };
+/// Waits until the gate lets the containers of a sandbox start.
+pub(crate) async fn pass(
+    gate: &dyn StartGate,
+    runtime: &dyn RuntimeService,
+    sandbox: &str,
+) -> Result<(), Error> {
     let request = v1::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: false };
-    let status = kubelet.runtime.pod_sandbox_status(request).await?.status;
+    let status = runtime.pod_sandbox_status(request).await?.status;
     gate.wait(status.ok_or_else(|| Error::not_found("the sandbox has no status"))?).await
 }

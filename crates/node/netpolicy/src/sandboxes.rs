@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     dirty: Mutex<DirtyKeys>,
     /// By id.
     sandboxes: Mutex<BTreeMap<String, Sandbox>>,
-    /// What every waiter is told while the node is forbidden to list policies.
+    /// The answer for every waiter while the node is forbidden to list policies.
     while_forbidden: Mutex<Option<Result<(), NotEnforced>>>,
     /// Sandboxes are recorded only as they start, so the other pods' IPs are taken from their status.
     pub(crate) uses_reported_ips: AtomicBool,
@@ -113,7 +113,7 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// Sets what all waiters are told because listing policies is forbidden; `None` once it is allowed.
+    /// Sets the answer for all waiters while listing policies is forbidden; `None` once it is allowed.
     pub(crate) fn set_forbidden(&self, answer: Option<Result<(), NotEnforced>>) {
         let mut dirty = self.dirty.lock();
         self.while_forbidden.lock().clone_from(&answer);

@@ -46,7 +46,10 @@ const ALLOWED: &[(&str, &str)] = &[
          minCandidateNodesPercentage requestedToCapacityRatio scoringStrategy shape",
     ),
     ("Gateway API references", "caCertificateRefs clientCertificateRef perPort spec.from spec.to"),
-    ("CNI", "cniVersion cniVersions disableCheck disableGC interface msg plugins sandbox supportedVersions"),
+    (
+        "CNI",
+        "cniVersion cniVersions disableCheck disableGC interface ipam msg plugins sandbox supportedVersions",
+    ),
     (
         "OCI, CDI",
         "additionalGids apparmorProfile cwd hooks hugetlb linux.resources linux.resources.devices mountLabel mounts \

@@ -117,7 +117,9 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
     if !l.is_static && tokio::time::timeout(SERVICES_WAIT, kubelet.services.wait_synced()).await.is_err() {
         return Err(LaunchFailure::ServicesNotSynced);
     }
-    start_gate::pass(kubelet, pod, &l.sandbox).await.map_err(LaunchFailure::Held)?;
+    if let Some(gate) = kubelet.config.start_gate.as_deref().filter(|_| !spec::host_network(pod)) {
+        start_gate::pass(gate, &*kubelet.runtime, &l.sandbox).await.map_err(LaunchFailure::Held)?;
+    }
     let target_id = match (security::target(pod, role, &l.container), &l.target_id) {
         (Some(name), None) => {
             return Err(LaunchFailure::TargetNotFound(name.to_owned()));
