@@ -104,7 +104,10 @@ fn archive(scratch: &Scratch, input: &mut Input<'_>) -> io::Result<Vec<u8>> {
         let entry = entry(path, kind);
         totals.add(&entry);
         entries.entry(&entry)?;
-        while matches!(entry.kind, Kind::File { .. }) {
+        if !matches!(entry.kind, Kind::File { .. }) {
+            continue;
+        }
+        loop {
             let data = input.piece();
             entries.bytes(data)?;
             if data.is_empty() {
