@@ -78,7 +78,7 @@ fn a_machine_joins_by_a_token() -> Result<()> {
     })?;
     eventually("the controllers have looked at it", MINUTE, || {
         std::fs::read_to_string(cluster.log())
-            .is_ok_and(|log| log.contains("not approving CSR: the node is alive"))
+            .is_ok_and(|log| log.contains("not approving CSR: delete the Node"))
     })?;
     ensure!(!thief.directory.join("data/agent.json").exists(), "it has not joined");
 
