@@ -204,7 +204,7 @@ impl Server {
             Some(stream) => (stream, true),
             None => (self.connect(Protocol::Http1, limit).await?, false),
         };
-        Some(Link::Http1 { connection: Connection::open(stream).await.ok()?, is_kept })
+        Some(Link::Http1 { connection: Connection::open(stream, is_kept).await.ok()?, is_kept })
     }
 
     /// The connection that all HTTP/2 requests share.
