@@ -8,7 +8,7 @@ use crate::{binary, control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::Lan;
 use machine::Machine;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const MAIN_PID: &str = "systemctl show --property MainPID --value";
 /// The brackets keep the pattern from matching the shell.
@@ -103,9 +103,11 @@ fn an_agent_joins_and_keeps_no_token() -> Result<()> {
         &format!("isopod rejoin --server {server} --token @token"),
         "isopod-agent.service restarted",
     )?;
-    machine.run(&format!(
-        "grep \"^$({main_pid}) \" /var/lib/isopod/server.pid && ! grep -rlsF -f secret /var/lib/isopod"
-    ))?;
+    // The new Node has another pod CIDR, for which the agent restarts once more.
+    isopod_testkit::until("the service holds the data directory", Duration::from_secs(60), || {
+        machine.run(&format!("grep \"^$({main_pid}) \" /var/lib/isopod/server.pid"))
+    })?;
+    machine.run("! grep -rlsF -f secret /var/lib/isopod")?;
 
     let volume = "/var/lib/isopod/kubelet/local-volumes/pvc-1";
     machine.run(&format!("mkdir -p {volume} && echo rows > {volume}/data"))?;
