@@ -96,7 +96,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn of_a_flag_given_twice_the_last_one_counts() {
+    fn the_last_value_of_a_repeated_flag_wins() {
         Cli::command().debug_assert();
         let parsed = Cli::try_parse_from(["isopod", "server", "--node-name=a", "--node-name=b"]);
         let Ok(Cli { command: Command::Server(flags) }) = parsed else { panic!("{parsed:?}") };

@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_file() {
+    fn file_settings_combine_with_defaults() {
         let config =
             Config::load(args("node-name: n1\nnode-ip: 10.0.0.1\ndisable-agent: true")).expect("valid");
         assert_eq!(config.kubernetes_service_ip().to_string(), "10.43.0.1");
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn both_families() {
+    fn the_first_service_cidr_sets_the_primary_family_in_dual_stack() {
         let ranges =
             "cluster-cidr: 10.42.0.0/16,fd42::/48\nservice-cluster-ip-range: fd43::/108,10.43.0.0/16";
         let text = format!("node-name: n1\nnode-ip: 10.0.0.1,fd00::1\n{ranges}");
@@ -326,7 +326,7 @@ mod tests {
 
     /// Lists can be comma-separated, repeated flags or YAML lists. The last value of each IP family wins.
     #[test]
-    fn lists_of_both_families() {
+    fn dual_stack_lists_keep_the_last_value_of_each_family() {
         let dual = "10.42.0.0/16 fd42::/48";
         for (line, want) in [
             (&["--cluster-cidr=10.42.0.0/16", "--cluster-cidr=fd42::/48"][..], dual),
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_flag() {
+    fn validation_errors_name_the_flag() {
         for (text, want) in [
             ("node-name: A_b", "--node-name"),
             ("cluster-cidr: 10.43.0.0/24", "overlap"),

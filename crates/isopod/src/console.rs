@@ -92,7 +92,7 @@ pub(crate) async fn run(args: ConsoleArgs) -> Result<()> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn an_address_stays_one() {
+    fn the_redirect_page_html_escapes_the_url() {
         let page = super::page("https://a/\"><script>&#token=x");
         assert!(page.contains("url=https://a/&quot;>&lt;script>&amp;#token=x\""), "{page}");
     }

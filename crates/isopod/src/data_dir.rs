@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_administrators_disks_are_told_from_isopods_mounts() {
+    fn administrator_mounts_are_distinguished_from_isopods_own() {
         let table = "1 0 8:1 / / rw - ext4 a rw\n\
                      2 1 8:1 /data/kubelet /data/kubelet rw - ext4 a rw\n\
                      3 1 8:2 / /data/etcd rw - ext4 b rw\n\
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_to_others_or_refused() {
+    fn the_data_directory_is_made_private_or_refused() {
         let tmp = tempfile::tempdir().unwrap();
         let open = |name: &str, entry: Option<&str>| {
             let path = tmp.path().join(name);

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_unicode_is_read_and_faults_name_flag_and_file() {
+    fn utf8_and_utf16_are_read_and_errors_name_flag_and_file() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("f");
         let read = |bytes: &[u8]| {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_their_line() {
+    fn validation_errors_get_the_line_of_their_field() {
         let text = "a: 1\nb:\n- c: 2\n";
         for (fault, want) in [
             ("b[0].c: Invalid value: 2", "line 3: b[0].c: Invalid value: 2"),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_files_by_their_names() {
+    fn directory_files_are_filtered_by_extension_and_sorted() {
         let directory = tempfile::tempdir().expect("a directory");
         for name in ["b.yaml", "a.json", "c.txt"] {
             std::fs::write(directory.path().join(name), "").expect("written");

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_does_not_name_the_protocol_gets_no_socket() {
+    fn sockets_are_handed_only_to_programs_that_support_the_protocol() {
         // They print nothing, print something else, and cannot be started.
         for program in ["/bin/false", "/bin/echo", "/nonexistent"] {
             assert_eq!(prepare(&Command::new(program), || Ok(())), None, "{program}");

@@ -82,7 +82,7 @@ mod tests {
     use isopod_pki::Credentials;
 
     #[test]
-    fn another_url_is_verified_by_a_fixed_name() -> Result<()> {
+    fn a_replaced_server_url_gets_a_fixed_tls_server_name() -> Result<()> {
         let admin = isopod_pki::kubeconfig("a", "https://127.0.0.1:6443", "", "u", &Credentials::Token("t"));
         let changed = kube::config::Kubeconfig::from_yaml(&with_server(&admin, "https://[fd00::1]:7443")?)?;
         let cluster = changed.clusters[0].cluster.as_ref().context("a cluster")?;

@@ -316,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_is_as_the_program_was_called() {
+    fn usage_shows_the_invoked_program_name() {
         let usage = |line: &[&str]| {
             let arguments = line.iter().chain(&["--help"]).map(OsString::from).collect();
             let help = parse(arguments, std::iter::empty()).expect_err("help").to_string();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_has_its_flags_under_either_name() {
+    fn a_component_parses_its_flags_as_program_or_subcommand() {
         let variables = || [("ETCD_NAME".into(), "b".into())].into_iter();
         for line in [&["/usr/bin/etcd", "--data-dir=x"][..], &["isopod", "etcd", "--data-dir=x"]] {
             let (cli, _) = parse(line.iter().map(OsString::from).collect(), variables()).expect("flags");

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_of_a_file_names_its_line() {
+    fn a_validation_error_in_a_file_names_its_line() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("login.yaml");
         std::fs::write(&file, "kind: K\njwt:\n- issuer:\n    url: x\n").expect("written");

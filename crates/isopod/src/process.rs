@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copied_pid_file_names_no_server() {
+    fn a_copied_pid_file_does_not_identify_a_running_server() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let _lock = crate::data_dir::lock(original.path()).expect("locked");
         write_pid_file(original.path()).expect("written");

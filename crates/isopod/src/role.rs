@@ -86,7 +86,7 @@ mod tests {
     use crate::flags::tests::parse;
 
     #[test]
-    fn a_forgotten_external_store_is_no_new_cluster() {
+    fn omitting_a_recorded_external_etcd_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let config = |servers: &[&str]| {
             let mut line = vec![format!("--data-dir={}", dir.path().display()), "--node-name=n".to_owned()];

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_directory_knows_the_other() {
+    fn data_and_run_directories_record_each_other() {
         let tmp = tempfile::tempdir().unwrap();
         let [data, run, other, link] =
             ["data", "run", "other", "link"].map(|name| tmp.path().canonicalize().unwrap().join(name));

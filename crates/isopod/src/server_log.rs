@@ -87,7 +87,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn the_newest_files_are_kept() {
+    fn log_rotation_keeps_the_newest_files() {
         let tmp = tempfile::tempdir().unwrap();
         let path = path(tmp.path());
         let log = RefCell::new(open(&path).unwrap());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn another_standard_error_is_left_alone() {
+    fn a_log_file_that_is_not_stderr_is_not_mistaken_for_it() {
         let tmp = tempfile::tempdir().unwrap();
         drop(open(&path(tmp.path())).unwrap());
         assert!(!is_stderr(&path(tmp.path())));

@@ -159,7 +159,7 @@ mod tests {
     const MAP: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: a\n---\napiVersion: v1\nkind: Pod\nmetadata:\n  name: b\n";
 
     #[test]
-    fn only_manifests_are_read_and_what_cannot_be_read_is_listed() {
+    fn scan_reads_only_manifests_and_lists_unreadable_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         fs::create_dir(path("sub")).unwrap();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn files_as_people_save_them() {
+    fn manifest_encoding_variants_parse_alike_or_are_refused() {
         let read = |bytes: &[u8]| {
             let File { objects, lookalike, .. } = File::new("a", FileVersion::default(), bytes);
             lookalike.map_or(Ok(objects.map_err(|fault| fault.error)?), Err)

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_and_lists() {
+    fn multi_document_yaml_and_lists_are_split_into_objects() {
         let list = r#"{"apiVersion": "v1", "kind": "List", "items": [
             {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "b", "namespace": "n"}}]}"#;
         let text = format!("# head\n---\n{MAP}--- # next\n\n---\n{list}\n---");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_need_comes_first() {
+    fn crds_are_applied_first_and_webhooks_last() {
         let stages = [
             ("apiextensions.k8s.io", "CustomResourceDefinition"),
             ("", "ServiceAccount"),

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_faulty_file_keeps_its_objects_and_no_others() {
+    fn invalid_file_protects_only_its_own_objects_from_pruning() {
         let before = [("a", "one two"), ("d/b", "three")];
         assert_eq!(pruned(&before, &[("a", "!")]), "three");
         assert_eq!(pruned(&before, &[("d", "!")]), "one two", "a directory that cannot be read");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_of_one_object_must_agree() {
+    fn conflicting_manifests_for_one_object_are_reported() {
         let files = [("a", "one"), ("b", "one"), ("c", "one,labels two")].each_ref().map(file);
         let (definitions, faults) = definitions(&files);
         assert_eq!(definitions.iter().map(|definition| definition.file).collect::<Vec<_>>(), ["a", "b", "c"]);

@@ -69,7 +69,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn defaults_are_filled_in_from_the_outside_in() {
+    fn schema_defaults_are_applied_top_down() {
         let schema = Structural::new(&json!({"type": "object", "properties": {
             "a": {"type": "object", "default": {"x": 1}, "properties":
                 {"x": {"type": "integer"}, "y": {"type": "string", "default": "z"}}},

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_have_their_formats() {
+    fn string_formats_accept_valid_and_refuse_invalid_values() {
         for (format, good, bad) in [
             ("byte", "aGVsbG8=", "a"),
             ("cidr", "10.0.0.0/8", "10.0.0.0/33"),

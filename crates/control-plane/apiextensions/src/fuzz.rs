@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemas_of_any_content() {
+    fn random_schemas_do_not_panic() {
         seeds().iter().for_each(|seed| schemas(seed));
         let mut state = 1u64;
         for _ in 0..20_000 {

@@ -273,7 +273,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn paths_lead_to_values() {
+    fn json_paths_select_values_and_malformed_paths_are_refused() {
         let object = json!({"metadata": {"labels": {"example.com/name": "n"}}, "spec": {"replicas": 3,
             "items": [{"name": "a", "size": 1, "used": 1}, {"name": "b", "size": 5, "used": 2}, {"name": "c<"}]},
             "status": {"conditions": [{"type": "Synced", "status": "False"}, {"type": "Ready", "status": "True"}]}});

@@ -76,7 +76,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn items_that_stand_twice_are_told() {
+    fn duplicate_items_in_set_and_map_lists_are_reported() {
         let schema = Structural::new(&json!({"type": "object", "properties": {
             "set": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}},
             "map": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a", "b"],

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_keeps_a_name() {
+    fn crd_with_conflicting_names_is_not_established() {
         let now = json!("2024-01-01T00:00:00Z");
         let first =
             settle(&definition("widgets", "Widget", &["w"]), &NamesInUse::default(), false, &now).unwrap();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_bundle_and_a_legacy_schema_are_reported_until_they_are_fixed() {
+    fn invalid_ca_bundle_and_legacy_schema_are_reported_until_fixed() {
         let (none, now) = (NamesInUse::default(), json!("2024-01-01T00:00:00Z"));
         let mut legacy = definition("widgets", "Widget", &[]);
         legacy["spec"]["preserveUnknownFields"] = true.into();

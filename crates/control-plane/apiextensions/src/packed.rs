@@ -41,7 +41,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn values_come_out_as_they_went_in() {
+    fn packed_values_round_trip() {
         let value = json!({"a": [1, -2.5, "\u{1F600}\n", null, true], "b": {"c": "x".repeat(1000)}});
         let packed = Packed::new(&value);
         assert_eq!(packed.value(), value);

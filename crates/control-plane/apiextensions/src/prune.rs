@@ -105,7 +105,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn unknown_fields_go() {
+    fn unknown_fields_are_pruned() {
         for (schema, value, left, dropped) in [
             (
                 json!({"type": "object", "properties": {"a": {"type": "string"}}}),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn nulls_go_where_they_are_no_value() {
+    fn nulls_are_pruned_unless_nullable_or_defaulted() {
         let schema = Structural::new(&json!({"type": "object", "properties": {"a": {"type": "string"},
             "b": {"type": "string", "nullable": true}, "c": {"type": "string", "default": "d"},
             "d": {"type": "array", "items": {"type": "object", "properties": {"e": {"type": "integer"}}}}}}));

@@ -380,7 +380,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn columns_end_at_the_first_invalid_path() {
+    fn printer_columns_end_at_the_first_invalid_json_path() {
         let column = |path: &str| json!({"name": "A", "type": "date", "jsonPath": path});
         let version = Version::new(
             &json!({"additionalPrinterColumns": [column(".a"), column(".b"), column(".c["), column(".d")]}),
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn the_selector_of_a_scale_is_a_string() {
+    fn scale_label_selector_must_be_a_string() {
         let version = Version::new(&json!({"subresources": {"scale": {"specReplicasPath": ".spec.replicas",
             "statusReplicasPath": ".status.replicas", "labelSelectorPath": ".spec.selector"}}}));
         let (text, map) = (json!({"spec": {"selector": "a=b"}}), json!({"spec": {"selector": {"a": "b"}}}));
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn unchecked_defaults_are_pruned() {
+    fn unknown_fields_in_unvalidated_defaults_are_pruned() {
         let values =
             json!({"type": "object", "properties": {"b": {"type": "object", "default": {"unknown": 1}}}});
         let schema = json!({"type": "object", "properties": {"a": {"type": "object", "additionalProperties": values}}});

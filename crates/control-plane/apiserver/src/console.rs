@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_served_packed_kept_and_guarded() {
+    fn console_files_are_served_with_gzip_etag_and_csp() {
         let header = |response: &Response<Body>, name: &str| {
             response.headers().get(name).map_or("", |value| value.to_str().unwrap_or("?")).to_owned()
         };

@@ -202,7 +202,7 @@ mod tests {
     use super::part_of;
 
     #[test]
-    fn parts_have_upstreams_names() {
+    fn system_users_map_to_upstream_component_names() {
         for (user, part) in [
             ("system:serviceaccount:kube-system:deployment-controller", "kube-controller-manager"),
             ("system:node:n1", "kubelet"),

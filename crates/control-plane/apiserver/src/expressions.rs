@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_are_served_meanwhile() {
+    fn evaluation_does_not_block_other_tasks() {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
         let (send, receive) = sync_channel(1);
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_thread_does_it_itself() {
+    fn evaluation_runs_inline_without_a_multi_thread_runtime() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         assert_eq!(runtime.block_on(async { evaluate(|| 1) }), 1);
         assert_eq!(evaluate(|| 2), 2);

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn picks() {
+    fn accept_header_selects_media_type_and_target() {
         for (accept, want) in [
             ("*/*", Some((Media::Json, Target::Object))),
             ("application/json;q=0.5, application/yaml", Some((Media::Yaml, Target::Object))),

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn paths() {
+    fn request_paths_parse_into_verb_resource_and_name() {
         for (method, uri, want) in [
             ("GET", "/api", "get nonresource /api"),
             ("GET", "/apis/apps/v1", "get nonresource /apis/apps/v1"),

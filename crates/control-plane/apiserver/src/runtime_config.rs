@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closer_word_wins() {
+    fn most_specific_runtime_config_key_wins() {
         let (old, alpha, jobs) = (
             "resource.k8s.io/v1beta1/resourceclaims",
             "scheduling.k8s.io/v1alpha2/workloads",
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_upstreams() {
+    fn runtime_config_errors_match_upstream() {
         for (config, fault) in [
             ("api/all=false", "invalid runtime-config with only api/all=false"),
             ("v1=true", "runtime-config invalid key v1"),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_has_no_text() {
+    fn runtime_config_prints_normalized_and_empty_by_default() {
         assert_eq!(RuntimeConfig::default().to_string(), "");
         let text = "api/beta=true,batch/v1=false,v1/pods=false,";
         assert_eq!(parse("/v1/pods=false,api/beta=true,batch/v1=false").expect("valid").to_string(), text);

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scales() {
+    fn scale_table_columns_are_rendered() {
         let now = "2024-01-01T00:00:30Z".parse().unwrap();
         let scale = json!({"metadata": {"name": "web", "creationTimestamp": "2024-01-01T00:00:00Z"},
             "spec": {"replicas": 3}, "status": {"replicas": 2}});

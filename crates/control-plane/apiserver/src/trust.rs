@@ -154,7 +154,7 @@ mod tests {
     use isopod_pki::tls::certificates;
 
     #[test]
-    fn a_bundle_has_authorities_or_the_server_itself() {
+    fn ca_bundle_trusts_a_signing_ca_or_the_server_certificate_itself() {
         let (pki, now) = pki();
         let ca = &pki.serving_ca;
         let name = "api.default.svc";

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_found_and_all_are_small() {
+    fn embedded_files_are_found_by_path_and_fit_the_size_limit() {
         for expected in FILES {
             assert!(file(expected.path).is_some_and(|found| std::ptr::eq(found, expected)), "{expected:?}");
         }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_lets_the_script_within_the_page_run() {
+    fn content_security_policy_has_the_hash_of_the_inline_script() {
         let page = text(file("").expect("the page"));
         let script = page.split_once("<script>").and_then(|(_, rest)| rest.split_once("</script>"));
         let hash = BASE64.encode(Sha256::digest(script.expect("a script").0));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_import_what_is_there() {
+    fn javascript_imports_resolve_to_embedded_files() {
         for (path, text) in own().filter(|(path, _)| path.ends_with(".js")) {
             assert!(text.starts_with("// "), "{path} does not say what it is for");
             let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
@@ -115,7 +115,7 @@ mod tests {
 
     /// The policy forbids these too; here they are found before a browser refuses them.
     #[test]
-    fn text_stays_text_and_nobody_else_is_called() {
+    fn sources_use_no_html_injection_sinks_or_external_urls() {
         for (path, text) in own() {
             for banned in [
                 "innerHTML",

@@ -38,7 +38,7 @@ mod tests {
     use k8s_openapi::ByteString;
 
     #[test]
-    fn expired_ones_go() {
+    fn expired_bootstrap_tokens_are_deleted() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         let token = |namespace: &str, kind: &str, end: Option<&str>| {
             let mut secret = Secret::default();

@@ -273,7 +273,7 @@ mod tests {
     const SERVE: [&str; 2] = ["digital signature", "server auth"];
 
     #[test]
-    fn who_is_approved() {
+    fn only_kubelet_client_csrs_qualify_for_auto_approval() {
         let rights = |request: &CertificateSigningRequest, subject: &Subject| {
             recognise(request, subject).iter().map(|r| r.right).collect::<Vec<_>>().join(" ")
         };
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_signed() {
+    fn signers_validate_usages_and_subject_alt_names() {
         let verdict = |signer: &str, usages: &[&str], subject: &Subject| match judge(
             &request(signer, "u", usages),
             subject,
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn lives_and_ends() {
+    fn certificate_lifetime_and_csr_retention_follow_spec_and_status() {
         let mut request = request(CLIENT, "u", &KEYS);
         let year = Duration::from_secs(365 * 24 * 3600);
         assert_eq!(life(&request, year), year);

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_ends_with_its_token() {
+    fn csr_is_refused_if_its_token_is_revoked_expired_or_replaced() {
         let request = request("system:bootstrap:abcdef");
         assert_eq!(token_secret_name(&request).unwrap(), "bootstrap-token-abcdef");
         assert_eq!(token_secret_name(&self::request("system:node:a")), None);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_gets_only_the_name_of_a_silent_worker() {
+    fn bootstrap_token_may_reuse_only_the_name_of_an_unreachable_worker() {
         let subject = Subject { common_name: "system:node:a".into(), ..Subject::default() };
         assert_eq!(other_node(&request("system:bootstrap:abcdef"), &subject), Some("a"));
         assert_eq!(other_node(&request("system:node:a"), &subject), None, "it renews its own");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_the_node_has_outlived_proves_nothing() {
+    fn expired_certificate_does_not_prove_the_identity_of_a_running_node() {
         let node = node("True", json!({}));
         assert_eq!(check_node(&node, Some(day(11))), Ok(()));
         assert_eq!(check_node(&node, Some(day(9))), Err(NodeInUse::Running));

@@ -88,7 +88,7 @@ mod tests {
     use isopod_api::{Value, json};
 
     #[test]
-    fn pods_leave_devices_that_they_do_not_tolerate() {
+    fn pods_are_evicted_for_untolerated_no_execute_device_taints() {
         let pod: Pod =
             isopod_api::object::typed(&json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
             "spec": {"containers": [], "nodeName": "n"}}))

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn allowance() {
+    fn disruptions_allowed_follow_min_available_and_max_unavailable() {
         let none = json!({});
         assert_eq!(run(json!({"minAvailable": 2}), none.clone()), (3, 2, 1, "SufficientPods".into()));
         assert_eq!(run(json!({"minAvailable": "50%"}), none.clone()), (3, 2, 1, "SufficientPods".into()));

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_addresses_are_cut_and_marked() {
+    fn addresses_over_capacity_are_truncated_and_annotated() {
         let pods: Vec<_> = (0..1200).map(|n| pod(n, n % 2 == 0)).collect();
         let found = wanted(&pods);
         assert_eq!(found.annotations()[OVER_CAPACITY], "truncated");
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_lock_is_no_leftover() {
+    fn leader_election_endpoints_are_not_deleted_as_leftovers() {
         let mut endpoints = Endpoints::default();
         assert!(!delete_leftover(&endpoints).is_idle());
         set_annotation(&mut endpoints.metadata, LEADER, "{}");

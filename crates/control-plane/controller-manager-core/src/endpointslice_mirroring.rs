@@ -152,7 +152,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn mirrors_only_what_nobody_selects() {
+    fn only_endpoints_of_services_without_a_selector_are_mirrored() {
         let endpoints: Endpoints = isopod_api::object::typed(&json!({
             "metadata": {"name": "db", "namespace": "d", "uid": "e"},
             "subsets": [{"addresses": [{"ip": "192.0.2.1"}, {"ip": "2001:db8::1"}, {"ip": "no"}],

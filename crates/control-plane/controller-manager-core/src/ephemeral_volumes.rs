@@ -61,7 +61,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_claim_for_each_volume_that_lacks_one() {
+    fn pvc_is_created_for_each_ephemeral_volume_that_lacks_one() {
         let volume = |name: &str| json!({"name": name, "ephemeral": {"volumeClaimTemplate": {"spec": {"accessModes": ["ReadWriteOnce"]}}}});
         let pod: Pod = isopod_api::object::typed(&json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
             "spec": {"containers": [], "volumes": [volume("new"), volume("own"), volume("taken"), {"name": "x"}]}}))

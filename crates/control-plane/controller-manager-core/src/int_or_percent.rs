@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rounds_as_asked() {
+    fn percentages_round_up_or_down_as_requested() {
         let percent = IntOrString::String("25%".to_owned());
         assert_eq!(scaled(Some(&percent), "", 10, true), 3);
         assert_eq!(scaled(Some(&percent), "", 10, false), 2);

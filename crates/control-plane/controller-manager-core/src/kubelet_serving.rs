@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_the_nodes_alone() {
+    fn serving_csr_is_approved_only_for_the_nodes_own_names_and_addresses() {
         let own = "system:node:a";
         for (author, dns, addresses, want) in [
             (own, &["a"][..], &["192.0.2.1", "2001:db8::1"][..], "approved"),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_named_like_an_api_server_waits() {
+    fn csr_of_a_node_named_like_an_api_server_is_not_approved() {
         let request = isopod_api::object::typed(&json!({"metadata": {}, "spec": {"request": "",
             "signerName": KUBELET_SERVING, "username": "system:node:kubernetes", "groups": ["system:nodes"],
             "usages": ["digital signature", "server auth"]}}))

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operators() {
+    fn selectors_match_by_labels_and_expression_operators() {
         let labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
         for (selector, want) in [
             (r#"{}"#, true),

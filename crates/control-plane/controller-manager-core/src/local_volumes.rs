@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_gets_a_directory_on_the_node_of_its_pod() {
+    fn pvc_gets_a_local_volume_on_the_node_of_its_pod() {
         let plan = provision(&claim(json!({})), &class(), Some(&node(Some("/data"))), &[]);
         let Write::Create { body, .. } = &plan.actions().next().expect("one write").write else { panic!() };
         let made: PersistentVolume = isopod_api::object::typed(&body.value()).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_directory_cannot_give_is_said() {
+    fn unsupported_pvcs_get_a_provisioning_failed_event() {
         for (spec, root, why) in [
             (json!({"volumeMode": "Block"}), Some("/data"), "block device"),
             (json!({"accessModes": ["ReadWriteMany"]}), Some("/data"), "one node"),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_class_is_made_once_and_learns_to_grow() {
+    fn storage_class_is_created_once_and_updated_to_allow_expansion() {
         assert_eq!(describe(&ensure_class(None)), "create storageclasses/local\n");
         assert!(ensure_class(Some(&class())).is_idle());
         let old = |allows| StorageClass { allow_volume_expansion: allows, ..class() };

@@ -229,7 +229,7 @@ mod tests {
         assert!(slices.is_empty());
     }
     #[test]
-    fn the_clusters_dns_is_told_of_as_pods() {
+    fn cluster_dns_endpoints_are_published_as_kube_dns_pods() {
         let dns = json!({"metadata": {"name": "dns", "labels": {MANAGED_BY: "isopod-dns", "kubernetes.io/service-name": "kube-dns"}},
             "addressType": "IPv4", "endpoints": [{"addresses": ["10.42.0.1"], "nodeName": "a"}],
             "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]});

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn skips_what_is_taken_and_runs_out() {
+    fn allocator_skips_used_cidrs_and_reports_exhaustion() {
         let mut all = Allocator::new(&[(range("10.42.0.0/22"), 24)], &[range("10.42.2.0/25")]);
         all.occupy(&node("old", Some("10.42.0.0/24")));
         let mut given = Vec::new();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_larger_than_the_clusters_takes_nothing() {
+    fn node_cidr_larger_than_the_cluster_cidr_occupies_nothing() {
         let mut all = Allocator::new(&[(range("10.42.0.0/16"), 24)], &[]);
         all.occupy(&node("a", Some("10.42.0.0/24")));
         let greedy = node("greedy", Some("0.0.0.0/1"));
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn both_families() {
+    fn dual_stack_nodes_get_a_cidr_of_each_family() {
         let mut all = Allocator::new(&[(range("10.42.0.0/16"), 24), (range("fd00::/48"), 64)], &[]);
         let first = describe(&all.reconcile(&node("a", None)));
         assert!(first.contains(r#""podCIDRs":["10.42.0.0/24","fd00::/64"]"#), "{first}");

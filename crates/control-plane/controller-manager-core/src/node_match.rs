@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selector_and_affinity() {
+    fn node_must_match_the_node_selector_and_required_affinity() {
         let node = serde_json::from_str(r#"{"metadata":{"name":"n1","labels":{"disk":"ssd","cores":"8"}}}"#)
             .unwrap();
         let check = |spec: &str| {

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn selects_what_a_scan_of_the_namespace_does() {
+    fn index_selects_the_same_pods_as_a_namespace_scan() {
         let labels = [
             json!({}),
             json!({"a": "1"}),

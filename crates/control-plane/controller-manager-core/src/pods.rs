@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_order() {
+    fn pods_sort_for_deletion_by_phase_readiness_cost_rank_and_age() {
         let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
         let mut pods = vec![
             pod("dear", "n1", "Running", Some("2026-01-01T23:59:59Z"), json!({POD_DELETION_COST: "10"})),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn availability() {
+    fn pod_is_available_after_min_ready_seconds() {
         let now: Timestamp = "2026-01-01T00:00:10Z".parse().unwrap();
         let ready = pod("a", "n", "Running", Some("2026-01-01T00:00:05Z"), json!(null));
         assert!(is_available(&ready, 5, now));

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn creates_what_is_missing() {
+    fn missing_replicas_are_created() {
         check(
             2,
             vec![pod("a", Some("u1"), "web", true)],
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_for_the_cache() {
+    fn no_pods_are_created_until_the_cache_has_caught_up() {
         check(
             2,
             vec![],
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_the_unready_first_adopts_and_releases() {
+    fn unready_pods_are_deleted_first_after_adoption_and_release() {
         check(
             1,
             vec![
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_failure_once() {
+    fn replica_failure_condition_reports_the_first_create_error() {
         let now = "2026-01-01T01:00:00Z".parse().unwrap();
         let plan = reconcile(&set(1), View { settled: true, ..View::default() }, now);
         let failed = refused(&["exceeded quota", "another"]);

@@ -351,13 +351,13 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_something_of_both() {
+    fn long_claim_name_prefix_keeps_part_of_both_pod_and_claim_name() {
         assert_eq!(base("pod", "gpu"), "pod-gpu-");
         assert_eq!(base(&"p".repeat(60), &"c".repeat(60)), format!("{}-{}", "p".repeat(28), "c".repeat(28)));
     }
 
     #[test]
-    fn a_claim_is_free_when_its_last_pod_is_done() {
+    fn claim_is_deallocated_when_its_last_pod_finishes() {
         let used = |more: Value| {
             let mut value = json!({"metadata": {"finalizers": [PROTECTION]}, "status": {"allocation": {},
                 "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}]}});
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_claim_is_not_reserved() {
+    fn claim_at_the_reserved_for_limit_is_not_reserved() {
         let users = vec![json!({"resource": "pods", "name": "x", "uid": "x"}); RESERVED_FOR_MAX];
         let full = claim(json!({"status": {"allocation": {}, "reservedFor": users}}));
         let pod = pod(

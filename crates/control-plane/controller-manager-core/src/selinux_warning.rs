@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_and_policies_conflict() {
+    fn differing_selinux_labels_or_change_policies_conflict() {
         let level = |level: &str| json!({"seLinuxOptions": {"level": level}});
         let typed = |kind: &str| json!({"seLinuxOptions": {"level": "s0:c1", "type": kind}});
         let recursive =
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_is_reported_once_and_ends_with_a_pod() {
+    fn conflict_is_reported_once_and_resolved_by_pod_deletion() {
         let mut users = VolumeUsers::default();
         let [one, two] = ["s0:c1", "s0:c2"].map(|level| json!({"seLinuxOptions": {"level": level}}));
         add(&mut users, "d/a", &one);

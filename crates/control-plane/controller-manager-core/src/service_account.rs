@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn every_living_namespace_gets_both() {
+    fn active_namespace_gets_default_account_and_root_ca_configmap() {
         let of = |phase| describe(&default_account(&namespace(phase), None));
         assert_eq!(
             (of("Active").as_str(), of("Terminating").as_str()),
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_description_is_replaced() {
+    fn root_ca_description_is_replaced_only_if_empty() {
         for (description, stays) in [("", false), ("ours", true)] {
             let map =
                 json!({"metadata": {"annotations": {DESCRIPTION: description}}, "data": {"ca.crt": "PEM"}});

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_finalizer_goes_with_the_last_user() {
+    fn protection_finalizer_is_removed_once_a_deleted_pvc_is_unused() {
         assert_eq!(after(&claim(true, &["x", CLAIM]), false), Some(vec!["x".to_owned()]));
         assert_eq!(after(&claim(true, &["x", CLAIM]), true), None);
         assert_eq!(after(&claim(true, &["x"]), false), None);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_hold_claims_once_they_have_a_node() {
+    fn only_scheduled_pods_count_as_using_their_pvcs() {
         let held = |node: &str, uid: &str, grace: Option<i64>| {
             let volumes = json!([{"name": "a", "persistentVolumeClaim": {"claimName": "data"}},
                 {"name": "scratch", "ephemeral": {}}, {"name": "b", "emptyDir": {}}]);

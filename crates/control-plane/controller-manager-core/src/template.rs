@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn ignores_hash_and_emptiness() {
+    fn template_equality_ignores_the_hash_label_and_empty_fields() {
         let a = template(
             json!({"metadata":{"labels":{"a":"b","pod-template-hash":"x"}},"spec":{"containers":[]}}),
         );
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn hash_is_stable_and_counts_collisions() {
+    fn hash_is_stable_and_changes_with_the_collision_count() {
         let a = template(json!({"spec":{"containers":[{"name":"a","image":"b"}]}}));
         assert_eq!(hash(&a, None), hash(&a.clone(), None));
         assert_ne!(hash(&a, None), hash(&a, Some(1)));

@@ -95,7 +95,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn filled_once_and_deleted_with_the_account() {
+    fn token_secret_is_populated_once_and_deleted_with_its_account() {
         let secret: Secret = isopod_api::object::typed(&json!({
             "metadata": {"name": "t", "namespace": "d", "annotations": {ACCOUNT_NAME: "bot"}}, "type": TYPE,
             "data": {"namespace": ""},
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_secret_leaves_its_own_account_only() {
+    fn deleted_secret_is_unlisted_only_from_its_own_service_account() {
         let annotations = json!({ACCOUNT_NAME: "bot", ACCOUNT_UID: "u"});
         let secret = json!({"metadata": {"name": "t", "annotations": annotations}, "type": TYPE});
         let secret: Secret = isopod_api::object::typed(&secret).unwrap();

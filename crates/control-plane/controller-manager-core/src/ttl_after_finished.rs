@@ -39,7 +39,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn waits_then_deletes() {
+    fn finished_job_is_deleted_after_its_ttl() {
         let job: Job = isopod_api::object::typed(&json!({
             "metadata": {"name": "j", "namespace": "d", "uid": "u"},
             "spec": {"ttlSecondsAfterFinished": 10, "template": {}},

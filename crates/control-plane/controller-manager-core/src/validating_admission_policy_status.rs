@@ -37,7 +37,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn once_for_each_change() {
+    fn type_checking_status_is_written_once_per_generation() {
         let policy = |generation: i64, observed: i64| -> ValidatingAdmissionPolicy {
             isopod_api::object::typed(&json!({"metadata": {"name": "p", "generation": generation},
                 "status": {"observedGeneration": observed}}))

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_grow_at_once() {
+    fn local_volumes_are_expanded_immediately() {
         let here = volume(local_volumes::NAME, json!({"local": {"path": "/x"}}));
         let plan = reconcile(&claim("2Gi", "1Gi"), &here);
         assert_eq!(
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_are_left_to_their_resizers() {
+    fn non_local_volumes_wait_for_an_external_resizer() {
         let told = |source: Value| describe(&reconcile(&claim("2Gi", "1Gi"), &volume("x", source)));
         let waits = "event ExternalExpanding waiting for an external controller to expand this PVC\n";
         assert_eq!(told(json!({"csi": {"driver": "d", "volumeHandle": "h"}})), waits);

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_controller_has_an_account_whose_token_is_replaced_in_time() {
+    async fn controller_uses_its_own_service_account_and_refreshes_the_token() {
         let (manager, bare, stop) = (Log::default(), Log::default(), CancellationToken::new());
         let clients = (api_server(&manager), api_server(&bare));
         let accounts = Accounts::new(clients.0, clients.1, Arc::new(SystemClock), stop.clone());

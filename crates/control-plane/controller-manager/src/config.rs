@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selection_of_controllers() {
+    fn controllers_flag_enables_and_disables_controllers_by_name() {
         let with = |list: &[&str]| Config {
             controllers: list.iter().map(|s| (*s).to_owned()).collect(),
             ..Config::default()
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn masks_must_fit() {
+    fn node_cidr_mask_must_fit_the_cluster_cidr() {
         let config = Config {
             allocate_node_cidrs: true,
             cluster_cidrs: vec!["10.42.0.0/16".parse().unwrap()],

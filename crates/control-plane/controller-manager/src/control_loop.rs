@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_expectation_that_is_never_met_ends_with_a_pass() {
+    async fn unmet_expectation_expires_and_triggers_a_reconcile() {
         assert_eq!(passes(None, 0, Plan::nothing).await, [0]);
         assert_eq!(passes(None, 1, Plan::nothing).await, [0, 301]);
     }
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_panic_fails_one_pass_and_the_loop_goes_on() {
+    async fn panic_fails_one_reconcile_and_the_loop_continues() {
         let backoff = Exponential::new(Duration::from_secs(250), Duration::from_secs(250));
         assert_eq!(passes(Some(backoff), 0, || panic!("a malformed object")).await, [0, 250, 500]);
     }

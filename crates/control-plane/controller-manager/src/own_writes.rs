@@ -83,7 +83,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test(start_paused = true)]
-    async fn a_cache_is_behind_until_it_has_the_version() {
+    async fn cache_is_stale_until_it_sees_the_written_version_or_times_out() {
         let cache = Arc::new(Mutex::new("7"));
         let shown = cache.clone();
         let mut own = OwnWrites::default();

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_without_items() {
+    fn list_with_null_or_missing_items_parses_as_empty() {
         for text in [r#"{"items": null}"#, "{}", r#"{"items": []}"#] {
             let list: ListOfMeta = serde_json::from_str(text).expect("a list");
             assert!(list.items.is_none_or(|items| items.is_empty()), "{text}");
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_and_escapes() {
+    fn request_paths_are_built_with_escaped_names() {
         let target = |group: &str, plural: &str, namespace: Option<&str>, name: &str| Target {
             resource: Resource { group: group.into(), version: "v1".into(), plural: plural.into() },
             namespace: namespace.map(str::to_owned),

@@ -31,7 +31,7 @@ fn pod(name: &str, node: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_node_loses_its_pods_and_a_returning_one_its_taints() {
+async fn unreachable_node_is_tainted_and_evicted_and_untainted_on_recovery() {
     let cluster = Cluster::start(|config| {
         config.allocate_node_cidrs = true;
         config.cluster_cidrs = vec!["10.42.0.0/16".parse().unwrap()];
@@ -85,7 +85,7 @@ async fn a_silent_node_loses_its_pods_and_a_returning_one_its_taints() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn daemons_run_everywhere_and_stateful_pods_in_order() {
+async fn daemonset_and_statefulset_pods_count_in_pdb_and_quota_status() {
     let cluster = Cluster::start(|_| {}).await;
     for name in ["one", "two"] {
         node(&cluster, name).await;

@@ -15,7 +15,7 @@ fn policy(name: &str, group: &str, resource: &str, expression: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expressions_are_checked() {
+async fn policy_expressions_are_type_checked_against_resource_schemas() {
     let cluster = Cluster::start(|_| {}).await;
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {"size": {"type": "integer"}}}}});
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",

@@ -108,7 +108,7 @@ async fn mountable(nodes: &Api<DynamicObject>, node: &str, want: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_follows_its_pods_from_node_to_node() {
+async fn volume_attachment_follows_its_pods_from_node_to_node() {
     let mut cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     node(&cluster, "a").await;
@@ -163,7 +163,7 @@ async fn a_volume_follows_its_pods_from_node_to_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn drivers_that_attach_nothing_and_attachments_of_others() {
+async fn attach_not_required_skips_attaching_and_foreign_attachments_stay() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     node(&cluster, "a").await;
@@ -199,7 +199,7 @@ async fn growing_class(cluster: &Cluster, allows: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn claims_grow_within_class_and_quota() {
+async fn pvc_expansion_is_limited_by_storage_class_and_quota() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     growing_class(&cluster, false).await;
@@ -242,7 +242,7 @@ async fn claims_grow_within_class_and_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn volumes_of_drivers_wait_for_their_resizer() {
+async fn migrated_volume_expansion_waits_for_the_csi_resizer() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     growing_class(&cluster, true).await;
@@ -260,7 +260,7 @@ async fn volumes_of_drivers_wait_for_their_resizer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_class_that_comes_with_isopod() {
+async fn local_class_allows_expansion_and_a_missing_selected_node_is_cleared() {
     let mut cluster = Cluster::start(|config| config.local_volumes = true).await;
     shop(&cluster).await;
     let classes = cluster.api("storage.k8s.io/v1", "StorageClass", "storageclasses", None);
@@ -302,7 +302,7 @@ async fn the_class_that_comes_with_isopod() {
 /// What the conformance tests of sig-storage do with objects alone, on a cluster whose controllers look on: create,
 /// read, patch, list, update, delete, and delete by label.
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_of_storage_through_their_lives() {
+async fn storage_objects_support_the_conformance_crud_lifecycle() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     node(&cluster, "a").await;
@@ -409,7 +409,7 @@ async fn objects_of_storage_through_their_lives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_of_volumes_claims_and_attachments() {
+async fn status_of_pvs_pvcs_and_volume_attachments_is_writable() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     node(&cluster, "a").await;

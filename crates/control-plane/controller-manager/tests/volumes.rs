@@ -54,7 +54,7 @@ async fn create_pod(cluster: &Cluster, name: &str, node: &str, volume: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_follows_the_volume_that_it_names() {
+async fn pvc_phase_follows_the_claim_ref_of_its_named_pv() {
     let cluster = Cluster::start(|_| {}).await;
     create_claim(&cluster, "early", "pv").await;
     // This event shows that the binder has seen the first claim.
@@ -90,7 +90,7 @@ async fn an_ephemeral_volume_gets_its_claim_once_the_name_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_with_two_volumes_is_attached_to_one_node_at_a_time() {
+async fn disk_shared_by_two_pvs_is_attached_to_one_node_at_a_time() {
     let cluster = Cluster::start(|_| {}).await;
     let attachments = cluster.api("storage.k8s.io/v1", "VolumeAttachment", "volumeattachments", None);
     for name in ["a", "b"] {

@@ -64,7 +64,7 @@ async fn rolled_out(cluster: &Cluster, replicas: i64, image: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deployment_rolls_out_updates_and_goes_with_all_it_owns() {
+async fn deployment_rolls_out_updates_and_its_deletion_cascades() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     cluster.create("deployments", deployment("web", 3, "v1")).await;
@@ -100,7 +100,7 @@ async fn a_deployment_rolls_out_updates_and_goes_with_all_it_owns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn foreground_waits_and_orphan_leaves() {
+async fn foreground_deletion_removes_dependents_and_orphan_keeps_them() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     let deployments = cluster.api("apps/v1", "Deployment", "deployments", Some("shop"));
@@ -133,7 +133,7 @@ async fn foreground_waits_and_orphan_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_gets_its_defaults_and_goes_with_its_content() {
+async fn namespace_gets_default_objects_and_is_deleted_with_its_content() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     let accounts = cluster.api("v1", "ServiceAccount", "serviceaccounts", Some("shop"));
@@ -264,7 +264,7 @@ async fn a_quota_counts_devices_of_claims_and_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quota_notices_what_is_deleted_of_any_resource() {
+async fn quota_usage_drops_when_any_counted_resource_is_deleted() {
     let cluster = Cluster::start(|_| {}).await;
     shop(&cluster).await;
     let maps = cluster.api("v1", "ConfigMap", "configmaps", Some("shop"));

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_of_any_size_come_to_the_same_and_writes_in_between_do_not_matter() {
+    fn incremental_hash_ignores_step_size_and_concurrent_writes() {
         let mut state = state(20);
         let revision = state.revision();
         let whole = state.hash(0).expect("the current revision");
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compaction_ends_it() {
+    fn compaction_aborts_an_incremental_hash() {
         let mut state = state(20);
         let mut cursor = HashCursor::new(&state, 0).expect("the current revision");
         assert_eq!(cursor.advance_bytes(&state, 1), Ok(false));

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_expire_in_order_and_are_offered_again() {
+    fn leases_expire_in_order_and_are_retried_until_removed() {
         let mut lessor = Lessor::default();
         assert_eq!(lessor.next_deadline(), None);
         lessor.start(1, 10, s(0));

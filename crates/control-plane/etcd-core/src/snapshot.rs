@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_counts_revisions() {
+    fn restore_refuses_a_negative_version_or_one_above_mod_revision() {
         let push = |version| {
             let mut restore = Restore::new(Header { revision: 5, ..Header::default() });
             restore.push(StoredRecord { mod_revision: 4, version, ..StoredRecord::default() })

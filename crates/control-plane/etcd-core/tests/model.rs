@@ -211,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_state_is_the_model(actions in prop::collection::vec(action(), 1..60)) {
+    fn state_matches_the_reference_model(actions in prop::collection::vec(action(), 1..60)) {
         let mut model = Model::new();
         let mut state = State::default();
         // The same commands without restoring and freeing: the checksum must not see the difference.

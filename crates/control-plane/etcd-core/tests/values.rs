@@ -99,7 +99,7 @@ fn reading_writes() -> [Op; 3] {
 }
 
 #[test]
-fn responses_events_and_checksums_are_the_same() {
+fn on_disk_and_in_memory_values_give_equal_responses_events_and_hashes() {
     let mut pair = Pair::new();
     let keeps = Op::Put(PutRequest { ignore_value: true, ..PutRequest::new("c", "") });
     for op in reading_writes().into_iter().chain([keeps, swap("a", "2"), swap("a", "5")]) {
@@ -118,7 +118,7 @@ fn responses_events_and_checksums_are_the_same() {
 }
 
 #[test]
-fn updates_by_revision_and_lists_of_keys_read_nothing() {
+fn updates_by_revision_and_keys_only_ranges_do_not_read_the_disk() {
     let mut pair = Pair::new();
     let (put, read) = (PutRequest::new("a", "5").into(), RangeRequest::key("a").into());
     pair.apply_alike(Op::Txn(TxnRequest::new(vec![Compare::mod_revision_is("a", 2)], vec![put], vec![read])));
@@ -151,7 +151,7 @@ fn a_comparison_that_cannot_be_evaluated_changes_nothing() {
 }
 
 #[test]
-fn a_changed_byte_is_an_error_that_names_its_place() {
+fn corrupt_value_is_a_data_loss_error_with_file_and_offset() {
     let pair = Pair::new();
     pair.disk.0.lock().unwrap().bytes[1] ^= 1;
     let message = "etcdserver: failed to read a value from file at offset 1: checksum mismatch";

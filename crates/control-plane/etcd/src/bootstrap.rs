@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_members_of_a_new_group_agree_on_it() {
+    async fn members_of_a_new_cluster_derive_the_same_ids_and_membership() {
         let pairs = ["b=http://h2:2380", "a=http://h1:2380", "c=http://h3:2380", "a=http://h1:2381"];
         let mut groups = Vec::new();
         for (name, urls) in [("a", &["http://h1:2381", "http://h1:2380"][..]), ("c", &["http://h3:2380"])] {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn faults_are_named() {
+    async fn invalid_initial_cluster_flags_are_refused_with_the_reason() {
         let fault = async |name, pairs: &[&str], urls: &[&str]| {
             flags(name, pairs, urls).bootstrap(None).await.unwrap_err().to_string()
         };

@@ -46,7 +46,7 @@ async fn set_up(served: &TestServer) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_of_etcdctl_works() {
+async fn etcdctl_auth_user_and_role_commands_give_the_expected_output() {
     let served = TestServer::start(None).await;
     let first = transcript(
         &served,
@@ -126,7 +126,7 @@ async fn every_command_of_etcdctl_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_elections_and_watches_ask_for_rights() {
+async fn locks_and_watches_require_permissions() {
     let served = TestServer::start(None).await;
     set_up(&served).await;
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
@@ -143,7 +143,7 @@ async fn locks_elections_and_watches_ask_for_rights() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_survive_a_restart_and_tokens_do_not_survive_a_new_password() {
+async fn users_survive_a_restart_and_a_password_change_revokes_tokens() {
     let served = TestServer::start(None).await;
     set_up(&served).await;
     let token = login(&served, "word").await.unwrap().token;
@@ -188,7 +188,7 @@ fn signed(dir: &Path, options: &str, clock: &Arc<AtomicI64>) -> AuthToken {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signed_tokens_are_good_while_users_stay_as_they_are() {
+async fn jwt_tokens_are_valid_until_the_auth_revision_changes() {
     let keys = tempfile::tempdir().unwrap();
     let make =
         "openssl ecparam -name prime256v1 -genkey -noout -out key && openssl ec -in key -pubout -out public";
@@ -248,7 +248,7 @@ async fn put_with(served: &TestServer, token: &str) -> Result<(), tonic::Status>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_names_its_user() {
+async fn client_certificate_authenticates_its_user() {
     let certificates = Certificates::new();
     let served = TestServer::start(Some(certificates.server_config())).await;
     let store = |name: &str| {

@@ -9,7 +9,7 @@ use served::{Certificates, TestServer, http_get};
 use tokio::io::AsyncReadExt;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_works() {
+async fn basic_etcdctl_commands_give_the_expected_output() {
     let served = TestServer::start(None).await;
     let ask = async |line: &'static str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     assert_eq!(ask("put a 1").await, "OK\n");
@@ -42,7 +42,7 @@ async fn etcdctl_works() {
 
 /// etcdctl 3.4 calls the server by the whole URL in some of its requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_endpoint_may_be_a_url() {
+async fn etcdctl_works_with_a_url_as_endpoint() {
     let served = TestServer::start(None).await;
     let url = format!("http://{}", served.client);
     let ask = async |line: &str| served.etcdctl_at(&url, &line.split(' ').collect::<Vec<_>>(), "").await;
@@ -56,7 +56,7 @@ async fn an_endpoint_may_be_a_url() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_watches() {
+async fn etcdctl_watch_prints_events_from_a_revision() {
     let served = TestServer::start(None).await;
     // An interactive watch ends with its input. The revision makes it independent of who is first.
     served.engine.put(PutRequest::new("w/1", "x")).await.unwrap();
@@ -142,7 +142,7 @@ async fn health_version_and_metrics_are_served_over_http() {
 }
 
 #[tokio::test]
-async fn tls_asks_for_a_client_certificate() {
+async fn tls_requires_a_client_certificate() {
     let certificates = Certificates::new();
     let served = TestServer::start(Some(certificates.server_config())).await;
     let endpoint = [format!("https://{}", served.client)];

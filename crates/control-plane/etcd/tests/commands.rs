@@ -13,7 +13,7 @@ use served::TestServer;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys() {
+async fn etcdctl_key_commands_honour_their_flags() {
     let served = TestServer::start(None).await;
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     for line in ["put a 1", "put b 3", "put c 2", "put d/1 4", "put d/2 5", "put b 0"] {
@@ -39,7 +39,7 @@ async fn keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_and_alarms() {
+async fn etcdctl_manages_leases_and_disarms_alarms() {
     let served = TestServer::start(None).await;
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     let granted = ask("lease grant 600").await;
@@ -75,7 +75,7 @@ async fn leases_and_alarms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_follows() {
+async fn etcdctl_make_mirror_copies_existing_and_new_keys() {
     let (source, target) = (TestServer::start(None).await, TestServer::start(None).await);
     source.engine.put(PutRequest::new("m/1", "before")).await.unwrap();
     let mut mirror = tokio::process::Command::new("etcdctl")
@@ -121,7 +121,7 @@ struct HealthResponse {
 }
 
 #[tokio::test]
-async fn health_is_that_of_the_whole_server() {
+async fn grpc_health_check_answers_only_for_the_whole_server() {
     let served = TestServer::start(None).await;
     let channel = grpc::channels(&[served.client.to_string()], None).unwrap().remove(0);
     let check = async |service: &str| -> Result<HealthResponse, isopod_kv::Error> {

@@ -44,7 +44,7 @@ async fn wait_for_keys(served: &TestServer, prefix: &'static str, count: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_held_by_one_in_order() {
+async fn lock_is_exclusive_and_granted_in_request_order() {
     let served = TestServer::start(None).await;
     let leases = [lease(&served).await, lease(&served).await, lease(&served).await];
     let first = lock(channel(&served), leases[0]).await.unwrap();
@@ -75,7 +75,7 @@ async fn a_lock_is_held_by_one_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_whose_lease_ends_while_waiting_is_refused() {
+async fn lock_request_fails_if_its_lease_is_revoked_while_waiting() {
     let served = TestServer::start(None).await;
     let (first, second) = (lease(&served).await, lease(&served).await);
     let held = lock(channel(&served), first).await.unwrap();
@@ -143,7 +143,7 @@ async fn an_election_has_one_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_elects() {
+async fn etcdctl_elect_campaigns_and_observes_the_leader() {
     let served = TestServer::start(None).await;
     let start = |args: &[&str]| {
         tokio::process::Command::new("etcdctl")

@@ -23,13 +23,13 @@ fn engine(dir: &tempfile::TempDir) -> Arc<Engine> {
 }
 
 #[tokio::test]
-async fn in_process() {
+async fn in_process_store_matches_the_conformance_transcript() {
     let dir = tempfile::tempdir().unwrap();
     check(&suite::transcript(&*engine(&dir)).await);
 }
 
 #[tokio::test]
-async fn over_grpc() {
+async fn grpc_server_matches_the_conformance_transcript() {
     let dir = tempfile::tempdir().unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -87,7 +87,7 @@ fn free_address() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn upstream_over_grpc() {
+async fn upstream_etcd_matches_the_conformance_transcript() {
     let etcd = Etcd::start().await;
     // The first endpoint is dead, so the client fails over to the next.
     let endpoints = [format!("http://{}", free_address()), etcd.endpoint.clone()];

@@ -41,7 +41,7 @@ async fn a_full_disk_refuses_writes_and_recovers_by_itself() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_ends_writing_until_a_restart() {
+async fn failed_fsync_refuses_writes_until_a_restart() {
     let storage = SimStorage::new(2);
     let engine = engine(&storage);
     engine.put(PutRequest::new("a", "1")).await.unwrap();
@@ -133,7 +133,7 @@ async fn disarm(engine: &Engine) {
 }
 
 #[tokio::test]
-async fn the_alarm_comes_before_the_disk_is_full() {
+async fn nospace_alarm_is_raised_before_the_disk_is_full() {
     let storage = SimStorage::new(5);
     let engine = nearly_full(&storage, WhenFull::Alarm).await;
     assert!(engine.status().errors.iter().any(|error| error.contains("NOSPACE")), "{:?}", engine.status());
@@ -166,7 +166,7 @@ async fn the_alarm_comes_before_the_disk_is_full() {
 }
 
 #[tokio::test]
-async fn a_store_that_nobody_reaches_clears_the_alarm_once_there_is_space() {
+async fn embedded_store_clears_the_nospace_alarm_once_there_is_space() {
     let storage = SimStorage::new(6);
     let engine = nearly_full(&storage, WhenFull::Restrict { essential_prefixes: &[] }).await;
     assert_eq!(engine.put(PutRequest::new("a", "1")).await, Err(Error::NoSpace));

@@ -25,7 +25,7 @@ async fn get(engine: &Engine, key: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn what_was_written_is_there_after_a_restart() {
+async fn keys_leases_and_history_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(config(&dir)).unwrap();
     let (cluster, member) = (engine.cluster_id(), engine.member_id());
@@ -57,7 +57,7 @@ async fn what_was_written_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_takes_values_of_any_size_and_number() {
+async fn checkpoint_round_trips_many_large_values() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { fsync: false, ..config(&dir) };
     let engine = open(config.clone()).unwrap();
@@ -107,7 +107,7 @@ async fn a_watch_follows_from_a_revision_and_reports_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_writers_share_the_log_and_none_is_lost() {
+async fn concurrent_writes_are_all_applied_and_watched_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(config(&dir)).unwrap();
     let mut watch = engine.watch(&WatchCreateRequest::prefix("/k/", 0));
@@ -139,7 +139,7 @@ async fn many_writers_share_the_log_and_none_is_lost() {
 }
 
 #[tokio::test]
-async fn an_expired_lease_takes_its_keys() {
+async fn lease_expiry_deletes_its_keys() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(config(&dir)).unwrap();
     let lease = engine.lease_grant(LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap();
@@ -151,7 +151,7 @@ async fn an_expired_lease_takes_its_keys() {
 }
 
 #[test]
-fn the_data_of_another_etcd_are_not_taken_for_none() {
+fn upstream_etcd_data_directory_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let settings = config(&dir);
     std::fs::create_dir_all(settings.data_dir.join("member/snap")).unwrap();
@@ -218,7 +218,7 @@ async fn a_directory_with_the_nospace_alarm_recovers_as_an_embedded_store() {
 }
 
 #[tokio::test]
-async fn limits_are_enforced() {
+async fn request_size_txn_op_count_and_duplicate_keys_are_checked() {
     let dir = tempfile::tempdir().unwrap();
     let engine: Arc<Engine> = open(config(&dir)).unwrap();
     assert_eq!(engine.put(PutRequest::new("a", vec![0u8; 2 << 20])).await, Err(Error::RequestTooLarge));

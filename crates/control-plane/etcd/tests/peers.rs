@@ -50,7 +50,7 @@ async fn settled(engines: &[Arc<Engine>]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_speak_over_mutual_tls_and_strangers_are_turned_away() {
+async fn peers_use_mutual_tls_and_refuse_untrusted_clients() {
     let certificates = Certificates::new();
     let tls = PeerTls { server: certificates.server_config(), client: client(&certificates, true) };
     let dir = tempfile::tempdir().unwrap();
@@ -105,7 +105,7 @@ async fn members_speak_over_mutual_tls_and_strangers_are_turned_away() {
 
 /// Members of another cluster at the same addresses are not heard.
 #[tokio::test(flavor = "multi_thread")]
-async fn another_cluster_is_not_listened_to() {
+async fn peers_with_another_cluster_id_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let shutdown = CancellationToken::new();
     let (first, second) =
@@ -178,7 +178,7 @@ fn figure(metrics: &str, name: &str) -> Option<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_members_show_what_dashboards_ask_for() {
+async fn three_members_export_the_metrics_that_dashboards_use() {
     let dir = tempfile::tempdir().unwrap();
     let shutdown = CancellationToken::new();
     let mut listeners = Vec::new();
@@ -255,7 +255,7 @@ async fn three_members_show_what_dashboards_ask_for() {
 
 /// A member that was down while another joined must follow it as the leader without knowing it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_came_meanwhile_is_answered() {
+async fn restarted_member_follows_a_leader_that_joined_while_it_was_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut listeners = Vec::new();
     for _ in 0..4 {

@@ -18,7 +18,7 @@ async fn connect(served: &TestServer, options: ConnectOptions) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_transactions_and_watches() {
+async fn rust_client_runs_kv_requests_transactions_and_watches() {
     let served = TestServer::start(None).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     let mut watch =
@@ -69,7 +69,7 @@ async fn keys_transactions_and_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_locks_and_elections() {
+async fn rust_client_uses_leases_locks_and_elections() {
     let served = TestServer::start(None).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     let lease = client.lease_grant(60, Some(LeaseGrantOptions::new().with_id(7))).await.unwrap();
@@ -98,7 +98,7 @@ async fn leases_locks_and_elections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_and_tokens_that_expire() {
+async fn rust_client_authenticates_and_refreshes_expired_tokens() {
     let ttl = Duration::from_secs(1);
     let served = TestServer::start_set(|config| config.auth_token_ttl = ttl).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
@@ -126,7 +126,7 @@ async fn users_and_tokens_that_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn maintenance() {
+async fn rust_client_runs_maintenance_requests() {
     let served = TestServer::start(None).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     client.put("a", "1", None).await.unwrap();

@@ -138,7 +138,7 @@ fn open_restored(data_dir: &Path) -> std::sync::Arc<Engine> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etcd_moves_in() {
+async fn upstream_etcd_snapshot_restores_with_its_keys_and_users() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&dir.path().join("etcd")).await;
     let store = etcd.store();
@@ -177,7 +177,7 @@ async fn an_etcd_moves_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ours_moves_to_an_etcd_and_back() {
+async fn saved_snapshot_restores_into_upstream_etcd_and_isopod() {
     let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
@@ -200,7 +200,7 @@ async fn ours_moves_to_an_etcd_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn notes_travel_along_and_disturb_nobody() {
+async fn snapshot_notes_round_trip_and_upstream_etcd_ignores_them() {
     let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
@@ -236,7 +236,7 @@ async fn notes_travel_along_and_disturb_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_becomes_a_cluster_of_three() {
+async fn snapshot_restores_into_a_three_member_cluster() {
     let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
@@ -282,7 +282,7 @@ async fn a_snapshot_becomes_a_cluster_of_three() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_raised_revision_ends_watches_of_before() {
+async fn restore_with_a_bumped_revision_compacts_earlier_revisions() {
     let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let before = served.engine.revision();

@@ -97,7 +97,7 @@ impl Stream {
 }
 
 #[tokio::test]
-async fn many_watches_on_one_stream() {
+async fn one_stream_multiplexes_watches_by_id() {
     let mut stream = Stream::open(|_| {}).await;
     stream.put("a1").await;
     stream.put("b1").await;
@@ -129,7 +129,7 @@ async fn many_watches_on_one_stream() {
 }
 
 #[tokio::test]
-async fn progress_comes_after_all_events_before_it() {
+async fn progress_response_follows_all_earlier_events() {
     let mut stream = Stream::open(|_| {}).await;
     stream.progress().await;
     assert_eq!(stream.next().await, "-1 at 1");
@@ -167,7 +167,7 @@ async fn progress_comes_after_all_events_before_it() {
 }
 
 #[tokio::test]
-async fn a_compacted_watch_ends_alone_and_large_events_are_split() {
+async fn compaction_cancels_only_its_watch_and_large_responses_are_fragmented() {
     let mut stream = Stream::open(|config| config.max_request_bytes = 4000).await;
     for key in ["a1", "a2", "a3"] {
         let put = PutRequest::new(key, vec![b'x'; 3000]);
@@ -192,7 +192,7 @@ async fn a_compacted_watch_ends_alone_and_large_events_are_split() {
 }
 
 #[tokio::test]
-async fn a_quiet_watch_is_told_how_far_it_is() {
+async fn idle_watch_gets_progress_notifications() {
     let mut stream = Stream::open(|config| config.progress_interval = Duration::from_millis(50)).await;
     let create = WatchCreateRequest { progress_notify: true, ..WatchCreateRequest::prefix("a", 0) };
     stream.send(RequestUnion::CreateRequest(create)).await;

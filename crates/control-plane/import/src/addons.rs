@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_added_to_a_corefile_is_named() {
+    fn custom_corefile_directives_are_listed() {
         let stock = ".:53 {\n errors\n health {\n lameduck 5s\n }\n kubernetes cluster.local in-addr.arpa {\n \
                      pods insecure\n }\n forward . /etc/resolv.conf {\n max_concurrent 1000\n }\n cache 30 # s\n";
         assert!(custom_directives(&format!("{stock}}}\n")).is_empty());
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_coredns_loses_its_service() {
+    fn dns_service_is_taken_over_only_from_coredns() {
         let metadata = |name: &str| json!({"namespace": SYSTEM, "name": name, "uid": name});
         let all = [
             json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata(DNS),

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_key_or_a_damaged_object_is_found() {
+    fn wrong_encryption_key_or_corrupt_object_is_reported_with_its_key() {
         let secret = br#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","namespace":"default"}}"#;
         let transformer = encryption::parse(&config("A")).unwrap().of("", "secrets").unwrap();
         let sealed = transformer.seal(SECRET, secret.to_vec()).unwrap();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_cluster_s_keys_are_kept() {
+    fn foreign_keys_and_master_leases_are_not_imported() {
         let keys =
             ["/calico/ipam/a", "/registry/masterleases/192.0.2.1", "/registry/ranges/a", "compact_rev_key"];
         let objects = Objects::new(contents(&keys.map(|key| (key, &b"value"[..]))), None).unwrap();
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn dependents_go_with_their_last_owner() {
+    fn dependents_are_removed_with_their_last_owner() {
         let object = |name: &str, owners: &[&str]| {
             let owners: Vec<Value> = owners.iter().map(|uid| json!({"uid": uid})).collect();
             json!({"apiVersion": "v1", "kind": "ConfigMap",

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_compare_by_their_minor() {
+    fn minor_version_is_parsed_from_a_version_string() {
         assert_eq!(["v1.9.0", "v1.37.1+k3s1", ""].map(minor), [Some(9), Some(37), None]);
         assert!(minor(isopod_apiserver::GIT_VERSION).is_some());
     }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_processes_of_a_cluster_are_told_from_others() {
+    fn cluster_processes_are_recognized_by_command_line() {
         for (command_line, want) in [
             ("/usr/bin/kubelet\0--config=/c\0", Some("the kubelet")),
             ("/usr/local/bin/k3s server\0\0", Some("k3s")),

@@ -42,7 +42,7 @@ mod tests {
     use isopod_pki::{Identity, Leaf};
 
     #[test]
-    fn a_token_outlives_the_ca_that_it_names() {
+    fn token_accepted_before_a_ca_rotation_stays_valid() {
         let directory = tempfile::tempdir().unwrap();
         let [old, new, foreign] = [(); 3].map(|()| {
             let (life, now) = (std::time::Duration::from_secs(60), jiff::Timestamp::UNIX_EPOCH);

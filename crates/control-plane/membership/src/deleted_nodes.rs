@@ -184,7 +184,7 @@ mod tests {
     use isopod_api::object::typed;
 
     #[test]
-    fn a_name_alone_does_not_make_a_node_a_servers() {
+    fn node_matches_a_member_only_by_name_and_control_plane_label() {
         let member = Member { name: "a".into(), ..Member::default() };
         for (name, label, want) in
             [("a", CONTROL_PLANE, true), ("a", "other", false), ("b", CONTROL_PLANE, false)]

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_by_their_endpoints() {
+    fn server_urls_are_built_from_the_endpoint_slice_and_sorted() {
         let slice = isopod_api::object::typed(&isopod_api::json!({"metadata": {}, "addressType": "IPv4",
             "ports": [{"name": "https", "port": 6443}],
             "endpoints": [{"addresses": ["192.0.2.2"]}, {"addresses": ["192.0.2.1"]}]}));

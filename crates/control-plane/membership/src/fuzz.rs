@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn join_messages_of_any_content() {
+    fn mutated_join_messages_do_not_panic() {
         assert!(seeds().iter().all(|seed| is_accepted(seed)));
         isopod_fuzzing::run_mutations(TARGETS, "join", 4000);
     }

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_is_due_after_an_unbroken_grace_period() {
+    fn slice_is_due_for_deletion_after_an_unbroken_grace_period() {
         let (mut deadlines, start) = (Deadlines::default(), Instant::now());
         let mut due = |lost: &[&str], periods: u32| {
             deadlines.update(lost.iter().map(ToString::to_string).collect(), start + GRACE * periods)

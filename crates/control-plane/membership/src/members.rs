@@ -240,7 +240,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_a_members_own_answer_counts() {
+    fn member_health_comes_only_from_its_own_status_response() {
         let health = |member_id, leader| {
             let header = Some(ResponseHeader { member_id, ..Default::default() });
             let status = StatusResponse { header, leader, ..Default::default() };

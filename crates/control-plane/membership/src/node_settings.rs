@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn written_and_read() {
+    fn node_settings_round_trip_through_a_configmap() {
         let settings = NodeSettings {
             client_ca: "a".into(),
             serving_ca: "b".into(),

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_show_why_there_is_no_leader() {
+    fn peer_statuses_distinguish_lost_quorum_isolation_and_restore() {
         let peer = |cluster_id, leader| {
             let header = Some(ResponseHeader { cluster_id, ..Default::default() });
             Some(StatusResponse { header, leader, ..Default::default() })

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_have_the_same_settings() {
+    fn settings_that_differ_from_the_clusters_are_refused() {
         let own = Settings {
             cluster_cidr: "10.42.0.0/16".into(),
             service_cidr: "10.43.0.0/16".into(),

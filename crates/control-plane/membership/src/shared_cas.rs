@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn installed_files_take_a_server_through_every_stage() {
+    fn installing_ca_files_advances_through_every_rotation_stage() {
         let directory = tempfile::tempdir().unwrap();
         let (pki, scratch) = (directory.path().join("pki"), directory.path().join("scratch"));
         let config = isopod_pki::Config {

@@ -126,7 +126,7 @@ mod tests {
     const SECRET: &str = "correct.horse.battery.staple";
 
     #[test]
-    fn a_damaged_token_is_not_taken_for_a_secret() {
+    fn malformed_token_is_not_parsed_as_a_shared_secret() {
         let issued = format!("{}.abcdef.0123456789abcdef", "7".repeat(64));
         assert!(matches!(issued.parse(), Ok(JoinToken::Issued(_))));
         for bad in ["12345", "K10ab::server:short", &issued[2..], &issued[..80]] {

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn text_and_back() {
+    fn token_round_trips_as_text_and_malformed_text_is_refused() {
         let text = token().to_string();
         assert_eq!(text.parse::<Token>().expect("a token"), token());
         assert!(!format!("{:?}", token()).contains("0123456789"));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_token_opens_what_it_sealed() {
+    fn sealed_data_decrypts_only_with_the_same_token() {
         let sealed = token().seal(b"keys").expect("sealed");
         assert!(!sealed.windows(4).any(|part| part == b"keys"));
         assert_eq!(token().open(&sealed).expect("opened"), b"keys");

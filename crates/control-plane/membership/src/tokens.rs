@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_known_by_whom_they_let_in() {
+    fn token_purpose_is_derived_from_its_extra_groups() {
         let secret = |groups: &str| {
             let data = [
                 ("token-id", "abcdef"),

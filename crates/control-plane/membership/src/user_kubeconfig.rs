@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_context_stands_where_kubectl_looks_and_never_in_the_servers_own_file() {
+    fn context_is_added_where_kubectl_looks_but_not_to_admin_kubeconfig() {
         let world = World::new();
         let admin = world.get("admin.kubeconfig");
         world.put("b", "");
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_good_when_certificates_are_renewed() {
+    fn context_refers_to_certificate_files_and_follows_the_server_address() {
         let world = World::new();
         world.files(&[]).add(&world.ours).expect("added");
         let config = world.get("home/.kube/config");
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn the_context_of_another_cluster_stays() {
+    fn removal_keeps_the_context_of_another_cluster() {
         let (world, other) = (World::new(), World::new());
         std::fs::create_dir(other.path("pki")).expect("a directory");
         other.put("pki/serving-ca.crt", "ca");
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_that_are_added_at_the_same_time_all_stay() {
+    fn concurrently_added_contexts_are_all_kept() {
         let world = World::new();
         let cluster = |n| LocalCluster { name: format!("c{n}"), admin: world.ours.admin.clone(), pki: None };
         let files = world.files(&[]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_is_left_alone() {
+    fn editing_a_kubeconfig_preserves_other_contexts_and_symlinks() {
         let world = World::new();
         let theirs = "current-context: prod\ncontexts: [{name: prod, context: {}}]\nusers: null\n";
         world.put("theirs", theirs);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn another_users_file_stays_theirs_and_holds_what_they_cannot_read() {
+    fn another_users_kubeconfig_keeps_its_owner_and_embeds_credentials() {
         if !geteuid().is_root() {
             return;
         }

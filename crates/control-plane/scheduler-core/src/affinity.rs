@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_are_alternatives_and_an_empty_one_matches_nothing() {
+    fn node_selector_terms_are_ored_and_an_empty_term_matches_nothing() {
         let spec: PodSpec = isopod_api::object::typed(&isopod_api::json!({
             "containers": [], "nodeSelector": {"disk": "ssd"},
             "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [

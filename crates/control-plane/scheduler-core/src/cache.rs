@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_follow_the_pods() {
+    fn node_requested_totals_follow_pod_changes() {
         let mut cache = Cache::new();
         cache.set_pod("a", pod("1", "100m"));
         cache.set_pod("a", pod("2", "200m"));

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_held_let_in_and_tried_together() {
+    fn gang_pods_are_held_released_and_popped_together() {
         let mut queue = Queue::new(Backoff::default());
         let now = Duration::ZERO;
         for uid in ["a", "b"] {

@@ -237,7 +237,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_pod_that_is_being_resized_holds_what_it_had() {
+    fn resizing_pod_counts_the_larger_of_desired_and_actual_requests() {
         let asks = |reason: &str, wanted: &str, pod_level: bool| {
             let resources = json!({"requests": {"cpu": wanted}});
             let held = json!({"name": "c", "allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "2"}}});

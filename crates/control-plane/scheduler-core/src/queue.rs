@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn priority_then_age() {
+    fn pods_are_popped_by_priority_then_age() {
         let mut queue = Queue::new(Backoff::default());
         for (uid, priority) in [("a", 0), ("b", 10), ("c", 0)] {
             queue.set(pod(uid, priority, &[]), true, at(0));
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_pod_waits_for_a_hopeful_event_and_its_back_off() {
+    fn unschedulable_pod_waits_for_a_relevant_event_and_its_backoff() {
         let profiles = [profile(&ProfileOptions::default()).expect("a profile")];
         let mut queue = Queue::new(Backoff::default());
         let other = pod("b", 0, &[]);
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retried_pod_goes_behind_its_equals() {
+    fn retried_pod_queues_behind_pods_of_equal_priority() {
         let mut queue = Queue::new(Backoff::default());
         queue.set(pod("a", 0, &[]), true, at(0));
         queue.set(pod("b", 0, &[]), true, at(0));
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn gates_hold_and_time_heals() {
+    fn gated_pod_waits_and_unschedulable_pod_is_retried_after_a_timeout() {
         let mut queue = Queue::new(Backoff::default());
         queue.set(pod("g", 0, &["x"]), true, at(0));
         assert_eq!((popped(&mut queue), queue.gated_len()), (None, 1));

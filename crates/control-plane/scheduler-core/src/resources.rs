@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_and_sidecars() {
+    fn pod_requests_include_init_containers_sidecars_and_overhead() {
         let mut sidecar = c("100m");
         sidecar["restartPolicy"] = "Always".into();
         let s = spec(

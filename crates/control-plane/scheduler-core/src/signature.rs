@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn matching_pods_always_pass_and_others_rarely() {
+    fn signature_has_no_false_negatives_and_few_false_positives() {
         let pod = |namespace: &str, app: &str| {
             let labels =
                 [("app", app), ("tier", "web")].map(|(key, value)| (key.to_owned(), value.to_owned()));

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_ready_when_their_conditions_say_so() {
+    fn binding_conditions_decide_device_readiness_and_failure() {
         let condition = |name: &str, status: &str| json!({"type": name, "status": status, "reason": "R", "message": "m", "lastTransitionTime": "2020-01-01T00:00:00Z"});
         let waiting = claim(json!([condition("attached", "False")]));
         assert_eq!((is_ready(&waiting), has_failed(&waiting, TIMEOUT)), (Ok(false), true), "since 2020");

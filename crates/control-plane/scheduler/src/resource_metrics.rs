@@ -72,7 +72,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn amounts_include_init_containers_pod_level_limits_and_overhead() {
+    fn pod_metrics_include_init_containers_pod_level_limits_and_overhead() {
         let pod = |name: &str, phase: &str| {
             let spec = json!({"nodeName": "n", "priority": 7, "schedulerName": "s",
                 "overhead": {"cpu": "10m", "memory": "1Ki"},

@@ -120,7 +120,7 @@ mod tests {
     use isopod_api::object::typed;
 
     #[test]
-    fn only_the_schedulers_own_reservation_is_marked() {
+    fn only_pvs_reserved_by_the_scheduler_get_bound_by_controller() {
         let name = json!({"name": "c", "namespace": "d"});
         let claim = typed(&json!({"metadata": name})).expect("a claim");
         let is_marked = |spec: isopod_api::Value| {

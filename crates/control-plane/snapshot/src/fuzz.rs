@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backups_of_any_content() {
+    fn snapshot_metadata_and_listing_parsers_survive_fuzzing() {
         assert!(seeds().iter().all(|seed| is_accepted(seed)));
         isopod_fuzzing::run_mutations(TARGETS, "backups", 5000);
     }

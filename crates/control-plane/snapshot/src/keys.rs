@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_passphrase_opens_what_it_sealed() {
+    fn sealed_keys_open_only_with_the_right_passphrase() {
         let passphrase = Secret::from("correct horse battery".to_owned());
         let sealed = seal(&passphrase, b"keys of the cluster".to_vec()).expect("sealed");
         assert!(!sealed.windows(4).any(|part| part == b"keys"));
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_of_others_and_of_later_versions() {
+    fn snapshot_notes_may_be_absent_but_not_newer_or_malformed() {
         assert!(SnapshotNotes::read(Vec::new()).expect("none").is_none());
         let later = vec![(ABOUT.to_vec(), br#"{"form": 2, "version": "9.0"}"#.to_vec())];
         let error = SnapshotNotes::read(later).err().expect("newer").to_string();

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn there_and_back() {
+    fn snapshot_names_round_trip_and_invalid_ones_are_refused() {
         let text = file("before.upgrade-2", "node-1.example", 10, 1234);
         let name = Name::parse(&text).expect("a name");
         assert_eq!((name.label.as_str(), name.node.as_str()), ("before.upgrade-2", "node-1.example"));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_each_label_and_node_stay() {
+    fn pruning_keeps_the_newest_snapshots_per_label_and_node() {
         let mut files: Vec<String> = (0..4).map(|n| file("scheduled", "a", n, 10)).collect();
         files.push(file("scheduled", "b", 0, 1));
         files.push(file("manual", "a", 0, 1));

@@ -200,7 +200,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[tokio::test]
-    async fn a_file_is_there_whole_or_not_at_all() {
+    async fn a_snapshot_file_is_stored_atomically() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("new");
         let place = SnapshotLocation::Directory(path.clone());

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_change_places() {
+    fn swap_exchanges_two_directories() {
         let directory = tempfile::tempdir().unwrap();
         let (old, new) = (directory.path().join("old"), directory.path().join("new"));
         for (path, file) in [(&old, "a"), (&new, "b")] {
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_replaced_store_counts_when_the_clock_is_behind() {
+    async fn the_replaced_stores_revision_is_used_when_the_clock_is_behind() {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("etcd");
         assert_eq!(served(&store, Timestamp::from_second(2).unwrap()), 2_000_000);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_keeps_off_what_is_half_restored() {
+    fn a_server_refuses_an_unfinished_restore() {
         let directory = tempfile::tempdir().unwrap();
         refuse_unfinished(directory.path()).unwrap();
         std::fs::write(directory.path().join(UNFINISHED), "").unwrap();

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn times_of_the_clock() {
+    fn cron_schedules_are_due_at_the_next_or_missed_time() {
         let none = ScheduleStatus::default();
         check("0 */6 * * *", &none, "10:00", "10:05", "12:00");
         let last = ScheduleStatus {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_tried_again() {
+    fn failed_snapshots_are_retried() {
         let failed = ScheduleStatus {
             tried: Some(at("08:00")),
             error: Some("no space".into()),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_schedules_are_refused() {
         for bad in ["", "6", "1s", "* * * *", "61 * * * *", "daily"] {
             let error = schedule(bad).check().expect_err(bad);
             assert!(error.to_string().contains("--every"), "{error}");
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_read_again() {
+    fn a_schedule_round_trips_through_json() {
         let schedule = schedule("6h");
         let text = serde_json::to_string(&schedule).expect("written");
         assert_eq!(serde_json::from_str::<Schedule>(&text).expect("read"), schedule);

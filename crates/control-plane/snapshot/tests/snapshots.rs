@@ -122,7 +122,7 @@ fn put_back(data_dir: &Path, snapshot: PathBuf, passphrase: Option<&Secret>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_with_object_lock_takes_snapshots_whole_and_in_parts() {
+async fn a_bucket_with_object_lock_accepts_single_and_multipart_uploads() {
     let server = Server::new();
     let (bucket, place) = bucket();
     bucket.state().locked = true;
@@ -156,7 +156,7 @@ async fn a_bucket_with_object_lock_takes_snapshots_whole_and_in_parts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_machine_gets_store_and_keys() {
+async fn a_restore_on_a_new_machine_recovers_store_and_keys() {
     let server = Server::new();
     server.put("a", 10).await;
     let place = SnapshotLocation::Directory(server.data_dir().join("snapshots"));
@@ -180,7 +180,7 @@ async fn a_new_machine_gets_store_and_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_asks_the_server_by_its_socket() {
+async fn the_server_socket_takes_snapshots_and_sets_the_schedule() {
     let server = Server::new();
     server.put("a", 10).await;
     let data_dir = server.data_dir();

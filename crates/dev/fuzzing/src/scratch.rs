@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "written outside of the target directory")]
-    fn a_write_beside_the_directory_is_noticed() {
+    fn a_write_outside_the_scratch_directory_is_detected() {
         let scratch = Scratch::default();
         let directory = scratch.directory("own");
         let path = directory.join(scratch.path(&mut Input::new(&[6, 1, 0]), &["new"]));

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_sequence() {
+    fn the_seed_determines_the_random_sequence() {
         let sequence = |seed| {
             let mut random = Random::new(seed);
             (0..4).map(|_| random.below(1000)).collect::<Vec<_>>()

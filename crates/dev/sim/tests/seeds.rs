@@ -23,7 +23,7 @@ fn assert_well(seed: u64, report: &Report) {
 }
 
 #[test]
-fn every_seed_keeps_every_promise() {
+fn all_invariants_hold_for_every_seed() {
     std::thread::scope(|scope| {
         for job in 0..JOBS {
             scope.spawn(move || {
@@ -45,7 +45,7 @@ fn a_member_that_breaks_during_a_replacement_is_removed_first() {
 }
 
 #[test]
-fn a_seed_is_one_exact_run() {
+fn runs_with_the_same_seed_are_identical() {
     for seed in [3, 4, 5] {
         let (first, second) = (run(&options(seed)), run(&options(seed)));
         assert_eq!(first.trace, second.trace, "seed {seed}");
@@ -72,13 +72,13 @@ fn caught(sabotage: Sabotage, words: &[&str]) {
 }
 
 #[test]
-fn an_answer_before_the_sync_is_caught() {
+fn an_acknowledgement_before_fsync_is_caught() {
     // A log that was not synced is torn in places where no crash of an honest member tears it.
     caught(Sabotage::NoSync, &["does not start", "lost: "]);
 }
 
 #[test]
-fn a_disk_that_forgets_is_caught() {
+fn a_disk_that_loses_synced_writes_is_caught() {
     caught(Sabotage::LyingDisks, &["lost: "]);
 }
 
@@ -100,7 +100,7 @@ fn a_lost_vote_is_caught() {
 /// The corruption check names the member that got the altered value, and no other. That member may be intact (if the
 /// message was lost or overwritten), or the only one that still has the value that the others replaced.
 #[test]
-fn a_member_that_differs_is_found_by_the_members() {
+fn the_corruption_check_finds_a_diverged_member() {
     let (mut altered, mut named) = (0, 0);
     for seed in 0..SEEDS_TO_CATCH / 2 {
         let sabotage = Some(Sabotage::AlteredWrite);

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_hidden_if_one_server_cannot_connect_to_it() {
+    fn a_node_is_behind_nat_if_any_server_needs_a_tunnel() {
         let (router, own) = (IpAddr::from([203, 0, 113, 7]), IpAddr::from([192, 168, 1, 2]));
         let by_tunnel = |seen_from| Reached::ByTunnel { seen_from };
         for (answers, want) in [

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_restarts_only_for_a_step_that_matters() {
+    async fn a_server_restarts_only_for_clock_steps_that_affect_certificates() {
         assert!(restarts(BOOT, BOOT, TODAY).await, "a first start in 1970");
         assert!(restarts(TODAY - DAY, BOOT, TODAY).await, "a later start in 1970");
         assert!(restarts(TODAY - 396 * DAY, TODAY - 396 * DAY, TODAY).await, "a saved time of 13 months ago");
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_failure_counts_once_the_clock_is_set() {
+    async fn failures_are_retried_until_the_clock_is_set() {
         let (clock, mut attempts) = (Arc::new(ManualClock::new(BOOT)), 0);
         let failed = retry_until_set(clock.clone(), || {
             attempts += 1;

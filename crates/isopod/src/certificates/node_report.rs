@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_needs_its_own_progress() {
+    fn node_lag_depends_on_the_ca_rotation_stage() {
         let cas = ["old", "new"].map(str::to_owned);
         let lag = |has: [&str; 2], renewed, pod: Option<&str>, stage| {
             let report =

@@ -144,14 +144,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lives_are_told_in_days_too() {
+    fn lifetimes_parse_in_days_and_hours() {
         for (text, hours) in [("30d", Some(720)), ("12h", Some(12)), ("", None), ("d", None), ("-1d", None)] {
             assert_eq!(life(text).ok().map(|life| life.as_secs() / 3600), hours, "{text}");
         }
     }
 
     #[test]
-    fn addresses_that_are_good_on_one_machine_only() {
+    fn loopback_server_urls_are_recognized() {
         for (server, here) in [
             ("https://127.0.0.1:6443", true),
             ("https://[::1]:6443", true),

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_shared_secret_needs_no_server() {
+    fn a_join_token_requires_a_server_url_but_a_shared_secret_does_not() {
         let (secret, issued) =
             ("a secret of my own choice", format!("{}.abcdef.0123456789abcdef", "7".repeat(64)));
         let joins = |token: &str, server: Option<&str>| {

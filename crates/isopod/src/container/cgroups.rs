@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hierarchies_that_show_the_host_are_mounted_again() {
+    fn host_or_read_only_cgroup_hierarchies_are_remounted() {
         let own = "3:name=systemd:/docker/a\n2:cpuset:/docker/a\n1:cpu,cpuacct:/docker/a\n0::/docker/a\n";
         for (mount, filesystem, wanted) in [
             ("/ /sys/fs/cgroup rw", "cgroup2 cgroup rw,nsdelegate", None),

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_reported_as_by_a_shell() {
+    fn death_by_signal_exits_with_128_plus_the_signal() {
         assert_eq!([0, 1 << 8, 9].map(|raw| exit_code(ExitStatus::from_raw(raw))), [0, 1, 137]);
     }
 }

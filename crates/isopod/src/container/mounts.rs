@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tmpfs_of_an_engine_is_not_the_marker() {
+    fn a_container_engines_tmpfs_does_not_mark_run_as_prepared() {
         assert!(!is_prepared(&table(&[("/run", "tmpfs"), ("/run/isopod/runtime/c", SOURCE)])));
         assert!(is_prepared(&table(&[("/run", "tmpfs"), ("/run", SOURCE)])));
     }

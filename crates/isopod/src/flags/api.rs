@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_flag() {
+    fn audit_and_admission_errors_name_the_flag() {
         let mut config = isopod_apiserver::Config::new(
             [127, 0, 0, 1].into(),
             6443,

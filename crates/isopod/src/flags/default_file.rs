@@ -106,7 +106,7 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_file_belongs_to_the_default_data_directory() -> Result<()> {
+    fn the_default_file_applies_only_to_its_own_data_directory() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let (file, data_dir) = (directory.path().join("isopod.yaml"), directory.path().join("data"));
         let default = DefaultFile { file: &file, data_dir: &data_dir };

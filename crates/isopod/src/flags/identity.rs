@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn webhooks_that_flags_name() {
+    fn authentication_and_authorization_webhook_flags_are_validated() {
         let (tokens, rights) =
             ("--authentication-token-webhook-config-file=FILE", "--authorization-webhook-config-file=FILE");
         for (flags, want) in [

@@ -129,7 +129,7 @@ mod tests {
     use crate::flags::tests::parse;
 
     #[test]
-    fn verification_policies() {
+    fn credential_verification_policy_flags_are_parsed() {
         let read = |policy: &str| {
             let policy = format!("--image-pull-credentials-verification-policy={policy}");
             let allowlist = "--preloaded-images-verification-allowlist=docker.io/library/a,r.example/*";

@@ -91,7 +91,7 @@ mod tests {
     use crate::flags::tests::{parse, with_file};
 
     #[test]
-    fn a_file_for_other_users_is_outside_the_data_directory() {
+    fn a_shared_kubeconfig_is_written_outside_the_data_directory() {
         let path = |line: &[&str], data_dir: &str| {
             parse::<KubeconfigFlags>(line).args.path(Path::new(data_dir)).ok()
         };
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_by_name_or_id() {
+    fn groups_resolve_by_name_or_id() {
         let groups = "kube-admins:x:7:ann\nkube:x:8:\n";
         assert_eq!(["kube", "9", "ann"].map(|name| group_id(groups, name)), [Some(8), Some(9), None]);
     }

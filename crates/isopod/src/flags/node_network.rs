@@ -75,7 +75,7 @@ mod tests {
     use crate::flags::tests::parse;
 
     #[test]
-    fn overlays() {
+    fn overlay_flags_are_parsed_and_validated() {
         let read = |line: &[&str]| parse::<NodeNetworkFlags>(line).args.overlay().map_err(|e| e.to_string());
         let overlay = |vxlan, endpoint: &str| Ok(Overlay { vxlan, endpoint: endpoint.parse().ok() });
         assert_eq!(read(&[]), Ok(Overlay::default()));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn proxy_modes() {
+    fn proxy_modes_parse_with_iptables_and_ipvs_as_the_default() {
         let read = |word| proxy_mode(word).map_err(|error| error.to_string());
         assert_eq!(read(Some("nftables")), Ok(Some(Mode::Nftables)));
         assert_eq!(read(Some("userspace")), Ok(Some(Mode::Userspace)));

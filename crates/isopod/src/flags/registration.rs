@@ -85,7 +85,7 @@ mod tests {
     use crate::flags::tests::parse;
 
     #[test]
-    fn labels_and_taints_that_would_prevent_registration() {
+    fn labels_and_taints_that_would_prevent_registration_are_refused() {
         let check = |flag: &str| parse::<RegistrationFlags>(&[flag]).args.check_admissible();
         for flag in ["--node-labels=a=,topology.kubernetes.io/zone=b", "--register-with-taints=a/b:NoExecute"]
         {

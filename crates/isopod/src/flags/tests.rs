@@ -155,7 +155,7 @@ fn every_agent_flag_works_in_the_file_and_is_not_saved_from_there() -> Result<()
 }
 
 #[test]
-fn up_keeps_lists_and_standard_output() {
+fn up_passes_on_list_flags_and_the_stdout_path() {
     let flags =
         with_file("controllers: ['*', -job]\naudit-log-path: '-'", &["--cni-bin-dir=/a,/b"]).expect("valid");
     assert_eq!(
@@ -166,7 +166,7 @@ fn up_keeps_lists_and_standard_output() {
 }
 
 #[test]
-fn files_in_any_encoding_and_their_syntax_errors() {
+fn config_files_parse_in_any_encoding_and_errors_name_the_line() {
     let read = |bytes: &[u8]| {
         let values = Document::parse(bytes).and_then(|document| config_file::read::<ServerArgs>(&document));
         values.map(|values| format!("{values:?}")).map_err(|error| error.to_string())

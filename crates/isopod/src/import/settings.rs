@@ -121,7 +121,7 @@ mod tests {
     use crate::flags::tests::parse;
 
     #[test]
-    fn flags_take_precedence_and_add_names() -> Result<()> {
+    fn flags_override_imported_settings_and_extend_tls_sans() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let data_dir = format!("--data-dir={}", directory.path().display());
         let load = |line: &[&str]| {

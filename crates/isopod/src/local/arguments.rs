@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_of_several_servers_starts_the_cluster() {
+    fn only_the_first_of_several_servers_gets_cluster_init() {
         let inits = |roles: &[Role]| {
             let spec = ClusterSpec { fake_nodes: 3, ..spec(roles) };
             let lines = spec.nodes.iter().map(|node| of_node(&spec, node, None));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_checked_however_they_are_spelt() {
+    fn reserved_and_unknown_server_and_agent_args_are_refused() {
         for (server, agent, want) in [
             ("--ingress=false --max-pods 5", "--max-pods=5", None),
             ("--data-dir /x", "", Some("--server-arg: --data-dir cannot be passed")),

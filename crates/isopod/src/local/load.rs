@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_gets_a_tag_and_an_id_none() {
+    fn image_names_default_to_latest_and_ids_get_no_tag() {
         let tagged = |name: &str| Some(Image::Tagged(name.to_owned()));
         for (text, want) in [
             ("app", tagged("app:latest")),

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_total_is_shown_only_while_it_holds() {
+    fn the_total_is_shown_only_if_known_and_not_exceeded() {
         for (done, total, want) in [
             (512 << 20, Some(2 << 30), "512 MiB of 2.0 GiB (25%)"),
             (2048, None, "2 KiB"),

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_to_another_server_is_not_a_listener() {
+    fn an_outgoing_dns_query_is_not_mistaken_for_a_listener() {
         let header = "   sl  local_address rem_address   st\n";
         assert!(has_dns_socket(&format!("{header}  1: 01002A0A:0035 00000000:0000 07\n")));
         assert!(!has_dns_socket(&format!("{header}  1: 0A00280A:9C40 0100280A:0035 01\n")));

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_of_a_container_counts() {
+    fn memory_is_capped_by_the_cgroup_limit() {
         let meminfo = ("/proc/meminfo", "MemTotal:  8 kB\nMemFree: 1 kB\nMemAvailable:  4 kB\n");
         let (v2_limit, v2_stat) =
             ("/sys/fs/cgroup/memory.max", ("/sys/fs/cgroup/memory.stat", "anon 1000\n"));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_does_not_exist_is_on_its_parents_disk() {
+    fn disk_space_of_a_missing_directory_is_checked_on_its_ancestor() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("a/b");
         require_disk(&path, 1, "a byte").expect("room");

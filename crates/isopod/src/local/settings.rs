@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_settings_are_named() {
+    fn invalid_settings_are_refused_with_their_reason() {
         for (line, file, want) in [
             ("--servers=0", "", "--servers: 0 is not in 1..=7"),
             ("--agents=255", "", "a cluster has at most"),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_keeps_its_nodes_and_what_the_flags_do_not_replace() {
+    fn a_copy_keeps_saved_nodes_and_settings_unless_flags_override() {
         let saved = spec("--agents=1 --node-cpus=1 --publish=0:80,0:443 --mount=/:/a", b"", None).ok();
         let copy =
             spec("--node-memory=1Gi --publish=8080:80 --mount=/:/a:ro", b"", saved.clone()).expect("a spec");

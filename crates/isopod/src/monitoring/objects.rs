@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_follows_its_address_keeps_running_servers_and_drops_lost_ones() {
+    fn metrics_slices_follow_the_servers_address_and_drop_lost_servers() {
         let slices =
             [("a", 9), ("b", 2), ("lost", 3)].map(|(name, last)| SCHEDULER.slice(name, &[(name, ip(last))]));
         let (slices, servers) = (slices.map(Arc::new), [ip(1), ip(2), ip(9)]);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_listed_for_what_they_announce() {
+    fn metrics_slices_list_the_valid_targets_that_nodes_announce() {
         let nodes = [
             node("a", &announcement(&[PROXY, DNS], ip(1)).expect("two ports")),
             node("b", "coredns=2001:db8::1"),

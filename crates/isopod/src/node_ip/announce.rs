@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_has_the_port_of_the_known_servers() {
+    fn a_calling_servers_url_uses_the_port_of_the_known_servers() {
         let known = [Uri::from_static("https://192.0.2.1:7443")];
         let url = |ip: &str| url_of(ip.parse().expect("an address"), &known);
         assert_eq!(url("192.0.2.1").as_ref(), known.first());

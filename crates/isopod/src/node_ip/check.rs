@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn subnets_and_narrower_routes_overlap() {
+    fn cidr_overlap_with_subnets_and_narrower_routes_is_detected() {
         let routes =
             ["0.0.0.0/0", "10.0.0.0/8", "10.50.3.0/24"].map(|to| (to.parse().unwrap(), "tun0".into()));
         for (range, want) in [

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn external_ips_are_unicast_and_not_a_cloud_providers() {
+    fn external_ips_must_be_unicast_and_exclude_a_cloud_provider() {
         let is_valid = |ip: &str, cloud| validate(&[ip.parse().expect("an address")], cloud).is_ok();
         assert!(is_valid("203.0.113.7", None) && is_valid("2001:db8::7", Some("")));
         assert!(!is_valid("203.0.113.7", Some("external")));

@@ -66,7 +66,7 @@ mod tests {
     use isopod_pki::{Credentials, Identity, Leaf};
 
     #[tokio::test]
-    async fn the_names_are_those_of_the_certificate_that_the_server_presents() -> Result<()> {
+    async fn api_server_names_come_from_its_serving_certificate() -> Result<()> {
         let addresses = ["127.0.0.1".parse()?, "2001:db8::1".parse()?];
         let identity = Identity::server("kube-apiserver", ["api.example".to_owned()], addresses);
         let leaf = Leaf::self_signed(&identity, Duration::from_secs(3600), SystemClock.now())?;

@@ -313,7 +313,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn sizes_of_nodes_ranges() {
+    fn node_cidr_mask_sizes_follow_the_flags_per_family() {
         for (line, want) in [
             (&["--cluster-cidr=10.42.0.0/16,fd42::/48"][..], (24, 64)),
             (&["--cluster-cidr=10.42.0.0/16,fd42::/48", "--node-cidr-mask-size=25"], (25, 64)),

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_outweigh_the_file_and_the_file_the_parts_own() {
+    fn leader_election_flags_override_the_file_and_the_defaults() {
         let none = ElectionSettings::default;
         let named = || ElectionSettings { name: Some("filed".into()), ..none() };
         let off = || ElectionSettings { leader_elect: Some(false), ..none() };

@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_stands_for_flags_that_are_not_given() {
+    fn environment_variables_supply_flags_that_are_not_given() {
         let variables = [
             ("ETCD_NAME", "b"),
             ("ETCD_PRE_VOTE", "false"),
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_find_each_other() {
+    async fn bootstrap_members_come_from_the_initial_cluster_flags() {
         let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().to_str().expect("a path");
         let begin =
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_of_tokens() {
+    fn auth_token_accepts_simple_and_valid_jwt_options() {
         assert!(matches!(auth_token("simple"), Ok(isopod_etcd::AuthToken::Simple)));
         let dir = tempfile::tempdir().expect("a directory");
         let key = dir.path().join("key");
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_between_members_needs_its_files() {
+    fn peer_tls_requires_its_files() {
         for args in [&["--peer-client-cert-auth"][..], &["--peer-cert-file=a", "--peer-key-file=b"]] {
             assert!(peer_tls(&flags(args), &TlsOptions::default()).is_err());
         }

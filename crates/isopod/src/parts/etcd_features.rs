@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn both_names_of_a_flag_and_its_gate_mean_the_same() {
+    fn experimental_flags_stable_flags_and_gates_are_equivalent() {
         let off = config(&[]).expect("no flags");
         assert!(
             !off.initial_corrupt_check && off.corrupt_check.is_zero() && off.compact_hash_check.is_zero()
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_there_is_not_is_refused() {
+    fn unsupported_gates_and_invalid_values_are_refused() {
         for (args, words) in [
             ("--feature-gates=LeaseCheckpoint=false", "always true"),
             ("--feature-gates=StopGRPCServiceOnDefrag=true", "unknown feature gate"),

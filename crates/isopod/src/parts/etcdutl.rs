@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_printed_in_every_form() {
+    fn snapshot_status_prints_in_every_output_format() {
         let status = FileStatus {
             hash: 0xcf35_3aa0,
             revision: 3,

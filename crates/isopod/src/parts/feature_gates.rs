@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_word_counts_and_faults_are_named() {
+    fn the_last_value_of_a_gate_wins_and_errors_name_the_flag() {
         let parse = |pairs: &[&str]| parse(&pairs.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>());
         assert_eq!(
             parse(&["StorageVersionMigrator=true", "kube:NodeSwap=true", " SidecarContainers = True", ""])
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_in_vain_is_told() {
+    fn gates_without_full_effect_are_reported() {
         let pairs = [
             "NodeSwap=true",
             "NodeSwap=false",
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn states_follow_the_flag_and_what_is_implemented() {
+    fn gate_states_reflect_the_flag_and_implementation_status() {
         let states = states("GangScheduling=true,NodeSwap=false,x");
         for (name, stage, enabled) in
             [("GangScheduling", "ALPHA", true), ("NodeSwap", "", true), ("KMSv1", "DEPRECATED", false)]
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_stands_in_one_place() {
+    fn each_feature_gate_is_listed_once() {
         let all: Vec<&str> = OTHERS
             .lines()
             .filter_map(|line| line.strip_prefix("  "))

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_and_their_options() {
+    fn cpu_memory_and_topology_manager_flags_are_parsed_and_validated() {
         let none = read(&[]).expect("nothing");
         assert!(none.cpus.is_none() && none.memory.is_none() && none.topology == Policy::None);
         let all = read(&[

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_read_as_flags_and_files_write_them() {
+    fn eviction_thresholds_parse_in_flag_and_file_syntax() {
         let defaults = eviction(&[]).expect("defaults");
         assert_eq!(defaults.len(), 5);
         let one = (Signal::MemoryAvailable, Value::Amount(200 << 20), 0);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_held_to_what() {
+    fn reservation_and_allocatable_flags_are_parsed_and_validated() {
         let reserve = |words: &[&str]| {
             let mut reserve = Reserve::default();
             read(words).set_apart(&mut reserve).map(|()| reserve).map_err(|error| error.to_string())

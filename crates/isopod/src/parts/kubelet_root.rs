@@ -69,7 +69,7 @@ mod tests {
     use std::fs::create_dir_all;
 
     #[test]
-    fn upstreams_directory_is_used_on_an_external_runtime_unless_the_node_has_its_own() -> Result<()> {
+    fn an_external_runtime_uses_upstreams_root_unless_the_node_has_one() -> Result<()> {
         let tmp = tempfile::tempdir()?;
         let [data, well_known, custom] = ["isopod", "kubelet", "custom"].map(|name| tmp.path().join(name));
         let upstream = |given: Option<&PathBuf>, is_external| {

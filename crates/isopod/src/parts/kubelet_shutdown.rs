@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn time_for_pods() {
+    fn shutdown_grace_periods_are_parsed_by_pod_priority() {
         assert_eq!(read(&[]), Ok(vec![]));
         let two = ["--shutdown-grace-period=30s", "--shutdown-grace-period-critical-pods=10s"];
         assert_eq!(read(&two), Ok(vec![(0, 20), (2_000_000_000, 10)]));

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_a_configuration() {
+    fn oidc_flags_convert_to_an_authentication_configuration() {
         let jwt =
             |more: &[&str]| flags(more).configuration("https://a", "b", None).expect("fine")["jwt"][0].take();
         let short = jwt(&[]);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_flag() {
+    fn validation_errors_name_the_flag() {
         assert!(flags(&[]).issuers(&[]).expect("fine").is_some());
         let told = |flags: OidcFlags, own: &str| {
             format!("{:#}", flags.issuers(&[own.to_owned()]).expect_err("a fault"))

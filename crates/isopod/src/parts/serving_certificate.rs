@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_is_generated_once_and_half_a_pair_is_an_error() -> Result<()> {
+    fn a_key_pair_is_generated_once_and_a_lone_key_is_an_error() -> Result<()> {
         let parent = tempfile::tempdir()?;
         let identity = Identity::server("a", ["localhost".to_owned()], []);
         let pair = || pair_in(&parent.path().join("new"), "apiserver", &identity);

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_by_name_and_by_number_follow_each_other() {
+    fn subordinate_id_ranges_by_name_and_uid_map_consecutively() {
         let text = "bob:100000:65536\nann:300000:1000\n# note\nann:x:1\n1000:300000:1000\nann:900:200\n\
                     ann:5:0\n1000:200000:65536\n";
         let ranges = ranges_of(text, "ann", 1000, 1000);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_is_that_of_the_uid() {
+    fn the_user_name_is_looked_up_by_uid() {
         let passwd = "root:x:0:0::/root:/bin/sh\n\nann:x:1000:7::/home/ann:/bin/sh\n";
         assert_eq!((user_name(passwd, 1000).as_deref(), user_name(passwd, 7)), (Some("ann"), None));
     }

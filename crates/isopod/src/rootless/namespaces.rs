@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ban_is_named_with_its_remedy() {
+    fn user_namespace_restrictions_are_reported_with_a_remedy() {
         let with = |set: &str, value: &str| remedy(|name| (name == set).then(|| format!("{value}\n")));
         assert!(with("kernel.apparmor_restrict_unprivileged_userns", "1").contains("an AppArmor profile"));
         assert!(with("kernel.unprivileged_userns_clone", "0").ends_with("unprivileged_userns_clone=1`"));

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copied_pid_file_names_no_helper() -> Result<()> {
+    fn a_copied_pid_file_does_not_identify_a_running_helper() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let original = StateDir::create(&directory.path().join("original"))?;
         let copy = StateDir::create(&directory.path().join("copy"))?;
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_failed_start_created_is_removed() -> Result<()> {
+    fn cleanup_removes_only_directories_that_a_failed_start_created() -> Result<()> {
         let home = tempfile::tempdir()?;
         let data_dir = home.path().join(".local/share/isopod");
         StateDir::create(&data_dir)?.remove_if_new(false);

@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_a_table() {
+    fn snapshots_are_listed_as_a_table() {
         let place = SnapshotLocation::Directory("/s".into());
         let row = |file: &str, bytes| {
             let time = "2026-01-02T03:04:05Z".parse().expect("a time");
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_not_paths() {
+    fn paths_are_refused_as_snapshot_names() {
         assert_eq!(file("a").expect("a name"), "a.db");
         assert_eq!(file("a.db").expect("a name"), "a.db");
         for bad in ["../a", "/etc/passwd", "a/b", ".partial-1"] {

@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_a_file_of_the_environment_and_of_flags() {
+    fn s3_credentials_come_from_a_file_the_environment_or_flags() {
         let text = "[other]\naws_access_key_id = no\n\n[default]\n# mine\naws_access_key_id = AK\n\
                     aws_secret_access_key=s=k\n[last]\naws_secret_access_key = no\n";
         let found = credentials(text).expect("both are there");
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_reach_a_bucket_only_when_that_is_said() {
+    fn saving_to_a_bucket_requires_an_explicit_key_protection() {
         let directory = SnapshotLocation::Directory("/d".into());
         assert_eq!(protection(None, None, &directory).expect("fine"), Protection::Plain);
         let keys =

@@ -72,7 +72,7 @@ mod tests {
     use isopod_pki::shared::Settings;
 
     #[test]
-    fn a_new_machine_starts_as_the_server_of_the_snapshot() -> Result<()> {
+    fn a_restored_machine_adopts_the_snapshots_node_name_and_settings() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let settings = Settings {
             cluster_cidr: "10.9.0.0/16".into(),

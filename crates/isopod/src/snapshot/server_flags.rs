@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_name_the_flag() {
+    fn validation_errors_name_the_flag() {
         let data_dir = Path::new("/data");
         let flags = SnapshotFlags::default();
         assert_eq!(flags.schedule(data_dir).expect("none"), None);

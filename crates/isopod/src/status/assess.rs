@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_hides_its_effects() {
+    fn only_the_root_cause_of_a_failure_is_reported() {
         assert_eq!(findings(|_| {}), "");
         assert_eq!(findings(|report| report.process = None), "the server is not running");
         let failing = |report: &mut Report| report.api.checks.push("[-]etcd failed: reason withheld".into());
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lists_are_cut() {
+    fn long_node_lists_are_truncated() {
         let node = |n| NodeStatus { name: format!("n{n}"), ready: n == 0, pressure: Vec::new() };
         assert_eq!(
             findings(|report| report.nodes = (0..8).map(node).collect()),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_rejected_is_not_told_to_check_the_network() {
+    fn an_unauthorized_agent_reports_credentials_not_the_network() {
         let found = |error: &str| {
             findings(|report| (report.role, report.api.error) = (ProcessRole::Agent, Some(error.into())))
         };

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_stops_working_is_a_problem_with_its_own_remedy() {
+    fn expiring_or_invalid_certificates_are_reported_with_a_remedy() {
         assert_eq!(findings(Server, "admin", [-300, 65], TODAY), "");
         for (role, name, days, symptom, remedy) in [
             (Server, "admin", [-340, 25], "certificates expire soon (admin)", "certificate renew"),

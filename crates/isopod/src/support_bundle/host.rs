@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_read_in_either_form() {
+    fn flags_are_read_with_equals_signs_or_separate_values() {
         let line = "isopod\0server\0--token\0t\0--cluster-init\0--node-label=a\0--node-label\0b\0";
         let want = serde_json::json!({"token": "t", "cluster-init": "true", "node-label": "a,b"});
         assert_eq!(Value::Object(flags(line)), want);

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_secret_does_not_hide_another() {
+    fn overlapping_secrets_are_all_redacted() {
         let known = ["-----BEGIN PRIVATE KEY-----", "password", "abcdefgh", "efghijkl", "two words"];
         let scrubber = Scrubber::new(known.into_iter().map(str::to_owned)).unwrap();
         for (text, want) in [
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_found_by_their_form() {
+    fn credentials_are_redacted_by_pattern() {
         let scrubber = Scrubber::new(
             ["10.42.0.0/16", "2026-01-02", "20260102", "pässwörter"].into_iter().map(str::to_owned),
         )

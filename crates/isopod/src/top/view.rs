@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_matters_comes_first_and_text_stays_text() {
+    fn failing_pods_and_new_events_come_first_and_escapes_are_stripped() {
         let text = lines(&glance(), None).join("\n");
         assert!(text.contains("1 of 1 nodes ready; 3 pods, 1 failing"), "{text}");
         assert!(text.contains("███░░░░░░░ 500m/2.0") && text.contains("954Mi/3.7Gi"), "{text}");
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn it_fits_into_the_terminal_and_says_what_is_refused() {
+    fn the_view_fits_the_terminal_and_shows_forbidden_errors() {
         let mut glance = glance();
         glance.events = Ok(vec![EventLine::default(); 100]);
         glance.nodes = Err(Forbidden { message: "nodes is forbidden".into() });

@@ -265,13 +265,13 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_never_a_path() {
+    fn a_path_is_refused_as_a_digest() {
         assert!(serde_json::from_str::<Digest>(&format!("\"../{}\"", "a".repeat(61))).is_err());
         assert_eq!(Digest::parse(&"A".repeat(64)).expect("valid").to_string(), "sha256:aaaaaaaaaaaa");
     }
 
     #[test]
-    fn only_intact_copies_are_kept() -> Result<()> {
+    fn the_binary_store_installs_prunes_and_refuses_a_wrong_digest() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let (store, file) = (Binaries::open(directory.path())?, directory.path().join("isopod"));
         std::fs::write(&file, elf(1, [62, 0]))?;

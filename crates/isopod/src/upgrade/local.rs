@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handler_shows_in_the_mask_of_caught_signals() {
+    fn signal_handlers_are_detected_from_the_sigcgt_mask() {
         let status = |mask: &str| format!("SigIgn:\t0000000000001200\nSigCgt:\t{mask}\n");
         assert!(catches(&status("0000000100014643"), Signal::SIGUSR1));
         assert!(!catches(&status("0000000100014443"), Signal::SIGUSR1));

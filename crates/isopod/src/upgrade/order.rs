@@ -117,7 +117,7 @@ mod tests {
     const ID: &str = "0e2c8d0e-5f0a-4b6e-9d53-3f6f1f1f7a10";
 
     #[test]
-    fn an_announcement_cannot_name_another_file() {
+    fn an_announcement_id_with_path_traversal_is_refused() {
         let read = |id: &str| {
             serde_json::from_str::<Announcement>(&format!(r#"{{"id": "{id}", "server": "a"}}"#)).is_ok()
         };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_keep_their_format() {
+    fn upgrade_orders_and_reports_keep_their_wire_format() {
         let digest = "a".repeat(64);
         let limits = r#"{"timeout":{"secs":120,"nanos":0},"minReady":{"secs":5,"nanos":0}}"#;
         let action = format!(r#"{{"Upgrade":["{digest}",{limits}]}}"#);

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_come_first() {
+    fn servers_are_upgraded_before_agents() {
         assert_eq!(check("a=old s1=old s2=old z=old"), "z s1 s2 a//false");
         assert_eq!(check("a=old s1=new s2=old z=new"), "s2 a//false");
     }

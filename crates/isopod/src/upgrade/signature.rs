@@ -51,7 +51,7 @@ mod tests {
     use jiff::Timestamp;
 
     #[test]
-    fn only_the_serving_ca_gives_orders() -> Result<()> {
+    fn only_orders_signed_by_the_serving_ca_verify() -> Result<()> {
         let directory = tempfile::tempdir()?;
         let config = isopod_pki::Config {
             directory: directory.path().to_owned(),

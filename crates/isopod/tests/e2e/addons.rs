@@ -133,7 +133,7 @@ fn files_are_applied_in_order_and_pruned() -> Result<()> {
 }
 
 #[test]
-fn the_last_server_to_drop_an_object_deletes_it() -> Result<()> {
+fn a_shared_object_is_deleted_when_the_last_server_drops_it() -> Result<()> {
     sandbox!();
     const SECRET: &str = "one secret for all servers";
     let mut cluster = control_plane(&["--cluster-init", "--token", SECRET])?;

@@ -13,7 +13,7 @@ pub(crate) fn apply(cluster: &Kubectl, manifest: &str) -> Result<Finished> {
 }
 
 #[test]
-fn policies_are_applied() -> Result<()> {
+fn admission_policies_validate_and_mutate_requests() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     limits_by_parameters(&cluster)?;

@@ -36,7 +36,7 @@ fn is_ready(cluster: &Cluster, node: &str) -> bool {
 }
 
 #[test]
-fn a_machine_joins_by_a_token() -> Result<()> {
+fn an_agent_joins_with_a_token() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let server = format!("https://{}:6443", cluster.host.address);
@@ -106,7 +106,7 @@ fn a_machine_joins_by_a_token() -> Result<()> {
 
 /// A router lies between the two nodes, and it knows nothing of pods.
 #[test]
-fn a_machine_joins_from_another_network() -> Result<()> {
+fn an_agent_joins_from_another_network() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
@@ -137,7 +137,7 @@ fn a_machine_joins_from_another_network() -> Result<()> {
 
 /// The API server cannot connect to the node, whose router translates addresses.
 #[test]
-fn a_machine_joins_from_behind_address_translation() -> Result<()> {
+fn an_agent_joins_from_behind_nat() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let host = cluster.lan.hidden_host()?;
@@ -180,7 +180,7 @@ fn a_machine_joins_from_behind_address_translation() -> Result<()> {
 /// CA rotation takes three steps, each with a server restart; an agent follows it, and
 /// no container notices.
 #[test]
-fn authorities_are_exchanged_while_containers_run() -> Result<()> {
+fn ca_rotation_keeps_containers_running() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;

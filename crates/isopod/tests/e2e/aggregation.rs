@@ -117,7 +117,7 @@ pub(crate) fn front_proxy(cluster: &Kubectl) -> Result<String> {
 }
 
 #[test]
-fn a_server_in_a_pod_answers_for_its_kind() -> Result<()> {
+fn an_extension_api_server_in_a_pod_serves_its_resources() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
     let directory = cluster.directory.path();

@@ -20,7 +20,7 @@ spec: {devices: {requests: [{name: gpu, deviceClassName: gpu.example.com}]}}
 ";
 
 #[test]
-fn versions_on_off_and_on_again() -> Result<()> {
+fn api_versions_are_enabled_and_disabled_across_restarts() -> Result<()> {
     sandbox!();
     let flags = ["--disable-agent", "--runtime-config=api/beta=true,api/alpha=true,batch/v1/cronjobs=false"];
     let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: flags.map(str::to_owned).to_vec() })?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 const MINUTES: Duration = Duration::from_secs(180);
 
 #[test]
-fn a_workload_grows_and_shrinks_with_its_load() -> Result<()> {
+fn an_hpa_scales_a_deployment_up_and_down_with_cpu_load() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);

@@ -12,7 +12,7 @@ fn create(cluster: &Cluster, manifest: &str) -> Result<Finished> {
 }
 
 #[test]
-fn faults_are_named() -> Result<()> {
+fn invalid_objects_are_refused_with_field_errors() -> Result<()> {
     sandbox!();
     let cluster = control_plane()?;
     let table = [
@@ -105,7 +105,7 @@ fn post(path: &str, content_type: &str, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn hostile_bytes_end_nothing() -> Result<()> {
+fn malformed_requests_and_stalled_clients_do_not_stop_the_server() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let path = "/api/v1/namespaces/default/configmaps";
@@ -168,7 +168,7 @@ fn refused(command: &mut Command, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn bad_flags_ports_and_data_are_one_clear_sentence() -> Result<()> {
+fn bad_flags_ports_and_data_fail_with_one_clear_error() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let binary = crate::binary().to_string_lossy().into_owned();

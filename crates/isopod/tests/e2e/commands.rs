@@ -16,7 +16,7 @@ fn isopod(arguments: &[&str]) -> Command {
 }
 
 #[test]
-fn say_what_is_missing() -> Result<()> {
+fn command_errors_name_the_missing_or_invalid_input() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
     let (data, text, nothing) = (path("data"), path("text"), path("nothing"));
@@ -50,7 +50,7 @@ fn say_what_is_missing() -> Result<()> {
 
 /// Whatever kind of configuration file it is, and before anything starts.
 #[test]
-fn a_fault_in_a_file_names_file_line_and_field() -> Result<()> {
+fn a_config_file_error_names_file_line_and_field() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
     let (data, file, nothing) = (path("data"), path("file.yaml"), path("nothing"));
@@ -98,7 +98,7 @@ fn a_fault_in_a_file_names_file_line_and_field() -> Result<()> {
 
 /// Other users cannot read root's data directory: they get a permission error, not a report that nothing is running.
 #[test]
-fn others_are_told_to_use_sudo() -> Result<()> {
+fn permission_errors_suggest_sudo() -> Result<()> {
     let directory = tempfile::tempdir()?;
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o700))?;
     let data = directory.path().join("data").to_string_lossy().into_owned();
@@ -131,7 +131,7 @@ fn closed_pipe() -> Result<std::io::PipeWriter> {
 }
 
 #[test]
-fn a_closed_pipe_ends_no_command() -> Result<()> {
+fn commands_do_not_panic_on_a_closed_pipe() -> Result<()> {
     for arguments in [
         &["etcdutl", "version"][..],
         &["check", "--disable-agent"],
@@ -157,7 +157,7 @@ fn a_closed_pipe_ends_no_command() -> Result<()> {
 }
 
 #[test]
-fn a_server_goes_on_when_nobody_reads_its_log() -> Result<()> {
+fn a_server_keeps_running_when_its_log_pipe_is_closed() -> Result<()> {
     sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let mut command = cluster.isopod_command(&["server"], &["--disable-agent"]);

@@ -164,7 +164,7 @@ fn servers_and_agents_take_kubelet_settings_and_switch_components_off() -> Resul
 }
 
 #[test]
-fn the_default_file_is_read_and_the_data_directory_remembers() -> Result<()> {
+fn the_default_config_file_is_read_and_settings_are_remembered() -> Result<()> {
     sandbox!();
     let scratch = tempfile::tempdir()?;
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;

@@ -45,7 +45,7 @@ fn answer(text: &str) -> String {
 }
 
 #[test]
-fn a_person_finds_what_fails_and_changes_what_runs() -> Result<()> {
+fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     cluster.apply(&workloads())?;
@@ -154,7 +154,7 @@ fn a_person_finds_what_fails_and_changes_what_runs() -> Result<()> {
 }
 
 #[test]
-fn its_modules_decide_well_and_a_terminal_is_left_as_it_was() -> Result<()> {
+fn console_script_checks_pass_and_top_restores_the_terminal() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let browser = Browser::start(&cluster.lan.host()?)?;

@@ -35,7 +35,7 @@ const HAS_TOKEN: &str = "return import('./api/session.js').then((session) => ses
 const USER: &str = "//span[@class='user']";
 
 #[test]
-fn a_page_of_a_pod_works_and_cannot_read_the_token() -> Result<()> {
+fn a_proxied_pod_page_works_and_cannot_read_the_console_token() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "app"}, "spec": {

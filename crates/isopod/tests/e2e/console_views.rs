@@ -40,7 +40,7 @@ fn objects() -> [Value; 2] {
 }
 
 #[test]
-fn every_kind_on_every_screen() -> Result<()> {
+fn the_console_shows_custom_resources_and_fits_every_screen_size() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let [definition, rest] = objects();
@@ -152,7 +152,7 @@ fn shop() -> Value {
 }
 
 #[test]
-fn a_workload_is_found_drawn_measured_and_explained() -> Result<()> {
+fn the_console_finds_a_workload_and_shows_its_topology_and_metrics() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     cluster.apply(&shop().to_string())?;
@@ -201,7 +201,7 @@ fn a_workload_is_found_drawn_measured_and_explained() -> Result<()> {
 
 /// Browsers break off what they load when an address appears or goes, as happens with every pod on the machine they run on.
 #[test]
-fn the_page_comes_although_networks_change() -> Result<()> {
+fn the_console_loads_while_host_addresses_change() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let host = cluster.lan.host()?;

@@ -14,7 +14,7 @@ fn fails_with(cluster: &Kubectl, arguments: &[&str], wanted: &str) -> Result<()>
 }
 
 #[test]
-fn health_discovery_and_roles() -> Result<()> {
+fn health_endpoints_discovery_and_default_roles_are_served() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
@@ -38,7 +38,7 @@ fn health_discovery_and_roles() -> Result<()> {
 }
 
 #[test]
-fn a_service_account_may_do_what_its_role_says_and_no_more() -> Result<()> {
+fn rbac_limits_a_service_account_to_its_role() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
@@ -85,7 +85,7 @@ fn a_service_account_may_do_what_its_role_says_and_no_more() -> Result<()> {
 }
 
 #[test]
-fn optimistic_concurrency_patches_and_finalizers() -> Result<()> {
+fn writes_honor_optimistic_concurrency_patches_and_finalizers() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);

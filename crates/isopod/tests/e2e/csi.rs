@@ -30,7 +30,7 @@ fn end_pod(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_pod_writes_to_the_volume_of_a_driver() -> Result<()> {
+fn a_pod_writes_to_a_csi_volume() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let driver = Driver {

@@ -47,7 +47,7 @@ spec: {cronSpec: "0 3 * * *", replicas: 1}
 "#;
 
 #[test]
-fn a_kind_of_ones_own() -> Result<()> {
+fn custom_resources_are_served_until_their_crd_is_deleted() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
@@ -155,7 +155,7 @@ spec:
 
 /// What kubectl makes of the published schemas: upstream's conformance tests of CustomResourcePublishOpenAPI.
 #[test]
-fn kubectl_reads_the_schemas() -> Result<()> {
+fn kubectl_validates_and_explains_with_published_crd_schemas() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     cluster.apply(BARS)?;

@@ -117,7 +117,7 @@ fn a_device_plugin_gives_its_devices_to_containers() -> Result<()> {
 }
 
 #[test]
-fn a_driver_prepares_what_pods_claim() -> Result<()> {
+fn a_dra_driver_prepares_the_resource_claims_of_pods() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let name = format!("test-{}.example.com", std::process::id());
@@ -181,7 +181,7 @@ fn all_is_given_back(cluster: &Cluster, driver: &DraDriver) -> Result<()> {
 }
 
 #[test]
-fn a_class_of_devices_stands_for_an_extended_resource() -> Result<()> {
+fn a_device_class_backs_an_extended_resource() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     let name = format!("test-{}.example.com", std::process::id());
@@ -223,7 +223,7 @@ fn a_class_of_devices_stands_for_an_extended_resource() -> Result<()> {
 
 /// What the conformance tests of these kinds do: every way to change an object, and its status.
 #[test]
-fn kinds_of_devices_can_be_changed_in_every_way() -> Result<()> {
+fn dra_objects_support_every_kind_of_update() -> Result<()> {
     sandbox!();
     let cluster = control_plane()?;
     let request = json!({"devices": {"requests": [{"name": "req-0", "exactly": {"deviceClassName": "dra.example.com"}}]}});

@@ -41,7 +41,7 @@ fn signal(name: &str, pid: u32) -> Result<()> {
 }
 
 #[test]
-fn cut_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
+fn blocked_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
     sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let status = || cluster.isopod_command(&["status"], &[UNHURRIED]);
@@ -93,7 +93,7 @@ fn cut_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
 }
 
 #[test]
-fn up_accepts_what_works_with_fewer_features() -> Result<()> {
+fn up_succeeds_with_warnings_when_features_are_unavailable() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     cluster.refuse_netfilter();
@@ -117,7 +117,7 @@ fn up_accepts_what_works_with_fewer_features() -> Result<()> {
 }
 
 #[test]
-fn status_answers_in_any_state() -> Result<()> {
+fn status_reports_on_healthy_degraded_and_unreachable_clusters() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--cluster-init".into()] })?;
     let token = cluster.isopod(&["token"], &["create"])?;

@@ -119,7 +119,7 @@ fn losing_a_server_breaks_no_lookup_and_expires_its_endpoints() -> Result<()> {
 }
 
 #[test]
-fn an_agent_answers_in_userspace_mode_without_a_server_node() -> Result<()> {
+fn an_agent_serves_dns_in_userspace_mode_without_a_server_node() -> Result<()> {
     sandbox!();
     let mut cluster = start(&["--disable-agent"])?;
     let host = cluster.lan.host()?;
@@ -130,7 +130,7 @@ fn an_agent_answers_in_userspace_mode_without_a_server_node() -> Result<()> {
 
 /// DNS listens on the nodes' own addresses here, which are outside the private ranges. No plugin has to run for that.
 #[test]
-fn with_cni_plugins_nodes_are_answered_and_strangers_are_not() -> Result<()> {
+fn dns_with_cni_plugins_answers_nodes_but_not_external_clients() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let directory = cluster.directory.path().join("net.d");

@@ -20,7 +20,7 @@ fn started_at(cluster: &Cluster) -> Result<String> {
 }
 
 #[test]
-fn twenty_kills_lose_nothing_and_restart_nothing() -> Result<()> {
+fn twenty_server_kills_lose_no_write_and_restart_no_container() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     cluster.kubectl(&["run", "steady", "--image", BUSYBOX, "--command", "--", "sleep", "3600"])?;

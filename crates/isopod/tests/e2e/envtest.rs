@@ -107,7 +107,7 @@ fn by_default_there_is_only_an_api_server_with_upstreams_admission() -> Result<(
 }
 
 #[test]
-fn the_variable_adds_controllers_a_scheduler_and_nodes() -> Result<()> {
+fn the_envtest_variable_adds_controllers_a_scheduler_and_nodes() -> Result<()> {
     isolated(|| {
         let mut suite = Suite::start("all,nodes=2", &[])?;
         assert_eq!(suite.kubectl("get nodes -o name")?, "node/fake-node-0\nnode/fake-node-1");

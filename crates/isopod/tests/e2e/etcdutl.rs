@@ -50,7 +50,7 @@ fn json(text: &str) -> Result<serde_json::Value> {
 }
 
 #[test]
-fn a_snapshot_of_debians_etcd_is_looked_at_and_restored() -> Result<()> {
+fn a_snapshot_of_debians_etcd_is_inspected_and_restored() -> Result<()> {
     sandbox!();
     let mut lan = Lan::new()?;
     let host = lan.host()?;

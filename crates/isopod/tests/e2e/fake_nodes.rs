@@ -69,7 +69,7 @@ fn workloads_run_and_end_without_containers() -> Result<()> {
 }
 
 #[test]
-fn only_pods_that_ask_for_it_leave_the_real_node() -> Result<()> {
+fn only_pods_that_opt_in_are_scheduled_to_fake_nodes() -> Result<()> {
     sandbox!();
     let cluster = cluster_with(&["--fake-nodes=2"])?;
     cluster.apply(

@@ -207,7 +207,7 @@ fn write_script(path: &Path, line: &str) -> Result<()> {
 }
 
 #[test]
-fn nodes_need_no_programs_and_flushed_tables_come_back() -> Result<()> {
+fn nodes_need_no_nft_binary_and_restore_flushed_tables() -> Result<()> {
     sandbox!();
     let (directory, programs) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let isopod = directory.path().join("isopod");

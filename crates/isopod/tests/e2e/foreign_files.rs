@@ -10,7 +10,7 @@ use std::time::Duration;
 const OTHER: Option<u32> = Some(1234);
 
 #[test]
-fn a_server_takes_no_orders_from_another_users_files() -> Result<()> {
+fn a_server_refuses_addon_files_owned_by_another_user() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
     let (data_dir, addons) = (cluster.data_dir(), cluster.data_dir().join("addons"));

@@ -92,7 +92,7 @@ fn log_is_collected(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 #[test]
-fn other_software_finds_logs_volumes_and_network_namespaces() -> Result<()> {
+fn logs_volumes_and_network_namespaces_are_at_well_known_paths() -> Result<()> {
     sandbox!();
     // Beside upstream's kubelet, the first pod's log is in the data directory, as with earlier releases.
     fs::write(UPSTREAM_STATE, "")?;

@@ -77,7 +77,7 @@ fn push(cluster: &Cluster) -> Result<String> {
 
 /// A plugin of the node's administrator knows the password, so that no pod has to.
 #[test]
-fn pulls_with_a_credential_provider() -> Result<()> {
+fn private_images_are_pulled_with_a_credential_provider() -> Result<()> {
     sandbox!();
     let directory = tempfile::tempdir()?;
     let (program, file) = (directory.path().join("sesame"), directory.path().join("providers.yaml"));
@@ -106,7 +106,7 @@ fn pulls_with_a_credential_provider() -> Result<()> {
 }
 
 #[test]
-fn pulls_with_credentials() -> Result<()> {
+fn private_images_are_pulled_only_with_a_pull_secret() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     let _registry = Registry::start(&cluster)?;

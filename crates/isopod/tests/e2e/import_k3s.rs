@@ -166,7 +166,7 @@ fn the_pod_works(cluster: &Cluster, count: usize) -> Result<()> {
 }
 
 #[test]
-fn an_imported_cluster_outlives_k3s() -> Result<()> {
+fn an_imported_cluster_survives_the_k3s_uninstaller() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     shell(&cluster, &[PRIVATE_PATHS, include_str!("compat/k3s/layout.sh"), USED].concat())?;

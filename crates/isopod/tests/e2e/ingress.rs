@@ -67,7 +67,7 @@ fn an_ingress_with_tls_reaches_pods() -> Result<()> {
 
 /// The proxy connects as the node, which the pod's own packet filter always admits.
 #[test]
-fn an_ingress_does_not_reach_a_pod_that_a_policy_closes_to_its_namespace() -> Result<()> {
+fn an_ingress_obeys_network_policies_across_namespaces() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let outside = cluster.lan.host()?;
@@ -122,7 +122,7 @@ pub(crate) fn delete_and_release_ports(cluster: &Cluster, objects: &[&str]) -> R
 
 /// Without a packet filter; and what is left when it is switched off.
 #[test]
-fn an_ingress_where_connections_are_forwarded() -> Result<()> {
+fn ingress_works_in_userspace_mode_and_can_be_disabled() -> Result<()> {
     sandbox!();
     let mut cluster = cluster_with(&["--proxy-mode=userspace"])?;
     let outside = cluster.lan.host()?;

@@ -111,7 +111,7 @@ fn has_addresses(cluster: &Cluster, wanted: &[String]) -> Result<()> {
 }
 
 #[test]
-fn a_labelled_agent_serves_ingresses_in_both_families() -> Result<()> {
+fn a_labelled_agent_serves_dual_stack_ingresses() -> Result<()> {
     sandbox!();
     let mut cluster = cluster_with(&[
         "--cluster-cidr=10.42.0.0/16,fd42::/48",

@@ -12,7 +12,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn up_demo_status_down_and_nothing_is_left() -> Result<()> {
+fn up_demo_status_and_down_work_and_a_purge_leaves_nothing() -> Result<()> {
     sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let up = || cluster.isopod(&["up"], &["--node-name", "node-1"]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Databases are installed like this; while a claim has no volume, their pods say what they wait for.
 #[test]
-fn a_stateful_set_with_claims_says_what_it_waits_for() -> Result<()> {
+fn a_stateful_set_pod_reports_its_unbound_pvc() -> Result<()> {
     sandbox!();
     let cluster = LocalCluster::start(binary(), &[])?;
     let set = r#"

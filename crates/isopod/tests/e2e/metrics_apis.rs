@@ -151,7 +151,7 @@ fn pods(cluster: &LocalCluster, name: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn workloads_follow_metrics_of_adapters() -> Result<()> {
+fn hpas_scale_on_custom_and_external_metrics() -> Result<()> {
     sandbox!();
     let mut cluster = local_cluster()?;
     let server = Server::start(&mut cluster)?;
@@ -216,7 +216,7 @@ fn workloads_follow_metrics_of_adapters() -> Result<()> {
 }
 
 #[test]
-fn a_foreign_metrics_server_takes_the_place_of_the_own_one() -> Result<()> {
+fn an_external_metrics_server_replaces_the_built_in_one() -> Result<()> {
     sandbox!();
     let mut cluster = local_cluster()?;
     let server = Server::start(&mut cluster)?;

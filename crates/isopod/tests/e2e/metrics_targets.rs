@@ -65,7 +65,7 @@ fn wait_until_closed(from: &Host, addresses: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn targets_exist_while_the_crd_does_and_need_credentials() -> Result<()> {
+fn scrape_targets_exist_while_the_crd_does_and_need_credentials() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let (host, image) = (cluster.lan.host()?, busybox(BUSYBOX)?.write(cluster.directory.path())?);

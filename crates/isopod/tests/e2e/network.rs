@@ -16,13 +16,13 @@ fn service_ip(cluster: &Cluster, name: &str) -> Result<String> {
 }
 
 #[test]
-fn services_of_every_kind() -> Result<()> {
+fn services_of_every_type_are_reachable() -> Result<()> {
     sandbox!();
     services("nftables")
 }
 
 #[test]
-fn services_of_every_kind_in_userspace_mode() -> Result<()> {
+fn services_of_every_type_are_reachable_in_userspace_mode() -> Result<()> {
     sandbox!();
     services("userspace")
 }
@@ -91,7 +91,7 @@ fn services(mode: &str) -> Result<()> {
 }
 
 #[test]
-fn names_resolve() -> Result<()> {
+fn cluster_dns_resolves_service_names() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
@@ -122,13 +122,13 @@ fn names_resolve() -> Result<()> {
 }
 
 #[test]
-fn load_balancers_without_a_cloud() -> Result<()> {
+fn load_balancers_work_without_a_cloud_provider() -> Result<()> {
     sandbox!();
     load_balancers("nftables")
 }
 
 #[test]
-fn load_balancers_without_a_cloud_in_userspace_mode() -> Result<()> {
+fn load_balancers_work_without_a_cloud_provider_in_userspace_mode() -> Result<()> {
     sandbox!();
     load_balancers("userspace")
 }
@@ -207,13 +207,13 @@ const BOTH: [&str; 4] =
     ["--cluster-cidr", "10.42.0.0/16,fd42::/48", "--service-cluster-ip-range", "10.43.0.0/16,fd43::/108"];
 
 #[test]
-fn both_families() -> Result<()> {
+fn dual_stack_services_are_reachable() -> Result<()> {
     sandbox!();
     dual_stack("nftables")
 }
 
 #[test]
-fn both_families_in_userspace_mode() -> Result<()> {
+fn dual_stack_services_are_reachable_in_userspace_mode() -> Result<()> {
     sandbox!();
     dual_stack("userspace")
 }
@@ -287,7 +287,7 @@ fn dual_stack(mode: &str) -> Result<()> {
 }
 
 #[test]
-fn ipv6_alone() -> Result<()> {
+fn services_and_dns_work_in_an_ipv6_only_cluster() -> Result<()> {
     sandbox!();
     let mut cluster =
         cluster_with(&["--cluster-cidr", "fd42::/48", "--service-cluster-ip-range", "fd43::/108"])?;
@@ -314,7 +314,7 @@ fn ipv6_alone() -> Result<()> {
 }
 
 #[test]
-fn a_second_family_for_a_cluster_that_runs() -> Result<()> {
+fn an_existing_cluster_converts_to_dual_stack() -> Result<()> {
     sandbox!();
     let mut cluster = cluster_with(&[])?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
@@ -356,7 +356,7 @@ fn a_second_family_for_a_cluster_that_runs() -> Result<()> {
 pub(crate) const PLUGINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/cni/usr/lib/cni");
 
 #[test]
-fn plugins_instead_of_the_built_in_network() -> Result<()> {
+fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let directory = cluster.directory.path().join("net.d");

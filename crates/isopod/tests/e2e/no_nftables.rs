@@ -14,7 +14,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn pods_names_services_and_host_ports_without_nftables() -> Result<()> {
+fn pods_dns_services_and_host_ports_work_without_nftables() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     cluster.refuse_netfilter();

@@ -104,7 +104,7 @@ impl Drop for Node {
 }
 
 #[test]
-fn the_pods_of_a_node_that_stops_come_up_elsewhere() -> Result<()> {
+fn pods_of_a_stopped_node_are_replaced_on_another_node() -> Result<()> {
     sandbox!();
     // Shorter than the default of 50 s, as upstream's flag of that name allows.
     let options = ClusterOptions { flags: vec!["--node-monitor-grace-period=10s".into()] };

@@ -50,7 +50,7 @@ spec: {whom: you}
 "#;
 
 #[test]
-fn an_operator_and_its_kind() -> Result<()> {
+fn an_operator_creates_its_crd_and_reconciles_its_objects() -> Result<()> {
     sandbox!();
     ensure!(Path::new(OPERATOR).exists(), "{OPERATOR} is missing: run scripts/install-deps test");
     let cluster = local_cluster()?;

@@ -83,7 +83,7 @@ pub(crate) fn pods_live(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn pods_live_on_the_built_in_runtime_and_others_see_them() -> Result<()> {
+fn pods_run_on_the_built_in_runtime_and_are_listed_over_cri() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     pods_live(&cluster)?;
@@ -257,7 +257,7 @@ impl Drop for Node {
 }
 
 #[test]
-fn pods_live_on_containerd() -> Result<()> {
+fn pods_run_on_containerd() -> Result<()> {
     sandbox!();
     let cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
     let (host, directory) = (&cluster.host, cluster.directory.path());

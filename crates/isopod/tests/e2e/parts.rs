@@ -122,7 +122,7 @@ impl<'a> Parts<'a> {
 }
 
 #[test]
-fn events_and_leases_in_a_second_etcd() -> Result<()> {
+fn etcd_overrides_store_events_and_leases_in_a_second_etcd() -> Result<()> {
     sandbox!();
     let options = ClusterOptions { flags: vec!["--disable-agent".into()] };
     let mut cluster = Cluster::start(binary(), &options)?;
@@ -161,7 +161,7 @@ fn events_and_leases_in_a_second_etcd() -> Result<()> {
 }
 
 #[test]
-fn etcd_apiserver_controllers_and_scheduler_apart() -> Result<()> {
+fn control_plane_components_run_as_separate_processes() -> Result<()> {
     sandbox!();
     // The certificates of a server that ran once; then every part is a process of its own.
     let options = ClusterOptions { flags: vec!["--disable-agent".into()] };

@@ -9,7 +9,7 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_person_has_a_role_until_their_kubeconfig_is_ended() -> Result<()> {
+fn a_user_kubeconfig_grants_its_role_until_revoked() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let elsewhere = cluster.lan.host()?;

@@ -26,7 +26,7 @@ fn phase(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn containers_start_end_and_restart_as_promised() -> Result<()> {
+fn containers_start_terminate_and_restart_per_the_pod_spec() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     order_of_init_and_sidecar(&cluster)?;
@@ -240,7 +240,7 @@ fn users_of_its_own(cluster: &Cluster) -> Result<()> {
 
 /// `kubectl top`, by who may only view a namespace.
 #[test]
-fn use_of_cpu_and_memory_is_told() -> Result<()> {
+fn kubectl_top_reports_cpu_and_memory_usage() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     let busy = "{terminationGracePeriodSeconds: 1, containers: [{name: main, image: BUSYBOX, command: [sh, -c, 'while :; do :; done']}]}";

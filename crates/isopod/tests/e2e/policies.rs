@@ -14,7 +14,7 @@ fn reaches(cluster: &Kubectl, from: &str, ip: &str, port: &str) -> bool {
 }
 
 #[test]
-fn network_policies_hold_on_every_node() -> Result<()> {
+fn network_policies_are_enforced_on_every_node() -> Result<()> {
     sandbox!();
     let cluster = local_cluster_with(&["--agents=1"])?;
     cluster.kubectl(&["create", "namespace", "shop"])?;

@@ -60,7 +60,7 @@ fn expect(cluster: &Cluster, pod: &str, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn pods_report_what_they_do_upstream_after_down_and_after_a_power_failure() -> Result<()> {
+fn pod_status_matches_upstream_after_down_and_a_power_failure() -> Result<()> {
     sandbox!();
     let mut cluster = crate::cluster()?;
     let runs = cluster.directory.path().join("runs");
@@ -110,7 +110,7 @@ esac
 "#;
 
 #[test]
-fn cni_del_runs_while_the_add_on_does_and_is_repeated() -> Result<()> {
+fn cni_del_runs_before_the_addon_stops_and_is_retried() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let dir = cluster.directory.path().join("cni");

@@ -16,7 +16,7 @@ fn nodes(cluster: &Kubectl, what: &[&str]) -> Result<Vec<String>> {
 }
 
 #[test]
-fn pods_go_where_others_are_and_make_room_for_the_urgent() -> Result<()> {
+fn pods_are_placed_by_affinity_and_preempted_by_priority() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     cluster.apply(include_str!("manifests/zones.yaml"))?;
@@ -63,7 +63,7 @@ fn pods_go_where_others_are_and_make_room_for_the_urgent() -> Result<()> {
 
 /// The lowest-priority pods are preempted, and their replacements stay pending without preempting others.
 #[test]
-fn replicas_that_had_to_leave_come_back_only_where_there_is_room() -> Result<()> {
+fn replacements_of_preempted_pods_stay_pending_without_preempting() -> Result<()> {
     sandbox!();
     let cluster = local_control_plane()?;
     cluster.apply(include_str!("manifests/tokens.yaml"))?;

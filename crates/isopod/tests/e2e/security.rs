@@ -34,7 +34,7 @@ fn lying_in(cluster: &Cluster, needle: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_secret_is_nowhere_on_disk_and_another_api_server_can_read_it() -> Result<()> {
+fn secrets_are_encrypted_at_rest_and_readable_by_another_api_server() -> Result<()> {
     sandbox!();
     let mut cluster = control_plane()?;
     let literal = format!("--from-literal=k={HIDDEN}");
@@ -75,7 +75,7 @@ fn a_secret_is_nowhere_on_disk_and_another_api_server_can_read_it() -> Result<()
 
 /// A token stored in a Secret is valid until the Secret is deleted.
 #[test]
-fn a_token_in_a_secret_is_made_used_and_revoked() -> Result<()> {
+fn a_legacy_token_is_issued_and_revoked_with_its_secret() -> Result<()> {
     sandbox!();
     let cluster = control_plane()?;
     cluster.kubectl(&["create", "serviceaccount", "bot"])?;
@@ -118,7 +118,7 @@ fn a_token_in_a_secret_is_made_used_and_revoked() -> Result<()> {
 
 /// A kubelet that has the right gets a client certificate by a request; one for serving waits for a person.
 #[test]
-fn certificate_requests_of_kubelets_are_approved_and_signed() -> Result<()> {
+fn kubelet_client_csrs_are_auto_approved_but_serving_csrs_are_not() -> Result<()> {
     sandbox!();
     let cluster = control_plane()?;
     let identity = isopod_pki::Identity::client("system:node:new", Some("system:nodes"));

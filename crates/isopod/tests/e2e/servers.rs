@@ -161,7 +161,7 @@ const CONTAINERS: &str = "jsonpath={range .items[*]}{.metadata.name} {.status.co
                           {.status.containerStatuses[*].restartCount}{\"\\n\"}{end}";
 
 #[test]
-fn any_of_three_servers_may_be_lost() -> Result<()> {
+fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
     sandbox!();
     // Alone at first, with data that must outlast everything.
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;

@@ -131,7 +131,7 @@ fn objects_pods_and_tokens_are_back_after_a_restore() -> Result<()> {
 }
 
 #[test]
-fn a_new_machine_needs_the_snapshot_and_the_passphrase() -> Result<()> {
+fn a_restore_on_a_new_machine_needs_the_snapshot_and_passphrase() -> Result<()> {
     sandbox!();
     // The schedule of the flags begins with a snapshot.
     let mut cluster = alone(&["--snapshot-schedule=1h", "--snapshot-keep=2"])?;
@@ -187,7 +187,7 @@ fn a_new_machine_needs_the_snapshot_and_the_passphrase() -> Result<()> {
 }
 
 #[test]
-fn a_bucket_keeps_snapshots_and_a_schedule_fills_it() -> Result<()> {
+fn snapshots_are_saved_scheduled_and_restored_with_s3() -> Result<()> {
     sandbox!();
     let mut cluster = alone(&[])?;
     let bucket = Bucket::serve(&cluster.host)?;
@@ -286,7 +286,7 @@ fn members(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 #[test]
-fn a_cluster_is_restored_on_one_server_and_joined_anew() -> Result<()> {
+fn an_ha_cluster_is_restored_on_one_server_and_rejoined() -> Result<()> {
     sandbox!();
     let mut cluster = alone(&["--cluster-init"])?;
     let token = fill(&cluster)?;

@@ -122,7 +122,7 @@ fn check_line(check: &Finished) -> Result<&str> {
 }
 
 #[test]
-fn a_data_directory_on_overlayfs_gets_copies() -> Result<()> {
+fn a_data_directory_on_overlayfs_uses_the_native_snapshotter() -> Result<()> {
     sandbox!();
     let scratch = tempfile::tempdir()?;
     overlay("/srv", scratch.path())?;

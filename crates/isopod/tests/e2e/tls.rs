@@ -120,7 +120,7 @@ impl Host {
 }
 
 #[test]
-fn etcd_members_follow_their_certificate_and_ca_files() -> Result<()> {
+fn etcd_members_reload_their_certificate_and_ca_files() -> Result<()> {
     sandbox!();
     let host = Host::new()?;
     let members = "--initial-cluster=a=https://127.0.0.1:2380,b=https://127.0.0.1:2480";
@@ -142,7 +142,7 @@ fn etcd_members_follow_their_certificate_and_ca_files() -> Result<()> {
 }
 
 #[test]
-fn the_control_plane_follows_its_certificate_and_ca_files() -> Result<()> {
+fn the_control_plane_reloads_its_certificate_and_ca_files() -> Result<()> {
     const AUTHENTICATION: &str = "extension-apiserver-authentication";
     const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     sandbox!();

@@ -193,7 +193,7 @@ impl Nested {
 }
 
 #[test]
-fn a_node_with_a_delegated_cgroup() -> Result<()> {
+fn a_node_runs_pods_with_a_delegated_cgroup() -> Result<()> {
     sandbox!();
     let node = Nested::start(Confinement::Container)?;
     node.pods_work()?;
@@ -207,7 +207,7 @@ fn a_node_with_a_delegated_cgroup() -> Result<()> {
 }
 
 #[test]
-fn a_node_without_cgroups() -> Result<()> {
+fn a_node_runs_pods_without_cgroups() -> Result<()> {
     sandbox!();
     let mut node = Nested::start(Confinement::Bare)?;
     node.pods_work()?;

@@ -17,7 +17,7 @@ fn kept(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn a_database_keeps_its_rows() -> Result<()> {
+fn stateful_set_data_persists_until_its_pvc_is_deleted() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     cluster.apply(&include_str!("manifests/ledger.yaml").replace("BUSYBOX", BUSYBOX))?;

@@ -73,7 +73,7 @@ pub(crate) fn import_haproxy(cluster: &LocalCluster) -> Result<()> {
 }
 
 #[test]
-fn a_webhook_in_a_pod_judges() -> Result<()> {
+fn a_webhook_in_a_pod_admits_and_denies_requests() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
     let directory = cluster.directory.path();

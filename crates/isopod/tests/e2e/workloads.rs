@@ -17,7 +17,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 }
 
 #[test]
-fn a_shop_from_apply_to_delete() -> Result<()> {
+fn typical_workloads_work_from_apply_to_delete() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);

@@ -76,7 +76,7 @@ fn parcel(namespace: &str, name: &str, owner: &str) -> String {
 }
 
 #[test]
-fn a_server_of_upstreams_library() -> Result<()> {
+fn an_extension_server_built_with_upstreams_library_is_aggregated() -> Result<()> {
     let server = extension_server()?;
     let cluster =
         Cluster::start(isopod_testkit::product(env!("CARGO_BIN_EXE_isopod")), &ClusterOptions::default())?;

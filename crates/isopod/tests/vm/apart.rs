@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 
 /// The machine gets this program, and runs the test below.
 #[test]
-fn pods_of_nodes_that_share_no_link() -> Result<()> {
+fn pods_on_nodes_without_a_shared_link_connect_over_wireguard() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str| dir.path().join(name);
     std::fs::copy(std::env::current_exe()?, file("test"))?;

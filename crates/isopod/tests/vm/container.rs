@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn clusters_in_docker_and_compose() -> Result<()> {
+fn clusters_run_in_docker_and_compose() -> Result<()> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
     let mut build = Command::new(top.join("scripts/image"));

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn the_script_installs_upgrades_and_removes() -> Result<()> {
+fn the_script_installs_upgrades_and_removes_servers_and_agents() -> Result<()> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let dir = tempfile::tempdir()?;
     for (release, padding) in [("first", "0"), ("next", "8")] {

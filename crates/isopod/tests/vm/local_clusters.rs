@@ -9,7 +9,7 @@ use std::path::Path;
 const IMAGE: &str = "test.local/busybox:1";
 
 #[test]
-fn nodes_have_their_size_and_clusters_outlive_a_reboot() -> Result<()> {
+fn node_limits_are_enforced_and_clusters_survive_a_reboot() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
     let file = |name: &str| dir.path().join(name);

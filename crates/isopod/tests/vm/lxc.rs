@@ -11,7 +11,7 @@ const PACKAGES: &str =
     "lxc liblxc1 liblxc-common libapparmor1 libc6 libcap2 libgcc-s1 libpcre2-8-0 libseccomp2 libselinux1";
 
 #[test]
-fn a_node_in_unprivileged_lxc() -> Result<()> {
+fn a_node_runs_pods_in_unprivileged_lxc() -> Result<()> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     std::fs::create_dir_all(&cache)?;
     let packages: Vec<&str> = PACKAGES.split_whitespace().collect();

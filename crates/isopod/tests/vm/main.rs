@@ -82,7 +82,7 @@ fn kubectl() -> Result<std::path::PathBuf> {
 }
 
 #[test]
-fn a_node_on_control_groups_version_2() -> Result<()> {
+fn a_node_runs_pods_and_enforces_limits_on_cgroup_v2() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
     std::fs::copy(binary(), dir.path().join("isopod")).context("copy the binary")?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn from_its_installation_to_its_removal() -> Result<()> {
+fn the_deb_installs_upgrades_and_purges_cleanly() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
     let packed = Command::new(root.join("scripts/deb"))

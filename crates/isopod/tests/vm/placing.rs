@@ -11,7 +11,7 @@ const PACKAGES: &str = "criu libbsd0 libffi8 libgmp10 libgnutls30 libhogweed6 li
                         libp11-kit0 libprotobuf-c1 libtasn1-6 libunistring2";
 
 #[test]
-fn pods_get_processors_memory_and_swap_of_their_own() -> Result<()> {
+fn pods_get_exclusive_cpus_numa_memory_and_swap() -> Result<()> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     std::fs::create_dir_all(&cache)?;
     let packages: Vec<&str> = PACKAGES.split_whitespace().collect();

@@ -9,7 +9,7 @@ use std::path::Path;
 const IMAGE: &str = "test.local/busybox:1";
 
 #[test]
-fn a_user_session_delegates_a_cgroup() -> Result<()> {
+fn a_rootless_cluster_enforces_limits_with_a_delegated_cgroup() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
     let file = |name: &str| dir.path().join(name);

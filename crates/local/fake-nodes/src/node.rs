@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stated_size_is_kept() {
+    fn declared_node_capacity_and_allocatable_are_kept() {
         let given =
             json!({"capacity": {"cpu": "2", "example.com/gpu": "8"}, "allocatable": {"memory": "1Gi"}});
         let status = value_of(&filled(given).status);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn only_own_nodes_beyond_the_count_are_surplus() {
+    fn only_managed_fake_nodes_beyond_the_count_are_surplus() {
         let mut node: Node = typed(&manifest(&name(2), true, &[])).unwrap();
         assert!(is_simulated(&node));
         assert!(is_surplus(&node, 2) && !is_surplus(&node, 3));

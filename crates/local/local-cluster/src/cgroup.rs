@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_is_written_in_the_terms_of_the_hierarchy_or_refused() {
+    fn node_limits_are_written_per_cgroup_version_or_refused() {
         let size = NodeSize { cpu_millis: Some(1500), memory_bytes: Some(4096) };
         let limit = |files: &[&str]| {
             let directory = tempfile::tempdir().unwrap();

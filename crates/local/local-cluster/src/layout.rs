@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_one_cluster_and_a_cluster_one_lock() {
+    fn cluster_names_are_unique_and_locks_are_exclusive() {
         let directory = tempfile::tempdir().unwrap();
         let (state, name) = (StateDir::new(directory.path().join("state")), "a".parse().unwrap());
         assert_eq!(state.clusters().unwrap(), []);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_other_users_can_write_gets_no_cluster() {
+    fn a_state_directory_writable_by_others_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
         let created = StateDir::new(directory.path().to_owned()).create_cluster(&"a".parse().unwrap());

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_dns_labels_are_names() {
+    fn cluster_names_must_be_dns_labels() {
         for good in ["a", "0", "dev-1", &"a".repeat(63)] {
             assert!(good.parse::<Name>().is_ok(), "{good}");
         }

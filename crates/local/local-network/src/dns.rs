@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_get_a_stand_in_for_each_nameserver() {
+    fn nodes_get_a_proxy_address_for_each_host_nameserver() {
         let three = "nameserver 10.40.0.1\nnameserver 10.40.0.2\nnameserver 10.40.0.3\n";
         for (host, want) in [
             ("", "nameserver 10.40.0.1\n"),

@@ -67,7 +67,7 @@ fn other_machine() -> Netns {
 }
 
 #[test]
-fn clusters_have_the_same_addresses_and_leave_the_host_alone() {
+fn clusters_reuse_addresses_without_changing_the_host_network() {
     isolated(|| {
         let host = || ["ip address", "ip route show table all", "nft list ruleset"].map(run);
         let before = host();
@@ -118,7 +118,7 @@ fn a_partition_lasts_through_a_restart_until_it_is_healed() {
 }
 
 #[test]
-fn nodes_reach_other_machines_as_the_host() {
+fn outbound_node_traffic_uses_the_hosts_address() {
     isolated(|| {
         let (host, other, network) = (Netns::current(), other_machine(), start());
         assert!(network.outbound_error().is_none(), "{:?}", network.outbound_error());
@@ -163,7 +163,7 @@ fn a_large_transfer_survives_a_half_close() {
 }
 
 #[test]
-fn the_hosts_loopback_and_its_use_of_the_clusters_ranges_are_out_of_reach() {
+fn nodes_cannot_reach_host_loopback_or_host_ips_in_cluster_cidrs() {
     isolated(|| {
         let (host, network) = (Netns::current(), start());
         let node = Node::attach(&network, 0);

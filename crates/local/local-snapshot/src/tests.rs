@@ -142,7 +142,7 @@ fn a_copy_has_the_same_files_and_shares_none_that_can_change() {
 }
 
 #[test]
-fn what_ends_with_a_reboot_is_left_out() {
+fn snapshots_omit_logs_sockets_and_writable_layers() {
     let fixture = Fixture::new();
     let data = fixture.root("a").join("var/lib/isopod");
     let files = [
@@ -208,7 +208,7 @@ fn an_overlay_is_saved_as_its_node_sees_it() {
 }
 
 #[test]
-fn a_linked_tree_keeps_what_image_layers_need() {
+fn a_linked_tree_keeps_whiteouts_and_overlay_xattrs() {
     let fixture = Fixture::new();
     let (from, to) = (fixture.root("a"), fixture.path("linked"));
     mknodat(CWD, from.join("whiteout"), FileType::CharacterDevice, Mode::empty(), 0).unwrap();
@@ -220,7 +220,7 @@ fn a_linked_tree_keeps_what_image_layers_need() {
 }
 
 #[test]
-fn a_name_has_one_snapshot_and_a_failed_one_leaves_nothing() {
+fn snapshot_names_are_unique_and_a_failed_save_leaves_nothing() {
     let fixture = Fixture::new();
     let (snapshots, count) = (&fixture.snapshots, || fixture.path("snapshots").read_dir().unwrap().count());
     assert!(matches!(snapshots.open("s"), Err(Error::NotFound(_))));

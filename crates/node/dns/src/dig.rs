@@ -131,7 +131,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn answers() {
+async fn cluster_names_are_answered_and_others_forwarded_and_cached() {
     let server = Server::start().await;
     let web = "web.ns.svc.cluster.local. 5 IN A 10.43.0.80";
     server.check("web.ns.svc.cluster.local", "NOERROR", &[web]).await;
@@ -162,7 +162,7 @@ async fn answers() {
 }
 
 #[tokio::test]
-async fn length_and_oddities() {
+async fn large_answers_are_truncated_and_bad_queries_get_error_codes() {
     let server = Server::start().await;
     let cut = server.dig("+ignore +noedns many.ns.svc.cluster.local").await;
     assert!(cut.contains("flags: qr aa tc rd ra;"), "{cut}");
@@ -195,7 +195,7 @@ async fn length_and_oddities() {
 }
 
 #[tokio::test]
-async fn stub_domains_hosts_and_rewrites() {
+async fn stub_domains_hosts_and_rewrites_apply_to_queries() {
     let server = Server::start().await;
     let example = "example.org. 30 IN A 192.0.2.1";
     server.check("example.org", "NOERROR", &[example]).await;
@@ -245,7 +245,7 @@ async fn a_silent_server_is_probed_and_used_again_once_it_answers() {
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken() {
+async fn a_port_in_use_fails_unless_a_fallback_port_is_set() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut config = Config::new("node-1", vec![[127, 0, 0, 1].into()]);
     config.port = taken.local_addr().unwrap().port();

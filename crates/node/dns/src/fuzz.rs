@@ -264,7 +264,7 @@ mod tests {
     use hickory_proto::op::Query;
 
     #[test]
-    fn every_target_holds_on_mutations_of_its_seeds() {
+    fn every_fuzz_target_survives_mutations_of_its_seeds() {
         for (name, ..) in TARGETS {
             isopod_fuzzing::run_mutations(TARGETS, name, 2000);
         }

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_server_is_last_until_it_answers() {
+    fn an_unresponsive_upstream_is_tried_last_until_it_answers() {
         let [a, b] = [1, 2].map(|last| SocketAddr::from(([192, 0, 2, last], 53)));
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);

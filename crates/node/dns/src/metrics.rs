@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_cannot_create_series() {
+    fn unknown_query_types_share_one_metric_series() {
         let client = "[2001:db8::1]:1".parse().expect("an address");
         for kind in [RecordType::SRV, RecordType::Unknown(1000), RecordType::Unknown(1001)] {
             let mut response = Message::error_msg(1, OpCode::Query, ResponseCode::NXDomain);

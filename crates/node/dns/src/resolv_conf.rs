@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn lines() {
+    fn nameserver_lines_parse_without_invalid_duplicate_or_own_addresses() {
         let text = "# comment\nsearch example.org\nnameserver 192.0.2.1\nnameserver\t2001:db8::1 \nnameserver bogus\n\
             nameserver 10.43.0.10\nnameserver 192.0.2.1\n; nameserver 192.0.2.9\noptions ndots:5\nnameserver 192.0.2.2\n\
             nameserver 192.0.2.3\n";
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn changes_are_followed_and_a_missing_file_changes_nothing() {
+    async fn resolv_conf_is_reloaded_and_a_missing_file_keeps_the_servers() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("resolv.conf");
         let mut file = ResolvConf::new(path.clone(), Vec::new());

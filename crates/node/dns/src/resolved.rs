@@ -38,7 +38,7 @@ mod tests {
     use hickory_proto::rr::{RData, Record};
 
     #[test]
-    fn what_is_asked_behind_the_stub() {
+    fn host_only_answers_of_the_resolved_stub_are_recognized() {
         let name = |text: &str| Name::from_ascii(text).unwrap();
         assert!(is_single_label(&name("db.")) && !is_single_label(&name("db.example.")));
         for (text, code, authoritative, address, want) in [

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts() {
+    fn host_entries_answer_forward_and_reverse_lookups() {
         let (rules, _) =
             parse(&[("hosts", "192.0.2.1 git.example git\n192.0.2.2 git.example\n2001:db8::1 git")]);
         assert_eq!(show(rules.host(&name("GIT.example"), RecordType::A)), "192.0.2.1 192.0.2.2");

@@ -32,7 +32,7 @@ async fn becomes<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -
 
 /// The Service of a cluster whose primary Service CIDR changed from IPv4 to IPv6; also once the old CIDR is gone.
 #[tokio::test]
-async fn pods_find_the_server_by_the_old_range_and_the_new() {
+async fn kube_dns_keeps_its_old_ip_when_the_primary_service_cidr_changes() {
     let api = FakeApi::default();
     let mut config = Config::new("node-1", vec![[127, 0, 0, 1].into(), "::1".parse().unwrap()]);
     config.port = 0;
@@ -89,7 +89,7 @@ async fn dig(port: u64, name: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn follows_the_api_and_publishes_itself() {
+async fn server_follows_services_and_publishes_its_endpoint_slice() {
     let api = FakeApi::default();
     api.put(
         "api/v1/nodes",
@@ -166,7 +166,7 @@ async fn follows_the_api_and_publishes_itself() {
 const QUERY: &[u8] = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x01\0\x01";
 
 #[tokio::test]
-async fn a_client_with_its_share_of_tcp_connections_loses_the_oldest() {
+async fn client_over_its_tcp_connection_limit_loses_its_oldest_connection() {
     const SHARE: usize = 512;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
@@ -251,7 +251,7 @@ async fn on_a_public_address() {
 }
 
 #[test]
-fn nodes_are_answered_and_strangers_are_not() {
+fn queries_from_nodes_are_answered_and_external_ones_are_not() {
     isolated(|| {
         // The queries block this thread while the workers answer.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

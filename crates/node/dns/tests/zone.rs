@@ -60,7 +60,7 @@ fn check(questions: &str, expected: Expect) {
 }
 
 #[test]
-fn services_with_cluster_ips() {
+fn cluster_ip_services_have_address_srv_and_ptr_records() {
     check(
         "web.shop.svc.cluster.local A
         WEB.Shop.svc.CLUSTER.local A
@@ -119,7 +119,7 @@ fn services_with_cluster_ips() {
 }
 
 #[test]
-fn endpoints_of_services_with_cluster_ips() {
+fn endpoints_of_cluster_ip_services_have_their_own_records() {
     check(
         "10-42-0-8.web.shop.svc.cluster.local A
         10-42-0-8.web.shop.svc.cluster.local SRV
@@ -143,7 +143,7 @@ fn endpoints_of_services_with_cluster_ips() {
 }
 
 #[test]
-fn headless_services() {
+fn headless_services_resolve_to_their_endpoints() {
     check(
         "db.shop.svc.cluster.local A
         db.shop.svc.cluster.local AAAA
@@ -185,7 +185,7 @@ fn headless_services() {
 }
 
 #[test]
-fn everything_else() {
+fn apex_namespace_pod_and_out_of_zone_names_get_the_right_answers() {
     check(
         "cluster.local SOA
         cluster.local NS
@@ -260,7 +260,7 @@ fn everything_else() {
 }
 
 #[test]
-fn addresses_take_turns_and_services_go() {
+fn answers_rotate_round_robin_and_deleted_services_stop_resolving() {
     let zone = zone();
     let name = Name::from_ascii("db.shop.svc.cluster.local.").unwrap();
     let first = |turn| match zone.lookup(&name, RecordType::A, turn) {

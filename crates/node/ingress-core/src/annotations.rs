@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn every_annotation_of_ingress_nginx() {
+    fn ingress_nginx_annotations_are_classified_by_access_effect() {
         let paths = "allowlist-source-range whitelist-source-range denylist-source-range auth-type auth-secret
             auth-secret-type auth-realm auth-url auth-url= auth-method auth-signin auth-signin-redirect-param
             auth-snippet auth-always-set-cookie auth-cache-duration auth-cache-key auth-keepalive
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_of_other_controllers() {
+    fn annotations_of_other_controllers_are_classified_by_access_effect() {
         let paths = "traefik.ingress.kubernetes.io/router.middlewares traefik.frontend.whiteList.sourceRange
             traefik.ingress.kubernetes.io/router.entrypoints=internal haproxy.org/allow-list haproxy.org/deny-list
             haproxy.org/auth-type haproxy.org/backend-config-snippet haproxy-ingress.github.io/oauth

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_known_and_trusted_source_is_believed() {
+    fn forwarded_headers_from_untrusted_or_unknown_sources_are_ignored() {
         for source in [None, Some("192.0.2.1")] {
             assert!(forwarded(source, &[("x-forwarded-for", "192.0.2.9")]).is_none(), "{source:?}");
         }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn scheme_and_port() {
+    fn scheme_and_port_come_from_forwarded_headers() {
         for (fields, want) in [
             (&[][..], (false, 80)),
             (&[("x-forwarded-proto", "https")], (true, 443)),

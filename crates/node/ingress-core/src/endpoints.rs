@@ -111,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn ready_ones_then_those_that_end() {
+    fn ready_endpoints_are_preferred_over_terminating_ones() {
         let service = |kind: &str| -> Service {
             serde_json::from_value(json!({"spec": {"type": kind, "ports": [
                 {"name": "web", "port": 80}, {"name": "rpc", "port": 81, "appProtocol": "kubernetes.io/h2c"}]}}))
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_by_protocol() {
+    fn service_port_lookup_matches_the_protocol() {
         let ports = json!([{"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "tcp", "port": 53}]);
         let service = serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap();
         let name = |transport| find_port(&service, &PortName::Number(53), transport)?.name.as_deref();
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_an_external_name() {
+    fn external_name_backend_port_resolves_to_the_target_port() {
         let ports = json!([{"name": "web", "port": 80, "targetPort": 8080}, {"name": "tls", "port": 443}]);
         let spec = json!({"type": "ExternalName", "externalName": "example.com", "ports": ports});
         let service = serde_json::from_value(json!({"spec": spec})).unwrap();

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts() {
+    fn request_host_is_normalized_and_ambiguous_hosts_are_refused() {
         for (uri, fields, want) in [
             ("/", &[("host", "A.Example.com:8080")][..], Some("a.example.com")),
             ("/", &[("host", "example.com.")], Some("example.com")),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_that_climb() {
+    fn dot_segments_in_paths_are_detected() {
         for path in [
             "/a/../b",
             "/a/..;/b",
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_one_hop_ends_there() {
+    fn hop_by_hop_headers_are_removed_and_forwarded_headers_are_set() {
         let mut request = headers(&[
             ("host", "a"),
             ("connection", "close, X-Secret, host, é"),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrades() {
+    fn upgrade_needs_both_headers_and_excludes_h2c() {
         let agreed = |fields| upgrade(&headers(fields)).is_some();
         assert!(agreed(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]));
         assert!(!agreed(&[("connection", "keep-alive"), ("upgrade", "websocket")]));

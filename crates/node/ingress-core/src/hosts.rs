@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_in_common() {
+    fn host_patterns_intersect_to_the_more_specific_one() {
         for (one, other, common) in [
             ("", "a.example.com", Some("a.example.com")),
             ("a.example.com", "A.example.com", Some("a.example.com")),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_comes_first() {
+    fn host_lookup_yields_the_most_specific_pattern_first() {
         let mut hosts = HostMap::default();
         for pattern in ["", "*.com", "*.example.com", "a.example.com"] {
             hosts.entry(&Pattern::parse(Some(pattern)), || pattern);

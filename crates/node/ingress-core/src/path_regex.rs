@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn literal_prefixes() {
+    fn literal_prefix_is_extracted_from_a_path_regex() {
         for (regex, prefix) in [
             ("/admin(/|$)(.*)", "/admin"),
             ("/admin/*", "/admin"),

@@ -301,7 +301,7 @@ mod tests {
     use http::Method;
 
     #[test]
-    fn paths() {
+    fn path_modifier_replaces_the_prefix_or_the_full_path() {
         for (path, matched, new, want) in [
             ("/foo/bar", "/foo", "/xyz", "/xyz/bar"),
             ("/foo/bar", "/foo", "/xyz/", "/xyz/bar"),
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn shares() {
+    fn split_picks_backends_in_proportion_to_their_weights() {
         let mut split = Split::default();
         let target = |backend| Target { backend: Some(backend), ..Target::default() };
         for (weight, backend) in [(0, 0), (3, 1), (1, 2)] {
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn locations() {
+    fn redirect_location_overrides_only_the_configured_parts() {
         let headers = HeaderMap::new();
         let head =
             Head { host: "a.com", path: "/x/y", query: Some("q=1"), method: &Method::GET, headers: &headers };

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_one_list() {
+    fn pages_index_and_iterate_as_one_list() {
         let mut all: Pages<usize> = (0..PAGE).collect();
         let before = all.clone();
         all.extend(PAGE..2 * PAGE + 3);

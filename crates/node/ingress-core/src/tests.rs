@@ -172,7 +172,7 @@ fn rules(lines: &[&str]) -> Value {
 }
 
 #[test]
-fn the_longest_path_of_the_most_specific_host() {
+fn longest_path_of_the_most_specific_host_wins() {
     let mut objects = class();
     let lines = [
         "Prefix a.com/ root",
@@ -214,7 +214,7 @@ fn the_longest_path_of_the_most_specific_host() {
 }
 
 #[test]
-fn whose_an_ingress_is() {
+fn ingress_is_served_only_if_its_class_is_ours() {
     let of_class =
         |name: Option<&str>| json!({"ingressClassName": name, "rules": rules(&["Prefix a.com/ s"])});
     for (class_name, others, served) in [
@@ -234,7 +234,7 @@ fn whose_an_ingress_is() {
 }
 
 #[test]
-fn tls_of_an_ingress() {
+fn ingress_tls_maps_hosts_to_their_secrets() {
     let mut objects = class();
     objects.add("Ingress", "plain", json!({"rules": rules(&["Prefix a.com/ s"])}));
     assert!(objects.evaluate().0.secure.is_empty(), "nobody asks for TLS");
@@ -275,7 +275,7 @@ fn the_oldest_certificate_of_a_host_comes_first() {
 }
 
 #[test]
-fn from_http_to_https() {
+fn https_redirect_annotation_applies_only_to_ingresses_with_tls() {
     let mut objects = class();
     for (name, host, tls) in
         [("one", "a.com", json!([{"secretName": "missing"}])), ("two", "b.com", json!([]))]
@@ -289,7 +289,7 @@ fn from_http_to_https() {
 
 /// With another controller installed, our class does not become the default, and classless Ingresses are not served.
 #[test]
-fn ingresses_without_a_class() {
+fn classless_ingresses_are_not_taken_from_another_controller() {
     let start = "2026-01-01T00:00:30Z".parse().unwrap();
     let spec = json!({"rules": rules(&["Prefix a.com/ s"])});
     let mut objects = Objects::default();

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_chosen_and_live_agent_is_believed() {
+    fn announcement_is_accepted_only_from_a_labelled_ready_node() {
         let listeners = |label: &str, ready: &str, text: &str| {
             let node = json!({"metadata": {"name": "n", "labels": {LABEL: label}, "annotations": {ANNOTATION: text}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_name_once_the_message_is_complete() {
+    fn sni_is_read_once_the_client_hello_is_complete() {
         for (name, record_bytes, expected) in [
             ("DB.example.com", None, "db.example.com"),
             ("db.example.com", Some(32), "db.example.com"),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_everything_else() {
+    fn input_that_is_not_a_valid_client_hello_is_rejected() {
         let (empty_record, server_hello) = (b"\x16\x03\x01\x00\x00", b"\x16\x03\x01\x00\x01\x02");
         let truncated = b"\x16\x03\x01\x00\x06\x01\x00\x00\x02\x03\x03";
         for bytes in [&b"GET / HTTP/1.1\r\n"[..], empty_record, server_hello, truncated] {

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn supported_formats() {
+    fn apr1_sha_plain_and_bcrypt_hashes_verify_passwords() {
         let bcrypt = bcrypt::hash("secret", 4).unwrap().replacen("$2b$", "$2y$", 1);
         for (hash, password) in [
             ("$apr1$8Zq1xPa/$DEipnyFI5W7we.h1b22mX/", "secret"),

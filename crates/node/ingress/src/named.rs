@@ -90,7 +90,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn watches_what_an_evaluation_requests() {
+    async fn only_objects_requested_by_an_evaluation_are_watched() {
         let api = FakeApi::default();
         api.put("api/v1/configmaps", json!({"metadata": {"namespace": "d", "name": "ca"}}));
         let watcher = Watcher { client: api.client(), shutdown: Default::default(), wake: Arc::default() };

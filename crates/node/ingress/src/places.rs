@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_next_finds_a_place() {
+    fn each_client_gets_at_most_half_of_the_free_connection_slots() {
         let places = places(64, 64);
         let greedy = ["192.0.2.1", "192.0.2.2", "192.0.2.3", "2001:db8::1"].map(|at| enter(&places, at));
         assert_eq!(greedy.each_ref().map(Vec::len), [32, 16, 8, 4]);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_takes_what_it_costs() {
+    fn requests_are_charged_by_header_size_and_http2_body() {
         let places = places(4, 64);
         let guest = places.enter([192, 0, 2, 1].into()).expect("a place");
         let request = |version, header: usize, body: &str| {
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_outlives_its_connection() {
+    fn request_keeps_its_slot_after_its_connection_is_dropped() {
         let places = places(2, 2);
         let address = IpAddr::from([192, 0, 2, 1]);
         let guest = places.enter(address).expect("a place");

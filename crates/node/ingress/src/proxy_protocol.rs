@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_headers() {
+    fn valid_v1_and_v2_headers_parse_once_complete() {
         let ipv4 = [192, 0, 2, 7, 192, 0, 2, 1, 4, 0, 0, 80];
         let ipv6 = [&[0x20, 0x01, 0x0d, 0xb8][..], &[0; 32]].concat();
         for (header, client) in [
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_headers() {
+    fn invalid_v1_and_v2_headers_are_rejected() {
         for header in [
             b"POST / HTTP/1.1\r\n".to_vec(),
             b"PROXY \r\n".to_vec(),

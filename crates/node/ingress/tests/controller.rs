@@ -93,7 +93,7 @@ fn config(listen: Vec<IpAddr>, neighbours: Option<Neighbours>) -> Config {
 }
 
 #[tokio::test]
-async fn follows_the_api() {
+async fn controller_follows_ingress_service_and_secret_changes() {
     let api = FakeApi::default();
     let config = config(vec![[127, 0, 0, 1].into()], None);
     let shutdown = CancellationToken::new();
@@ -270,7 +270,7 @@ async fn on_a_node() {
 }
 
 #[test]
-fn the_ports_of_a_node_are_for_the_cluster() {
+fn node_listeners_refuse_external_clients_that_bypass_the_service() {
     isolated(|| {
         // Requests block this thread while the workers respond.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

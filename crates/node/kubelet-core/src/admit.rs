@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_reason_is_upstreams() {
+    fn first_rejection_reason_matches_upstream() {
         for (yaml, want) in [
             ("metadata: {labels: {kubernetes.io/os: windows}}", "PodOSSelectorNodeLabelDoesNotMatch"),
             (
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_own_pods_run_whatever_it_suffers_and_nobody_else_passes_for_one() {
+    fn only_real_static_pods_bypass_taints_and_node_pressure() {
         let mut tainted = node();
         tainted.spec.get_or_insert_default().taints = Some(vec![taint("k", "", "NoExecute")]);
         let mut pod = pod("0", None);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_claim_gives_is_not_asked_of_device_plugins() {
+    fn extended_resource_from_a_dra_claim_needs_no_device_plugin() {
         let mut node = node();
         let none = [("x.com/gpu".to_owned(), Quantity("0".into()))];
         node.status.get_or_insert_default().allocatable.get_or_insert_default().extend(none);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons() {
+    fn pods_that_do_not_fit_the_node_are_rejected_with_the_reason() {
         let n = node();
         assert_eq!(check(&pod("1", None), &n, &[]), "ok");
         assert_eq!(check(&pod("1", None), &n, &[pod("100m", None)]), "OutOfcpu");

@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_profile_counts() {
+    fn container_profile_overrides_annotation_which_overrides_pod_profile() {
         let pod = pod("
 metadata:
   annotations:

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_to_the_limit_and_is_forgotten() {
+    fn backoff_doubles_up_to_the_limit_and_resets_after_a_long_run() {
         let mut b = BackOff::default();
         assert_eq!(b.until(at(0), at(0)), None);
         b.next(at(0), at(0));

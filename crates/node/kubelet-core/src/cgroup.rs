@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values() {
+    fn resources_convert_to_cpu_shares_quota_weight_and_swap() {
         assert_eq!((shares(0), shares(100), shares(1000)), (2, 102, 1024));
         assert_eq!((quota_us(0), quota_us(5), quota_us(500)), (-1, 1000, 50_000));
         assert_eq!((weight(0), weight(2), weight(262_144)), (1, 1, 10_000));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_widest_limits_hold_both() {
+    fn widest_limits_take_the_larger_of_each_value() {
         let limits = |shares, quota_us, memory_bytes| Limits { shares, quota_us, memory_bytes };
         assert_eq!(limits(20, 3000, 45).widest(limits(10, 3500, 40)), limits(20, 3500, 45));
         assert_eq!(limits(2, -1, 0).widest(limits(10, 3500, 40)), limits(10, 0, 0));

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_the_group() {
+    fn fs_group_applies_according_to_the_drivers_fs_group_policy() {
         let (once, many) = (vec!["ReadWriteOnce".to_owned()], vec!["ReadWriteMany".to_owned()]);
         let with = |policy: &str| driver(json!({"fsGroupPolicy": policy}));
         assert!(owns_files(None, "ext4", Some(&once), false));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn lifecycles() {
+    fn unsupported_volume_lifecycle_modes_are_refused() {
         let inline = driver(json!({"volumeLifecycleModes": ["Ephemeral"]}));
         assert_eq!(check_lifecycle(None, "d", "Persistent"), Ok(()));
         assert_eq!(check_lifecycle(Some(&inline), "d", "Ephemeral"), Ok(()));
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn grown_volumes() {
+    fn node_expansion_follows_the_pvc_resize_status() {
         let check = |known: &str, status: &str, size: &str, here: i64| {
             let statuses = if status.is_empty() { json!({}) } else { json!({"storage": status}) };
             let claim = typed(&json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteMany"]},
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn attach_limits() {
+    fn resource_exhausted_means_attach_limit_only_with_an_update_period() {
         let check = |period: Option<i64>, code: i32| {
             let attachment = json!({"metadata": {}, "spec": {"attacher": "d", "nodeName": "n", "source": {}},
                 "status": {"attached": false, "attachError": {"errorCode": code}}});

@@ -205,7 +205,7 @@ mod tests {
     use k8s_openapi::api::core::v1::{PodDNSConfig, PodDNSConfigOption};
 
     #[test]
-    fn policies() {
+    fn dns_policy_and_dns_config_determine_the_resolver() {
         let host =
             Resolver::parse("# x\nnameserver 9.9.9.9\nsearch corp.example.\noptions timeout:1 ndots:2\n");
         let show = |r: &Resolver| {
@@ -264,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn without_a_file() {
+    fn resolver_without_resolv_conf_uses_loopback() {
         let host = Resolver::local(&[[192, 0, 2, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()]);
         assert_eq!((host.servers.join(" "), host.searches.join(" ")), ("127.0.0.1 ::1".into(), ".".into()));
         assert_eq!(resolver(&Pod::default(), &host, &["10.43.0.10".to_owned()], "c").searches.len(), 3);
     }
 
     #[test]
-    fn limits_of_the_search_line() {
+    fn search_line_over_the_count_or_length_limits_is_reported() {
         let exceeded = |count: usize, length: usize, domain: &str| {
             let host = Resolver { searches: vec!["a".repeat(length); count], ..Resolver::default() };
             host.exceeded_limit("f", domain).unwrap_or_default()
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_applied_is_dropped_and_reported() {
+    fn unusable_dns_settings_are_dropped_and_reported() {
         let host =
             Resolver::parse("nameserver 1\nnameserver 2\nnameserver 3\nnameserver 4\nsearch . a.example\n");
         let own = resolver(&Pod::default(), &host, &["10.43.0.10".to_owned()], "");

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn expansion() {
+    fn variable_references_expand_and_unknown_ones_stay_literal() {
         let vars = |n: &str| match n {
             "A" => Some("1".to_owned()),
             "EMPTY" => Some(String::new()),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn service_variables() {
+    fn services_with_a_cluster_ip_yield_environment_variables() {
         let s: Service = k8s_service("my-svc", "10.0.0.1", &[(Some("http"), 80)]);
         let got: Vec<String> =
             services([&s].into_iter()).into_iter().map(|(k, v)| format!("{k}={v}")).collect();

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn as_a_shell_reads_it() {
+    fn env_file_values_parse_as_in_a_shell() {
         let text = "# comment\n\n  A='a b' # why\nTWO='one # not a comment\n\n  $HOME \\n'\r\nE=''\nB= # none\nA='late'\n";
         assert_eq!(read(text, "A"), r#""a b""#);
         assert_eq!(read(text, "TWO"), r#""one # not a comment\n\n  $HOME \\n""#);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_up_to_the_key() {
+    fn syntax_errors_are_reported_only_up_to_the_requested_key() {
         for (text, want) in [
             ("A='1'\nB\n", "line 2: missing '='"),
             ("='1'", "line 1: empty variable name"),

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn who_uses_more_than_asked_for_goes_first() {
+    fn pods_over_their_requests_are_evicted_first() {
         let pods = [
             (pod("modest-low", -1, "300"), 200),
             (pod("greedy-high", 10, "100"), 900),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_message_names_whoever_uses_too_much() {
+    fn eviction_message_names_containers_over_their_requests() {
         let pod = pod("a", 0, "1Mi");
         let used = |bytes: i64| Candidate { pod: &pod, used: bytes, containers: vec![("c".into(), bytes)] };
         let low = "The node was low on resource: memory. Threshold quantity: 100Mi, available: 51320Ki. ";
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_soft_limit_leaves_pods_their_time() {
+    fn only_soft_eviction_grants_the_pods_grace_period_up_to_the_maximum() {
         let mut pod = pod("a", 0, "1");
         pod.spec.get_or_insert_default().termination_grace_period_seconds = Some(40);
         let grace = |hard, longest| grace_seconds(&pod, hard, longest);

@@ -101,7 +101,7 @@ mod tests {
     use k8s_openapi::api::core::v1::HostAlias;
 
     #[test]
-    fn managed_file() {
+    fn hosts_file_lists_the_pod_fqdn_and_host_aliases() {
         let mut pod = Pod::default();
         pod.metadata.name = Some("web-0".into());
         pod.metadata.namespace = Some("ns".into());
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn variable() {
+    fn hostname_variable_is_set_once_and_only_for_host_network_pods() {
         let mut pod = Pod::default();
         let mut env = vec![];
         set_variable(&pod, &mut env, "node");

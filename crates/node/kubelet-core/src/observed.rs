@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_family_comes_first() {
+    fn pod_ip_of_the_nodes_ip_family_comes_first() {
         let mut sandbox = Sandbox { ips: vec!["fd00::1".into(), "10.0.0.1".into()], ..Sandbox::default() };
         sandbox.prefer_family(false);
         assert_eq!(sandbox.ips, ["10.0.0.1", "fd00::1"]);

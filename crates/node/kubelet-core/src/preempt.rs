@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fewest_pods_of_the_lowest_classes_go() {
+    fn preemption_picks_the_fewest_pods_of_the_lowest_qos_classes() {
         let pods = [
             pod("BestEffort", 0, 0),
             pod("Burstable", 100, 0),

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn thresholds() {
+    fn probe_result_changes_only_at_its_success_or_failure_threshold() {
         assert_eq!(verdicts(Kind::Readiness, 3, 1, "--+--+---+"), "..+.....-+");
         assert_eq!(verdicts(Kind::Readiness, 1, 2, "+-++-"), ".-.+-");
         assert_eq!(verdicts(Kind::Liveness, 3, 1, "---"), "..-");

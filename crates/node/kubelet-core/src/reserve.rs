@@ -172,7 +172,7 @@ mod tests {
 
     /// Cases as in upstream's tests of node allocatable.
     #[test]
-    fn pods_get_what_is_left() {
+    fn allocatable_is_capacity_minus_reservations_and_hard_thresholds() {
         let capacity = amounts(&[("cpu", 10_000), ("memory", 10 * GI), ("ephemeral-storage", 1000)]);
         let hard = |signal, value| Threshold::hard(signal, value);
         let thresholds = [
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_some_things_can_be_set_apart() {
+    fn unsupported_resources_and_invalid_quantities_cannot_be_reserved() {
         let read = |name, text| parse([(name, text)].into_iter());
         assert_eq!(read("cpu", "1.5").unwrap(), amounts(&[("cpu", 1500)]));
         assert_eq!(read("pid", "1k").unwrap(), amounts(&[("pid", 1000)]));

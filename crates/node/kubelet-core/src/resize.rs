@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn room_of_the_node() {
+    fn resize_that_does_not_fit_is_deferred_or_infeasible() {
         let node: Node = isopod_api::object::typed(
             &isopod_api::json!({"metadata": {}, "status": {"allocatable": {"cpu": "2", "memory": "1Gi"}}}),
         )
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn changes() {
+    fn container_resize_detects_changes_restarts_and_memory_shrinks() {
         let (a, b) = (pod("1", "100Mi"), pod("1000m", "200Mi"));
         let (from, to) = (wanted(&a), wanted(&b));
         assert!(differs(&from, &to) && !differs(&from, &wanted(&pod("1000m", "100Mi"))));
@@ -301,7 +301,7 @@ mod tests {
 
     /// A container without a memory limit inherits the pod's, and restarts for it if its `resizePolicy` says so.
     #[test]
-    fn changes_of_the_pod_as_a_whole() {
+    fn pod_level_resize_applies_to_containers_without_their_own_limit() {
         let pod = |cpu: &str, memory: &str| {
             let resources = json!({"requests": {"cpu": cpu}, "limits": {"cpu": cpu, "memory": memory}});
             let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);

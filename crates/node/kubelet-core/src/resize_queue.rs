@@ -63,7 +63,7 @@ mod tests {
     use isopod_api::{json, object::typed};
 
     #[test]
-    fn room_goes_to_the_higher_priority_and_then_to_the_longer_wait() {
+    fn pending_resizes_are_ordered_by_priority_then_waiting_time() {
         let pod = |cpu: &str, priority: i32| -> Pod {
             let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
             typed(&json!({"spec": {"priority": priority, "containers": containers}})).unwrap()

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn classes() {
+    fn qos_class_follows_cpu_and_memory_requests_and_limits() {
         let c = container;
         let both = [("cpu", "1"), ("memory", "1Gi")];
         for (main, want) in [
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_raise_and_sidecars_add() {
+    fn pod_requests_take_the_init_container_maximum_and_add_sidecars() {
         let mut sidecar = container(&[("cpu", "100m")], &[]);
         sidecar.restart_policy = Some("Always".into());
         let p = pod(
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn overhead_raises_limits_and_makes_none() {
+    fn overhead_is_added_only_to_limits_that_are_set() {
         let mut p = pod(vec![], vec![container(&[], &[("memory", "1Ki")])]);
         let overhead = [("cpu", "250m"), ("memory", "1Ki")].map(|(k, v)| (k.to_owned(), Text(v.to_owned())));
         p.spec.get_or_insert_default().overhead = Some(overhead.into());

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn policies() {
+    fn restart_depends_on_policy_container_role_and_exit_code() {
         let c = Container::default();
         for (policy, role, code, want) in [
             ("Always", Role::Main, 0, true),

@@ -72,7 +72,7 @@ mod tests {
 
     /// Cases as in upstream's tests of its shutdown manager.
     #[test]
-    fn pods_end_in_the_order_of_their_priorities() {
+    fn shutdown_period_is_chosen_by_pod_priority() {
         let list = [(1, 10), (1000, 20), (10_000, 30), (100_000, 40)];
         let list = list.map(|(priority, grace_seconds)| Period { priority, grace_seconds });
         for (priority, want) in [
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn critical_pods_have_the_last_part_of_the_time() {
+    fn critical_pods_get_the_last_part_of_the_shutdown_grace_period() {
         let seconds = |all, critical| {
             periods(all, critical).iter().map(|p| (p.priority, p.grace_seconds)).collect::<Vec<_>>()
         };

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references() {
+    fn static_pod_references_to_api_objects_are_detected() {
         for (spec, want) in [
             ("containers: [], volumes: [{name: v, hostPath: {path: /}}, {name: d, downwardAPI: {}}]", None),
             ("containers: [], serviceAccountName: a", Some("serviceaccounts")),

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn over_their_limits() {
+    fn empty_dir_container_and_pod_storage_over_the_limit_is_reported() {
         let pod: Pod = isopod_api::yaml::from_slice(
             b"spec: {volumes: [{name: v, emptyDir: {sizeLimit: 1Ki}}, {name: m, emptyDir: {medium: Memory, sizeLimit: '1'}}],
               containers: [{name: a, resources: {limits: {ephemeral-storage: 1Ki}}}, {name: b, resources: {limits: {ephemeral-storage: 2Ki}}}, {name: c}]}",
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_the_pods_limit_covers() {
+    fn some_storage_usage_counts_only_against_the_pod_limit() {
         let pod: Pod = isopod_api::yaml::from_slice(
             b"spec: {initContainers: [{name: s, restartPolicy: Always, resources: {limits: {ephemeral-storage: '10'}}}],
               containers: [{name: a, resources: {limits: {ephemeral-storage: '10'}}}]}",
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_where() {
+    fn usage_is_split_between_nodefs_and_imagefs_by_disk_layout() {
         let stored = StorageUsage {
             volumes: [("v".to_owned(), 10)].into(),
             containers: [("a".to_owned(), 7)].into(),

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn node_affinity() {
+    fn volume_is_accessible_only_if_its_node_affinity_matches() {
         let node = typed(&json!({"metadata": {"labels": {"zone": "a"}}})).unwrap();
         let zone =
             |zone: &str| json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]});
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_annotations() {
+    fn legacy_annotations_set_mount_options_and_supplemental_group() {
         let spec = json!({"mountOptions": ["ro,nodev", "hard"]});
         assert_eq!(mount_options(&volume(json!({}), spec.clone())), ["ro", "nodev", "hard"]);
         let annotated = volume(json!({MOUNT_OPTIONS: "noexec,soft", GID: "1234"}), spec);

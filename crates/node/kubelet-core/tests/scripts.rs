@@ -335,7 +335,7 @@ fn replay(text: &str) -> String {
 }
 
 #[test]
-fn scripts() {
+fn pod_lifecycle_scripts_replay_to_their_expected_output() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let mut count = 0;
     for entry in std::fs::read_dir(dir).expect("testdata") {
@@ -393,7 +393,7 @@ fn a_pod_runs_on_when_nothing_is_known_of_its_init_container() {
 
 /// Upstream's kubelet computes the phase before it starts anything.
 #[test]
-fn what_must_not_run_again_does_not_after_a_reboot() {
+fn containers_restart_after_a_reboot_only_as_the_restart_policy_allows() {
     let (done, lost) = ("terminated Completed 0", "terminated ContainerStatusUnknown 137");
     for (policy, exits, loss, phase, state, pulls) in [
         ("Never", "", "", "Failed", "terminated Unknown 255", ""),

@@ -441,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_as_the_specification_has_them() {
+    fn dbus_messages_encode_and_decode_as_specified() {
         let to = Target { service: "a.b", object: "/a", interface: "a.b.C" };
         let mut bytes = encode(7, to, "Do", &[Argument::Text("x"), Argument::Number(1)]);
         assert_eq!(bytes[..12], [b'l', 1, 0, 1, 12, 0, 0, 0, 7, 0, 0, 0]);

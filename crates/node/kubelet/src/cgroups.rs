@@ -513,7 +513,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_are_killed_together_on_version_2_unless_told_otherwise() {
+    fn oom_group_is_set_on_cgroup_v2_unless_single_process_oom_kill() {
         let root = tempfile::tempdir().unwrap();
         let of = |layout: Layout, single: Option<bool>| {
             let groups = Cgroups::new(layout, "");
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_held_to_what_it_is_given() {
+    fn allocatable_limits_are_written_to_the_cgroup_files() {
         let amounts = [("cpu", 1500), ("memory", 4096), ("pid", 100), ("hugepages-2Mi", 0)];
         let amounts: Amounts = amounts.map(|(name, amount)| (name.to_owned(), amount)).into();
         let files = |controller: &str| {

@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_well_known_directory_leads_to_the_kubelets_own() {
+    fn var_lib_kubelet_paths_map_to_the_actual_root_directory() {
         let lead = |path: &str| {
             let there =
                 ["/var/lib/kubelet/mine", "/var/lib/kubelet/pods", "/var/lib/kubelet/plugins", "/d/own"];

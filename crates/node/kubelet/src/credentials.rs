@@ -197,7 +197,7 @@ mod tests {
     use k8s_openapi::ByteString;
 
     #[test]
-    fn finds_by_registry_and_path() {
+    fn keyring_matches_credentials_by_registry_and_path() {
         let mut ring = Keyring::default();
         let json = r#"{"auths": {
             "https://index.docker.io/v1/": {"auth": "dTpw"},
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns() {
+    fn wildcard_patterns_match_host_labels() {
         for (pattern, label, fit) in [
             ("*", "", true),
             ("a*", "ab", true),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn references() {
+    fn image_references_default_to_latest_and_invalid_ones_are_refused() {
         let digest = format!("a:1@sha256:{}", "0".repeat(64));
         for (given, complete) in [
             ("busybox", "busybox:latest"),

@@ -176,7 +176,7 @@ spec:
     }
 
     #[test]
-    fn fields() {
+    fn field_refs_resolve_and_unsupported_paths_are_refused() {
         let get = |path: &str| {
             let s = ObjectFieldSelector { api_version: None, field_path: path.into() };
             let a = Addresses { pod_ips: vec!["1.1.1.1".into(), "::1".into()], host_ips: vec![] };

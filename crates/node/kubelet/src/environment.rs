@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_from_a_file() {
+    fn file_key_ref_reads_a_variable_from_an_env_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("app.env"), "A='1'\nB='2'\nbad\n").unwrap();
         let volumes = MountedVolumes {

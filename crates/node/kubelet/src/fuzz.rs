@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tunnel_frames_of_any_content() {
+    fn tunnel_survives_mutated_frames() {
         assert_eq!(forwarded(&seeds()[0]), b"abcabc");
         assert_eq!(forwarded(&seeds()[1]), b"");
         isopod_fuzzing::run_mutations(TARGETS, "tunnel", 1000);

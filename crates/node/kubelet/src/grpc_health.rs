@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers() {
+    async fn grpc_health_responses_map_to_probe_outcomes() {
         assert_eq!(ask(&[0, 0, 0, 0, 2, 8, 1], "0").await, Outcome::Success(None));
         let Outcome::Failure(text) = ask(&[0, 0, 0, 0, 2, 8, 2], "0").await else { panic!() };
         assert_eq!(text, "service unhealthy (responded with \"NOT_SERVING\")");

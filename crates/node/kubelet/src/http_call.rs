@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn asks_and_follows_to_the_same_host() {
+    async fn redirects_to_the_same_host_are_followed() {
         assert_eq!(
             paths("a/b?c", &["./login", "login?x=1", "?y", "../up", "/z#f"]).await,
             ["/a/b?c", "/a/login", "/a/login?x=1", "/a/login?y", "/up", "/z"]
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn headers() {
+    async fn custom_headers_override_defaults_and_survive_redirects() {
         let redirect = answer("307 There\r\nLocation: there", "");
         let (port, asked) = serve(vec![redirect, answer("204 None", ""), answer("200 OK", "")]).await;
         ask(&action(port, "/", &[("x-own", ""), ("Host", "web"), ("Accept", "")])).await.unwrap();
@@ -250,14 +250,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stays_with_the_pod() {
+    async fn redirect_to_another_host_is_not_followed() {
         let (port, _) = serve(vec![answer("302 Found\r\nLocation: http://pod.invalid/", "moved")]).await;
         let got = ask(&action(port, "/", &[])).await;
         assert_eq!(got, Ok(HttpResponse { status: 302, body: "moved".into() }));
     }
 
     #[tokio::test]
-    async fn long_and_broken_bodies() {
+    async fn long_body_is_truncated_and_incomplete_body_is_an_error() {
         let (port, _) =
             serve(vec![answer("200 OK", &"x".repeat(1 << 20)), answer("200 OK", "x").replace(": 1", ": 2")])
                 .await;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn any_certificate_is_taken() {
+    async fn server_certificate_is_not_verified() {
         for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
             let config = server_config(version);
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn plain_http_is_told_apart() {
+    async fn http_response_to_an_https_request_is_a_distinct_failure() {
         let (port, _) = serve(vec![answer("400 Bad Request", "")]).await;
         let action = HTTPGetAction { scheme: Some("HTTPS".into()), ..action(port, "/", &[]) };
         let text =
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn words_of_failures() {
+    async fn refused_connection_and_unknown_port_name_have_clear_errors() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         drop(listener);

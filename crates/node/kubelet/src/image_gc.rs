@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_unused_goes_first() {
+    fn least_recently_used_images_are_collected_first() {
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
         let image = |id: &str, pinned| v1::Image { id: id.to_owned(), pinned, ..v1::Image::default() };
         let mut images = Vec::new();

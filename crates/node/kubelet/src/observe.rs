@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_message_keeps_its_end() {
+    fn long_termination_message_is_truncated_to_its_tail() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "x".repeat(5000) + "end").unwrap();
         assert_eq!(read_tail(file.path()), "x".repeat(4093) + "end");

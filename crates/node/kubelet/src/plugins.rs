@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn plugins_come_and_go() {
+    async fn plugins_register_and_deregister_with_their_sockets() {
         let tmp = tempfile::tempdir().unwrap();
         let registry = tmp.path().join("plugins_registry");
         let (tell, mut told) = mpsc::channel(10);

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_node_gets_the_paths_until_it_is_removed() {
+    fn first_node_owns_the_root_links_until_it_is_removed() {
         let tmp = tempfile::tempdir().unwrap();
         let [root, a, b] = ["kubelet", "a/kubelet", "b/kubelet"].map(|path| tmp.path().join(path));
         let owner = || fs::read_link(root.join("pods")).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_stay() {
+    fn foreign_files_in_the_root_directory_are_kept() {
         let tmp = tempfile::tempdir().unwrap();
         let [root, own] = ["kubelet", "a/kubelet"].map(|path| tmp.path().join(path));
         fs::create_dir_all(root.join("pods/1")).unwrap();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn upstreams_kubelet_is_noticed_before_and_after() {
+    fn upstream_kubelet_state_is_detected_before_and_after_linking() {
         let tmp = tempfile::tempdir().unwrap();
         let [root, own] = ["kubelet", "a/kubelet"].map(|path| tmp.path().join(path));
         let state = root.join(UPSTREAM_STATE);

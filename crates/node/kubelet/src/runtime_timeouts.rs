@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_hangs_fails_after_its_own_time() {
+    async fn hung_runtime_call_fails_at_its_per_call_deadline() {
         let timeout = Duration::from_secs(120);
         let limit = of_stop(timeout, &v1::StopContainerRequest { container_id: String::new(), timeout: 30 });
         assert_eq!(limit, Some(Duration::from_secs(150)));

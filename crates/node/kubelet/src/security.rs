@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn non_root() {
+    fn run_as_non_root_refuses_root_and_unverifiable_users() {
         let pod: Pod = isopod_api::yaml::from_slice(
             b"spec: {securityContext: {runAsNonRoot: true}, containers: [{name: c}, {name: d, securityContext: {runAsUser: 5}}]}",
         )

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn renewed_at_80_percent_or_a_day() {
+    fn token_is_renewed_at_80_percent_of_its_lifetime_or_after_a_day() {
         let now = Timestamp::UNIX_EPOCH;
         let at = |s: i64| renew_at(now, Timestamp::from_second(s).unwrap()).as_second();
         assert_eq!((at(3600), at(3600 * 24 * 365), at(-5)), (2880, 86400, 10));

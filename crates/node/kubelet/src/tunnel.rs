@@ -185,7 +185,7 @@ mod tests {
 
     /// The test is the API server.
     #[tokio::test]
-    async fn it_leads_to_the_kubelet_and_nowhere_else() {
+    async fn tunnel_connects_only_to_the_kubelet() {
         let kubelet = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let kubelet_at = kubelet.local_addr().unwrap();
         tokio::spawn(async move {

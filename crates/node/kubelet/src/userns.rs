@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_free_range() {
+    fn id_allocation_picks_the_next_free_range() {
         let mut r = ranges(UNIT, 3);
         r.taken.insert("last".to_owned(), Range { first: 3 * UNIT, count: UNIT });
         assert_eq!([4, 5].map(|random| r.free(random).unwrap().first), [2 * UNIT, UNIT]);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn which_ids_pods_may_have() {
+    fn pod_id_space_comes_from_the_kubelet_users_subuids_and_subgids() {
         let of = |text: &str, per_pod: u32| space(text, text, per_pod, 110);
         let whole = Range { first: UNIT, count: u32::MAX - UNIT + 1 };
         assert_eq!(of("", UNIT), Ok(whole));

@@ -229,7 +229,7 @@ fn remove_cgroup(dir: &std::path::Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_runtime_that_fails() {
+async fn pull_sandbox_and_stop_failures_are_reported_and_retried() {
     let node = Node::start().await;
     let waiting = "/status/containerStatuses/0/state/waiting/reason";
     let image = "reg.example.com/private/app:1";
@@ -339,7 +339,7 @@ async fn a_failed_post_start_hook_is_followed_by_the_pre_stop_hook() {
 
 /// A slow disk usage measurement does not delay other evictions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_count_without_end() {
+async fn slow_disk_usage_measurement_does_not_delay_disk_pressure() {
     const FILES: usize = 2000;
     let node = Node::start_with(|config| {
         std::fs::create_dir(&config.data_dir).unwrap();
@@ -371,7 +371,7 @@ async fn a_count_without_end() {
 
 /// Reservations are subtracted from allocatable, and a soft threshold that stays met evicts a pod.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn resources_are_shared_out() {
+async fn reservations_reduce_allocatable_and_a_soft_threshold_evicts() {
     let node = Node::start_with(|config| {
         config.reserve.kube = [("cpu".to_owned(), 100), ("memory".to_owned(), 64 << 20)].into();
         // More than any machine has, so it is always met.
@@ -412,7 +412,7 @@ async fn resources_are_shared_out() {
 
 /// A pod with an integer CPU request gets exclusive CPUs, also across a kubelet restart. Needs two CPUs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn processors_of_ones_own() {
+async fn guaranteed_pod_gets_exclusive_cpus_until_it_is_deleted() {
     let node = Node::start_with(|config| {
         config.reserve.kube = [("cpu".to_owned(), 1000)].into();
         config.placing.cpus = Some(Options::default());
@@ -446,7 +446,7 @@ async fn processors_of_ones_own() {
 
 /// On node shutdown, pods terminate in priority order while logind waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_end_before_the_machine_stops() {
+async fn node_shutdown_terminates_pods_in_priority_order() {
     let mut logind = None;
     let node = Node::start_with(|config| {
         let dir = config.data_dir.parent().unwrap();

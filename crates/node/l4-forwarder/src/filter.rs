@@ -72,7 +72,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn only_the_audience_is_heard() {
+    fn socket_filter_passes_only_allowed_sources() {
         let heard = |at: &str, sources: &[&str]| {
             let socket = UdpSocket::bind(at).unwrap();
             let sources = sources.iter().map(|source| source.parse().unwrap()).collect();
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_audience_takes_the_place_of_the_old() {
+    fn new_socket_filter_replaces_the_old_one() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         attach(&socket, &AllowedSources::Only(Vec::new())).unwrap();

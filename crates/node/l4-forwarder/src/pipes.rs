@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pipes_are_shared_and_so_is_their_room() {
+    fn pipe_pool_divides_its_byte_budget_and_caps_idle_pipes() {
         let mut pipes = Pipes::default();
         assert_eq!(pipes.share(), PIPE_BYTES);
         let lent: Vec<_> = (0..64).map(|_| pipes.take().unwrap()).collect();

@@ -131,7 +131,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     #[test]
-    fn what_a_receiver_does_not_take_comes_back() {
+    fn send_batch_returns_data_that_a_receiver_did_not_accept() {
         let mut post = SendBatch::new().unwrap();
         let (full, _reader) = UnixStream::pair().unwrap();
         full.set_nonblocking(true).unwrap();

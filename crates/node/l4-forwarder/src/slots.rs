@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_outlives_its_entry_without_harm() {
+    fn stale_key_does_not_access_a_reused_slot() {
         let mut slots = Slots::default();
         let first = slots.insert('a').unwrap();
         assert_eq!(slots.remove(first), Some('a'));

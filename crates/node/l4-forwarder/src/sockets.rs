@@ -159,7 +159,7 @@ mod tests {
     use isopod_testkit::netns::{ProbeResult, ask_tcp, ask_udp, isolated};
 
     #[test]
-    fn who_is_refused_is_so_while_another_process_has_the_socket() {
+    fn closed_port_refuses_clients_even_if_its_socket_is_duplicated() {
         isolated(|| {
             let at = "127.0.0.1:80";
             let listener = TcpListener::bind(at).unwrap();

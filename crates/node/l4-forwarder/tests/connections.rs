@@ -51,7 +51,7 @@ fn check(test: impl Fn() + Send + Sync) {
 }
 
 #[test]
-fn the_first_words_reach_the_endpoint_that_serves() {
+fn initial_bytes_reach_the_live_endpoint_after_failover() {
     check(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
         let _open = lead_to(&forwarder, &["127.0.0.1:81", "127.0.0.1:82"]);
@@ -73,7 +73,7 @@ fn the_first_words_reach_the_endpoint_that_serves() {
 
 /// Reads stop at an urgent byte, which is not forwarded.
 #[test]
-fn what_follows_urgent_data_is_not_held_back() {
+fn data_after_a_tcp_urgent_byte_is_not_held_back() {
     check(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
         let _open = lead_to(&forwarder, &["127.0.0.1:82"]);
@@ -90,7 +90,7 @@ fn what_follows_urgent_data_is_not_held_back() {
 
 /// Small pieces, which are sent together at the end of a turn, between larger ones, which are not.
 #[test]
-fn each_of_many_clients_gets_its_own_words_in_order() {
+fn concurrent_clients_each_get_their_own_bytes_in_order() {
     const CLIENTS: u8 = 24;
     check(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_translated_connection() {
+    fn nat_udp_conntrack_entry_is_parsed() {
         let (client, service, pod) = (([10, 42, 0, 9], 4000), ([10, 43, 0, 10], 53), ([10, 42, 0, 5], 5353));
         let of = |proto| {
             [tuple(CTA_TUPLE_ORIG, client, service, proto), tuple(CTA_TUPLE_REPLY, pod, client, proto)]

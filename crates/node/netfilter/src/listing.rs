@@ -176,7 +176,7 @@ mod tests {
 
     /// In a network namespace, which needs root.
     #[test]
-    fn elements_and_rules_are_readable() {
+    fn ruleset_listing_shows_elements_and_rules_as_text() {
         let listing = isolated(|| {
             isopod_testkit::nft::load(
                 "table ip t {

@@ -157,7 +157,7 @@ mod tests {
 
     /// In a network namespace, which needs root.
     #[test]
-    fn damage_is_reported_and_found() {
+    fn external_flush_of_own_tables_is_notified_and_detected() {
         let test = async || {
             let (mut monitor, mut netlink) =
                 (Monitor::open(Scope::Deletions("isopod-t")), Netlink::default());

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers() {
+    fn netlink_acks_and_errors_are_parsed() {
         let answer = |code: i32, text: &str| {
             let mut body = Vec::from(code.to_ne_bytes());
             body.extend([0; 16]);

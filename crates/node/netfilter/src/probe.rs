@@ -60,7 +60,7 @@ mod tests {
 
     /// In a network namespace, which needs root.
     #[test]
-    fn nothing_stays_and_a_refusal_is_reported() {
+    fn probe_leaves_no_rules_and_reports_unreachable_nftables() {
         isolated(|| {
             block_on(probe()).unwrap();
             assert_eq!(run("nft list ruleset"), "");

@@ -350,7 +350,7 @@ mod tests {
 
     /// In a network namespace, which needs root.
     #[test]
-    fn reads_what_nft_wrote() {
+    fn rules_written_by_nft_are_read_with_condition_and_verdict() {
         let written = [
             ("tcp dport 22 accept", Condition::Specific, Verdict::Accept),
             ("counter jump other", Condition::Always, Verdict::Jump("other".into())),

@@ -42,7 +42,7 @@ mod tests {
 
     /// In a network namespace, which needs root.
     #[test]
-    fn tables_go_with_what_is_in_them_and_others_stay() {
+    fn removal_deletes_own_tables_and_keeps_others() {
         isolated(|| {
             for family in ["ip", "ip6", "bridge", "inet"] {
                 run(&format!("nft add table {family} mine"));

@@ -191,7 +191,7 @@ fn namespace(operator: &str, name: &str) -> Value {
 const OPEN: &[Line<'_>] = &[];
 
 #[test]
-fn isolation_by_default() {
+fn policy_types_isolate_selected_pods_by_default() {
     let into_x: &[_] = &[("*", "x/*", false)];
     check(&[json!({"podSelector": {}})], &[("tcp", 80, into_x), ("udp", 80, into_x)]);
     check(
@@ -207,7 +207,7 @@ fn isolation_by_default() {
 }
 
 #[test]
-fn peers_by_pods_and_namespaces() {
+fn peers_match_by_pod_and_namespace_selectors() {
     let from = |peers: Value| json!({"podSelector": a(), "ingress": [{"from": peers}]});
     let pods =
         |names: &[&str]| json!({"matchExpressions": [{"key": "pod", "operator": "In", "values": names}]});
@@ -245,7 +245,7 @@ fn peers_by_pods_and_namespaces() {
 }
 
 #[test]
-fn ports_by_number_name_and_protocol() {
+fn ports_match_by_number_name_range_and_protocol() {
     let y = json!([{"namespaceSelector": namespace("In", "y")}]);
     let ingress =
         |from: &Value, ports: Value| json!({"podSelector": a(), "ingress": [{"from": from, "ports": ports}]});
@@ -277,7 +277,7 @@ fn ports_by_number_name_and_protocol() {
 }
 
 #[test]
-fn several_policies_are_a_union_and_both_ends_have_a_say() {
+fn policies_are_additive_and_both_ingress_and_egress_must_allow() {
     let deny = json!({"podSelector": {}});
     let all =
         json!({"podSelector": a(), "ingress": [{"from": [{"podSelector": {}, "namespaceSelector": {}}]}]});
@@ -312,7 +312,7 @@ fn egress_of_a(to: &Value) -> Value {
 }
 
 #[test]
-fn blocks_of_addresses() {
+fn ip_blocks_match_their_cidr_minus_exceptions() {
     let block = |cidr: String, except: &[String]| {
         egress_of_a(&json!([{"ipBlock": {"cidr": cidr, "except": except}}]))
     };
@@ -340,7 +340,7 @@ fn blocks_of_addresses() {
 }
 
 #[test]
-fn what_changes_while_policies_hold() {
+fn rules_follow_changes_to_labels_pods_and_policies() {
     let mut world = World::new();
     let from = |peer: Value| json!({"podSelector": a(), "ingress": [{"from": [peer]}]});
     let (none, updated) = (("*", "x/a", false), json!({"matchLabels": {"new": "yes"}}));
@@ -372,7 +372,7 @@ fn what_changes_while_policies_hold() {
 }
 
 #[test]
-fn pods_that_no_policy_concerns() {
+fn host_network_and_terminated_pods_are_ignored() {
     let of = |spec: &str, value: Value, phase: &str| {
         let mut all = serde_json::to_value(pod("x/a", &json!({}))).unwrap();
         all["spec"][spec] = value;

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_gets_what_nft_makes_of_the_text() {
+    fn policy_rules_via_netlink_equal_those_loaded_by_nft() {
         let block = |cidr: &str, except: &[String]| json!({"ipBlock": {"cidr": cidr, "except": except}});
         let many: Vec<String> = (0..300).map(|n| format!("10.{}.{}.0/25", n / 200, n % 200)).collect();
         let blocks = [
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_policy_and_one_that_goes_leave_nothing() {
+    fn changed_and_deleted_policies_leave_no_stale_rules() {
         let policy = |port: u16| {
             let text = format!(
                 r#"{{"metadata": {{}}, "spec": {{"podSelector": {{}}, "ingress": [{{"from": [{{"podSelector": {{"matchLabels": {{"x": "{port}"}}}}}}], "ports": [{{"port": {port}}}]}}]}}}}"#

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_that_of_the_last_who_got_it() {
+    fn reused_ip_belongs_to_the_newest_sandbox() {
         let (shared, old, new) = (Shared::default(), pod("old", "uid-old", ""), pod("new", "uid-new", ""));
         shared.attached(sandbox("1", "old", "10.42.0.2"));
         assert_eq!(shared.addresses(&old).len(), 1);

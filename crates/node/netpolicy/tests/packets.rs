@@ -155,7 +155,7 @@ fn answers(answer: &ProbeResult) -> bool {
 }
 
 #[test]
-fn a_policy_judges_true_addresses_and_new_connections() {
+fn policies_apply_to_real_addresses_and_only_to_new_connections() {
     on_a_node(async |world| {
         world.translate();
         let [web, friend, other] = &world.pods[..] else { panic!("three pods") };
@@ -221,7 +221,7 @@ fn a_policy_judges_true_addresses_and_new_connections() {
 }
 
 #[test]
-fn a_restart_opens_nobody() {
+fn pods_stay_isolated_across_an_enforcer_restart() {
     on_a_node(async |world| {
         world.put_policy("deny", json!({"podSelector": {"matchLabels": {"app": "web"}}}));
         let (_policies, shutdown, running) = world.start(&[0, 1, 2]);
@@ -261,7 +261,7 @@ fn a_restart_opens_nobody() {
 }
 
 #[test]
-fn both_families() {
+fn policies_are_enforced_for_ipv4_and_ipv6() {
     on_a_node(async |world| {
         run("sysctl -qw net.ipv6.conf.all.forwarding=1");
         for (n, pod) in world.pods.iter().enumerate() {

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_taken_in_turn_kept_and_freed() {
+    fn addresses_are_allocated_round_robin_persisted_and_released() {
         let dir = tempfile::tempdir().unwrap();
         let range: IpNet = "10.42.0.0/29".parse().unwrap();
         let mut a = Addresses::open(dir.path()).unwrap();
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_both_families() {
+    fn ipv6_cidr_allocates_after_the_gateway_and_a_tiny_cidr_is_exhausted() {
         let dir = tempfile::tempdir().unwrap();
         let mut a = Addresses::open(dir.path()).unwrap();
         let range: IpNet = "fd42::/64".parse().unwrap();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn link_names_fit() {
+    fn link_names_are_stable_distinct_and_at_most_15_bytes() {
         assert_eq!(link_name("8f3a"), link_name("8f3a"));
         assert_ne!(link_name("8f3a"), link_name("8f3b"));
         assert_eq!(link_name(&"x".repeat(64)).len(), 15);

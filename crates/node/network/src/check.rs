@@ -127,7 +127,7 @@ async fn probe_links() -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     #[tokio::test]
-    async fn this_machine_has_what_the_tests_need() {
+    async fn host_network_checks_pass_on_the_test_machine() {
         let probes = super::check().await;
         let bad: Vec<_> = probes.iter().filter(|p| !p.ok()).collect();
         assert!(bad.is_empty(), "{bad:#?}");

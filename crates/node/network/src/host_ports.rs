@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_claims() {
+    fn overlapping_host_ports_conflict() {
         for (a, b, free) in [
             ("tcp/80", "tcp/80", false),
             ("tcp/80", "udp/80", true),

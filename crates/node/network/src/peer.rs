@@ -130,7 +130,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn only_pods_of_the_cluster_are_believed_to_be_elsewhere() {
+    fn peer_pod_cidrs_must_be_in_the_cluster_cidr_and_not_overlap_ours() {
         let (v4, both) = (&["10.42.0.0/16"][..], &["10.42.0.0/16", "fd42::/48"][..]);
         let own = &["10.42.0.0/24"][..];
         for (about, cluster, own, told, believed) in [
@@ -166,7 +166,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_object() {
+    fn peer_takes_pod_cidrs_and_internal_ips_from_the_node() {
         let node: Node = serde_json::from_value(serde_json::json!({
             "metadata": {"name": "n"},
             "spec": {"podCIDR": "10.42.1.0/24", "podCIDRs": ["10.42.1.0/24", "fd42:0:0:1::/64"]},
@@ -184,7 +184,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_key_is_the_oldest_nodes() {
+    fn duplicate_wireguard_key_belongs_to_the_oldest_node() {
         let node = |number: u8, second: i64| {
             let mut node = peer(&[], &[&format!("192.0.2.{number}")]);
             node.created = jiff_time(second);

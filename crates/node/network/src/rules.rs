@@ -167,7 +167,7 @@ mod tests {
 
     /// In network namespaces, which needs root.
     #[test]
-    fn the_kernel_gets_what_nft_makes_of_the_text() {
+    fn pod_network_rules_via_netlink_equal_those_loaded_by_nft() {
         let cidrs = |all: &[&str]| -> Vec<IpNet> { all.iter().map(|one| one.parse().unwrap()).collect() };
         let ips: [IpAddr; 2] = [[10, 42, 0, 2].into(), [0xfd42, 0, 0, 0, 0, 0, 0, 2].into()];
         // The last port repeats the first in IPv6, and an element cannot be deleted twice.
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn text() {
+    fn full_ruleset_renders_as_the_expected_nft_script() {
         let leases = [(IpAddr::from([10, 42, 0, 2]), lease())].into();
         let cluster = ["10.42.0.0/16".parse().unwrap()];
         let services = ["10.43.0.0/16".parse().unwrap()];

@@ -94,7 +94,7 @@ mod tests {
     use crate::addresses::LeasedPort;
 
     #[test]
-    fn only_what_leads_elsewhere_is_stale() {
+    fn only_udp_flows_to_an_outdated_destination_are_stale() {
         let port = |protocol: &str, host_port, host_ip: Option<&str>| LeasedPort {
             protocol: protocol.into(),
             container_port: 80,

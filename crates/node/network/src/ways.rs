@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn straight_where_nodes_share_a_link() {
+    fn routes_are_direct_on_a_shared_link_and_use_vxlan_otherwise() {
         let (own, pods) = (peer(&["10.42.0.0/24"], &["192.0.2.1"]), ["10.42.1.0/24", "fd42:0:0:1::/64"]);
         for (addresses, wanted, mtu) in [
             (
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn wireguard_where_both_kernels_have_it_and_it_gets_through() {
+    fn wireguard_is_used_only_if_both_nodes_support_it_and_it_connects() {
         let (one, two) = (sealed(1, "192.0.2.1", None), sealed(2, "198.51.100.2", None));
         let key = "key 2 at 198.51.100.2:8473 for 2";
         assert_eq!(all_ways(&one, &[&two], &[]), ["2 in VXLAN to 198.51.100.2", key]);
@@ -321,7 +321,7 @@ mod tests {
 
     /// Two networks behind NAT use the same CIDR as each other and as the server.
     #[test]
-    fn hidden_nodes_are_reached_through_a_server() {
+    fn nodes_behind_nat_are_reached_through_a_server() {
         let mut server = sealed(1, "192.168.1.1", None);
         (server.is_server, server.is_ready) = (true, true);
         let near = sealed(2, "192.168.1.2", None);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_up_his_end_is_not_in_the_overlay() {
+    fn peer_with_a_forged_overlay_endpoint_gets_no_routes() {
         let told = peer(&["fd00::a2a:100:0:0:0/64", "10.42.1.0/24"], &["198.51.100.7"]);
         let (cluster, own) = (peer(&["10.42.0.0/16"], &[]), peer(&["10.42.0.0/24"], &["192.0.2.1"]));
         assert_eq!(ways(&own, &told).0.len(), 2);
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_differ() {
+    fn overlay_mac_address_is_derived_from_the_pod_cidr() {
         let mac = |range: &str| mac(range.parse().unwrap());
         assert_eq!(mac("10.42.1.0/24"), [0x0a, 0, 0, 10, 42, 1]);
         assert_eq!(mac("fd42:0:0:107::/64"), [0x0a, 0, 0, 0, 1, 7]);

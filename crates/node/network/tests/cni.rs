@@ -121,7 +121,7 @@ async fn on_a_node() {
 }
 
 #[test]
-fn pods_by_debians_plugins() {
+fn pods_are_networked_by_debians_cni_plugins() {
     isolated(|| {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(on_a_node());
     });

@@ -10,7 +10,7 @@ use isopod_testkit::netns::{Netns, ProbeResult};
 use nodes::{LIMIT, Node, carries_much, connect};
 
 #[test]
-fn pods_of_nodes_behind_a_router() {
+fn pods_reach_each_other_across_a_router_through_vxlan() {
     let api = FakeApi::default();
     let router = Netns::new();
     router.run("sysctl -qw net.ipv4.ip_forward=1");

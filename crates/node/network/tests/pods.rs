@@ -126,7 +126,7 @@ fn pods_reach_pods_node_and_outside() {
 
 /// The gateway is added to the existing rules, since a full rewrite would dominate the startup time.
 #[test]
-fn the_gateway_joins_the_rules() {
+fn gateway_is_added_without_rewriting_the_table() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
         let handle = || {
@@ -387,7 +387,7 @@ fn advertise(router: &Netns, link: &str, to: Ipv6Addr) {
 }
 
 #[test]
-fn the_way_out_learnt_from_router_advertisements_stays() {
+fn ipv6_default_route_from_router_advertisements_survives_forwarding() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
         let outside = Netns::new();
@@ -409,7 +409,7 @@ fn the_way_out_learnt_from_router_advertisements_stays() {
 
 /// Rejections must not be lost to the ICMP rate limit, which redirects also count against.
 #[test]
-fn refusals_reach_the_pod_each_time() {
+fn icmp_rejections_to_a_pod_are_not_rate_limited() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
         let network = started(dir.path()).await;
@@ -425,7 +425,7 @@ fn refusals_reach_the_pod_each_time() {
 }
 
 #[test]
-fn a_restart_takes_over_and_purge_leaves_nothing() {
+fn restart_adopts_existing_pods_and_purge_leaves_nothing() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("network");
@@ -499,7 +499,7 @@ fn first_heard(server: &UdpSocket, pod: &Netns, from: &str, own: IpAddr) -> IpAd
 
 /// The pod's kernel spoofs the addresses, as a program with `NET_RAW` could.
 #[test]
-fn a_pod_sends_from_its_own_addresses_alone() {
+fn pod_cannot_spoof_its_source_address() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
         let network = started(dir.path()).await;
@@ -541,7 +541,7 @@ fn a_pod_sends_from_its_own_addresses_alone() {
 }
 
 #[test]
-fn a_pod_draws_nothing_to_itself_by_anothers_link_address() {
+fn pod_cannot_divert_traffic_by_spoofing_a_mac_address() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
         let network = started(dir.path()).await;

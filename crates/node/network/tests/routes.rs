@@ -32,7 +32,7 @@ async fn routes_become(wanted: &[&str]) {
 }
 
 #[test]
-fn nodes_come_move_and_go() {
+fn routes_follow_added_changed_and_deleted_nodes() {
     isolated(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {

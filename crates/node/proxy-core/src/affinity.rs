@@ -48,7 +48,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn entries_of_endpoints_that_are_gone() {
+    fn affinity_entries_of_removed_endpoints_are_deleted() {
         let service = Service {
             cluster_ips: vec![[10, 43, 0, 80].into()],
             affinity_seconds: Some(10),

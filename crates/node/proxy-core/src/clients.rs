@@ -61,7 +61,7 @@ mod tests {
     use crate::model::Tuple;
 
     #[test]
-    fn clients_are_remembered_for_their_time_and_then_swept() {
+    fn client_affinity_expires_after_its_timeout_and_is_swept() {
         let at = |port| Frontend::Ip(Tuple { protocol: Protocol::Tcp, ip: [10, 43, 0, 80].into(), port });
         let (client, endpoint) = (IpAddr::from([10, 42, 0, 9]), SocketAddr::from(([10, 42, 0, 2], 80)));
         let second = Duration::from_secs;

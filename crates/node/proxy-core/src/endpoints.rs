@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn readiness_and_termination() {
+    fn ready_endpoints_are_selected_with_fallback_to_terminating_ones() {
         check(&["r", "r", ""], &[1, 2], &[]);
         check(&["rl", "r"], &[1, 2], &[1]);
         check(&["st", "r"], &[2], &[]);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_begun_may_go_on() {
+    fn serving_endpoints_include_terminating_ones_and_ignore_hints() {
         let endpoints: Vec<_> =
             ["rz", "rZl", "st", "t", ""].iter().zip(1..).map(|(f, n)| endpoint(n, f)).collect();
         let port = ServicePort { name: String::new(), protocol: Protocol::Tcp, port: 80, node_port: None };
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn hints() {
+    fn topology_hints_prefer_the_same_node_then_the_same_zone() {
         check(&["rZ", "rz"], &[1], &[]);
         check(&["rz", "rz"], &[1, 2], &[]);
         check(&["rZ", "r"], &[1, 2], &[]);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn health_counts_addresses() {
+    fn health_check_counts_distinct_ready_local_endpoints() {
         assert_eq!(local_endpoint_count(&[endpoint(1, "rl"), endpoint(1, "rl"), endpoint(2, "r")]), 1);
         assert_eq!(local_endpoint_count(&[endpoint(1, "stl")]), 0);
         let ipv6 = Endpoint { address: [0xfd00; 8].into(), ..endpoint(1, "rl") };

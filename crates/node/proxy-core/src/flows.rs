@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn flows_of_others_are_left_alone() {
+    fn flows_that_belong_to_no_service_are_left_alone() {
         let only = flows(&[2], NodePortAddresses::Only(vec![[192, 0, 2, 1].into()]));
         let any = flows(&[2], NodePortAddresses::AnyLocal);
         for flows in [&only, &any] {

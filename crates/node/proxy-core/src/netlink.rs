@@ -77,7 +77,7 @@ mod tests {
     use crate::{Change, Transaction};
 
     #[test]
-    fn remembered_clients_are_read_back() {
+    fn affinity_entries_round_trip_through_netlink() {
         for (of, ip) in [(Family::V4, "10.43.0.80"), (Family::V6, "2001:db8::1")] {
             let client = "10.42.0.9".parse().unwrap();
             let (client, endpoint): (IpAddr, SocketAddr) = match of {

@@ -197,7 +197,7 @@ mod tests {
     const OUTSIDE: [u8; 4] = [192, 0, 2, 9];
 
     #[test]
-    fn each_endpoint_is_tried_once_from_the_turn_on() {
+    fn endpoints_are_tried_round_robin_with_the_affinity_endpoint_first() {
         let three = policy(&[1, 2, 3], Service::default()).unwrap();
         assert_eq!(tried(&three, OUTSIDE, None, 0), [1, 2, 3]);
         assert_eq!(tried(&three, OUTSIDE, None, 4), [2, 3, 1]);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_local_is_for_who_comes_from_outside() {
+    fn external_traffic_policy_local_applies_only_to_external_clients() {
         let local = || Service { external_local: true, ..Service::default() };
         let both = policy(&[1, 12], local()).unwrap();
         assert_eq!(tried(&both, OUTSIDE, None, 0), [1]);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn sources() {
+    fn source_ranges_restrict_the_allowed_clients() {
         let ranges = |ranges: &[&str]| ranges.iter().map(|r| r.parse().unwrap()).collect::<Vec<IpNet>>();
         let service = |external_local| Service {
             source_ranges: ranges(&["192.0.2.0/24", "10.42.0.8/29"]),

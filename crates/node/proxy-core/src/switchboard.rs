@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_by_name_has_a_frontend_and_the_next_takes_over() {
+    fn contested_frontend_goes_to_the_first_service_by_name_then_the_next() {
         let mut board = FrontendTable::default();
         board.set_service("ns/b", web(7, 2));
         assert_eq!(changes(&mut board), ["198.51.100.7: ns/b → 10.42.0.2:8080"]);

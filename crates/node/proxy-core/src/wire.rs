@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn netlink_messages_and_attributes_round_trip() {
         let data = sample();
         let all: Vec<_> = messages(&data).collect();
         let [first, last] = all[..] else { panic!("{all:?}") };
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_arrives_nothing_is_read_past_its_end() {
+    fn truncated_netlink_messages_do_not_panic_or_loop() {
         let data = sample();
         for cut in 0..data.len() {
             for message in messages(&data[..cut]) {

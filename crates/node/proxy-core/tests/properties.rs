@@ -118,7 +118,7 @@ fn endpoints(r: &mut Random, service: &Service) -> Vec<Endpoint> {
 }
 
 #[test]
-fn changes_add_up_to_the_whole() {
+fn incremental_changes_match_a_full_render() {
     for seed in 1..=60u64 {
         let mut r = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let view = NodeView {
@@ -247,7 +247,7 @@ fn endpoints_of_a_contested_address_are_those_of_one_service() {
 }
 
 #[test]
-fn scaling_finds_its_chains_made() {
+fn scaling_a_service_reuses_pre_created_chains() {
     let view = NodeView::default();
     let mut rules = Ruleset::new(view.clone());
     let mut scale = |n, count| {

@@ -187,26 +187,26 @@ fn run_file(name: &str) {
 }
 
 #[test]
-fn skeleton() {
+fn node_without_services_renders_the_base_ruleset() {
     run_file("skeleton.txt");
 }
 
 #[test]
-fn cluster_ip() {
+fn cluster_ip_rules_follow_service_and_endpoint_changes() {
     run_file("cluster_ip.txt");
 }
 
 #[test]
-fn external() {
+fn node_ports_external_ips_and_load_balancers_render_rules() {
     run_file("external.txt");
 }
 
 #[test]
-fn affinity() {
+fn session_affinity_renders_its_chains_and_maps() {
     run_file("affinity.txt");
 }
 
 #[test]
-fn conflicts() {
+fn contested_address_goes_to_the_first_service_by_name() {
     run_file("conflicts.txt");
 }

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_is_logged_and_why() {
+    fn proxy_mode_is_logged_with_the_reason_for_a_fallback() {
         isolated(|| {
             let (mode, log) = chosen(None);
             assert_eq!(mode.unwrap(), Mode::Nftables);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_grows_with_the_cpus_within_limits() {
+    fn conntrack_table_size_scales_with_cpus_within_limits() {
         assert_eq!([2, 8, 64].map(|cpus| Conntrack::default().table_size(cpus)), [131_072, 262_144, 1 << 20]);
         assert_eq!(Conntrack { max_per_core: 0, ..Conntrack::default() }.table_size(8), 0);
     }

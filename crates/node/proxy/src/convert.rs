@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn services_that_are_not_ours() {
+    fn headless_external_name_and_other_proxies_services_are_skipped() {
         let ports = json!([{"port": 80}]);
         let served = json!({"clusterIP": "10.43.0.9", "clusterIPs": ["10.43.0.9"], "ports": ports});
         assert!(convert(served.clone(), json!({})).is_some());
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn affinity_and_ports() {
+    fn service_conversion_keeps_affinity_and_drops_unknown_protocols() {
         let got = convert(
             json!({"clusterIP": "10.43.0.9", "sessionAffinity": "ClientIP",
                 "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}},
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_locality_and_hints() {
+    fn endpoint_conversion_keeps_conditions_locality_and_hints() {
         let slice: EndpointSlice = serde_json::from_value(json!({
             "metadata": {"name": "s-1", "namespace": "ns", "labels": {SERVICE_NAME: "s"}},
             "addressType": "IPv4",
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn the_view_has_the_ranges_of_objects() {
+    fn node_view_includes_service_cidrs_and_pod_cidrs_from_the_api() {
         let cidrs = |list: &[&str]| list.iter().map(|cidr| cidr.parse().unwrap()).collect::<Vec<IpNet>>();
         let service_cidrs = cidrs(&["10.43.0.0/16"]);
         let config = Config { service_cidrs, detect_local: DetectLocal::NodeCidr, ..Config::new("n") };

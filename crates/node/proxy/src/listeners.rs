@@ -63,7 +63,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream, UdpSocket};
 
     #[test]
-    fn who_waits_for_clients_listens() {
+    fn listening_sockets_are_detected_and_client_ports_are_not() {
         let here =
             |protocol, socket: SocketAddr| Tuple { protocol, ip: [127, 0, 0, 1].into(), port: socket.port() };
         for all in ["0.0.0.0:0", "127.0.0.1:0", "[::]:0"] {

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trigger_counts_once_and_only_since_the_start() {
+    fn trigger_time_counts_once_and_only_after_proxy_start() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let slice = |second| {
             let mut slice = EndpointSlice { address_type: "IPv6".into(), ..EndpointSlice::default() };

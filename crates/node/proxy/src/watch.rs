@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn costly_transactions_are_fewer() {
+    fn sync_period_grows_with_transaction_time_within_limits() {
         let period =
             |least, took| sync_period(Duration::from_millis(least), Duration::from_micros(took)).as_millis();
         assert_eq!(period(10, 200), 10);

@@ -82,12 +82,12 @@ fn get(at: &str, path: &str) -> String {
 
 /// The mode is detected from what the kernel permits.
 #[test]
-fn follows_the_api_by_nftables() {
+fn proxy_follows_the_api_in_nftables_mode() {
     on_a_node(async |node| follows_the_api(node, "nftables").await);
 }
 
 #[test]
-fn follows_the_api_where_nftables_is_refused() {
+fn proxy_falls_back_to_userspace_mode_when_nftables_is_refused() {
     without_netfilter(|| on_a_node(async |node| follows_the_api(node, "userspace").await));
 }
 
@@ -197,7 +197,7 @@ async fn follows_the_api(node: Node, mode: &str) {
 
 /// A mode's kernel state exists while it is in use, and is removed when another mode replaces it.
 #[test]
-fn another_mode_after_a_restart_finds_nothing_of_the_one_before() {
+fn restart_in_another_mode_removes_the_previous_modes_kernel_state() {
     on_a_node(async |node| {
         put_node(&node.api, "192.0.2.1");
         put_service(&node.api, "Cluster");
@@ -225,7 +225,7 @@ fn another_mode_after_a_restart_finds_nothing_of_the_one_before() {
 
 /// conntrack keeps a UDP flow's first NAT decision, whichever mode made it.
 #[test]
-fn udp_clients_that_keep_their_port_are_served_in_the_next_mode_too() {
+fn udp_flows_are_still_served_after_a_mode_change() {
     on_a_node(async |node| {
         // Stands in for the pod network's NAT chain: without any, the kernel would drop all NAT state.
         run("nft add table ip pods");
@@ -259,7 +259,7 @@ fn udp_clients_that_keep_their_port_are_served_in_the_next_mode_too() {
 }
 
 #[test]
-fn the_start_is_an_event_of_the_node() {
+fn proxy_start_records_a_node_event() {
     on_a_node(async |node| {
         let (shutdown, proxy) = node.start(Some(Mode::Userspace));
         let events: kube::Api<Event> = kube::Api::namespaced(node.api.client(), "default");
@@ -283,7 +283,7 @@ fn the_start_is_an_event_of_the_node() {
 
 /// The Service gets an event for ports that cannot be opened on the node.
 #[test]
-fn a_node_port_in_use_is_an_event() {
+fn node_port_in_use_records_a_service_warning_event() {
     on_a_node(async |node| {
         let holders = ["192.0.2.1:30080", "0.0.0.0:31000"].map(|at| TcpListener::bind(at).unwrap());
         put_node(&node.api, "192.0.2.1");
@@ -320,7 +320,7 @@ fn a_node_port_in_use_is_an_event() {
 }
 
 #[test]
-fn dns_goes_to_the_local_server_by_nftables() {
+fn dns_goes_to_the_local_server_in_nftables_mode() {
     on_a_node(async |node| dns_goes_to_the_local_server(node, Mode::Nftables).await);
 }
 

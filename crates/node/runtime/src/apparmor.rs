@@ -172,7 +172,7 @@ mod tests {
     const WORKS: &str = "grep -q '^profile isopod-default ' && echo 'isopod-default (enforce)' >> kernel/security/apparmor/profiles";
 
     #[test]
-    fn a_container_gets_what_it_asks_for() {
+    fn container_gets_the_requested_apparmor_profile() {
         use ProfileType::{Localhost, RuntimeDefault, Unconfined};
         let (_dir, on) = machine("Y\n", Some(WORKS));
         let (_other, off) = machine("N\n", Some(WORKS));
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     #[allow(deprecated, reason = "the field under test")]
-    fn the_deprecated_field_counts_if_it_is_alone() {
+    fn deprecated_profile_field_applies_only_without_the_new_field() {
         let (_dir, on) = machine("Y\n", Some(WORKS));
         let profile = |kind, name: &str| {
             let mut security = asks(kind, "", false);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_parser_only_who_asks_for_the_default_is_refused() {
+    fn missing_parser_refuses_only_an_explicit_runtime_default_profile() {
         let (_dir, machine) = machine("Y\n", None);
         assert!(matches!(machine.profile(&asks(None, "", false)), Ok(None)));
         let refused = machine.profile(&asks(Some(ProfileType::RuntimeDefault), "", false)).unwrap_err();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parser_that_fails_says_why() {
+    fn parser_failure_includes_its_stderr() {
         let (_dir, machine) = machine("Y\n", Some("echo 'syntax error, line 3' >&2; exit 1"));
         let refused = machine.profile(&asks(None, "", false)).unwrap_err();
         assert!(refused.to_string().ends_with("syntax error, line 3"), "{refused}");

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_bring_what_they_need() {
+    fn cdi_devices_inject_their_container_edits() {
         let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let dirs = [first.path(), second.path()];
         std::fs::write(

@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_of_each_layout() {
+    fn hybrid_and_unified_layouts_are_detected_from_mounts() {
         let hybrid = "30 25 0:26 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                       31 25 0:27 / /sys/fs/cgroup/memory rw shared:1 - cgroup cgroup rw,memory\n\
                       32 25 0:28 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n\
@@ -406,7 +406,7 @@ mod tests {
 
     /// Needs root and a mounted cgroup v2 hierarchy, which every supported host has.
     #[test]
-    fn a_process_follows_where_the_containers_group_takes_none() {
+    fn process_joins_inits_cgroup_if_the_container_cgroup_refuses_it() {
         let mount = Cgroups::detect().unwrap().v2.unwrap();
         let name = format!("isopod-test-join-{}", std::process::id());
         let (container, moved_to) = (format!("{name}/container"), format!("{name}-moved"));

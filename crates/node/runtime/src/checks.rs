@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_can_run_containers() {
+    fn host_passes_the_runtime_checks() {
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         for check in checks(&dir.path().join("not/yet/there"), Snapshotter::Auto) {
             assert_ne!(check.level, Level::Missing, "{check:?}");

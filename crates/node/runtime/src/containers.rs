@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn signals() {
+    fn signals_parse_by_name_and_number() {
         for (name, number) in [
             ("SIGTERM", Some(15)),
             ("term", Some(15)),

@@ -178,7 +178,7 @@ mod tests {
     use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, symlink};
 
     #[test]
-    fn holes_stay_holes() {
+    fn copy_keeps_sparse_files_sparse() {
         use std::os::unix::fs::FileExt;
         let tmp = tempfile::tempdir_in("/var/tmp").unwrap();
         let file = File::create(tmp.path().join("sparse")).unwrap();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_copied() {
+    fn tree_copy_preserves_file_types_links_and_metadata() {
         let tmp = tempfile::tempdir_in("/var/tmp").unwrap();
         let (from, to) = (tmp.path().join("from"), tmp.path().join("to"));
         std::fs::create_dir_all(from.join("deep/er")).unwrap();

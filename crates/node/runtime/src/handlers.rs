@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_in_the_directory_of_custom_handlers_is_a_handler() {
+    fn files_in_the_custom_directory_become_runtime_handlers() {
         let dir = tempfile::tempdir().unwrap();
         let custom = dir.path().join(CUSTOM);
         std::fs::create_dir(&custom).unwrap();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_others_can_write_is_refused() {
+    fn world_writable_handler_program_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["crun", "criu"] {
             let path = dir.path().join(name);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_limit_is_lowered() {
+    fn open_file_limit_is_never_lowered() {
         let higher = |soft, hard| {
             FileLimit { soft, hard }.higher().map(|limit| (limit.soft, limit.hard)).collect::<Vec<_>>()
         };

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_version_left_moves_to_memory() {
+    fn secrets_left_on_disk_by_an_earlier_version_move_to_tmpfs() {
         let tmp = tempfile::tempdir().unwrap();
         let (dir, bundle) = (tmp.path().join("dir"), tmp.path().join("bundle"));
         std::fs::create_dir(&dir).unwrap();

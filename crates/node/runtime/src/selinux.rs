@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_a_pod_asks_for_take_the_place_of_the_policys() {
+    fn pod_selinux_options_override_the_policy_defaults() {
         let labels = |asked: Option<&SeLinuxOption>, privileged| {
             let labels = policy().labels(asked, "s0:c1,c2", privileged).unwrap();
             (labels.process.unwrap_or_default(), labels.files)
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_has_labels_as_its_runtime_takes_them() {
+    fn labels_are_written_to_the_spec_for_builtin_and_external_runtimes() {
         let labels = Labels { process: Some("p".into()), files: "f:s0:c1,c2".into(), ..Labels::default() };
         let apply = |labels: &Labels, by_us| {
             let mount = |kind: &str| json!({"type": kind, "options": ["ro"]});
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn each_pod_has_a_pair_of_categories() {
+    fn mcs_levels_are_distinct_category_pairs() {
         let all: std::collections::BTreeSet<String> = (0..PAIRS).map(level).collect();
         assert_eq!(all.len(), PAIRS as usize);
         assert_eq!(
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_labels_containers_if_its_policy_lets_us() {
+    fn labeling_is_enabled_only_if_the_host_policy_allows_it() {
         let tmp = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = tmp.path().join(path);
@@ -354,7 +354,7 @@ mod tests {
 
     /// Without an LSM, any kernel lets root set the attribute.
     #[test]
-    fn all_of_a_volume_is_labelled_and_nothing_outside() {
+    fn relabel_covers_the_whole_volume_and_follows_no_symlink() {
         let tmp = tempfile::tempdir().unwrap();
         let (volume, outside) = (tmp.path().join("volume"), tmp.path().join("outside"));
         std::fs::create_dir_all(volume.join("a/b")).unwrap();

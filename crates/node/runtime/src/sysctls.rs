@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sysctl_of_an_interface_waits_for_the_network() {
+    fn interface_sysctls_are_deferred_until_the_network_is_set_up() {
         for name in ["net.ipv4.conf.eno2/100.rp_filter", "net/ipv4/conf/eno2.100/rp_filter"] {
             let sysctls = checked(name, true).unwrap();
             let expected = PathBuf::from("/proc/sys/net/ipv4/conf/eno2.100/rp_filter");
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn sysctls_of_the_node_are_refused() {
+    fn sysctls_that_would_affect_the_host_are_refused() {
         for name in
             ["vm.swappiness", "net.//.vm.swappiness", "net/../vm/swappiness", "/net/core", "net..core"]
         {

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_a_dropped_call_creates_is_removed() {
+    async fn resource_created_by_a_cancelled_call_is_removed() {
         let (removed, observed) = oneshot::channel();
         let remove = move |id: String| {
             removed.send(id).unwrap();

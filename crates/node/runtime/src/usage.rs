@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_of_interfaces() {
+    fn interface_counters_are_parsed_without_loopback() {
         let line = "  eth0: 1500      10    1    0    0     0          0         0     2500      20    2    0    0     0       0          0";
         let usage = interface(line).unwrap();
         assert_eq!((usage.name.as_str(), usage.rx_bytes, usage.tx_errors), ("eth0", value(1500), value(2)));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_needs_two_samples_apart() {
+    fn cpu_rate_needs_two_samples_far_enough_apart() {
         let sample = Mutex::new(None);
         let stats = |cpu_nanos| Stats { cpu_nanos, ..Stats::default() };
         assert_eq!(cpu(&sample, &stats(1_000_000_000), 1_000_000_000).usage_nano_cores, None);

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_mapped() {
+    fn id_mappings_are_validated() {
         let of = |mode: NamespaceMode, uids: Vec<IdMapping>| {
             let options = UserNamespace { mode: mode as i32, gids: uids.clone(), uids };
             Mapping::of(&NamespaceOption { userns_options: Some(options), ..NamespaceOption::default() })
@@ -248,7 +248,7 @@ mod tests {
 
     /// Needs root, as the runtime does.
     #[test]
-    fn this_machine_can() {
+    fn user_namespace_support_check_requires_idmapped_mounts() {
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         assert_eq!(missing(dir.path()), None);
         let why = missing(Path::new("/proc")).unwrap();

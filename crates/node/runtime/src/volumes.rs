@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn places_that_are_no_images_to_fill() {
+    fn image_declared_volumes_at_root_or_proc_are_refused() {
         let tmp = tempfile::tempdir().unwrap();
         for path in ["/", "/srv/..", "/proc", "/srv/../proc/self"] {
             let paths = [path.to_owned()];

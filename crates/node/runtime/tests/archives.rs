@@ -17,7 +17,7 @@ fn skopeo(from: &str, to: &str) {
 }
 
 #[test]
-fn every_kind_of_archive_is_the_same_image() {
+fn docker_oci_and_gzip_archives_import_with_shared_layers() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     std::fs::write(path("ours.tar"), support::docker_archive(support::IMAGE)).unwrap();
@@ -97,7 +97,7 @@ fn a_store_of_an_earlier_version_stays_usable() {
 }
 
 #[test]
-fn a_program_becomes_an_image() {
+fn binary_is_packed_into_an_image() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let store = ImageStore::open(dir.path()).unwrap();
     let options = PackOptions {

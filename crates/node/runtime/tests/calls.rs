@@ -353,7 +353,7 @@ impl Pod {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_made_from_the_definitions() {
+async fn generated_grpc_client_can_call_every_cri_method() {
     let (node, channel) = serve().await;
     let mut watcher = RuntimeServiceClient::new(channel.clone());
     let mut events = watcher.get_container_events(GetEventsRequest {}).await.unwrap().into_inner();

@@ -26,7 +26,7 @@ echo "$@" > "$images/asked.img"
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_running_container_becomes_an_archive() {
+async fn running_container_is_checkpointed_to_an_archive() {
     for snapshotter in [Snapshotter::Overlayfs, Snapshotter::Native] {
         check(snapshotter).await;
     }

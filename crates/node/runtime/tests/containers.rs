@@ -8,7 +8,7 @@ use isopod_cri::{Code, RuntimeService};
 use support::{Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_from_start_to_end() {
+async fn container_runs_to_exit_and_reports_status_and_logs() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("main", "echo out; echo err >&2; echo $FROM_IMAGE $EXTRA $HOME; exit 7");
@@ -25,7 +25,7 @@ async fn a_container_from_start_to_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_container_sees() {
+async fn container_sees_its_configured_hostname_files_and_restrictions() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
@@ -71,7 +71,7 @@ async fn what_a_container_sees() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stop_remove_and_start_errors() {
+async fn stop_and_remove_are_idempotent_and_start_errors_are_reported() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     // A signal that comes before the trap is set is lost, since the shell is the first process.

@@ -83,7 +83,7 @@ fn runs(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killed_again_and_again() {
+async fn repeated_server_kills_lose_no_container_and_leak_nothing() {
     let node = Node::new().await;
     let dir = node.dir.path().display().to_string();
     std::fs::create_dir_all(node.dir.path().join("log")).unwrap();

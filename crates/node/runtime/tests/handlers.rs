@@ -13,7 +13,7 @@ use support::{Node, container};
 const RUNC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/tools/runc/usr/sbin/runc");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_are_made_by_the_runtime_that_the_pod_asks_for() {
+async fn containers_are_created_by_the_pods_runtime_handler() {
     let directory = tempfile::tempdir().unwrap();
     let (program, asked) = (directory.path().join("crun"), directory.path().join("asked"));
     let script = format!("#!/bin/sh\necho \"$3\" >> {}\nexec {RUNC} \"$@\"\n", asked.display());

@@ -151,7 +151,7 @@ async fn output(mut command: Command, input: &[u8]) -> (String, String, i32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_attach_and_port_forward() {
+async fn kubectl_can_exec_attach_and_port_forward() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container(

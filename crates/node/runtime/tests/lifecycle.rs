@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use support::{IMAGE, Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_outlive_the_server() {
+async fn containers_survive_a_runtime_restart() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let stays = node.create(&sandbox, container("stays", "exec sleep 1000")).await;
@@ -57,7 +57,7 @@ async fn with_shim(node: &Node) -> (String, PodSandboxStatusRequest, Pid) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_that_was_started_again() {
+async fn container_running_at_reboot_is_reported_as_exited_unknown() {
     let node = Node::new().await;
     let (container_id, _, shim) = with_shim(&node).await;
     node.runtime.close();
@@ -74,7 +74,7 @@ async fn a_machine_that_was_started_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_shim_is_noticed() {
+async fn dead_shim_ends_its_containers_and_marks_the_sandbox_not_ready() {
     let node = Node::new().await;
     let (id, request, shim) = with_shim(&node).await;
     kill(shim, Signal::SIGKILL).unwrap();
@@ -91,7 +91,7 @@ async fn a_dead_shim_is_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn too_much_memory() {
+async fn container_over_its_memory_limit_is_oom_killed() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("hog", "tail /dev/zero");
@@ -110,7 +110,7 @@ async fn too_much_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn statistics_limits_and_events() {
+async fn stats_resource_updates_and_lifecycle_events_are_reported() {
     let node = Node::new().await;
     let mut events = node.runtime.get_container_events(GetEventsRequest {}).await.unwrap();
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
@@ -161,7 +161,7 @@ async fn statistics_limits_and_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_process_namespace_and_rotated_logs() {
+async fn pod_pid_namespace_is_shared_and_logs_reopen_after_rotation() {
     let node = Node::new().await;
     let mut config = node.sandbox("pod");
     config.linux.as_mut().unwrap().security_context = Some(LinuxSandboxSecurityContext {
@@ -210,7 +210,7 @@ async fn one_process_namespace_and_rotated_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_groups_and_read_only_roots() {
+async fn security_context_sets_user_groups_and_privileges() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let run = async |name: &str, change: &dyn Fn(&mut LinuxContainerSecurityContext), script: &str| {
@@ -260,7 +260,7 @@ async fn users_groups_and_read_only_roots() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_over_grpc() {
+async fn cri_is_served_over_a_grpc_socket() {
     let node = Node::new().await;
     let socket = node.dir.path().join("cri.sock");
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();

@@ -9,7 +9,7 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use support::{Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mounts_of_every_kind() {
+async fn host_path_mounts_apply_with_their_options() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let host = node.dir.path().join("host");
@@ -63,7 +63,7 @@ async fn mounts_of_every_kind() {
 
 /// As driver pods do, with a directory that stands in for the node's `/dev`.
 #[tokio::test(flavor = "multi_thread")]
-async fn devices_of_the_node() {
+async fn host_dev_can_be_mounted_without_gaining_devices() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let dev = node.dir.path().join("dev");
@@ -91,7 +91,7 @@ async fn devices_of_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn volumes_of_the_image() {
+async fn image_declared_volumes_are_seeded_for_each_container() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let script = "stat -c %a /srv/data /srv/data/seed /srv/none; cat /srv/data/seed; echo new > /srv/data/seed; \
@@ -135,7 +135,7 @@ async fn volumes_of_the_image() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_namespaces_of_the_node() {
+async fn pod_can_use_the_host_namespaces() {
     let node = Node::new().await;
     let mut config = node.sandbox("pod");
     let all = NamespaceOption {
@@ -174,7 +174,7 @@ async fn the_namespaces_of_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sysctls_devices_and_bad_requests() {
+async fn sysctls_and_devices_apply_and_invalid_sandboxes_are_refused() {
     let node = Node::new().await;
     let mut config = node.sandbox("pod");
     let linux = config.linux.as_mut().unwrap();
@@ -221,7 +221,7 @@ async fn sysctls_devices_and_bad_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_as_a_volume() {
+async fn image_volume_mounts_its_sub_path_and_must_be_read_only() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("main", "cat /volume/second");

@@ -49,7 +49,7 @@ fn is_running(pid: i32) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn processes_that_only_share_a_path_are_spared() {
+async fn purge_spares_processes_that_only_share_a_shim_path() {
     let node = Node::new().await;
     let (root, state) = (&node.config.root, &node.config.state);
     let dir = shim_dir(&node, "pod").await;
@@ -71,7 +71,7 @@ async fn processes_that_only_share_a_path_are_spared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn either_record_finds_a_shim_also_through_a_symlink() {
+async fn purge_finds_shims_by_pid_file_or_record_even_through_a_symlink() {
     let node = Node::new().await;
     let (no_pid_file, no_record) = (shim_dir(&node, "a").await, shim_dir(&node, "b").await);
     node.runtime.close();
@@ -87,7 +87,7 @@ async fn either_record_finds_a_shim_also_through_a_symlink() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_exit_that_only_the_shim_has_seen_is_kept() {
+async fn exit_status_seen_only_by_the_shim_survives_stop_all() {
     let mut node = Node::new().await;
     let (root, state) = (node.config.root.clone(), node.config.state.clone());
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;

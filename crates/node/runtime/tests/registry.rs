@@ -65,7 +65,7 @@ async fn status(node: &Node, name: &str) -> Option<Image> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pull_with_credentials() {
+async fn authenticated_pull_succeeds_and_failed_pulls_report_their_cause() {
     let (node, parts) = (node(Registries::default()).await, parts());
     let registry = registry(&parts).await;
     let name = |rest: &str| format!("{}/team/busybox{rest}", registry.address);
@@ -109,7 +109,7 @@ async fn pull_with_credentials() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_of_every_kind() {
+async fn pull_supports_basic_identity_token_and_registry_token_auth() {
     let (node, parts) = (node(Registries::default()).await, parts());
     let registry = registry(&parts).await;
     let auth = |set: fn(&mut AuthConfig, String), text: &str| {
@@ -143,7 +143,7 @@ async fn credentials_of_every_kind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_digest_beside_a_tag_leaves_the_tag_alone() {
+async fn pull_by_tag_and_digest_does_not_move_the_tag() {
     let (node, parts) = (node(Registries::default()).await, parts());
     let registry = registry(&parts).await;
     let other = parts.config.replace("FROM_IMAGE=yes", "FROM_IMAGE=no");
@@ -167,7 +167,7 @@ async fn a_digest_beside_a_tag_leaves_the_tag_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_breaks_off_goes_on() {
+async fn interrupted_pull_resumes() {
     use Fault::{Cut, Status, Whole};
     let (node, parts) = (node(Registries::default()).await, parts());
     let registry = registry(&parts).await;
@@ -194,7 +194,7 @@ async fn what_breaks_off_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_layer_is_downloaded_once() {
+async fn concurrent_pulls_download_each_layer_once() {
     let (node, parts) = (node(Registries::default()).await, parts());
     let registry = registry(&parts).await;
     let names = [":1", ":plain"].map(|tag| format!("{}/app{tag}", registry.address));
@@ -206,7 +206,7 @@ async fn a_layer_is_downloaded_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn layers_compressed_with_zstd() {
+async fn zstd_layers_can_be_pulled() {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     let (node, parts) = (node(Registries::default()).await, parts());
     let registry = registry(&parts).await;
@@ -217,7 +217,7 @@ async fn layers_compressed_with_zstd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mirrors_are_asked_first() {
+async fn mirrors_are_tried_in_order_with_their_own_credentials() {
     let parts = parts();
     let (empty, full) = (Registry::start().await, registry(&parts).await);
     let auth = AuthConfig { username: "user".into(), password: "secret".into(), ..AuthConfig::default() };
@@ -238,7 +238,7 @@ async fn mirrors_are_asked_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_of_an_authority_of_its_own() {
+async fn pull_uses_the_configured_ca_and_client_certificate() {
     let mut identity = Identity::server("registry", [], ["127.0.0.1".parse().unwrap()]);
     identity.client = true;
     let now = jiff::Timestamp::now();

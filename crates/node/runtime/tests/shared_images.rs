@@ -94,7 +94,7 @@ async fn remove_pod(node: &Node, pod_sandbox_id: String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_removes_what_another_node_uses() {
+async fn shared_image_in_use_by_another_node_cannot_be_removed() {
     let host = Host::new();
     let ((a, in_a), (b, in_b)) = (host.cluster("a").await, host.cluster("b").await);
     let clusters = [in_a, in_b];
@@ -123,7 +123,7 @@ async fn nobody_removes_what_another_node_uses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_runs_its_saved_images_until_the_tag_is_loaded_again() {
+async fn cluster_copy_runs_its_saved_images_until_the_tag_is_reloaded() {
     let host = Host::new();
     let (_original, in_original) = host.cluster("original").await;
     host.load("v1", &[]);

@@ -47,7 +47,7 @@ async fn read(ws: &mut WebSocketStream<BoxedIo>, until: &str) -> [String; 4] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_and_attach() {
+async fn exec_and_attach_stream_stdio_over_websocket() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("main", "while read line; do echo got $line; done; echo end; exit 4");
@@ -106,7 +106,7 @@ async fn exec_and_attach() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_input_detaches_from_a_container_whose_stdin_stays_open() {
+async fn stdin_eof_detaches_from_a_container_without_stdin_once() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut ids = Vec::new();
@@ -129,7 +129,7 @@ async fn the_end_of_input_detaches_from_a_container_whose_stdin_stays_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_with_a_terminal() {
+async fn attach_to_a_tty_container_streams_and_logs_its_output() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("main", "tty; read x; stty size; echo bye");
@@ -150,7 +150,7 @@ async fn a_container_with_a_terminal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn port_forward() {
+async fn port_forward_relays_data_and_reports_closed_ports() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     // Loopback is down in a sandbox without a network: the container brings it up.

@@ -63,7 +63,7 @@ async fn exec(runtime: &Runtime, id: &str, script: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn root_of_a_pod_is_nobody_on_the_node() {
+async fn pod_root_maps_to_an_unprivileged_host_user() {
     for snapshotter in [Snapshotter::Overlayfs, Snapshotter::Native] {
         check_owners(Node::open(|config| config.snapshotter = snapshotter).await).await;
     }
@@ -145,7 +145,7 @@ async fn check_owners(node: Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_terminals_and_one_process_namespace() {
+async fn user_namespace_supports_run_as_user_ttys_and_shared_pids() {
     let node = Node::new().await;
     let mut config = with_users(node.sandbox("pod"), |options| options.pid = NamespaceMode::Pod as i32);
     config.linux.as_mut().unwrap().sysctls = [
@@ -206,7 +206,7 @@ async fn users_terminals_and_one_process_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_server_takes_the_pod_back() {
+async fn user_namespace_pod_survives_a_runtime_restart() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&with_users(node.sandbox("pod"), |_| {})).await;
     let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
@@ -232,7 +232,7 @@ async fn another_server_takes_the_pod_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn less_than_asked_for_is_refused() {
+async fn user_namespace_requests_that_cannot_be_honored_are_refused() {
     let node = Node::new().await;
     let status = node.runtime.status(StatusRequest { verbose: true }).await.unwrap();
     assert!(status.runtime_handlers[0].features.unwrap().user_namespaces, "{:?}", status.info);

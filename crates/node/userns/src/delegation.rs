@@ -75,14 +75,14 @@ mod tests {
     }
 
     #[test]
-    fn files_belong_to_their_controller() {
+    fn cgroup_files_are_available_only_with_their_delegated_controller() {
         let names = ["cpu", "cpu.max", "cpuset.cpus", "memory.swap.max", "cgroup.freeze"];
         assert_eq!(names.map(|name| subtree("cpu pids").has(name)), [true, true, false, false, true]);
         assert_eq!(names.map(|name| Delegation::Unavailable.has(name)), [false; 5]);
     }
 
     #[test]
-    fn the_warning_names_what_is_not_enforced() {
+    fn warning_lists_the_limits_that_are_not_enforced() {
         assert_eq!(subtree("cpu memory pids").warning(), None);
         assert_eq!(
             subtree("memory pids").warning().unwrap(),

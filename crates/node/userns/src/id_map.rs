@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges() {
+    fn id_map_reports_its_ranges_and_mapped_ids() {
         for (text, shown, widest) in [
             ("0 100000 65536", "0-65535", Some((0, 65535))),
             ("1 100000 65536\n0 1000 1", "0-65536", Some((0, 65536))),

@@ -104,7 +104,7 @@ mod tests {
     use crate::json;
 
     #[test]
-    fn names_of_claims() {
+    fn resource_claim_names_resolve_from_pod_spec_and_status() {
         let pod: Pod = crate::object::typed(&json!({"metadata": {"name": "p", "namespace": "d"},
             "spec": {"containers": [], "resourceClaims": [{"name": "own", "resourceClaimName": "c"},
                 {"name": "made", "resourceClaimTemplateName": "t"}, {"name": "idle", "resourceClaimTemplateName": "t"},
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerations() {
+    fn tolerations_match_device_taints_by_key_value_and_effect() {
         let taint: DeviceTaint =
             crate::object::typed(&json!({"key": "k", "value": "v", "effect": "NoExecute"})).unwrap();
         for (toleration, covers) in [

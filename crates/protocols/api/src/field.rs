@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts() {
+    fn field_errors_format_as_upstream() {
         let spec = Path::new("spec");
         let check = |e: Error, want: &str| assert_eq!(e.to_string(), want);
         check(Error::required(&spec.child("name"), ""), "spec.name: Required value");

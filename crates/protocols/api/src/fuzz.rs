@@ -266,17 +266,17 @@ mod tests {
     }
 
     #[test]
-    fn objects_of_any_content() {
+    fn fuzzed_objects_do_not_panic() {
         run("objects", 3000);
     }
 
     #[test]
-    fn patches_of_any_content() {
+    fn fuzzed_patches_do_not_panic() {
         run("patches", 3000);
     }
 
     #[test]
-    fn texts_of_any_content() {
+    fn fuzzed_strings_do_not_panic() {
         run("texts", 20_000);
     }
 }

@@ -305,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn right_and_wrong() {
+    fn name_validators_accept_valid_and_refuse_invalid_names() {
         type Rule = fn(&str) -> Vec<String>;
         let table: &[(Rule, &str, bool)] = &[
             (is_dns1123_subdomain_with_underscore, "_sip._tcp.abc_d.example.com", true),
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn wording() {
+    fn dns_label_error_message_matches_upstream() {
         assert_eq!(
             is_dns1123_label("A")[0],
             "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"

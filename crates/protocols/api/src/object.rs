@@ -184,13 +184,13 @@ mod tests {
     use crate::json;
 
     #[test]
-    fn a_fault_of_a_typed_object_has_no_place() {
+    fn typed_conversion_error_has_no_line_or_column() {
         let fault = typed::<Vec<String>>(&json!(["a", 7])).unwrap_err();
         assert_eq!(fault.to_string(), "invalid type: integer `7`, expected a string");
     }
 
     #[test]
-    fn paths() {
+    fn nested_fields_are_set_and_removed_by_path() {
         let mut o = Object::new("v1", "Pod");
         o.set(&["spec", "a", "b"], 1);
         o.set_meta("name", "x");

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canonical_form() {
+    fn quantities_format_in_canonical_form() {
         let table = [
             ("0", "0"),
             ("100m", "100m"),
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed() {
+    fn malformed_quantities_are_refused() {
         for (input, want) in [
             ("", ParseError::Format),
             ("x", ParseError::Format),
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers() {
+    fn quantities_add_compare_round_up_and_saturate() {
         let q = |s: &str| s.parse::<Quantity>().expect(s);
         assert_eq!(q("1.5").value(), 2);
         assert_eq!(q("1.5").milli_value(), 1500);

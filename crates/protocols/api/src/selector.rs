@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn label_selectors() {
+    fn label_selectors_parse_match_and_round_trip() {
         let have = labels(&[("a", "b"), ("n", "5"), ("e", "")]);
         for (text, want) in [
             ("", true),
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn null_selects_nothing_and_empty_everything() {
+    fn null_selector_matches_nothing_and_empty_matches_everything() {
         let have = labels(&[("a", "b")]);
         assert!(!LabelSelector::from_value(&Value::Null).expect("null").matches(&have));
         assert!(LabelSelector::from_value(&crate::json!({})).expect("empty").matches(&have));
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn field_selectors() {
+    fn field_selectors_parse_and_match() {
         let field = |f: &str| match f {
             "metadata.name" => "x,y".into(),
             _ => "".into(),

@@ -325,7 +325,7 @@ mod tests {
     use crate::json;
 
     #[test]
-    fn shapes() {
+    fn status_serializes_as_upstream_and_round_trips() {
         assert_eq!(
             Status::not_found("apps", "deployments", "x").to_value(),
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",

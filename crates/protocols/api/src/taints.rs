@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operators() {
+    fn toleration_operators_match_taints() {
         let taint = Taint {
             key: "sla".into(),
             value: Some("950".into()),

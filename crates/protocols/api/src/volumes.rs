@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_that_will_do_or_the_one_that_is_kept() {
+    fn pvc_gets_its_prebound_pv_or_the_smallest_matching_one() {
         let volumes = [
             volume("large", "9Gi", json!({})),
             volume("right", "2Gi", json!({"metadata": {"labels": {"tier": "fast"}}})),

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn completed() {
+    fn short_references_are_normalized() {
         for (name, complete) in [
             ("busybox", "docker.io/library/busybox:latest"),
             ("docker.io/nginx", "docker.io/library/nginx:latest"),
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn refused() {
+    fn invalid_references_are_refused_with_the_reason() {
         let format = "invalid reference format";
         let zeros = "0".repeat(64);
         let long = format!("a/{}", "b".repeat(254));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_says_all() {
+    fn canonical_reference_drops_the_tag_when_it_has_a_digest() {
         let digest = format!("sha256:{}", "0".repeat(64));
         let canonical = |name: &str| Reference::parse(name).map(|reference| reference.canonical());
         let known = Ok(format!("docker.io/library/app@{digest}"));

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_upstreams() {
+    fn attachment_and_volume_names_match_upstream() {
         // sha256 of "abc"
         let hash = "csi-ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(attachment("b", "a", "c"), hash);

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_goes_to_its_driver() {
+    fn in_tree_volumes_translate_to_their_csi_drivers() {
         let plain = || json!({"name": "pv"});
         let ebs = json!({"awsElasticBlockStore": {"volumeID": "aws://eu-1a/vol-1", "fsType": "xfs", "partition": 2}});
         check(ebs, plain(), ("ebs.csi.aws.com", "vol-1", json!({"partition": "2"})));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_driver_can_be_told() {
+    fn untranslatable_in_tree_volumes_are_refused() {
         let refused = |source: Value, metadata: Value| csi(source, metadata).to_string();
         let ebs = json!({"awsElasticBlockStore": {"volumeID": "aws://eu-1a/disk"}});
         assert!(refused(ebs, json!({})).contains("Invalid format for AWS volume (aws://eu-1a/disk)"));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_of_pods_and_of_nobody() {
+    fn inline_volumes_translate_and_unmigrated_kinds_are_unchanged() {
         let volume = |source: Value| inline(&from_value(source).unwrap(), "shop");
         let own = volume(json!({"name": "v", "azureFile": {"secretName": "acc", "shareName": "s"}})).unwrap();
         let spec = translated(&own).unwrap().into_owned().spec.unwrap();

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_become_those_of_the_driver() {
+    fn zone_labels_translate_to_the_drivers_topology_keys() {
         let [(zone, region), (old_zone, old_region)] = LABELS;
         assert_eq!(
             check("awsElasticBlockStore", json!({zone: "y"}), &[old_zone, old_region]),

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_survives_the_wire() {
+    fn every_error_round_trips_through_grpc_status() {
         for error in Error::ALL {
             let status = tonic::Status::from(error.clone());
             assert_eq!(&Error::from(status), error);

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_ends() {
+    fn prefix_end_increments_the_last_byte_below_0xff() {
         assert_eq!(prefix_end(b"/registry/pods/"), "/registry/pods0");
         assert_eq!(&prefix_end(b"a\xff\xff")[..], b"b");
         assert_eq!(&prefix_end(b"\xff")[..], FROM_KEY);
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn containment() {
+    fn key_ranges_are_single_open_ended_or_half_open() {
         assert!(contains(b"a", b"", b"a") && !contains(b"a", b"", b"aa"));
         assert!(contains(b"a", b"\0", b"zz") && !contains(b"b", b"\0", b"a"));
         assert!(contains(b"a", b"c", b"bz") && !contains(b"a", b"c", b"c"));

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_is_ordered_from_the_releases_that_upstream_trusts() {
+    fn progress_is_ordered_only_from_etcd_3_4_31_and_3_5_13() {
         let orders = |version: &str| {
             StatusResponse { version: version.into(), ..Default::default() }.orders_progress()
         };

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_read_as_in_go() {
+    fn grpc_errors_format_as_in_go() {
         let error = |code| Error { code, message: "no such volume".into() };
         let text = "rpc error: code = NotFound desc = no such volume";
         assert_eq!(error(Code::NotFound).to_string(), text);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there() {
+    async fn call_to_a_missing_socket_is_unavailable() {
         let dir = std::env::temp_dir().join("isopod-no-such-directory/p.sock");
         let socket = Socket::new(&dir);
         let limit = Duration::from_secs(5);

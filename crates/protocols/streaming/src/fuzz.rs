@@ -142,12 +142,12 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn frames_of_any_content(input in mutated(spdy_seeds)) {
+        fn fuzzed_spdy_frames_do_not_panic(input in mutated(spdy_seeds)) {
             spdy(&input);
         }
 
         #[test]
-        fn messages_of_any_content(input in mutated(websocket_seeds)) {
+        fn fuzzed_websocket_messages_do_not_panic(input in mutated(websocket_seeds)) {
             websocket(&input);
         }
     }

@@ -71,7 +71,7 @@ mod tests {
     /// A command that reads little of its input and writes much:
     /// `yes | kubectl exec -i pod -- head -c 1000000 /dev/zero`.
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_whole_though_nobody_reads_the_question() {
+    async fn output_is_delivered_in_full_although_input_is_unread() {
         let (near, client) = duplex(1000);
         let (server, mut far) = duplex(1000);
         let piped = tokio::spawn(pipe(client, server));
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_ends_is_followed() {
+    async fn half_close_is_forwarded_and_the_pipe_ends_after_the_idle_timeout() {
         for client_first in [true, false] {
             let (mut near, client) = duplex(1000);
             let (server, mut far) = duplex(1000);
@@ -112,7 +112,7 @@ mod tests {
     /// `kubectl exec pod -- cat log | less` sends pings while the output waits in socket buffers. Closing the
     /// connection would answer the next ping with a TCP reset, which discards that output.
     #[tokio::test(start_paused = true)]
-    async fn a_side_that_still_sends_is_not_cut_off() {
+    async fn half_closed_pipe_stays_open_while_the_client_sends() {
         let (mut near, client) = duplex(1000);
         let (server, far) = duplex(1000);
         let piped = tokio::spawn(pipe(client, server));

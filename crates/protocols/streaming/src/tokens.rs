@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn once_and_not_late() {
+    fn token_is_single_use_and_expires() {
         let mut tokens = Tokens::default();
         let now = Instant::now();
         let token = tokens.insert(session(), now).unwrap();
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded() {
+    fn number_of_unexpired_tokens_is_limited() {
         let mut tokens = Tokens::default();
         let now = Instant::now();
         for _ in 0..TOKENS_MAX {

@@ -106,7 +106,7 @@ async fn read_all(pod: &mut DuplexStream) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_port_is_told_and_harms_no_other() {
+async fn refused_port_is_reported_and_does_not_affect_other_ports() {
     let (mut client, mut connections) = kubectl().await;
     open(&mut client, 1, REFUSED).await;
     assert_eq!(next(&mut client).await, cancelled(3));
@@ -119,7 +119,7 @@ async fn a_refused_port_is_told_and_harms_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_pod_ends_first() {
+async fn pod_half_close_still_accepts_client_data() {
     let (mut client, mut connections) = kubectl().await;
     open(&mut client, 1, 80).await;
     let mut pod = connections.recv().await.unwrap();
@@ -137,7 +137,7 @@ async fn the_pod_ends_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_client_ends_first_and_has_its_answer() {
+async fn client_half_close_still_receives_the_response() {
     let (mut client, mut connections) = kubectl().await;
     open(&mut client, 1, 80).await;
     client.1.write(&data(3, true, b"question")).await.unwrap();
@@ -155,7 +155,7 @@ async fn the_client_ends_first_and_has_its_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reset_goes_through_and_says_nothing() {
+async fn resets_propagate_without_an_error_message() {
     let (mut client, mut connections) = kubectl().await;
     open(&mut client, 1, RESET).await;
     assert_eq!(next(&mut client).await, Some(data(3, false, b"half")));
@@ -174,7 +174,7 @@ async fn a_reset_goes_through_and_says_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_vanishes_has_sent_what_it_sent() {
+async fn data_sent_before_a_client_disconnect_reaches_the_pod() {
     let (mut client, mut connections) = kubectl().await;
     open(&mut client, 1, 80).await;
     open(&mut client, 5, SILENT).await;
@@ -186,7 +186,7 @@ async fn a_client_that_vanishes_has_sent_what_it_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_without_sense_harm_no_other() {
+async fn invalid_streams_are_refused_without_affecting_others() {
     let (mut client, mut connections) = kubectl().await;
     for (id, headers) in [
         (1, &[("streamType", "data")][..]),
@@ -222,7 +222,7 @@ async fn streams_without_sense_harm_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn through_a_tunnel() {
+async fn spdy_port_forward_works_through_a_websocket_tunnel() {
     let (server, mut connections) = pod();
     let mut ws = websocket(&server, session(&[]), "SPDY/3.1+portforward.k8s.io").await;
     drop(server);
@@ -263,7 +263,7 @@ async fn channels(
 }
 
 #[tokio::test(start_paused = true)]
-async fn channels_end_with_their_ports() {
+async fn websocket_closes_when_all_forwarded_ports_close() {
     let (server, mut connections) = pod();
     let mut ws = websocket(&server, session(&[80, 81]), "v4.channel.k8s.io").await;
     let (mut one, mut other) = (connections.recv().await.unwrap(), connections.recv().await.unwrap());
@@ -282,7 +282,7 @@ async fn channels_end_with_their_ports() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_on_a_channel() {
+async fn refused_port_is_reported_on_the_websocket_error_channel() {
     let (server, _connections) = pod();
     let mut ws = websocket(&server, session(&[REFUSED]), "v4.channel.k8s.io").await;
     for channel in [0u8, 1] {
@@ -293,7 +293,7 @@ async fn a_refusal_on_a_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_of_channels_that_leaves_has_sent_what_it_sent() {
+async fn data_sent_before_a_websocket_close_reaches_the_pod() {
     let (server, mut connections) = pod();
     let mut ws = websocket(&server, session(&[80]), "v4.channel.k8s.io").await;
     ws.send(Message::binary(b"\0last words".to_vec())).await.unwrap();

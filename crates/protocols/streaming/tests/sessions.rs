@@ -79,7 +79,7 @@ async fn channels(mut ws: WebSocketStream<Connection>) -> Vec<(u8, String)> {
 const EXIT_3: &str = r#"{"details":{"causes":[{"message":"3","reason":"ExitCode"}]},"message":"command terminated with non-zero exit code: 3","metadata":{},"reason":"NonZeroExitCode","status":"Failure"}"#;
 
 #[tokio::test]
-async fn exec_over_websocket_version_5() {
+async fn exec_over_websocket_v5_streams_stdio_and_exit_status() {
     let mut ws = websocket(&server(), exec(false), "v5.channel.k8s.io").await;
     ws.send(Message::binary(b"\0hel".to_vec())).await.unwrap();
     ws.send(Message::binary(b"\0lo".to_vec())).await.unwrap();
@@ -89,7 +89,7 @@ async fn exec_over_websocket_version_5() {
 }
 
 #[tokio::test]
-async fn sizes_of_a_terminal() {
+async fn terminal_resize_messages_set_the_size() {
     for size in [
         r#"{"Width":80,"Height":24}"#,
         r#"{"height":24,"width":80}"#,
@@ -103,7 +103,7 @@ async fn sizes_of_a_terminal() {
 }
 
 #[tokio::test]
-async fn a_client_that_offers_no_subprotocol_is_told_none() {
+async fn websocket_upgrade_without_a_subprotocol_selects_none() {
     let server = server();
     let (_, head) = upgrade(&server, &server.url(exec(false)).unwrap(), WEBSOCKET).await;
     assert!(head[0].starts_with("http/1.1 101"), "{head:?}");
@@ -131,7 +131,7 @@ async fn collect(
 }
 
 #[tokio::test]
-async fn exec_over_spdy() {
+async fn exec_over_spdy_streams_stdio_and_exit_status() {
     let (mut reader, mut writer) = spdy(&server(), exec(false), "v4.channel.k8s.io").await;
     for (id, kind) in [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "stderr")] {
         writer.write(&syn(id, &[("streamType", kind)])).await.unwrap();
@@ -144,7 +144,7 @@ async fn exec_over_spdy() {
 }
 
 #[tokio::test]
-async fn refused() {
+async fn bad_upgrades_tokens_and_protocol_versions_are_refused() {
     let server = server();
     let url = server.url(exec(false)).unwrap();
     let (_, head) = upgrade(&server, &url, "").await;

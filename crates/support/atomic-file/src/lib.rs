@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_give_neither_their_mode_nor_their_target() {
+    fn stale_temporary_file_or_symlink_is_not_reused() {
         let dir = tempfile::tempdir().unwrap();
         let (path, other) = (dir.path().join("key"), dir.path().join("other"));
         fs::write(temporary_path(&path), "a longer leftover").unwrap();

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_found_by_what_they_are() {
+    fn device_selectors_match_driver_attributes_and_capacity() {
         for (expression, wanted) in [
             ("device.driver == 'gpu.example.com'", true),
             ("device.attributes['gpu.example.com'].model == 'a100'", true),
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_says_why() {
+    fn device_selector_errors_name_their_cause() {
         for (expression, why) in [
             ("device.attributes['gpu.example.com'].serial == 'x'", "no such key: serial"),
             ("device.driver", "must evaluate to bool or the unknown type, not string"),

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_there_and_back() {
+    fn field_names_round_trip_through_escaping() {
         for (name, escaped) in [
             ("a", Some("a")),
             ("a_b", Some("a_b")),

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_of_any_words() {
+    fn fuzzed_expressions_do_not_panic() {
         seeds().iter().for_each(|seed| expressions(seed));
         let mut state = 1u64;
         for number in 0..30_000 {

@@ -41,7 +41,7 @@ fn said(source: &str) -> Result<String, String> {
 }
 
 #[test]
-fn expressions_say_what_they_say_upstream() {
+fn expressions_evaluate_as_upstream() {
     let mut wrong = Vec::new();
     for line in include_str!("cases/expressions.txt").lines().filter(|line| !line.starts_with('#')) {
         let (kind, rest) = line.split_once(' ').expect("a kind comes first");
@@ -61,7 +61,7 @@ fn expressions_say_what_they_say_upstream() {
 }
 
 #[test]
-fn what_cannot_be_read_is_told_as_upstream_tells_it() {
+fn syntax_error_messages_match_upstream() {
     let mut wrong = Vec::new();
     let (_, cases) = include_str!("cases/syntax.txt").split_once("\n\n").expect("a head");
     for case in cases.trim_end().split("\n\n") {
@@ -81,7 +81,7 @@ fn what_cannot_be_read_is_told_as_upstream_tells_it() {
 
 /// No expression may overflow a thread's stack or take long.
 #[test]
-fn expressions_of_any_depth_are_refused_or_work() {
+fn deeply_nested_expressions_do_not_overflow_the_stack() {
     let deep = |count: usize| {
         let repeat = |text: &str| text.repeat(count);
         vec![
@@ -123,7 +123,7 @@ fn expressions_of_any_depth_are_refused_or_work() {
 }
 
 #[test]
-fn evaluation_keeps_to_its_budget() {
+fn evaluation_stops_when_its_cost_budget_is_exceeded() {
     let environment = Environment::new().variable("x", Type::Dyn);
     let run = |source: &str, limit: u64| {
         let program = environment.compile(source, &[]).expect(source);
@@ -163,7 +163,7 @@ fn the_caller_answers_authorization_checks() {
 }
 
 #[test]
-fn patches_are_written_out() {
+fn object_and_json_patch_literals_convert_to_json() {
     let value = |source: &str| {
         let environment = Environment::new().variable("x", Type::Dyn).patches();
         let program = environment.compile(source, &[]).expect(source);
@@ -184,7 +184,7 @@ fn patches_are_written_out() {
 }
 
 #[test]
-fn results_are_held_to_their_types() {
+fn type_errors_are_refused_at_compile_time() {
     let environment = admission::environment(true);
     let refused =
         |source: &str, wanted: &[Type]| environment.compile(source, wanted).expect_err(source).to_string();
@@ -209,7 +209,7 @@ fn gives(source: &str, budget: &mut Budget) -> Result<String, EvaluationError> {
 }
 
 #[test]
-fn values_that_are_too_deep_are_not_made() {
+fn building_too_deeply_nested_values_exceeds_the_budget() {
     let chained = |step: &str, times: usize| format!("[0]{}", format!(".map(a, {step})").repeat(times));
     let nested = |count: usize| format!("{}a{}", "[".repeat(count), "]".repeat(count));
     let objects = "{1: {2: {3: {4: {5: {6: {7: {8: {9: optional.of(a)}}}}}}}}}";
@@ -227,7 +227,7 @@ fn values_that_are_too_deep_are_not_made() {
 }
 
 #[test]
-fn evaluations_of_one_budget_share_memory() {
+fn evaluations_of_one_budget_share_a_memory_limit() {
     let mut budget = Budget::new(limits::PER_OBJECT);
     let doubled = |times: usize| format!("[[0]]{}.size() == 1", ".map(a, a + a)".repeat(times));
     assert_eq!(gives(&doubled(24), &mut budget), Err(EvaluationError::OverBudget));
@@ -248,7 +248,7 @@ fn evaluations_of_one_budget_share_memory() {
 
 /// Short expressions can build exponentially large lists by repeating the same list.
 #[test]
-fn what_contains_itself_is_not_walked_through_to_the_end() {
+fn traversal_of_exponentially_large_lists_is_aborted() {
     let doubled = format!("[[]]{}", ".map(a, [a, a])".repeat(60));
     for source in [format!("dyn({doubled}).indexOf(1) > 0"), format!("'%s'.format([{doubled}]) == ''")] {
         assert_eq!(gives(&source, &mut Budget::new(limits::PER_CALL)), Err(EvaluationError::OverBudget));
@@ -261,7 +261,7 @@ fn what_contains_itself_is_not_walked_through_to_the_end() {
 }
 
 #[test]
-fn what_expressions_read_of_a_variable() {
+fn program_reports_whether_it_reads_a_field_of_a_variable() {
     let environment = Environment::new().variable("x", Type::Dyn);
     for (source, wanted) in [
         ("x.a.b > 1 && has(x.c)", false),
@@ -278,7 +278,7 @@ fn what_expressions_read_of_a_variable() {
 
 /// The target of `optMap` is charged twice, since upstream evaluates it twice.
 #[test]
-fn optional_values_cost_what_they_cost_upstream() {
+fn optional_macro_costs_match_upstream() {
     let environment = Environment::new().variable("x", Type::Dyn);
     for (source, wanted, cost) in [
         ("optional.of(1).optMap(i, i + 1)", "optional(2)", 7),

@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_of_the_api_are_looked_into_as_deep_as_asked() {
+    fn schema_types_resolve_nested_fields_on_demand() {
         let facts = isopod_api::facts::builtin();
         let pod = Type::of_schema(&facts.kind("", "v1", "Pod").expect("a kind").schema);
         let member = |of: &Type, name: &str| match of {

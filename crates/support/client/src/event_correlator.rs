@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_message_counts_up() {
+    fn repeated_message_increments_the_event_count() {
         let mut correlator = Correlator::default();
         let seen = run(&mut correlator, ["a", "a", "b", "a"].map(str::to_owned).into_iter());
         assert_eq!(seen, ["create e0 a", "e0 ×2", "create e2 b", "e0 ×3"]);
     }
 
     #[test]
-    fn many_similar_messages_are_combined_then_silenced() {
+    fn many_similar_messages_are_combined_then_dropped() {
         let mut correlator = Correlator::default();
         let seen = run(&mut correlator, (0..30).map(|n| format!("m{n}")));
         assert_eq!(seen[8], "create e8 m8");

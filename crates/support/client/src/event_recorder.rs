@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn events_of_many_objects_are_written_at_once() {
+    async fn events_of_different_objects_are_written_concurrently() {
         let seen = Arc::default();
         let recorder = EventRecorder::new(slow_server(&seen), "tester", "");
         for n in 0..100 {
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn very_many_events_are_written_little_by_little() {
+    async fn large_event_burst_is_rate_limited_without_loss() {
         let seen = Arc::default();
         let recorder = EventRecorder::new(slow_server(&seen), "tester", "");
         for n in 0..5_000 {
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_happens_again_during_a_write_is_one_write_after_it() {
+    async fn repeats_during_a_write_are_coalesced_into_one_patch() {
         let seen = Arc::default();
         let recorder = EventRecorder::new(slow_server(&seen), "tester", "");
         for _ in 0..20 {

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn satisfied_when_seen_or_overdue() {
+    async fn expectations_are_satisfied_when_observed_or_expired() {
         let expectations = Expectations::new();
         assert!(expectations.satisfied(&"rs"));
         expectations.expect("rs", 2, ["uid".to_owned()]);

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_the_line_and_quote_no_secret() {
+    fn parse_errors_name_the_line_and_quote_no_secret() {
         let error = read(b"users:\n- name: u\n  user: {token: [s3cret]}\n").unwrap_err();
         assert!(error.starts_with("line 3: ") && !error.contains("s3cret"), "{error}");
         let error = read(b"users: []\n# M\xfcller\n").unwrap_err();

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_count_for_the_component_whose_identity_they_have() {
+    async fn request_metrics_are_attributed_by_client_identity() {
         let service = tower::service_fn(|request: Request<Body>| async move {
             if request.uri().path() == "/lost" { Err("lost") } else { Ok(Response::new(Body::empty())) }
         });

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_server_is_left_and_its_streams_end() {
+    async fn client_fails_over_from_a_lost_server_and_ends_its_streams() {
         let ((first, well), (second, _)) = (server("first").await, server("second").await);
         let mut config = kube::Config::new(first.clone());
         config.default_retry = false;

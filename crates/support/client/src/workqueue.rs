@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_added_during_work_comes_again_once() {
+    async fn key_added_during_processing_is_requeued_once() {
         let queue = WorkQueue::new("test-dedup");
         queue.add("a");
         queue.add("a");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_shortest_delay_counts_and_failures_lengthen_it() {
+    async fn shortest_delay_wins_and_failures_back_off_exponentially() {
         let queue = WorkQueue::new("test-delay");
         let start = Instant::now();
         queue.add_after("slow", Duration::from_secs(9));
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_paused_key_comes_once_after_its_pause_and_holds_up_no_other() {
+    async fn paused_key_is_delivered_once_after_its_pause_without_blocking_others() {
         let (queue, pause) = (WorkQueue::new("test-pause"), Duration::from_secs(2));
         let next = async || tokio::time::timeout(pause * 3 / 4, queue.get()).await.ok().flatten();
         queue.add("a");

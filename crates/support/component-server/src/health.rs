@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_clients_make_room_for_a_probe() {
+    async fn oldest_idle_connection_is_evicted_for_a_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let endpoint = Endpoint {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn health_is_open_and_the_rest_is_for_whom_the_api_server_lets() {
+    async fn health_is_anonymous_and_other_paths_need_delegated_authorization() {
         let now = Timestamp::UNIX_EPOCH;
         let (asked, clock) = (Arc::new(AtomicUsize::new(0)), Arc::new(ManualClock::new(now)));
         let server = Endpoint {

@@ -119,7 +119,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn idle_clients_make_room_for_a_probe() {
+    async fn oldest_idle_connection_is_evicted_for_a_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let handler: Handler = Arc::new(|_: &str| answer(200, "text/plain", "ok"));

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_short_and_bounded() {
+    fn cache_entries_expire_and_are_limited_in_number() {
         let recent = Recent::new();
         let (now, life) = (Timestamp::UNIX_EPOCH, Duration::from_secs(30));
         for i in 0..ENTRIES_MAX + 5 {

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_leaves_as_many_connections_as_it_takes() {
+    fn each_address_gets_at_most_half_of_the_free_connections() {
         let limit = limit();
         let held = ["192.0.2.1", "192.0.2.2", "::ffff:192.0.2.1", "2001:db8::1"].map(|at| fill(&limit, at));
         assert_eq!(held.each_ref().map(Vec::len), [32, 16, 0, 8]);

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn next_times() {
+    fn next_returns_the_first_matching_time() {
         for (schedule, after, want) in [
             ("*/15 * * * *", "2026-01-01T00:00:00Z", "2026-01-01T00:15:00Z"),
             ("0 9-17/4 * * mon-fri", "2026-01-02T17:00:00Z", "2026-01-05T09:00:00Z"),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_changes() {
+    fn schedules_handle_daylight_saving_transitions() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         assert_eq!(next("TZ=UTC 30 2 * * *", "2026-03-28T12:00:00Z", &zone), "2026-03-29T02:30:00Z");
         // 02:30 does not exist on 2026-03-29 and exists twice on 2026-10-25.
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_wrong() {
+    fn parse_errors_name_their_cause() {
         for (schedule, want) in [
             ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
             ("60 * * * *", "end of range (60) above maximum (59): 60"),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_is_the_last_of_the_next_ones() {
+    fn latest_equals_the_last_time_reached_by_next() {
         let schedule = Schedule::parse("*/20 3,4 * * *").unwrap();
         let (from, to): (Timestamp, Timestamp) =
             ("2026-01-01T00:00:00Z".parse().unwrap(), "2026-01-02T03:50:00Z".parse().unwrap());

@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn texts_outlive_the_replacement_and_removal_of_others(
+        fn packed_texts_survive_the_replacement_and_removal_of_others(
             steps in vec((0..3_u8, vec((0..4_u32, 0..400_usize), 0..4), any::<bool>()), 0..12),
         ) {
             let (bases, mut kept) = (Bases::default(), Vec::new());
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gains_little_stays_whole() {
+    fn text_is_stored_whole_when_a_delta_saves_little() {
         let bases = Bases::default();
         let first = pack(&bases, "a", &[(0, 2000)]);
         assert!(!first.is_delta());
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_ends_with_its_last_text() {
+    fn base_is_freed_with_its_last_packed_text() {
         let (bases, attachment) = (Bases::default(), Arc::new(()));
         let pack = || bases.pack(Family::new("Pod", None), text(&[(0, 1000)]), || attachment.clone());
         let (first, second) = (pack(), pack());
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded() {
+    fn number_of_families_is_limited() {
         let (bases, text) = (Bases::default(), text(&[(0, TEXT_BYTES_MIN)]));
         let pack =
             |owner: usize| bases.pack(Family::new("Pod", Some(&owner.to_string())), text.clone(), || ());

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_differences_take_space() {
+    fn delta_stores_only_the_differences() {
         let base = numbers(0..1000);
         assert_eq!(round_trip(&base, &base), HEADER_BYTES);
         let replaced = [&base[..100], b"abc", &base[103..]].concat();
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_length_and_budget() {
+    fn encode_refuses_oversized_texts_and_deltas_over_budget() {
         let long = numbers(0..20_000);
         let (longest, too_long) = (&long[..TEXT_BYTES_MAX], &long[..=TEXT_BYTES_MAX]);
         round_trip(longest, longest);

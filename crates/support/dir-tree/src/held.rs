@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_du() {
+    fn disk_usage_matches_du() {
         for place in [std::env::temp_dir(), "/dev/shm".into()] {
             let tmp = tempfile::tempdir_in(place).unwrap();
             let at = |name: &str| tmp.path().join(name);
@@ -129,7 +129,7 @@ mod tests {
 
     /// Needs root, as the kubelet and the runtime do.
     #[test]
-    fn mounts_do_not_count() {
+    fn disk_usage_excludes_mounts() {
         let (tmp, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let (volume, same) = (tmp.path().join("volume"), tmp.path().join("same"));
         for dir in [&same, &volume, &volume.join("same"), &volume.join("other")] {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_what_is_below_and_nothing_else() {
+    fn disk_usage_counts_the_subtree_and_follows_no_symlink() {
         let tmp = tempfile::tempdir().unwrap();
         let (volume, outside) = (tmp.path().join("volume"), tmp.path().join("outside"));
         fs::create_dir_all(volume.join("a/b")).unwrap();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_where_no_path_leads() {
+    fn disk_usage_counts_files_deeper_than_path_max() {
         let tmp = tempfile::tempdir().unwrap();
         let volume = tmp.path().join("volume");
         let mut files = 1;

@@ -126,7 +126,7 @@ mod tests {
 
     /// The VM test covers file systems with quotas.
     #[test]
-    fn nothing_happens_without_quotas() {
+    fn limit_is_not_applied_without_file_system_quotas() {
         let tmp = tempfile::tempdir_in("/dev/shm").unwrap();
         assert!(!limit(std::fs::File::open(tmp.path()).unwrap(), 1 << 20).unwrap());
     }

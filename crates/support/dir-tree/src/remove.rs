@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn however_deep_and_nothing_else() {
+    fn remove_deletes_trees_of_any_depth_and_nothing_outside() {
         check(&std::env::temp_dir(), 100);
         // Deep enough to overflow the stack of a recursive implementation. On tmpfs, because a disk would be slow.
         check(Path::new("/dev/shm"), 30_000);
@@ -207,7 +207,7 @@ mod tests {
 
     /// Needs root, as the kubelet and the runtime do.
     #[test]
-    fn what_is_mounted_stays() {
+    fn remove_fails_at_a_mount_point_and_keeps_its_content() {
         let tmp = tempfile::tempdir().unwrap();
         let (tree, disk) = (tmp.path().join("tree"), tmp.path().join("disk"));
         fs::create_dir_all(tree.join("mounted")).unwrap();

@@ -118,7 +118,7 @@ mod tests {
 
     /// The directory comes before its neighbours in some lists, after them in others.
     #[test]
-    fn comes_back_to_what_it_left() {
+    fn walk_resumes_parent_directories_after_a_deep_descent() {
         for name in ["b", "m", "zz", "0", "longer", &"long".repeat(60)] {
             let tmp = tempfile::tempdir().unwrap();
             let files = nest(tmp.path(), name, 200);

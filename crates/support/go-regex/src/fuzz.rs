@@ -51,7 +51,7 @@ fn seeds() -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn patterns_of_any_content() {
+    fn fuzzed_patterns_do_not_panic() {
         isopod_fuzzing::run_mutations(super::TARGETS, "regexes", 700);
     }
 }

@@ -128,7 +128,7 @@ mod tests {
 
     /// Checked with Go 1.26.
     #[test]
-    fn patterns_mean_what_they_mean_in_go() {
+    fn patterns_match_as_in_go() {
         for (pattern, good, bad) in [
             (r"^\d+$", "12", "١٢"),
             (r"^[\d.]+$", "1.2", "a"),

@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_are_taken_while_an_earlier_request_finishes() {
+    async fn drain_admits_new_requests_while_an_earlier_one_finishes() {
         static DRAIN: Drain = Drain::new();
         let slow = DRAIN.admit(Stage::Ingress).unwrap();
         let clients = async {

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_imported_socket_has_its_datagrams_and_is_not_inherited_again() {
+    fn imported_socket_keeps_its_datagrams_and_is_close_on_exec() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.send_to(b"query", socket.local_addr().unwrap()).unwrap();
         let (mut old, mut new) = (Registry::new(), Registry::new());
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_is_not_taken_for_a_manifest() {
+    fn import_refuses_a_file_that_is_not_a_manifest() {
         let file = File::open("/dev/null").unwrap();
         // SAFETY: it is refused before it is owned.
         assert!(unsafe { import_into(&mut Registry::new(), file.as_raw_fd()) }.is_err());

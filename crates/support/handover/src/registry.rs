@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_waits_on_a_released_socket_for_its_next_claim() {
+    fn released_socket_queues_connections_until_it_is_claimed_again() {
         let (mut registry, (socket, at)) = (Registry::new(), listener());
         let first = registry.keep("a", socket);
         assert!(registry.claim("a").is_none(), "it is claimed");
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unclaimed_socket_on_the_same_port_gives_way() {
+    fn only_an_unclaimed_socket_with_a_conflicting_address_is_closed() {
         let mut registry = Registry::new();
         let [(served, served_at), (left, left_at), (other, _)] = [(); 3].map(|()| listener());
         registry.keep("served", served);

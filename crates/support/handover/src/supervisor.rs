@@ -154,7 +154,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     #[test]
-    fn the_supervisor_has_the_sockets_that_the_child_had_last() {
+    fn supervisor_keeps_the_sockets_that_the_child_last_reported() {
         static MIRROR: Mutex<Registry> = Mutex::new(Registry::new());
         let (supervisor, channel) = Supervisor::mirror_into(&MIRROR).unwrap();
         let mut child = Channel::new(channel).unwrap();

@@ -188,7 +188,7 @@ mod tests {
 
     /// Buffered data is written when possible, in order with writes too large to buffer, and at the latest at the end.
     #[tokio::test]
-    async fn holds_back_and_loses_nothing() {
+    async fn buffered_writes_are_delayed_and_delivered_in_order() {
         let (stream, mut other) = duplex(1 << 20);
         let mut held = BufferedStream::new(stream);
         held.write_all(b"one").await.unwrap();
@@ -212,7 +212,7 @@ mod tests {
 
     /// The next write reports that the peer has disconnected.
     #[tokio::test]
-    async fn a_failure_to_write_out_is_told() {
+    async fn failed_buffered_write_is_reported_by_the_next_flush() {
         let (stream, other) = duplex(1 << 10);
         let mut held = BufferedStream::new(stream);
         held.write_all(b"one").await.unwrap();
@@ -223,7 +223,7 @@ mod tests {
 
     /// The upgrade response is larger than the peer accepts at once, and the stream's new owner is already reading.
     #[tokio::test]
-    async fn a_stream_that_is_let_go_holds_nothing_back() {
+    async fn released_stream_flushes_its_buffer_and_stops_buffering() {
         let (stream, mut other) = duplex(2);
         let mut held = BufferedStream::new(stream);
         held.write_all(b"switch").await.unwrap();

@@ -220,7 +220,7 @@ mod tests {
 
     /// A connection with one request that responds on a signal. Only the response wakes the connection.
     #[tokio::test]
-    async fn only_what_is_woken_is_polled() {
+    async fn waking_a_request_does_not_poll_its_connection() {
         let (go, told) = oneshot::channel::<()>();
         let (answer, mut answered) = oneshot::channel::<()>();
         let polls = Arc::new(AtomicUsize::new(0));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_that_panics_ends_no_other() {
+    async fn panicking_request_does_not_affect_other_requests() {
         let (kept, dropped) = oneshot::channel::<()>();
         let (answer, answered) = oneshot::channel();
         let requests = Requests::default();

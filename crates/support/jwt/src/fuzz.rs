@@ -74,7 +74,7 @@ fn seeds() -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn tokens_of_any_content() {
+    fn fuzzed_tokens_do_not_panic() {
         isopod_fuzzing::run_mutations(super::TARGETS, "tokens", 3000);
     }
 }

@@ -181,7 +181,7 @@ mod tests {
     use crate::{Description, HistogramVec, Kind, Stability, exponential};
 
     #[test]
-    fn bounds_are_spelt_as_in_go() {
+    fn bucket_bounds_are_formatted_as_in_go() {
         let bounds: Vec<_> = exponential(10e-9, 10.0, 6).into_iter().map(bound).collect();
         assert_eq!(
             bounds,
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_histograms_and_empty_families() {
+    fn exposition_renders_samples_and_histograms_and_omits_empty_families() {
         let mut out = Exposition::default();
         out.family("empty", Type::Gauge, "Left out.");
         out.family("a_total", Type::Counter, "A.").sample_at(&[("path", "\"\\\n"), ("b", "")], 1.5, 7);

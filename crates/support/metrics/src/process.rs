@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_contain_anything() {
+    fn proc_stat_parses_a_name_with_spaces_and_parentheses() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 1 0 0 0 30 12 0 0 20 0 9 0 5000 1000000 250 1844";
         let figures =
             ProcStat { cpu_ticks: 42.0, start_ticks: 5000.0, virtual_bytes: 1e6, resident_pages: 250.0 };

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_result_and_the_counts_of_one_component() {
+    fn slis_report_the_last_result_and_counts_per_component() {
         for passed in [true, true, false] {
             Target::Scheduler.observe_check("ping", "livez", passed);
         }

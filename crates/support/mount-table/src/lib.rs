@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_innermost_and_last_mount_contains_a_path() {
+    fn containing_returns_the_innermost_and_last_mount() {
         let table = parse(
             b"1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 0:5 / /run rw - tmpfs shared:x rw\n\
             3 2 0:5 /n /run/n rw - tmpfs t rw\n4 3 0:5 /n /run/n rw shared:2 - tmpfs t rw\n",
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn references_share_device_and_root() {
+    fn references_are_mounts_with_the_same_device_and_root() {
         let table = parse(
             b"1 0 8:1 / / rw - ext4 a rw\n2 1 8:2 / /staged rw - ext4 b rw\n3 1 8:2 / /pod rw - ext4 b rw\n\
             4 1 8:2 /sub /part rw - ext4 b rw\n5 1 8:1 /data /bound rw - ext4 a rw\n",

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_repairs_what_an_earlier_clock_or_a_long_absence_left() {
+    fn startup_renews_expired_and_not_yet_valid_certificates() {
         let hours = |n: u64| Duration::from_secs(n * 3600);
         for first in [TODAY + hours(9), TODAY + 30 * DAY, TODAY + 9000 * DAY, TODAY - 396 * DAY, BOOT] {
             let directory = tempfile::tempdir().unwrap();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boot_in_1970_keeps_everything_valid() {
+    fn boot_with_the_clock_at_1970_keeps_certificates_valid() {
         let directory = tempfile::tempdir().unwrap();
         let (path, mut config) = (directory.path(), config(directory.path()));
         ensure(&config, TODAY).unwrap();

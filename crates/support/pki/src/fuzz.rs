@@ -161,13 +161,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_of_any_content() {
+    fn fuzzed_csrs_do_not_panic() {
         assert!(request_seeds().iter().all(|seed| issue(seed).is_some()));
         isopod_fuzzing::run_mutations(TARGETS, "csrs", 2000);
     }
 
     #[test]
-    fn certificates_of_any_content() {
+    fn fuzzed_certificates_do_not_panic() {
         assert!(is_trusted(&certificate_seeds()[0]));
         isopod_fuzzing::run_mutations(TARGETS, "certificates", 500);
     }

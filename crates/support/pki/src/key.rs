@@ -77,7 +77,7 @@ mod tests {
 
     /// A key is the same one in either form.
     #[test]
-    fn keys_as_openssl_and_kubeadm_write_them() {
+    fn traditional_and_pkcs8_pem_keys_parse_to_the_same_key() {
         for kind in ["rsa", "ec"] {
             let read = |form: &str| {
                 let path = format!("{}/testdata/{kind}-{form}.pem", env!("CARGO_MANIFEST_DIR"));

@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn made_once_then_kept_then_renewed() {
+    fn certificates_are_created_once_and_renewed_near_expiry() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let config = config(&directory.path().join("pki"));
         let first = ensure(&config, now()).expect("first start");
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bare_key_of_an_older_version_is_taken_over() {
+    fn legacy_encryption_key_is_migrated_to_an_encryption_config() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let config = config(directory.path());
         fs::write(config.directory.join("encryption.key"), [1; ENCRYPTION_KEY_BYTES]).expect("write");
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_gets_its_names_but_not_its_wishes() {
+    fn signed_csr_keeps_its_names_but_cannot_become_a_ca() {
         use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa};
         let directory = tempfile::tempdir().expect("temporary directory");
         let pki = ensure(&config(directory.path()), now()).expect("first start");

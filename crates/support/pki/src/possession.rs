@@ -78,7 +78,7 @@ mod tests {
     use crate::{Authority, Identity, certificate_request};
 
     #[test]
-    fn only_the_key_of_an_issued_certificate_for_that_name_proves_it() {
+    fn proof_needs_the_key_of_a_ca_issued_certificate_for_the_same_name() {
         let directory = tempfile::tempdir().unwrap();
         let long_ago = "2001-01-01T00:00:00Z".parse().unwrap();
         let [ca, other] =
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_client_certificate_with_the_requested_group_proves_it() {
+    fn proof_needs_a_client_certificate_with_the_requested_group() {
         let directory = tempfile::tempdir().unwrap();
         let now = "2001-01-01T00:00:00Z".parse().unwrap();
         let ca = Authority::ensure(directory.path(), "ca", "ca", now).unwrap().0;

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_applies_once_a_check_is_due_and_a_failure_keeps_the_last_good_value() {
+    fn file_reloads_at_the_next_check_and_failure_keeps_the_last_value() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "1").unwrap();
         let value = number(file.path());
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_read_once() {
+    fn device_file_is_not_watched_for_reload() {
         assert!(!number(Path::new("/dev/null")).has_files());
     }
 }

@@ -95,7 +95,7 @@ mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
     #[test]
-    fn names_are_read() {
+    fn csr_subject_and_sans_are_parsed() {
         let key = KeyPair::generate().expect("key");
         let mut params =
             CertificateParams::new(vec!["a.example".to_owned(), "192.0.2.1".to_owned()]).expect("names");

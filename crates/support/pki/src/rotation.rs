@@ -147,7 +147,7 @@ mod tests {
     use crate::{Config, Leaf, ensure};
 
     #[test]
-    fn at_every_step_both_sides_trust_each_other() {
+    fn ca_rotation_keeps_mutual_trust_at_every_step() {
         let temporary = tempfile::tempdir().expect("temporary directory");
         let directory = temporary.path().join("pki");
         let config = Config {

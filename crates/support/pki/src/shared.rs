@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_server_sends_another_can_use() {
+    fn installed_bundle_gives_another_server_the_same_cas_and_keys() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let config = |name: &str| crate::Config {
             directory: directory.path().join(name),

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes() {
+    fn certificate_expiry_follows_the_request_and_is_capped_by_the_ca() {
         let ca = authority(&KeyPair::generate().unwrap());
         let end = |hours: u64, now: &str| {
             let issued = ca.sign_request(REQUEST, &[], Duration::from_secs(hours * 3600), at(now));

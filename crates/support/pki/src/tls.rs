@@ -258,7 +258,7 @@ mod tests {
     use crate::{Authority, CaBundle, Identity};
 
     #[test]
-    fn trust_is_by_authority_purpose_and_time() {
+    fn client_certificate_is_verified_by_ca_usage_and_validity() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let now: jiff::Timestamp = "2026-05-01T00:00:00Z".parse().expect("a timestamp");
         let (ca, _) = Authority::ensure(directory.path(), "ca", "ca", now).expect("authority");

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn databases_of_any_content() {
+    fn fuzzed_databases_do_not_panic() {
         seeds().iter().for_each(|seed| assert_eq!(read(seed).unwrap(), (2, 2), "{seed:?}"));
         isopod_fuzzing::run_mutations(TARGETS, "sqlite", 1000);
     }

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_grpc_targets() {
+    fn endpoints_parse_as_grpc_targets() {
         let tcp = |address: &str| Some(Address::Tcp(address.to_owned()));
         let unix = |path: &str| Some(Address::Unix(path.to_owned()));
         for (endpoint, expected) in [
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_validated() {
+    fn tracing_configuration_is_defaulted_and_validated() {
         let parse = |version: &str, fields: &str| {
             Config::parse(format!("apiVersion: {GROUP}/{version}\nkind: {KIND}\n{fields}").as_bytes())
         };

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_is_passed_on_as_it_came() {
+    fn trace_context_is_propagated_unchanged() {
         let mut received = headers(&format!("00-{IDS}-01"));
         received.insert(TRACESTATE, HeaderValue::from_static("vendor=1"));
         received.insert(BAGGAGE, HeaderValue::from_static("team=a"));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_divides_the_range_of_trace_ids() {
+    fn sampling_is_decided_by_trace_id_ratio() {
         let sampled = |id, rate| SpanContext::root(id, 1, rate).sampled;
         assert!(!sampled(1, 0) && sampled(1, 1) && sampled(u128::MAX, MILLION));
         assert!(sampled((1 << 62) - 1, MILLION / 4) && !sampled(1 << 62, MILLION / 4));

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_batch_leaves_when_it_is_full_or_due() {
+    async fn batch_is_sent_when_full_or_after_its_delay() {
         let (sender, mut queue) = mpsc::channel(QUEUE_MAX);
         (0..BATCH_MAX + 2).for_each(|_| sender.try_send(otlp::Span::default()).unwrap());
         let started = Instant::now();

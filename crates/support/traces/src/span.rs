@@ -235,7 +235,7 @@ mod tests {
     use crate::config::MILLION;
 
     #[tokio::test]
-    async fn the_current_span_is_the_parent_and_a_full_queue_drops() {
+    async fn spans_nest_under_the_current_span_and_drop_when_the_queue_is_full() {
         let (sender, mut finished) = mpsc::channel(2);
         let tracer = Tracer::new(MILLION, Arc::new(SystemClock), sender);
         let root = tracer.root(Kind::Internal, "root");

@@ -91,7 +91,7 @@ mod as_root {
     }
 
     #[test]
-    fn another_users_file_is_read_only_if_the_administrator_named_it() {
+    fn another_users_file_is_trusted_only_if_the_administrator_named_it() {
         let tree = Tree::new(&[("home/", 0o775), ("home/a", 0o664), ("addons/", 0o755), ("addons/a", 0o644)]);
         symlink("../home/a", tree.path("addons/link")).unwrap();
         give(&tree, &["home", "home/a", "addons/a"]);

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_is_asked_in_the_first_version_that_both_know() {
+    fn conversion_review_uses_the_first_supported_version() {
         let of = |versions: Value| ReviewVersion::of(&json!({"conversionReviewVersions": versions}));
         assert_eq!(of(json!(["v2", "v1beta1", "v1"])), Some(ReviewVersion::V1Beta1));
         assert_eq!(of(json!(["v2"])), None);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_stays_but_for_labels_and_annotations() {
+    fn conversion_may_change_only_labels_and_annotations_in_metadata() {
         let converted = convert(2, |answer| {
             answer["response"]["convertedObjects"][1]["metadata"] =
                 json!({"name": "w1", "uid": "u", "resourceVersion": "9", "annotations": {"c": "d"}});
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_answers_are_told_in_upstreams_words() {
+    fn invalid_conversion_responses_get_upstream_error_messages() {
         type Change = fn(&mut Value);
         let subject = "conversion webhook for example.com/v1, Kind=Widget";
         let cases: [(usize, Change, &str); 11] = [

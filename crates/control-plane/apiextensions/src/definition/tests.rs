@@ -47,7 +47,7 @@ fn schemas_must_be_structural() {
 }
 
 #[test]
-fn branches_add_no_fields() {
+fn fields_in_any_of_must_also_be_declared_outside_it() {
     let schema = json!({"type": "object", "properties": {"b": {"type": "string"}},
         "anyOf": [{"properties": {"b": {"maxLength": 3}}}, {"properties": {"c": {"minLength": 1}}}]});
     let at = "spec.validation.openAPIV3Schema";
@@ -57,7 +57,7 @@ fn branches_add_no_fields() {
 }
 
 #[test]
-fn keywords_are_held_to_their_rules() {
+fn invalid_defaults_and_list_keywords_are_refused() {
     for (property, want) in [
         (
             json!({"type": "string", "default": 1}),
@@ -90,7 +90,7 @@ fn keywords_are_held_to_their_rules() {
 }
 
 #[test]
-fn some_things_never_change() {
+fn established_scope_is_immutable_and_stored_versions_must_remain() {
     let old = definition(json!({"type": "object"}));
     let mut new = old.clone();
     new["spec"]["scope"] = "Namespaced".into();
@@ -111,7 +111,7 @@ fn some_things_never_change() {
 }
 
 #[test]
-fn groups_of_the_community_need_approval() {
+fn k8s_io_groups_need_the_api_approved_annotation() {
     let mut definition = definition(json!({"type": "object"}));
     definition["spec"]["group"] = "x.k8s.io".into();
     definition["metadata"]["name"] = "widgets.x.k8s.io".into();
@@ -126,7 +126,7 @@ fn groups_of_the_community_need_approval() {
 }
 
 #[test]
-fn rules_are_compiled_and_estimated() {
+fn cel_rules_are_compiled_and_checked_against_the_cost_budget() {
     let text = |max: Option<u32>| match max {
         Some(max) => json!({"type": "string", "maxLength": max}),
         None => json!({"type": "string"}),
@@ -202,7 +202,7 @@ fn rules_are_compiled_and_estimated() {
 
 /// Upstream's error path depends on whether all versions have the same schema.
 #[test]
-fn a_known_fault_stays_known_when_a_version_is_added() {
+fn existing_schema_errors_are_tolerated_when_a_version_is_added() {
     let faulty = json!({"type": "object", "properties": {"a": {"type": "array", "items": {"type": "integer",
         "x-kubernetes-validations": [{"rule": "self >= oldSelf"}, {"rule": "nothing"}]}}}});
     let old = definition(faulty);
@@ -222,7 +222,7 @@ fn a_known_fault_stays_known_when_a_version_is_added() {
 }
 
 #[test]
-fn defaults_in_maps_and_embedded_resources() {
+fn defaults_are_validated_in_embedded_resources_but_not_map_values() {
     let embedded = |metadata: Value| json!({"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"metadata": metadata}});
     let required =
         json!({"type": "object", "required": ["b"], "default": {}, "properties": {"b": {"type": "string"}}});
@@ -241,7 +241,7 @@ fn defaults_in_maps_and_embedded_resources() {
 }
 
 #[test]
-fn selectable_fields() {
+fn selectable_field_paths_are_validated() {
     let map = json!({"type": "object", "additionalProperties": {"type": "string"}});
     let mut definition = definition(json!({"type": "object", "properties": {"map": map}}));
     for (path, want) in [

@@ -73,7 +73,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn paths_lead_to_declared_fields() {
+    fn rule_field_paths_resolve_only_to_declared_fields() {
         let text = json!({"type": "string"});
         let schema = Structural::new(&json!({"type": "object", "properties": {"a": {"type": "object",
             "properties": {"b.c": text, "d'e": text}}, "map": {"type": "object", "additionalProperties": text}}}));

@@ -60,7 +60,7 @@ impl Group<'_> {
 }
 
 #[test]
-fn rules_cost_what_they_cost_upstream() {
+fn cel_rule_costs_match_upstream() {
     let mut wrong = Vec::new();
     for group in groups(include_str!("cases/costs.txt")) {
         for line in &group.lines {
@@ -92,7 +92,7 @@ fn rules_cost_what_they_cost_upstream() {
 }
 
 #[test]
-fn rules_say_what_they_say_upstream() {
+fn cel_rule_results_match_upstream() {
     let mut wrong = Vec::new();
     for group in groups(include_str!("cases/outcomes.txt")) {
         for line in &group.lines {
@@ -114,7 +114,7 @@ fn rules_say_what_they_say_upstream() {
 }
 
 #[test]
-fn unchanged_values_are_not_judged_anew() {
+fn cel_rules_are_ratcheted_for_unchanged_values() {
     let source = isopod_api::json!({"type": "object", "properties": {
         "odd": {"type": "integer", "x-kubernetes-validations": [{"rule": "self % 2 == 1", "message": "must be odd"}]},
         "list": {"type": "array", "items": {"type": "object", "properties": {"n": {"type": "integer",
@@ -151,7 +151,7 @@ fn unchanged_values_are_not_judged_anew() {
 
 /// Stored CRDs and objects may never have been validated against their rules.
 #[test]
-fn what_was_stored_unchecked_can_be_changed() {
+fn root_cel_rules_are_ratcheted_for_metadata_only_updates() {
     let run = |rules: &[&str], new: &Value, old: Option<&Value>| {
         let rules: Vec<Value> = rules.iter().map(|rule| isopod_api::json!({"rule": rule})).collect();
         let source = isopod_api::json!({"type": "object", "x-kubernetes-validations": rules, "properties": {

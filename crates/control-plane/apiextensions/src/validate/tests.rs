@@ -12,7 +12,7 @@ fn told(schema: Value, value: Value, old: Option<Value>) -> Vec<String> {
 }
 
 #[test]
-fn faults_have_upstreams_words() {
+fn validation_error_messages_match_upstream() {
     for (schema, value, want) in [
         (
             json!({"type": "integer"}),
@@ -86,7 +86,7 @@ fn faults_have_upstreams_words() {
 }
 
 #[test]
-fn values_that_fit() {
+fn values_matching_the_schema_are_accepted() {
     let int_or_string =
         json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]});
     for (schema, value) in [
@@ -104,7 +104,7 @@ fn values_that_fit() {
 }
 
 #[test]
-fn branches() {
+fn one_of_and_not_violations_are_reported() {
     let one_of = json!({"type": "object", "properties": {"b": {"type": "integer"}, "c": {"type": "integer"}},
         "oneOf": [{"required": ["b"]}, {"required": ["c"]}]});
     assert_eq!(told(one_of.clone(), json!({"b": 1}), None), Vec::<String>::new());
@@ -129,7 +129,7 @@ fn branches() {
 }
 
 #[test]
-fn what_stays_as_it_was_is_not_judged_anew() {
+fn ratcheting_accepts_unchanged_invalid_values() {
     let schema = json!({"type": "object", "properties": {"b": {"type": "integer"}, "c": {"type": "string"},
         "d": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items":
             {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}}}}});

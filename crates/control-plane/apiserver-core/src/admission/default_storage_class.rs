@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_default() {
+    fn pvc_without_a_class_gets_the_newest_default_storage_class() {
         let class = |name: &str, created: &str, default: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {DEFAULT[0]: default}}});
         let classes = vec![
             class("old", "2025-01-01T00:00:00Z", "true"),

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn added_unless_tolerated() {
+    fn default_tolerations_are_added_unless_already_tolerated() {
         let count = |tolerations: Value| {
             let mut change = Change::create("pods", json!({"spec": {"tolerations": tolerations}}));
             assert_eq!(change.verdict(&PLUGIN), "ok");
@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn each_taint_has_its_setting() {
+    fn toleration_seconds_are_configured_per_taint() {
         let mut change = Change::create("pods", json!({"spec": {}}));
         change.settings.unreachable_toleration_seconds = 20;
         assert_eq!(change.verdict(&PLUGIN), "ok");

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_ones_may_stay() {
+    fn new_external_ips_are_denied_and_existing_ones_allowed() {
         let service =
             |addresses: Value| json!({"metadata": {"name": "s"}, "spec": {"externalIPs": addresses}});
         let verdict =

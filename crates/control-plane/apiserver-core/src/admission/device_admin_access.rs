@@ -90,7 +90,7 @@ mod tests {
         `resource.kubernetes.io/admin-access: true` label on the containing namespace";
 
     #[test]
-    fn the_namespace_allows_it() {
+    fn admin_access_requires_the_namespace_label() {
         let spec = |admin: Value| {
             let plain = json!({"name": "a", "firstAvailable": [{"name": "b"}]});
             json!({"devices": {"requests": [plain, {"name": "c", "exactly": {"adminAccess": admin}}]}})
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_writes_it_into_a_status_instead() {
+    fn admin_access_in_claim_status_requires_the_namespace_label() {
         let claim = |admin: bool| {
             let devices = json!({"results": [{"device": "d", "adminAccess": admin}]});
             json!({"metadata": {"name": "c"}, "status": {"allocation": {"devices": devices}}})

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_toleration_for_each_extended_resource() {
+    fn one_toleration_is_added_per_extended_resource() {
         let requests = |requests: Value| json!([{"resources": {"requests": requests}}]);
         let toleration = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoSchedule"});
         let pod = json!({"spec": {"tolerations": [toleration("c.example/own")],

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_host_name() {
+    fn required_anti_affinity_allows_only_the_hostname_topology_key() {
         let verdict = |key: &str| {
             let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": key}]});
             Change::create("pods", json!({"spec": {"affinity": {"podAntiAffinity": terms}}})).verdict(&PLUGIN)

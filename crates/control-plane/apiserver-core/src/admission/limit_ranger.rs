@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_noted() {
+    fn limit_range_defaults_are_applied_and_annotated() {
         let limits = json!([{"type": "Container", "default": {"cpu": "1", "memory": "1Gi"},
             "defaultRequest": {"cpu": "100m", "memory": "64Mi"}}]);
         let mut change = change(limits, json!({"limits": {"cpu": "2"}}));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds() {
+    fn min_max_and_ratio_limits_are_enforced() {
         let limits = json!([{"type": "Container", "min": {"cpu": "100m"}, "max": {"cpu": "1"}},
             {"type": "Pod", "max": {"memory": "1Gi"}}]);
         let verdict = |requests: Value, limit: Value| {
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn overhead_does_not_count_and_messages_are_not_repeated() {
+    fn pod_overhead_is_not_counted_and_errors_are_deduplicated() {
         let mut change =
             change(json!([{"type": "Pod", "max": {"cpu": "1"}}]), json!({"limits": {"cpu": "1"}}));
         change.object["spec"]["overhead"] = json!({"cpu": "1"});
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_claim_is_exempt() {
+    fn terminating_pvc_is_exempt_from_limit_ranges() {
         let verdict = |metadata: Value| {
             let claim =
                 json!({"metadata": metadata, "spec": {"resources": {"requests": {"storage": "2Gi"}}}});

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn rules() {
+    fn rules_match_by_operation_version_resource_and_scope() {
         let rule = |resources: Value, more: Value| {
             let mut rule = json!({"operations": ["CREATE", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"],
                 "resources": resources});
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_of_the_same_objects() {
+    fn equivalent_match_policy_matches_other_api_versions() {
         let rule = |group: &str| json!({"operations": ["*"], "apiGroups": [group], "apiVersions": ["*"], "resources": ["*"]});
         let hook = |policy: &str, rules: Value| json!({"rules": rules, "matchPolicy": policy});
         let new = || json!([rule("events.k8s.io")]);
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors() {
+    fn object_and_namespace_selectors_filter_requests() {
         let all =
             || json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}]);
         let select = |field: &str, value: &str| json!({"rules": all(), field: {"matchLabels": {"a": value}}});
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_of_policies() {
+    fn policy_rules_honour_resource_names_and_exclusions() {
         let rule = |names: Value| {
             json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"],
                 "resourceNames": names}])

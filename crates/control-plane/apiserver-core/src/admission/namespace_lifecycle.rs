@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts() {
+    fn create_needs_an_active_namespace_and_kube_system_is_undeletable() {
         let create = |phase: &str| {
             let namespace = json!({"metadata": {"name": "ns"}, "status": {"phase": phase}});
             Change::create("pods", json!({"metadata": {"name": "p"}})).stored("namespaces", vec![namespace])

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn its_own_node_and_harmless_labels() {
+    fn kubelet_creates_only_its_own_node_with_allowed_labels() {
         let create = |object: Value| as_node(Change { namespace: "", ..Change::create("nodes", object) });
         assert_eq!(
             create(node("n1", json!({"kubernetes.io/hostname": "n1", "mine/x": "y"}), json!({}))),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn no_new_taints_labels_or_owners() {
+    fn kubelet_cannot_change_taints_owners_or_restricted_labels() {
         let change = |old: Value, new: Value| {
             as_node(Change { name: "n1", namespace: "", ..Change::update("nodes", old, new) })
         };
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn no_say_in_where_pods_are() {
+    fn kubelet_cannot_set_its_pod_cidrs() {
         let with = |spec: Value| node("n1", json!({}), json!({"spec": spec}));
         let why = "is not allowed to set the addresses of its pods, podCIDRs";
         for spec in [json!({"podCIDR": "0.0.0.0/1"}), json!({"podCIDRs": ["0.0.0.0/1"]})] {
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_and_others() {
+    fn kubelet_creates_only_its_own_lease_and_needs_a_node_name() {
         let lease = |namespace, name: &str| {
             let object = json!({"metadata": {"name": name}});
             as_node(Change { group: "coordination.k8s.io", namespace, ..Change::create("leases", object) })
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_its_own_pods() {
+    fn kubelet_gets_tokens_only_for_its_own_pods() {
         let pod = |node: &str| {
             json!({"metadata": {"uid": "1"}, "spec": {"nodeName": node, "volumes": [
                 {"projected": {"sources": [{"serviceAccountToken": {"audience": "vault"}}]}}]}})
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_for_what_volumes_need() {
+    fn token_audiences_are_checked_against_pod_volumes() {
         let drivers = BTreeSet::from(["vault".to_owned()]);
         let pod = |sources: Value| json!({"metadata": {"uid": "1"}, "spec": {"nodeName": "n1", "volumes": [{"projected": {"sources": sources}}]}});
         let judge = |audiences: Value, sources: Value| {

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn mirror_pods_alone() {
+    fn kubelet_creates_only_own_mirror_pods_without_api_references() {
         assert_eq!(as_node(Change::create("pods", mirror())), "ok");
         let cases = [
             ("/metadata/annotations", json!({}), "can only create mirror pods"),
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn its_own_pods_alone() {
+    fn kubelet_updates_deletes_and_evicts_only_its_own_pods() {
         let pod = |node: &str, labels: Value| json!({"metadata": {"name": "p", "labels": labels}, "spec": {"nodeName": node}});
         let status = |old: Value, new: Value| {
             as_node(Change { subresource: "status", name: "p", ..Change::update("pods", old, new) })

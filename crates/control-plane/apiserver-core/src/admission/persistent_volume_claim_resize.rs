@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grows_by_permission() {
+    fn only_bound_pvcs_of_expandable_classes_can_grow() {
         let claim = |size: &str, phase: &str| {
             json!({"metadata": {"name": "c"}, "spec": {"storageClassName": "s",
                 "resources": {"requests": {"storage": size}}}, "status": {"phase": phase}})

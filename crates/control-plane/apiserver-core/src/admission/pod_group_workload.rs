@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_template_must_exist() {
+    fn pod_group_must_reference_an_existing_workload_template() {
         let live = json!({"metadata": {"name": "live"}, "spec": {"podGroupTemplates": [{"name": "t"}]}});
         let deleted = json!({"metadata": {"name": "deleted", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
         for (workload, template, why) in [

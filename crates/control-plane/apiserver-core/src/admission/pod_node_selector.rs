@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_are_merged_and_limited() {
+    fn node_selectors_are_merged_and_checked_against_the_allowlist() {
         for (annotated, allowed, own, expected) in [
             (None, "", json!({"a": "1"}), Ok(json!({"a": "1", "pool": "default"}))),
             (Some(""), "", Value::Null, Ok(Value::Null)),

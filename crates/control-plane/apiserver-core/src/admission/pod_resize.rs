@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_must_fit_an_empty_linux_node() {
+    fn resized_pod_must_fit_the_allocatable_of_a_linux_node() {
         let spec = |cpu: &str, memory: &str| json!({"overhead": {"cpu": "100m"}, "containers": [{"resources": {"requests": {"cpu": cpu, "memory": memory}}}]});
         let node = json!({"status": {"allocatable": {"cpu": "2", "memory": "1Ki"}}});
         let (small, large) = (spec("1", "1"), spec("2", "2Ki"));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_must_have_the_features() {
+    fn resize_requires_the_nodes_declared_features() {
         let spec = |pod: &str, init: &str, sidecar: &str| {
             let cpu = |cpu: &str| json!({"limits": {"cpu": cpu}});
             let sidecar = json!({"restartPolicy": "Always", "resources": cpu(sidecar)});

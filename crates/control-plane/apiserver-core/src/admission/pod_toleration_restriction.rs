@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_allowed_tolerations() {
+    fn default_tolerations_are_merged_and_the_allowlist_is_enforced() {
         let pod =
             |key: &str| json!({"spec": {"tolerations": [{"key": key, "operator": "Equal", "value": "1"}]}});
         let create = |key: &str| Change::create("pods", pod(key));

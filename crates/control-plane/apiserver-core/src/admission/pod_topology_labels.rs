@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zone_and_region_overwrite_the_pods() {
+    fn node_topology_labels_overwrite_pod_labels() {
         let labels = |subresource, mut object: Value| {
             object["metadata"] = json!({"labels": {LABELS[1]: "own", "app": "a"}});
             let node = json!({"metadata": {"name": "n1", "labels": {LABELS[1]: "z", "topology.kubernetes.io/rack": "r"}}});

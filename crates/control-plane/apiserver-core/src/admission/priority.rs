@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn from_the_class_or_the_default() {
+    fn pod_priority_comes_from_its_class_or_the_global_default() {
         let high = json!({"metadata": {"name": "high"}, "value": 1000, "preemptionPolicy": "Never"});
         let usual = json!({"metadata": {"name": "usual"}, "value": 5, "globalDefault": true});
         let classes = vec![high, usual];

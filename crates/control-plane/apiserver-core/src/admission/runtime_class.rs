@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overhead_and_scheduling() {
+    fn runtime_class_overhead_and_scheduling_are_applied_to_pods() {
         let class = json!({"metadata": {"name": "kata"}, "overhead": {"podFixed": {"cpu": "250m"}},
             "scheduling": {"nodeSelector": {"vm": "yes"}, "tolerations": [{"key": "vm"}]}});
         let pod = |spec: Value| {

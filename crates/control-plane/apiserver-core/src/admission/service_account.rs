@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn not_when_the_account_or_the_pod_says_so() {
+    fn token_automount_can_be_disabled_and_the_pod_setting_wins() {
         for spec in [
             json!({"serviceAccountName": "quiet", "containers": [{}]}),
             json!({"automountServiceAccountToken": false, "containers": [{}]}),
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn missing_service_account_and_mirror_pod_secrets_are_refused() {
         let lost = "pods \"p\" is forbidden: error looking up service account ns/lost: serviceaccount \"lost\" not found";
         assert_eq!(pod(json!({"serviceAccountName": "lost"})).verdict(&PLUGIN), lost);
         let mut mirror = pod(json!({"volumes": [{"secret": {"secretName": "s"}}]}));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn each_use_of_a_secret_needs_its_own_list() {
+    fn enforce_mountable_secrets_checks_each_secret_reference() {
         let verdict = |operation, subresource, spec: Value| {
             let account = json!({"metadata": {"name": "default", "annotations": {ENFORCE_MOUNTABLE: "1"}},
                 "secrets": [{"name": "data"}], "imagePullSecrets": [{"name": "pull"}]});

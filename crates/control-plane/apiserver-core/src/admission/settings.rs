@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn label_lists() {
+    fn label_lists_accept_only_key_value_pairs() {
         assert!(parse_labels("").expect("empty").is_empty());
         assert_eq!(parse_labels("a = 1, b=").expect("two labels").len(), 2);
         for text in ["a", "a=1,", "a==1", "a!=1"] {

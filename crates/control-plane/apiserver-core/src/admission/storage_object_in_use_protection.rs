@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn added_once() {
+    fn pvc_protection_finalizer_is_added_once() {
         let mut change = Change::create("persistentvolumeclaims", json!({"metadata": {"finalizers": ["a"]}}));
         for _ in 0..2 {
             assert_eq!(change.verdict(&PLUGIN), "ok");

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tainted_once() {
+    fn new_node_gets_the_not_ready_taint_once() {
         let mut change = Change::create("nodes", json!({"metadata": {"name": "n"}}));
         for _ in 0..2 {
             assert_eq!(change.verdict(&PLUGIN), "ok");

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_cluster_lives_by_is_spared() {
+    fn critical_resources_bypass_wildcard_webhooks() {
         let hook = |group: &str, resource: &str, selector: Value| {
             let rule = json!({"operations": ["*"], "apiGroups": [group], "apiVersions": ["*"], "resources": [resource]});
             Criteria::of_webhook(&json!({"rules": [rule], "namespaceSelector": selector})).expect("selectors")
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_none() {
+    fn malformed_webhook_responses_are_refused() {
         let review = |response: Value| json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
         let patched = || json!({"uid": "1", "allowed": true, "patch": "W10=", "patchType": "JSONPatch"});
         let without = |key: &str| {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals() {
+    fn webhook_denials_get_a_status_code_and_message() {
         for (result, code, want) in [
             (json!(null), 400, "denied the request without explanation"),
             (json!({"message": "no"}), 400, "denied the request: no"),

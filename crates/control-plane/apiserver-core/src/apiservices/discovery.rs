@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_with_their_subresources() {
+    fn subresources_are_nested_under_their_resource() {
         let kind = json!({"group": "a.b", "version": "v1", "kind": "Parcel"});
         let found = of(json!([
             {"name": "parcels/status", "namespaced": true, "kind": "Parcel", "verbs": ["get"]},
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_stays_out() {
+    fn malformed_discovery_data_is_refused_or_dropped() {
         assert!(entry(&json!({"kind": "Status"}), "a.b", "v1").is_err());
         assert!(entry(&json!("x"), "a.b", "v1").is_err());
         assert_eq!(of(json!({"a": 1})), json!({"version": "v1"}));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn subresources_of_what_others_serve() {
+    fn subresource_without_a_parent_gets_a_parent_entry() {
         let found = of(json!([{"name": "pods/requests", "namespaced": true, "kind": "M", "verbs": ["get"]}]));
         let resource = &found["resources"][0];
         assert_eq!((&resource["resource"], &resource["scope"]), (&json!("pods"), &json!("Namespaced")));

@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_of_itself() {
+    fn local_apiservices_are_registered_and_reconciled_automatically() {
         let apps = built_in("apps", "v1").expect("a built-in group");
         let spec =
             json!({"group": "apps", "version": "v1", "groupPriorityMinimum": 17_800, "versionPriority": 15});
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_the_way_of_asking() {
+    fn missing_service_port_or_endpoints_make_an_apiservice_unavailable() {
         let to = Reference { namespace: "ns".into(), name: "api".into(), port: 443 };
         let service = json!({"spec": {"type": "ClusterIP", "ports": [{"name": "https", "port": 443}]}});
         let slice = |ready: bool, port: &str| {
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_remembers_since_when() {
+    fn available_condition_keeps_its_last_transition_time() {
         let mut service = json!({});
         Available::failed("no".to_owned()).set(&mut service, &json!("1"));
         assert!(!is_available(&service));

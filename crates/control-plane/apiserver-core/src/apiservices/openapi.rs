@@ -116,7 +116,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn only_what_belongs_to_the_version_and_under_names_of_its_own() {
+    fn merge_takes_one_group_version_and_renames_conflicting_models() {
         let refer = |name: &str| json!({"$ref": format!("#/definitions/{name}")});
         let document = json!({
             "paths": {"/apis/a.b/v1/parcels": {"get": {"schema": refer("Parcel")}}, "/apis/a.b/v2/x": {}, "/version": {}},
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_no_part() {
+    fn malformed_openapi_documents_are_ignored() {
         for document in
             [json!([]), json!({"paths": 1}), json!({"paths": {"/apis/a.b/v1/x": 1}}), json!({"paths": {}})]
         {

@@ -28,7 +28,7 @@ fn subject<'a>(user: &'a UserInfo, text: &'a str) -> Subject<'a> {
 }
 
 #[test]
-fn the_default_is_quiet_about_the_system_and_tells_the_rest() {
+fn default_policy_skips_routine_system_requests_and_logs_the_rest() {
     let policy = Policy::default();
     let node = UserInfo::authenticated("system:node:a", &[GROUP_NODES]);
     let manager = UserInfo::authenticated("system:kube-controller-manager", &[]);
@@ -68,7 +68,7 @@ fn the_default_is_quiet_about_the_system_and_tells_the_rest() {
 }
 
 #[test]
-fn resources_and_paths_as_upstream() {
+fn policy_rules_match_resources_as_upstream() {
     let user = UserInfo::authenticated("u", &[]);
     for (patterns, text, fits) in [
         (json!(["pods"]), "get pods", true),
@@ -98,7 +98,7 @@ fn resources_and_paths_as_upstream() {
 }
 
 #[test]
-fn what_is_no_policy_is_refused() {
+fn invalid_audit_policies_are_refused() {
     let with = |rule: Value| json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]});
     for (document, want) in [
         (json!({"apiVersion": "audit.k8s.io/v1beta1", "kind": "Policy"}), "expected audit.k8s.io/v1"),

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_mended_and_what_is_left_to_people() {
+    fn bootstrap_levels_are_restored_unless_auto_update_is_off() {
         let expected = &priority_levels()[2];
         assert_eq!(reconciled(expected, expected), None);
         let mut changed = expected.clone();

@@ -117,7 +117,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn seats_by_share() {
+    fn seats_are_divided_by_concurrency_shares() {
         let levels: Vec<_> = bootstrap::priority_levels().iter().map(PriorityLevel::of).collect();
         let shown: Vec<String> = levels
             .iter()

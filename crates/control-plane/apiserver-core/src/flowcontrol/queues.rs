@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn hands_have_different_cards_and_differ() {
+    fn shuffle_sharding_deals_distinct_queues_and_varied_hands() {
         let mut hands = BTreeSet::new();
         for flow in 0..1000 {
             let hand: BTreeSet<usize> = deal(hash(flow), 64, 6).collect();
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_ones_wait_for_their_seats_and_the_widest_run_alone() {
+    fn wide_requests_wait_for_seats_and_oversized_ones_run_alone() {
         let mut queues: Queues<&str> = Queues::new(Some(QUEUING));
         let Arrival::Run(first) = queues.arrive(hash(1), 3, 4, |_| "") else { panic!("free") };
         let Arrival::Wait(_) = queues.arrive(hash(2), 2, 4, |_| "two") else { panic!("two do not fit") };
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn without_queues_what_does_not_fit_is_refused() {
+    fn requests_over_the_limit_are_refused_without_queuing() {
         let mut queues: Queues<()> = Queues::new(None);
         let Arrival::Run(ticket) = queues.arrive(1, 1, 1, |_| ()) else { panic!("free") };
         assert_eq!(queues.arrive(2, 1, 1, |_| ()), Arrival::Refused(Refusal::Concurrency));

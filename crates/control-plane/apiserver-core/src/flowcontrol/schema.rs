@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bootstrap_schemas_tell_requests_apart() {
+    fn bootstrap_flow_schemas_classify_requests() {
         let node = UserInfo::authenticated("system:node:a", &["system:nodes"]);
         let manager = UserInfo::authenticated("system:kube-controller-manager", &[]);
         let controller = UserInfo::service_account("kube-system", "job-controller", "");

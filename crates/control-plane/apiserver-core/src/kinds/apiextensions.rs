@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn conversion_webhooks() {
+    fn conversion_webhook_config_is_validated() {
         let url = json!({"url": "https://example.com/convert"});
         for (config, versions, want) in [
             (url.clone(), &["v1"][..], None),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_placeholder_does_not_replace_a_working_bundle() {
+    fn invalid_ca_bundle_cannot_replace_a_valid_one() {
         let with =
             |bundle: &str| with_webhook(json!({"url": "https://example.com", "caBundle": bundle}), &["v1"]);
         assert_eq!(paths(validate(&with("Cg=="), None)), [""; 0]);

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round() {
+    fn base64_round_trips() {
         for text in ["", "h", "hi", "hi!", "hi!!"] {
             assert_eq!(decode(&encode(text.as_bytes())).as_deref(), Some(text.as_bytes()));
             assert_eq!(decoded_len(&encode(text.as_bytes())), text.len());

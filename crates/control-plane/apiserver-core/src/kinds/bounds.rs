@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn special_purpose_ips_and_unprefixed_paths_are_refused() {
         assert_eq!(reachable_ip("10.0.0.1"), Vec::<String>::new());
         for ip in [
             "127.0.0.1",

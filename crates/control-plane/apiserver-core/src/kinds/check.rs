@@ -317,7 +317,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn places_and_faults() {
+    fn validation_errors_carry_field_paths() {
         let object =
             json!({"spec": {"ports": [{"port": 0, "name": "A"}], "map": {"a.b/c": 1}, "none": null}});
         let errors = check(&object, |object| {

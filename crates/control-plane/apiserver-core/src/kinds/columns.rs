@@ -193,7 +193,7 @@ mod tests {
     use super::human_duration;
 
     #[test]
-    fn durations() {
+    fn human_durations_use_coarser_units_as_they_grow() {
         const H: i64 = 3600;
         const D: i64 = 24 * H;
         for (seconds, want) in [

@@ -79,7 +79,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn faults() {
+    fn duplicate_keys_and_changes_to_immutable_config_maps_are_refused() {
         let context = Context::TEST;
         assert_eq!(
             texts(&validate(&json!({"data": {"a": "x"}, "binaryData": {"a": "eA=="}}), &context)),

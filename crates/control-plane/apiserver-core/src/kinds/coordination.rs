@@ -103,7 +103,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn candidates() {
+    fn lease_candidates_are_validated() {
         let of = |spec: isopod_api::Value| {
             texts(&check(&json!({"spec": spec}), |candidate| candidate_rules(&candidate)))
         };

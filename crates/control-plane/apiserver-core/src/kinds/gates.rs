@@ -265,7 +265,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn gates_have_names() {
+    fn feature_gates_round_trip_by_name_and_toggle() {
         for (name, gate) in Gate::ALL {
             assert_eq!((Gate::named(name), gate.name()), (Some(*gate), *name));
             let on = Gates::NONE.with(*gate, true);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_names_a_field_that_there_is() {
+    fn every_gated_field_exists_in_the_schema() {
         let facts = isopod_api::facts::builtin();
         let pods = PODS.iter().map(|(field, _)| ("", "Pod", format!("spec.{field}")));
         let others = FIELDS.iter().map(|line| (line.group, line.kind, line.field.to_owned()));
@@ -295,7 +295,7 @@ mod tests {
 
     /// The field is there in every StatefulSet, since it has a default.
     #[test]
-    fn nobody_is_warned_of_a_default() {
+    fn dropping_a_defaulted_gated_field_gives_no_warning() {
         let warnings = |most: u32| {
             let rolling = json!({"partition": 0, "maxUnavailable": most});
             let mut new = json!({"spec": {"updateStrategy": {"rollingUpdate": rolling}}});
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_stays_where_it_is_stored_or_switched_on() {
+    fn gated_fields_are_dropped_unless_stored_or_enabled() {
         let pods = PODS
             .iter()
             .map(|(field, gate)| ("apps", "Deployment", format!("spec.template.spec.{field}"), "", *gate));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_empty_goes_too() {
+    fn dropping_a_gated_field_removes_its_emptied_parent() {
         let mut pod = json!({"spec": {"containers": [{"name": "a", "lifecycle": {"stopSignal": "SIGUSR1"}}],
             "volumes": [{"projected": {"sources": [{"podCertificate": {}}, {"podCertificate": {"keyType": "x"}}]}}]}});
         drop_disabled(("", "Pod"), &mut pod, None, Gates::NONE);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_refused_unless_stored_or_switched_on() {
+    fn gated_values_are_refused_unless_stored_or_enabled() {
         let job = |operator: &str| {
             json!({"spec": {"template": {"spec": {"tolerations": [{"operator": "Exists"},
             {"key": "a", "operator": operator, "value": "1"}]}}}})

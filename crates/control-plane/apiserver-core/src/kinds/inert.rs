@@ -96,7 +96,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn only_what_has_no_effect_is_told() {
+    fn only_unimplemented_kinds_get_a_warning() {
         let told = |group, kind| warnings((group, kind), &json!({"spec": {}}), None, Gates::NONE);
         assert_eq!(
             told("resource.k8s.io", "DeviceTaintRule"),
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_changes_what_is_wanted_is_warned() {
+    fn updates_are_warned_only_when_the_spec_changes() {
         let rule = |annotation: &str, ready: bool, port: i32| json!({"metadata": {"annotations": {"a": annotation}}, "spec": {"port": port}, "status": {"ready": ready}});
         let old = rule("a", false, 1);
         let count = |new: Value| {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_for_a_gang_hears_that_the_gate_is_off() {
+    fn gang_policy_gets_a_warning_while_its_gate_is_off() {
         let group = json!({"spec": {"schedulingPolicy": {"gang": {"minCount": 2}}}});
         let told = |gates| warnings(("scheduling.k8s.io", "PodGroup"), &group, None, gates);
         assert_eq!(told(Gates::DEFAULT), [format!("{}: {}", GANGS.2, GANGS.3)]);

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn create() {
+    fn invalid_metadata_is_refused_on_create() {
         let long = "x".repeat(ANNOTATIONS_BYTES_MAX);
         for (meta, want) in [
             (json!({"name": "a", "namespace": "b"}), vec![]),
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn update() {
+    fn update_refuses_a_rename_and_new_finalizers_during_deletion() {
         let old =
             json!({"metadata": {"name": "a", "uid": "1", "resourceVersion": "1", "deletionTimestamp": "x"}});
         let new = json!({"metadata": {"name": "b", "uid": "1", "resourceVersion": "1", "deletionTimestamp": "x",
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn finalizers_say_whose_they_are() {
+    fn new_finalizers_must_be_standard_or_domain_qualified() {
         let with = |names: &[&str]| json!({"metadata": {"finalizers": names}});
         let faults = |group: &str, new: &[&str], old: &[&str]| {
             let found = validate_finalizer_domains(group, &with(new), Some(&with(old)));

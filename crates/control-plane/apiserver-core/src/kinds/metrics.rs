@@ -53,7 +53,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_pod_uses_what_its_containers_use() {
+    fn pod_usage_is_the_sum_of_container_usage() {
         let container = |cpu, memory| json!({"usage": {"cpu": cpu, "memory": memory}});
         let pod = json!({"metadata": {"name": "p"}, "window": "15s",
             "containers": [container("1500000n", "1Mi"), container("250m", "1025Ki")]});

@@ -114,7 +114,7 @@ mod tests {
     /// Whether a status update may change labels and finalizers depends on the kind, and clients rely on both
     /// behaviours.
     #[test]
-    fn metadata_that_come_with_a_status() {
+    fn metadata_changes_in_status_updates_depend_on_the_kind() {
         use isopod_api::json;
         let old = json!({"metadata": {"labels": {"a": "old"}, "ownerReferences": [{"name": "a"}]}});
         let sent = json!({"metadata": {"labels": {"a": "new"}, "finalizers": ["a.b/c"]}});
@@ -146,7 +146,7 @@ mod tests {
 
     /// Strategies receive any object that decodes, so absent or empty fields must never cause a panic.
     #[test]
-    fn rules_survive_hollow_objects() {
+    fn strategies_do_not_panic_on_empty_fields() {
         use isopod_api::json;
         let hollow = [
             json!({}),

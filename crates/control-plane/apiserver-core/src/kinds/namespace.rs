@@ -89,7 +89,7 @@ mod tests {
     use crate::kinds::check::texts;
 
     #[test]
-    fn phases() {
+    fn namespace_phase_must_agree_with_deletion_timestamp() {
         let fault = |object: Value| texts(&check(&object, |namespace| phase(&namespace)));
         assert_eq!(fault(json!({"status": {"phase": "Active"}})), Vec::<String>::new());
         assert_eq!(

@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chains() {
+    fn malformed_pem_certificate_chains_are_refused() {
         let block = |kind: &str, der: &[u8]| {
             format!("-----BEGIN {kind}-----\n{}\n-----END {kind}-----\n", base64::encode(der))
         };

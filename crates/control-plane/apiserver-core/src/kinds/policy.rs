@@ -69,13 +69,13 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn names_fit_a_path() {
+    fn pdb_names_must_be_valid_path_segments() {
         let rule = STRATEGIES[0].name;
         assert_eq!(["Web_1", "a b", "a/b", ".."].map(|name| rule(name, false).len()), [0, 0, 1, 1]);
     }
 
     #[test]
-    fn faults() {
+    fn invalid_pdbs_are_refused() {
         let budget = json!({"spec": {"minAvailable": "150%", "maxUnavailable": -1}});
         assert_eq!(
             texts(&check(&budget, |budget| rules(&budget))),

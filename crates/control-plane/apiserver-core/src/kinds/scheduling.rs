@@ -216,7 +216,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn groups() {
+    fn workloads_and_pod_groups_are_validated() {
         let of = |policy: Value| {
             let template = json!({"name": "t", "schedulingPolicy": policy});
             let workload = json!({"spec": {"podGroupTemplates": [template]}});
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_priority_classes_and_value_changes_are_refused() {
         let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
         let create = |object: Value| texts(&check(&object, |class| rules(&class)));
         assert_eq!(create(class("a", 5)), Vec::<String>::new());

@@ -103,41 +103,41 @@ fn run(script: &str) {
 }
 
 #[test]
-fn pods() {
+fn pod_validation_matches_testdata() {
     run(include_str!("testdata/pods.txt"));
 }
 
 #[test]
-fn workloads() {
+fn workload_validation_matches_testdata() {
     run(include_str!("testdata/workloads.txt"));
 }
 
 #[test]
-fn devices() {
+fn device_validation_matches_testdata() {
     run(include_str!("testdata/devices.txt"));
 }
 
 #[test]
-fn networking() {
+fn networking_validation_matches_testdata() {
     run(include_str!("testdata/networking.txt"));
 }
 
 #[test]
-fn storage() {
+fn storage_validation_matches_testdata() {
     run(include_str!("testdata/storage.txt"));
 }
 
 #[test]
-fn cluster() {
+fn cluster_kind_validation_matches_testdata() {
     run(include_str!("testdata/cluster.txt"));
 }
 
 #[test]
-fn columns() {
+fn table_columns_match_testdata() {
     run(include_str!("testdata/columns.txt"));
 }
 
 #[test]
-fn warnings() {
+fn warnings_match_testdata() {
     run(include_str!("testdata/warnings.txt"));
 }

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_does_not_count() {
+    fn secret_size_limit_ignores_base64_padding() {
         let faults = |bytes: usize| {
             validate(&json!({"data": {"a": base64::encode(&vec![0; bytes])}}), &Context::TEST).len()
         };
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn types_need_their_keys() {
+    fn typed_secrets_require_their_keys() {
         let context = Context::TEST;
         for (secret, want) in [
             (

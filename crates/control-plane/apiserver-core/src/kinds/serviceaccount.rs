@@ -36,7 +36,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn secrets_have_names_alone() {
+    fn secret_references_keep_only_their_name() {
         let mut account = json!({"secrets": [{"name": "a", "kind": "Secret", "namespace": "other"}]});
         name_secrets(&mut account);
         assert_eq!(account, json!({"secrets": [{"name": "a"}]}));

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn merge_prune_conflict_force() {
+    fn apply_merges_prunes_and_conflicts_unless_forced() {
         let first = deployment(Some(3), &[("a", "1"), ("b", "1")], json!({"x": "1", "y": "1"}));
         let live = apply(&Value::Null, &first, "one", false).unwrap().object;
         // Another manager adds a container and may not change what the first one set.
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_goes_on_from_its_annotation() {
+    fn kubectl_takes_over_fields_from_its_last_applied_annotation() {
         let key = "kubectl.kubernetes.io/last-applied-configuration";
         let first = deployment(Some(3), &[("a", "1")], json!({"x": "1"}));
         let mut live = first.clone();
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_of_other_versions() {
+    fn apply_tracks_ownership_across_api_versions() {
         let versions = &BuiltIn("HorizontalPodAutoscaler");
         let config = |api_version: &str, spec: Value| json!({"apiVersion": api_version, "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"}, "spec": spec});
         let apply = |live: &Value, manager: &str, config: &Value| {

@@ -156,7 +156,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_deployment() {
+    fn undeclared_fields_wrong_shapes_and_duplicate_keys_are_reported() {
         let facts = isopod_api::facts::builtin().kind("apps", "v1", "Deployment").unwrap();
         let faults = |config: Value| undeclared(&config, facts.schema.root());
         let good = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"labels": {"a.b/c": "d"}},

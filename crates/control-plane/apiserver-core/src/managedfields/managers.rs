@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_updaters_are_joined() {
+    fn oldest_update_managers_are_merged_at_the_limit() {
         let updater = |number: usize, api_version: &str| {
             let subresource = if number == 1 { "status" } else { "" };
             let manager = format!("m{number:02}");

@@ -152,7 +152,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn order_of_items() {
+    fn merged_list_order_follows_the_applied_configuration() {
         let schema = &isopod_api::facts::builtin().kind("", "v1", "Pod").unwrap().schema;
         let list = |names: &str| -> Value {
             let items: Vec<Value> = names.chars().map(|c| json!({"name": c.to_string()})).collect();

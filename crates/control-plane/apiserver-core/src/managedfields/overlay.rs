@@ -74,7 +74,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_deployment() {
+    fn overlay_merges_by_key_and_refuses_atomic_or_unknown_fields() {
         let schema = &isopod_api::facts::builtin().kind("apps", "v1", "Deployment").unwrap().schema;
         let pod = |spec: Value| json!({"spec": {"template": {"spec": spec}}});
         let env = |names: &[(&str, &str)]| {

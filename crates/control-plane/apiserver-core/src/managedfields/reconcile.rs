@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_one_value() {
+    fn ownership_collapses_when_a_field_becomes_atomic() {
         let selector = |below: Value| json!({"f:spec": {"f:selector": below, "f:replicas": {}}});
         check(join, selector(json!({"f:matchLabels": {"f:a": {}}})), selector(json!({})));
         check(join, selector(json!({})), selector(json!({})));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ceased_to_be_one_value() {
+    fn ownership_expands_when_a_list_becomes_granular() {
         let live = json!({"metadata": {"finalizers": ["a/b", "c/d"], "labels": {"x": "y"}}, "spec": {"template": {"spec":
             {"containers": [{"name": "c", "args": ["a"], "ports": [{"containerPort": 1}]}]}}}});
         let itemise = |set: &mut FieldSet, shape: Shape<'_>| itemise(set, &live, shape);

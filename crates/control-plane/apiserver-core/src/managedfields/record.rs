@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_take_fields_over() {
+    fn updates_take_ownership_of_changed_fields() {
         let versions = BuiltIn("ConfigMap");
         let all = |_: &str| true;
         let mut a = json!({"metadata": {"name": "n"}, "data": {"x": "1", "y": "1"}});
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn each_in_its_version() {
+    fn managed_fields_are_recorded_in_each_managers_api_version() {
         let versions = BuiltIn("Event");
         let all = |_: &str| true;
         let time = "2026-01-02T03:04:05Z";
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_time_alone_is_no_change() {
+    fn managed_fields_time_is_kept_when_nothing_else_changes() {
         let managed = |time: &str| {
             json!([{"manager": "m", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1",
                 "fieldsV1": {"f:data": {}}, "time": time}])

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn algebra() {
+    fn field_sets_support_union_intersection_and_difference() {
         let a = set(json!({"f:spec": {"f:a": {}, "f:l": {"k:{\"name\":\"x\"}": {".": {}, "f:y": {}}}}}));
         let b = set(json!({"f:spec": {"f:a": {}, "f:b": {}, "f:l": {"k:{\"name\":\"x\"}": {"f:y": {}}}}}));
         assert_eq!(a.to_fields_v1(), set(a.to_fields_v1()).to_fields_v1());
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_send_is_written_in_one_way() {
+    fn fields_v1_is_normalized_and_malformed_input_is_refused() {
         for (sent, written) in [
             (json!({".": {}, "f:a": {}}), json!({"f:a": {}})),
             (json!({"f:a": {".": {}}}), json!({"f:a": {}})),

@@ -303,7 +303,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_deployment() {
+    fn deployment_field_paths_are_listed_and_compared() {
         let facts = isopod_api::facts::builtin().kind("apps", "v1", "Deployment").unwrap();
         let root = facts.schema.root();
         let old = json!({"metadata": {"labels": {"a": "b"}, "finalizers": ["x/y"]}, "spec": {"replicas": 1,
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn items_with_one_key_are_one_value() {
+    fn list_items_with_a_duplicate_key_are_one_atomic_value() {
         let root = isopod_api::facts::builtin().kind("", "v1", "Pod").unwrap().schema.root();
         let pod = |images: &str| {
             let item = |image: char| json!({"name": "a", "image": image.to_string()});

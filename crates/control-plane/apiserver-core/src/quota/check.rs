@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_claims_status_is_charged_beyond_the_limit() {
+    fn pvc_status_update_is_charged_even_beyond_the_limit() {
         let quota = quota(json!({"requests.storage": "1Gi"}), json!({"requests.storage": "1Gi"}));
         let old = json!({"spec": {"resources": {"requests": {"storage": "1Gi"}}}});
         let new = json!({"spec": old["spec"], "status": {"allocatedResources": {"storage": "2Gi"}}});
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn room() {
+    fn requests_are_charged_within_quota_and_refused_beyond_it() {
         let quota =
             quota(json!({"requests.cpu": "2", "pods": "3"}), json!({"requests.cpu": "500m", "pods": "1"}));
         assert_eq!(verdict(&quota, &pod(Some("1")), &Value::Null), "pods=2,requests.cpu=1500m");
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn not_counted_yet_and_others() {
+    fn uncounted_quota_refuses_requests_and_unrelated_quota_is_ignored() {
         let mut fresh = quota(json!({"pods": "3"}), json!({}));
         fresh["status"] = json!({});
         assert_eq!(verdict(&fresh, &pod(None), &Value::Null), "status unknown for quota: q, resources: pods");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_reserved_comes_back() {
+    fn unreserve_restores_quota_usage() {
         let quota =
             quota(json!({"requests.cpu": "2", "pods": "3"}), json!({"requests.cpu": "500m", "pods": "1"}));
         let mut reserved = quota.clone();

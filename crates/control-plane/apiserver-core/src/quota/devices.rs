@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_add_up_and_alternatives_count_once() {
+    fn device_requests_add_up_and_alternatives_count_their_maximum() {
         let of = |class: &str, count: i64| json!({"deviceClassName": class, "count": count});
         let claim = json!({"spec": {"devices": {"requests": [
             {"exactly": of("a", 2)},
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_pays_for_one_claim() {
+    fn pod_extended_resources_are_deducted_from_only_one_claim() {
         let claim = |name: &str, owner: &str| {
             json!({"metadata": {"name": name, "annotations": {EXTENDED: "true"},
                     "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "uid": owner, "controller": true}]},

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_need_a_quota() {
+    fn limited_resources_require_a_covering_quota() {
         let limited = json!({"resource": "pods", "matchContains": ["requests.cpu"]});
         let pod = json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "1"}}}]}});
         let create = |spec| verdict(&limited, spec, &pod, &Value::Null);
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_need_a_quota() {
+    fn limited_scopes_require_a_covering_quota() {
         let scope = |class: &str| json!({"scopeName": "PriorityClass", "operator": "In", "values": [class]});
         let limited = json!({"resource": "pods", "matchScopes": [scope("high")]});
         let create = |class: &str, covered: &str| {

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn names_lead_to_resources() {
+    fn quota_names_map_to_counted_resources() {
         let cases = [
             ("pods", Some(("", "pods"))),
             ("requests.cpu", Some(("", "pods"))),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn services_and_volume_claims() {
+    fn usage_counts_allocated_node_ports_and_rounds_storage_up() {
         let used = |resource: &str, name: &str, spec: Value| {
             let devices = &Devices::default();
             let evaluator = Evaluator { resource: ("", resource), now: Timestamp::UNIX_EPOCH, devices };
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_by_scope() {
+    fn usage_totals_count_only_pods_in_scope() {
         let pod = |cpu: &str, deadline: Value| {
             json!({"spec": {"activeDeadlineSeconds": deadline,
                 "containers": [{"resources": {"requests": {"cpu": cpu}}}]}})

@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sidecars_init_containers_and_overhead() {
+    fn pod_requests_include_sidecars_init_containers_and_overhead() {
         let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
         let pod = json!({"spec": {
             "initContainers": [
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_a_quota_may_have() {
+    fn pod_usage_lists_every_quota_name_and_is_empty_once_finished() {
         let pod = json!({"spec": {"containers": [{"resources": {
             "requests": {"cpu": "1", "memory": "1Gi", "x.org/gpu": "2", "hugepages-2Mi": "4Mi"},
             "limits": {"cpu": "2", "x.org/gpu": "2"}}}]}});

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn priority_classes() {
+    fn priority_class_and_best_effort_scopes_match_pods() {
         let matches = |operator: &str, values: Value, class: &str| {
             let spec = json!({"scopeSelector": {"matchExpressions": [
                 {"scopeName": "PriorityClass", "operator": operator, "values": values}]}});
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_of_volumes() {
+    fn volume_attributes_class_scope_matches_desired_and_current_class() {
         let matches = |operator: &str, values: Value, claim: Value| {
             let spec = json!({"scopeSelector": {"matchExpressions": [
                 {"scopeName": "VolumeAttributesClass", "operator": operator, "values": values}]}});

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sum_of_the_chosen_without_itself() {
+    fn aggregation_unites_selected_roles_and_excludes_the_role_itself() {
         let role = |name: &str, verbs: &str| {
             json!({"metadata": {"name": name, "labels": {"to-all": "true"}},
             "rules": [{"verbs": [verbs], "apiGroups": [""], "resources": ["pods"]}]})

@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_summed() {
+    fn admin_edit_and_view_hold_their_aggregated_rules() {
         let policy = policy();
         let held = |name: &str| Rule::of_role(find(&policy.cluster_roles, name));
         let covers = |held: &[Rule], other: &str| {
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn every_binding_has_its_role_and_decides() {
+    fn bootstrap_bindings_reference_existing_roles_and_grant_access() {
         let policy = policy();
         let mut index = RbacIndex::new();
         let name = |object: &Value| object["metadata"]["name"].as_str().unwrap_or("").to_owned();
@@ -447,7 +447,7 @@ mod tests {
     /// Permissions of upstream's policy that are easy to get wrong: role, verb, group, resource, and whether it is
     /// granted.
     #[test]
-    fn roles_grant_what_upstreams_do() {
+    fn bootstrap_role_permissions_match_upstream() {
         for (role, verb, group, resource, granted) in [
             ("system:node", "get", "", "serviceaccounts", true),
             ("system:node", "deletecollection", "resource.k8s.io", "resourceslices", true),
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_administrator_added_stays() {
+    fn role_reconciliation_keeps_added_rules_and_labels() {
         let policy = policy();
         let expected = find(&policy.cluster_roles, "system:node-problem-detector");
         assert_eq!(reconcile_role(expected, expected), None);
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn bindings() {
+    fn bindings_regain_subjects_and_are_recreated_for_another_role_ref() {
         let policy = policy();
         let expected = find(&policy.cluster_role_bindings, "system:kube-scheduler");
         assert_eq!(reconcile_binding(expected, expected), BindingPlan::Keep);

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes() {
+    fn claim_status_diff_finds_changed_drivers_and_bindings() {
         let device = |driver: &str, data: i64| json!({"driver": driver, "device": "d", "data": data});
         let old = claim(json!([device("same", 1), device("edited", 1), device("removed", 1)]));
         let new = claim(json!([device("added", 1), device("edited", 2), device("same", 1)]));

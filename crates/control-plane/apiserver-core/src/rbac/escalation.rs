@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn escalation_error_lists_the_missing_permissions() {
         let held = rules(json!([
             {"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "secrets"]},
             {"verbs": ["get"], "apiGroups": ["*"], "resources": ["*/scale"]},
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_is_covered_by_a_wildcard_alone() {
+    fn wildcard_rule_is_covered_only_by_a_wildcard() {
         let everything_by_name = rules(json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"],
             "resourceNames": ["a"]}]));
         let all = rules(json!([{"verbs": ["*"], "apiGroups": [""], "resources": ["pods"]}]));

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions() {
+    fn bindings_authorize_only_their_subjects_within_their_scope() {
         let mut index = index();
         let jane = "RBAC: allowed by RoleBinding \"read/a\" of ClusterRole \"reader\" to User \"jane\"";
         assert_eq!(ask(&index, "jane", &[], "get", "a"), jane);

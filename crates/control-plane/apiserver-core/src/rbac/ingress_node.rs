@@ -105,12 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn a_kubelet_cannot_choose_its_node() {
+    fn kubelet_cannot_set_the_ingress_node_label() {
         assert!(crate::admission::is_forbidden_node_label(LABEL));
     }
 
     #[test]
-    fn an_ingress_names_certificates_and_users() {
+    fn ingress_references_its_tls_and_auth_secrets() {
         let ingress = |users: &str| {
             json!({"metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": users}},
                 "spec": {"tls": [{"secretName": "cert"}]}})
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_for_one_kind_and_namespace() {
+    fn reference_grant_applies_to_one_kind_and_namespace() {
         let grant = json!({"spec": {"from": [{"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": "b"}],
             "to": [{"group": "", "kind": "Secret", "name": "cert"}, {"group": "", "kind": "ConfigMap"}]}});
         assert!(secret("cert").is_granted(&grant, "Gateway", "b"));

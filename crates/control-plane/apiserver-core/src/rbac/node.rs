@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_need_a_relation() {
+    fn node_access_to_pod_resources_requires_a_relation() {
         for (line, expected) in [
             ("get pods a p", Relation::OnNode),
             ("watch pods a p metadata.name=p", Relation::OnNode),
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_are_always_allowed() {
+    fn node_may_always_access_its_own_and_shared_objects() {
         for line in [
             "create nodes",
             "patch nodes/status - n1",
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_are_never_allowed() {
+    fn node_is_denied_broad_requests_and_other_nodes_objects() {
         for line in [
             "get pods/proxy a p",
             "get pods/log a p",

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references_of_a_pod() {
+    fn pod_references_are_collected_by_kind() {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"serviceAccountName": "sa",
             "imagePullSecrets": [{"name": "pull"}],
             "resourceClaims": [{"resourceClaimName": "gpu"}],
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_node_secrets_of_bound_volumes() {
+    fn only_node_secrets_of_bound_volumes_are_referenced() {
         let mut volume = json!({"spec": {"rbd": {"secretRef": {"name": "ceph"}}, "csi": {
             "nodeStageSecretRef": {"namespace": "csi", "name": "stage"},
             "controllerPublishSecretRef": {"namespace": "csi", "name": "attach"}}}});

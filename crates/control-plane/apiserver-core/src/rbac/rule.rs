@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn resources() {
+    fn resource_rules_match_verb_group_resource_and_name() {
         let cases = [
             (rule("get list", "core", "pods", "", ""), on("get", "", "pods", "x"), true),
             (rule("get list", "core", "pods", "", ""), on("watch", "", "pods", "x"), false),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn urls() {
+    fn non_resource_urls_match_exactly_or_by_wildcard_prefix() {
         let cases = [
             ("/healthz", "/healthz", true),
             ("/healthz", "/healthz/ping", false),

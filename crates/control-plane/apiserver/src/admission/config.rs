@@ -245,7 +245,7 @@ mod tests {
     use crate::webhook::told;
 
     #[test]
-    fn each_plugin_has_one_name() {
+    fn admission_plugin_names_are_unique() {
         let mut names = names();
         let all = names.len();
         names.sort_unstable();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_plugins() {
+    fn enabled_and_disabled_plugin_lists_are_validated_and_applied() {
         let config = |enabled: &str, disabled: &str| {
             let list = |names: &str| names.split_whitespace().map(str::to_owned).collect();
             Config { enabled: list(enabled), disabled: list(disabled), ..Config::default() }
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_are_inline_or_in_files() {
+    fn plugin_configuration_is_read_inline_or_from_a_file() {
         const HEAD: &str =
             "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins:\n- ";
         let directory = tempfile::tempdir().expect("a directory");

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn others_stand_where_their_priority_puts_them() {
+    fn aggregated_groups_and_versions_are_sorted_by_priority() {
         let of = |group: &'static str, version: &'static str, priorities| Ranked {
             group: group.into(),
             version: version.into(),

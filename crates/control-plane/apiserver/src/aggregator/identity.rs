@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_is_said_in_headers() {
+    fn user_identity_is_forwarded_in_request_headers() {
         let user = UserInfo {
             name: "jürgen".to_owned(),
             uid: "7".to_owned(),

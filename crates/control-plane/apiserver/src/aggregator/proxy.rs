@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_can_be_read_in_two_ways() {
+    fn ambiguous_proxy_paths_are_refused() {
         for (path, fits) in [
             ("/apis/a.b/v1/namespaces/x/parcels/y%20z/", true),
             ("/apis/a.b/v1/parcels/x%2Fapprove", false),

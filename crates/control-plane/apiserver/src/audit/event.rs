@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn audit_events_serialize_as_json_and_legacy_text() {
         let user = User { username: "jane".into(), groups: vec!["a".into(), "b".into()], ..User::default() };
         let object =
             ObjectReference { resource: "pods".into(), namespace: "ns".into(), ..Default::default() };

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_renamed_and_deleted_by_number_and_age() {
+    fn audit_logs_rotate_and_are_deleted_by_count_and_age() {
         let directory = tempfile::tempdir().unwrap();
         let start: jiff::Timestamp = "2026-01-02T03:04:05.678Z".parse().unwrap();
         let clock = Arc::new(ManualClock::new(start));
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_loses_and_counts() {
+    fn full_audit_queue_drops_and_counts_events() {
         let (queue, events) = mpsc::sync_channel(2);
         let writer = Writer { queue, waiting: Arc::default(), format: Format::Json };
         let before = super::super::ERRORS.with_label_values(&["log"]).get();

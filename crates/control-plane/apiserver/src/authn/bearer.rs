@@ -149,7 +149,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn where_a_token_stands() {
+    fn bearer_token_is_read_from_authorization_or_websocket_protocol() {
         let token = |headers: &[(&str, &str)]| token_of(&parts(headers));
         assert_eq!(token(&[("authorization", "Bearer abc")]).as_deref(), Some("abc"));
         assert_eq!(token(&[("authorization", "bearer  abc ")]).as_deref(), Some("abc"));

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms_ends_and_groups() {
+    fn bootstrap_token_format_expiry_and_groups_are_checked() {
         let now: Timestamp = "2026-05-01T00:00:00Z".parse().expect("a timestamp");
         let encode = |text: &str| STANDARD.encode(text);
         let token = |change: &[(&str, &str)]| {

@@ -61,7 +61,7 @@ mod tests {
     use crate::authn::tests_support::pki;
 
     #[test]
-    fn says_what_the_certificate_said_until_its_end() {
+    fn console_token_carries_the_certificate_identity_until_it_expires() {
         let (pki, now) = pki();
         let tokens = ServiceAccountTokens::new("i", &[], &pki.service_account_key_pem, &[]).expect("tokens");
         let mut user = UserInfo::authenticated("jane", &["devs"]);

@@ -40,7 +40,7 @@ mod tests {
     use crate::authn::tests_support::parts;
 
     #[test]
-    fn whose_page_it_is() {
+    fn cross_origin_browser_requests_are_detected() {
         let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64)");
         for (headers, foreign) in [
             (&[browser, ("host", "a:6443")][..], false),

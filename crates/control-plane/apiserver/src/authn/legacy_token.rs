@@ -161,7 +161,7 @@ mod tests {
     use crate::authn::tests_support::{Fixed, pki};
 
     #[tokio::test]
-    async fn good_for_as_long_as_its_secret_holds_it() {
+    async fn legacy_token_is_valid_while_its_secret_exists() {
         let (pki, now) = pki();
         let make = || ServiceAccountTokens::new("https://issuer", &[], &pki.service_account_key_pem, &[]);
         let tokens = make().expect("tokens");

@@ -145,7 +145,7 @@ mod tests {
     use crate::authn::tests_support::{parts, pki};
 
     #[tokio::test]
-    async fn only_a_front_proxy_is_believed() {
+    async fn identity_headers_are_trusted_only_from_the_front_proxy() {
         let (pki, now) = pki();
         let clock = Arc::new(ManualClock::new(now));
         let names = vec!["front-proxy-client".to_owned()];

@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn good_late_early_and_for_others() {
+    async fn token_validity_period_issuer_and_audience_are_checked() {
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
         let token = tokens.issue(&spec(), "id", now).expect("token");
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_extended_one_lives_for_a_year_and_tells_that_it_is_overdue() {
+    async fn extended_token_is_valid_for_a_year_and_reported_as_overdue() {
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
         let token = tokens.issue(&TokenSpec { extended: true, ..spec() }, "id", now).expect("token");
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dies_with_what_it_is_bound_to() {
+    async fn bound_token_is_invalid_once_its_pod_or_account_is_gone() {
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
         let token = tokens.issue(&spec(), "id", now).expect("token");
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn forgeries() {
+    async fn forged_and_malformed_tokens_are_refused() {
         use base64::Engine;
         use base64::engine::general_purpose::URL_SAFE_NO_PAD;
         let (pki, now) = pki();

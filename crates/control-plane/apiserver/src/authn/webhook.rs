@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_status_says() {
+    fn token_review_status_maps_to_a_user_or_an_error() {
         let read = |status| match read(typed(&status).expect("a status")) {
             Ok(Some((user, audiences))) => format!("{} {:?} {audiences:?}", user.name, user.groups),
             Ok(None) => "nobody's".to_owned(),

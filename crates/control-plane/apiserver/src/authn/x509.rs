@@ -175,7 +175,7 @@ mod tests {
     use crate::authn::tests_support::{parts, pki};
 
     #[tokio::test]
-    async fn names_groups_and_expiry() {
+    async fn client_certificate_maps_to_user_and_groups_until_it_expires() {
         let (pki, now) = pki();
         let clock = Arc::new(ManualClock::new(now));
         let trust = Arc::new(ClientTrust::new(pki.client_ca.certificate_pem()).expect("a CA"));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_common_name_counts_and_a_uid_is_not_empty() {
+    fn last_common_name_is_used_and_an_empty_uid_is_refused() {
         let subject = |oid: &[u64], value: &str| {
             let mut params = rcgen::CertificateParams::default();
             params.distinguished_name.push(rcgen::DnType::CommonName, "first");

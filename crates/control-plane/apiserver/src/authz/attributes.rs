@@ -71,7 +71,7 @@ mod tests {
     use crate::request_info::RequestInfo;
 
     #[test]
-    fn commands_through_a_node_proxy_are_told() {
+    fn exec_requests_through_the_node_proxy_are_detected() {
         for (path, runs) in [
             ("/api/v1/nodes/n/proxy/exec/ns/pod/c", true),
             ("/api/v1/nodes/n/proxy//exec/ns/pod/c", true),

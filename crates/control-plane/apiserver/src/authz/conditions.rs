@@ -111,7 +111,7 @@ mod tests {
     use crate::layers::Attributes;
 
     #[test]
-    fn conditions_see_the_review() {
+    fn match_conditions_evaluate_against_the_access_review() {
         let attributes = Attributes {
             verb: "list".into(),
             namespace: "ns".into(),

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_their_fields() {
+    fn authorization_config_errors_name_their_fields() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = kubeconfig(directory.path());
         let told = |authorizers: Value| match settings::authorizers(text(authorizers).as_bytes()) {
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_file_acts_and_a_broken_one_does_not() {
+    fn authorization_config_is_reloaded_unless_invalid() {
         let directory = tempfile::tempdir().expect("a directory");
         let hook = webhook(&kubeconfig(directory.path()), &Value::Null);
         let file = directory.path().join("authorization.yaml");

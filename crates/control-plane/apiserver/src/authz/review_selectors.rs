@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_expressed_is_dropped_and_reported() {
+    fn unsupported_selectors_are_dropped_and_reported() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let requirements =
             [is("spec.nodeName", &["a", "b"]), is("spec.nodeName", &["c,d=e"]), is("x=y,z", &["a"])];

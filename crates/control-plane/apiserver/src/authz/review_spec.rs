@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_are_requirements() {
+    fn selectors_are_sent_as_requirements() {
         let user = UserInfo::authenticated("ann", &[]);
         let attributes = Attributes {
             verb: "list".into(),

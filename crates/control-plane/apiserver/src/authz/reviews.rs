@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_review_without_a_version_asks_about_all() {
+    fn access_review_version_defaults_to_a_wildcard() {
         assert_eq!(attributes_of(&json!({"resourceAttributes": {}}), &mut Vec::new()).version, "*");
     }
 

@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_added_and_none_exchanged() {
+    fn service_cidr_may_gain_an_ip_family_but_not_be_replaced() {
         let (one, both) = (json!(["10.43.0.0/16"]), json!(["10.43.0.0/16", "fd43::/108"]));
         assert!(gains_a_family(&one, &both));
         assert!(!gains_a_family(&both, &both));

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded_by_number_and_by_size() {
+    fn pending_changes_are_bounded_by_count_and_size() {
         let mut waiting = PendingChanges::default();
         assert!((0..64).all(|_| waiting.push(raw(1 << 20))));
         assert_eq!(waiting.next_pass().len(), 2, "2 MiB at a time");

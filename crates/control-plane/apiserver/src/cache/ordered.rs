@@ -177,7 +177,7 @@ mod tests {
 
     /// Random operations agree with a `BTreeMap`, and a snapshot taken before stays as it was.
     #[test]
-    fn agrees_with_a_model() {
+    fn ordered_map_and_its_snapshots_agree_with_btree_map() {
         let mut seed = 7u64;
         let mut random = move || {
             seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);

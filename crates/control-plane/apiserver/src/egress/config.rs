@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ways_and_faults() {
+    fn egress_selector_config_is_parsed_and_validated() {
         let told = |selections: &str| {
             let text = format!(
                 "apiVersion: apiserver.k8s.io/v1beta1\nkind: EgressSelectorConfiguration\negressSelections: {selections}\n"

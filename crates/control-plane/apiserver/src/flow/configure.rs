@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_is_written_once() {
+    fn dangling_condition_is_written_only_when_it_changes() {
         let now = json!("2026-01-01T00:00:00Z");
         let schema = dangling(json!({"status": {}}), "l", true, &now).unwrap();
         assert_eq!(schema["status"]["conditions"][0]["status"], "False");

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_client_has_its_own() {
+    fn watch_limit_is_per_user_and_address() {
         let limit = LongRunning::new(1);
         let here = Some([10, 0, 0, 1].into());
         let mut places: Vec<_> =

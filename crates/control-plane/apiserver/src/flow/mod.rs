@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn beyond_the_seats_requests_wait_and_are_then_refused() {
+    async fn requests_over_the_seat_limit_queue_and_are_then_refused() {
         let flow = small(Some(0));
         let mut seats = Vec::new();
         for _ in 0..5 {
@@ -354,7 +354,7 @@ mod tests {
 
     /// A seat granted to a cancelled request passes to the next one.
     #[tokio::test(start_paused = true)]
-    async fn a_seat_is_not_lost_with_its_taker() {
+    async fn seat_of_a_cancelled_request_passes_to_the_next() {
         let flow = small(Some(0));
         let wide = enter(&flow, "u", 5).await.unwrap();
         let mut gone = Box::pin(enter(&flow, "u", 5));
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_seats_are_lent_and_come_back() {
+    async fn idle_seats_are_lent_and_reclaimed() {
         let flow = small(None);
         let mut seats = Vec::new();
         // Its own five and the three that workload-low lends.
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn configuration_changes_under_way() {
+    async fn deleting_a_priority_level_in_use_falls_back_to_catch_all() {
         let flow = small(Some(0));
         let seat = enter(&flow, "u", 1).await.unwrap();
         // Deleting the level disables its schema: new requests go to catch-all, and the running one finishes.
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn width_of_lists() {
+    fn list_width_grows_with_object_count_up_to_a_cap() {
         for (objects, nominal, width) in
             [(0, 49, 1), (100, 49, 1), (101, 49, 2), (5000, 49, 7), (5000, 245, 10)]
         {

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_are_inclusive() {
+    fn histogram_bucket_bounds_are_inclusive() {
         let (bounds, mut buckets, mut out) = ([0.0, 1.0], Buckets::default(), Exposition::default());
         out.histograms("h", "H.", &bounds);
         buckets.write(&mut out, &[]);

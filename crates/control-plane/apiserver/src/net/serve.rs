@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_says_nothing_gives_up_its_place() {
+    async fn silent_client_loses_its_connection_slot() {
         let silent = opened(|stream| async move {
             let _open = stream;
             std::future::pending::<()>().await;

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn extensions_are_spelt_out() {
+    fn int_or_string_and_embedded_resource_extensions_are_expanded() {
         let both = json!([{"type": "integer"}, {"type": "string"}]);
         assert_eq!(of_property(json!({"x-kubernetes-int-or-string": true}), Flavor::V3)["anyOf"], both);
         let bounded = json!({"x-kubernetes-int-or-string": true, "anyOf": [{"minimum": 1}]});

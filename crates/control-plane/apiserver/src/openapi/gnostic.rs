@@ -265,7 +265,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_small_document() {
+    fn small_document_encodes_to_the_expected_protobuf() {
         let definitions = definition("a", &json!({"type": "object"}));
         let head = head(&json!({"title": "t", "version": "v"}), 0);
         let document = [head, definitions_head(definitions.len()), definitions].concat();

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_make_one_document() {
+    fn compressed_pieces_join_into_one_gzip_member() {
         let long: String = (0..50_000).map(|number| format!("{number},")).collect();
         let mut packer = Packer::default();
         let mut packed = |text: &str| {

@@ -277,7 +277,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn parts_make_a_document() {
+    fn openapi_parts_join_into_one_document_in_every_format() {
         let map = |names: &str| -> Map {
             names.chars().map(|name| (name.to_string(), json!({"type": "object"}))).collect()
         };

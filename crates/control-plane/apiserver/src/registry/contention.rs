@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_lives_as_long_as_its_writers() {
+    fn write_queue_is_removed_once_it_has_no_writers() {
         let queues = Queues::default();
         let held = queues.of("a".into());
         assert!(Arc::ptr_eq(&held, &queues.of("a".into())));

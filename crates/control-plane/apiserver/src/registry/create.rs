@@ -151,7 +151,7 @@ mod tests {
     use super::generate_name;
 
     #[test]
-    fn names_have_a_suffix_and_a_limit() {
+    fn generated_names_get_a_suffix_and_are_truncated_to_63_characters() {
         let name = generate_name("web-");
         assert!(name.starts_with("web-") && name.len() == 9, "{name}");
         assert_eq!(generate_name(&"x".repeat(100)).len(), 63);

@@ -159,7 +159,7 @@ mod tests {
     use super::check_depth;
 
     #[test]
-    fn depth() {
+    fn deeply_nested_json_is_refused() {
         assert!(check_depth(b"{\"a\":[[{\"b\":\"[[[[\\\"[[\"}]]}").is_ok());
         assert!(check_depth("[".repeat(100_000).as_bytes()).is_err());
     }

@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_query_has_preconditions() {
+    fn delete_preconditions_are_read_from_the_query() {
         let preconditions = |query: &str, is_collection: bool| {
             let options = DeleteOptions::of_query(&Query::parse(Some(query)), is_collection).unwrap();
             (options.uid, options.resource_version)

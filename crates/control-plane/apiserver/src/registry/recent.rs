@@ -50,7 +50,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn an_object_is_read_once_until_it_changes() {
+    fn decoded_object_is_cached_until_it_changes() {
         let facts = isopod_api::facts::builtin();
         let namespaces = facts.resources().iter().find(|resource| resource.plural == "namespaces");
         let form = Form::stored(namespaces.expect("a resource"));

@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_ready_ranges_with_addresses_are_used() {
+    fn only_ready_service_cidrs_with_usable_addresses_are_used() {
         let configured: [IpNet; 1] = ["10.43.0.0/16".parse().unwrap()];
         let open = |objects: &[Value]| {
             open_ranges(&configured, objects).iter().map(ToString::to_string).collect::<Vec<_>>()
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_of_ranges() {
+    fn cidr_bounds_and_static_band_size_are_computed() {
         assert_eq!(first_address("10.43.0.0/16".parse().unwrap()).to_string(), "10.43.0.1");
         let (first, last) = bounds("10.0.0.0/29".parse().unwrap());
         assert_eq!(

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn families() {
+    fn ip_families_are_defaulted_and_checked_against_the_cluster() {
         check(json!({"selector": {"a": "b"}}), V4, Ok(("SingleStack", V4)));
         check(json!({}), &["IPv6", "IPv4"], Ok(("SingleStack", V6)));
         check(json!({"clusterIP": "None"}), V4, Ok(("RequireDualStack", BOTH)));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_changes_changes_no_service() {
+    fn existing_service_keeps_its_families_on_a_dual_stack_cluster() {
         let prefers = json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack", "ipFamilies": ["IPv4"], "clusterIPs": ["10.43.0.5"]});
         let families = |spec: Value| settled(spec, Some(prefers.clone()), BOTH).unwrap().1;
         assert_eq!(families(prefers.clone()), V4);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_are_a_big_endian_number() {
+    fn node_port_bitmap_allocates_and_serializes_big_endian() {
         let range = 30_000..=30_099;
         let mut bitmap = Bitmap::new(&range);
         assert_eq!(bitmap.take(30_001), Ok(()));

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reservations() {
+    fn inconsistent_ip_address_reservations_are_diagnosed() {
         let service = |name: &str, ip: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"clusterIPs": [ip]}});
         let services = [service("a", "10.0.0.1"), service("twin", "10.0.0.1"), service("b", "10.0.0.2")];
         let address = |parent: &str, manager: &str| {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_node_ports() {
+    fn duplicate_unallocated_and_out_of_range_node_ports_are_reported() {
         let services = [10, 10, 11, 30].map(|port| json!({"spec": {"ports": [{"nodePort": port}]}}));
         let reasons: Vec<&str> =
             port_findings(&services, &[10], &(10..=20)).iter().map(|(_, f)| f.reason).collect();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_stays_unused_is_released() {
+    fn allocations_are_released_after_three_unused_passes() {
         let mut suspects = BTreeMap::new();
         let set = |keys: &[u16]| keys.iter().copied().collect::<BTreeSet<_>>();
         assert!(ripe(&mut suspects, set(&[1, 2])).is_empty());

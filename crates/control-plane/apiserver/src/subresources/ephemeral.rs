@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_stay_in_their_order() {
+    fn resize_cannot_remove_or_reorder_containers() {
         let list = |names: &[&str]| names.iter().map(|name| json!({"name": name})).collect::<Vec<Value>>();
         let errors = |new: &[&str]| {
             let errors = reordered("containers", &list(&["a", "b"]), &list(new));

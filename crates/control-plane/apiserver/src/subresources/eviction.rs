@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_name_their_cause() {
+    fn eviction_refusals_explain_the_pdb_state() {
         for (healthy, reason, message, want) in [
             (1, "SyncFailed", "no owner", "because it failed sync: no owner"),
             (1, "InsufficientPods", "", "needs 2 healthy pods and has 1 currently"),

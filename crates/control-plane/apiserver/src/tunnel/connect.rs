@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn admission_sees_every_port() {
+    fn all_port_forward_ports_are_passed_to_admission() {
         assert_eq!(ports(&Query::parse(Some("ports=80,443&ports=22"))), json!([80, 443, 22]));
     }
 }

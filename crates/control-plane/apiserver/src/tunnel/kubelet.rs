@@ -278,7 +278,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn which_container() {
+    fn container_name_is_defaulted_and_validated() {
         let pod = |names: &[&str]| {
             let list: Vec<Value> = names.iter().map(|n| json!({"name": n})).collect();
             json!({"metadata": {"name": "p"}, "spec": {"containers": list, "initContainers": [{"name": "i"}]}})
@@ -304,12 +304,12 @@ mod tests {
     }
 
     #[test]
-    fn encoding() {
+    fn reserved_and_non_ascii_characters_are_percent_encoded() {
         assert_eq!(encode("a b/ü"), "a%20b%2F%C3%BC");
     }
 
     #[test]
-    fn a_host_name_is_the_last_resort() {
+    fn node_ip_addresses_are_preferred_over_the_hostname() {
         let addresses = [("Hostname", "n"), ("InternalIP", "bad"), ("ExternalIP", "192.0.2.1")]
             .map(|(kind, address)| json!({"type": kind, "address": address}));
         assert_eq!(preferred_host(&addresses), Some("192.0.2.1"));

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_passed_on() {
+    fn credential_and_identity_headers_are_not_forwarded() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("authorization", "Bearer x"),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_back() {
+    fn hop_by_hop_and_service_worker_response_headers_are_dropped() {
         let mut headers = HeaderMap::new();
         for name in ["service-worker-allowed", "connection", "etag"] {
             headers.insert(HeaderName::from_static(name), header::HeaderValue::from_static("/"));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_among_the_protocols_stays_here() {
+    fn bearer_token_in_websocket_protocols_is_not_forwarded() {
         let mut headers = http::HeaderMap::new();
         let offered = "base64url.bearer.authorization.k8s.io.c2VjcmV0, v5.channel.k8s.io";
         headers.insert(http::header::SEC_WEBSOCKET_PROTOCOL, http::HeaderValue::from_static(offered));

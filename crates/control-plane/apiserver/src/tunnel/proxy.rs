@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_and_addresses() {
+    fn proxy_targets_parse_and_local_addresses_are_refused() {
         let parse =
             |t| Target::parse(t).map(|t| (t.scheme.to_owned(), t.name.to_owned(), t.port.to_owned())).ok();
         let some = |s: &str, n: &str, p: &str| Some((s.to_owned(), n.to_owned(), p.to_owned()));

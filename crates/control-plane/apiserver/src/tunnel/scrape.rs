@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_serves_until_it_ends_or_the_node_moves() {
+    async fn scrape_connection_is_reused_until_closed_or_the_address_changes() {
         let (here, there, scraper) = (kubelet(2).await, kubelet(9).await, Scraper::default());
         let mut told = String::new();
         for backend in [&here, &here, &here, &here, &there, &there, &here] {

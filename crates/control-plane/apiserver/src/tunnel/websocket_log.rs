@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protocols() {
+    fn log_websocket_subprotocol_is_negotiated() {
         let pick = |offered: &str| {
             let mut headers = HeaderMap::new();
             if !offered.is_empty() {

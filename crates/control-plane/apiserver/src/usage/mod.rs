@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_and_amounts_are_written_as_by_go() {
+    fn durations_and_quantities_are_formatted_as_in_go() {
         let texts = [999, 1_000, 15_062, 20_500, 60_000, 90_010].map(window);
         assert_eq!(texts, ["999ms", "1s", "15.062s", "20.5s", "1m0s", "1m30.01s"]);
         let used = ResourceUsage { at_ms: 0, window_ms: 1, cpu_nanos: 250_000_000, memory_bytes: 5 << 20 };

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn use_is_what_lies_between() {
+    fn usage_is_computed_between_two_samples() {
         let (one, two) = (sample(1_000, 10.0, &[("a", 1.0)]), sample(3_000, 13.0, &[("a", 1.5)]));
         let used = |cpu_nanos, memory_bytes| ResourceUsage {
             at_ms: 3_000,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_told_is_left_out() {
+    fn usage_is_omitted_without_two_comparable_samples() {
         let one = sample(1_000, 10.0, &[("a", 1.0)]);
         for (what, two) in [
             ("no time passed", sample(1_000, 10.0, &[("a", 1.0)])),

@@ -84,7 +84,7 @@ mod tests {
 
     /// Samples whose node time counts how many were taken.
     #[tokio::test(start_paused = true)]
-    async fn samples_are_taken_for_who_asks() {
+    async fn samples_are_taken_on_demand_shared_and_expired() {
         let (spans, taken) = (Spans::default(), Arc::new(AtomicI64::new(0)));
         let take = {
             let taken = Arc::clone(&taken);

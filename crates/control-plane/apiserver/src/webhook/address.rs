@@ -122,7 +122,7 @@ mod tests {
 
     /// The listener proves that the dial does not fail merely because nothing listens.
     #[tokio::test]
-    async fn an_external_name_does_not_lead_to_this_machine_itself() {
+    async fn external_name_service_cannot_point_to_loopback() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("its address").port();
         for name in ["127.0.0.1", "::ffff:127.0.0.1"] {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn places() {
+    fn webhook_url_or_service_resolves_to_host_port_and_path() {
         for (config, want) in [
             (json!({"url": "https://hook.example/a/b"}), "hook.example:443 /a/b"),
             (json!({"url": "https://hook.example//a/./b/../c/"}), "hook.example:443 /a/c"),

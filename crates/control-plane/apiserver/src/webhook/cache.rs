@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_count_for_a_while_and_there_are_not_too_many() {
+    fn response_cache_expires_entries_and_is_bounded() {
         let (known, start, second) = (ResponseCache::default(), Instant::now(), Duration::from_secs(1));
         let key = |n: usize| CacheKey::new(&n.to_string());
         known.put(key(0), 0, Duration::ZERO, start);

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_asked_and_what_it_is_shown() {
+    fn webhook_kubeconfig_server_and_credentials_are_validated() {
         let good = "{server: 'https://hook.example/authenticate'}";
         let shown = told(good, "{token: s3cret}");
         assert!(shown.starts_with("hook.example:443/authenticate ") && !shown.contains("s3cret"), "{shown}");
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_in_a_file_is_the_one_that_is_there_now() {
+    fn token_file_is_read_again_for_each_request() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("token");
         let credentials = Credentials { token_file: Some(file.clone()), ..Credentials::default() };

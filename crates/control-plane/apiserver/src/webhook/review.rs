@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_review_is_an_answer() {
+    fn webhook_responses_of_another_kind_are_refused() {
         let review = json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1"});
         let status = |answer: Value| status_of(&review, answer).map_err(|failure| failure.to_string());
         let full = json!({"kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1beta1", "status": 1});

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_specific_user_applies() {
+    fn most_specific_kubeconfig_user_is_selected() {
         let order = ["a.b.svc:443", "*.b.svc:443", "*.svc:443", "a.b.svc", "*.b.svc", "*", "current"];
         let header = |names: &[&str], port: u16| {
             let users: Vec<Value> =

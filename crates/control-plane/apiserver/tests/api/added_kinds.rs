@@ -42,7 +42,7 @@ fn add(registry: &Registry) {
 }
 
 #[tokio::test]
-async fn a_kind_is_served_while_it_is_there() {
+async fn added_kind_is_served_only_while_registered() {
     let server = server().await;
     let caller = Caller::new(&server);
     assert_eq!(caller.get(WIDGETS).await.code, 404);
@@ -70,7 +70,7 @@ async fn a_kind_is_served_while_it_is_there() {
 }
 
 #[tokio::test]
-async fn built_in_kinds_stay() {
+async fn built_in_kinds_cannot_be_unregistered() {
     let server = server().await;
     server.registry().replace("apps", "deployments", Vec::new());
     assert_eq!(Caller::new(&server).get("/apis/apps/v1/deployments").await.code, 200);

@@ -75,7 +75,7 @@ fn warnings(answer: &ApiResponse) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn deployments_are_validated() {
+async fn validating_policy_denies_matching_deployments() {
     let (server, caller) = shop().await;
     let validation = json!({"expression": "object.spec.replicas > 1",
         "messageExpression": "'wants replicas > 1, got ' + string(object.spec.replicas)"});
@@ -110,7 +110,7 @@ async fn deployments_are_validated() {
 
 /// If a `messageExpression` fails, the message quotes the expression.
 #[tokio::test]
-async fn a_message_that_fails_refuses_all_the_same() {
+async fn failing_message_expression_still_denies_the_request() {
     let (server, caller) = shop().await;
     let message = "'wants replicas > 1, got ' + object.spec.replicas";
     let spec = json!({"validations": [
@@ -150,7 +150,7 @@ async fn expressions_refer_to_variables() {
 }
 
 #[tokio::test]
-async fn deployments_are_changed() {
+async fn mutating_policy_changes_matching_deployments() {
     let (server, caller) = shop().await;
     let apply = |expression: &str| json!({"mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]});
     let note = apply("Object{metadata: Object.metadata{annotations: {'mutated-by': 'admission-policy'}}}");
@@ -178,7 +178,7 @@ async fn deployments_are_changed() {
 }
 
 #[tokio::test]
-async fn mutations_that_fail_and_that_others_follow() {
+async fn mutating_policies_are_reinvoked_and_follow_the_failure_policy() {
     let (server, caller) = shop().await;
     let patch = |expression: &str| {
         json!({"reinvocationPolicy": "IfNeeded",
@@ -209,7 +209,7 @@ async fn mutations_that_fail_and_that_others_follow() {
 }
 
 #[tokio::test]
-async fn parameters() {
+async fn policy_params_are_resolved_by_name_or_selector() {
     let (server, caller) = shop().await;
     let spec = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": [
         {"expression": "object.spec.replicas <= int(params.data.max)", "messageExpression": "'at most ' + params.data.max"}]});
@@ -251,7 +251,7 @@ async fn parameters() {
 }
 
 #[tokio::test]
-async fn parameters_and_objects_of_ones_own_kind() {
+async fn custom_resources_work_as_policy_params_and_targets() {
     let (server, caller) = shop().await;
     let spec = json!({"paramKind": {"apiVersion": "rules.example.com/v1", "kind": "ReplicaLimit"},
         "validations": [{"expression": "object.spec.replicas <= params.maxReplicas"}]});
@@ -284,7 +284,7 @@ async fn parameters_and_objects_of_ones_own_kind() {
 }
 
 #[tokio::test]
-async fn warnings_and_notes_in_the_audit_log() {
+async fn warn_and_audit_actions_add_a_warning_and_audit_annotations() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     let log = audit::log::Config { path: path.clone(), ..audit::log::Config::default() };
@@ -318,7 +318,7 @@ async fn warnings_and_notes_in_the_audit_log() {
 }
 
 #[tokio::test]
-async fn who_asks_and_what_is_deleted() {
+async fn delete_policy_sees_the_old_object_user_and_authorizer() {
     let (server, caller) = shop().await;
     let spec = json!({"matchConstraints": {"resourceRules": [{"operations": ["DELETE"], "apiGroups": [""],
             "apiVersions": ["v1"], "resources": ["configmaps"]}]},
@@ -350,7 +350,7 @@ async fn who_asks_and_what_is_deleted() {
 
 /// A policy that denies everything can still be fixed, and does not block access reviews.
 #[tokio::test]
-async fn nobody_locks_themselves_out() {
+async fn deny_all_policy_exempts_policies_reviews_and_leases() {
     let (server, caller) = shop().await;
     let all = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]});
     let spec =
@@ -377,7 +377,7 @@ async fn nobody_locks_themselves_out() {
 
 /// A user who could bind any object as a parameter could read its content through messages.
 #[tokio::test]
-async fn parameters_are_for_those_who_may_read_them() {
+async fn policy_params_require_read_permission() {
     let (server, caller) = shop().await;
     let role = json!({"metadata": {"name": "policies"}, "rules": [
         {"apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"], "verbs": ["*"]},
@@ -411,7 +411,7 @@ async fn parameters_are_for_those_who_may_read_them() {
 
 /// Create, get, list, watch by label, patch, update, delete one and delete all, for each of the four kinds.
 #[tokio::test]
-async fn operations_of_the_api() {
+async fn policies_and_bindings_support_all_api_verbs() {
     let (server, caller) = shop().await;
     let found = caller.get(GROUP).await.body;
     let served: Vec<&str> = found["resources"]
@@ -463,7 +463,7 @@ async fn operations_of_the_api() {
 
 /// A controller writes the status through its subresource.
 #[tokio::test]
-async fn status_of_a_policy() {
+async fn policy_status_is_written_through_its_subresource() {
     let (server, caller) = shop().await;
     let spec = json!({"matchConstraints": {"resourceRules": [rule("", "pods")]}, "validations": [{"expression": "true"}]});
     let uri = format!("{GROUP}/validatingadmissionpolicies");

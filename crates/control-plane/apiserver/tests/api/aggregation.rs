@@ -26,7 +26,7 @@ async fn discovered(caller: &Caller, group: &str) -> Option<(usize, Value)> {
 }
 
 #[test]
-fn requests_are_passed_on_with_the_identity_found_here() {
+fn requests_are_proxied_with_the_authenticated_identity() {
     in_a_network(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::of(&server, "jane", &["devs"]);
@@ -127,7 +127,7 @@ fn requests_are_passed_on_with_the_identity_found_here() {
 }
 
 #[test]
-fn an_upgraded_connection_goes_both_ways() {
+fn upgraded_connection_is_proxied_in_both_directions() {
     in_a_network(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
@@ -162,7 +162,7 @@ fn an_upgraded_connection_goes_both_ways() {
 
 /// An extension API server that hangs, returns garbage or disappears does not affect other APIs.
 #[test]
-fn a_bad_server_costs_nobody_else_anything() {
+fn failing_extension_server_does_not_affect_other_apis() {
     in_a_network(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
@@ -207,7 +207,7 @@ fn a_bad_server_costs_nobody_else_anything() {
 
 /// An installed metrics-server replaces the built-in resource metrics API while it exists.
 #[test]
-fn a_metrics_server_takes_its_place() {
+fn available_metrics_server_replaces_the_built_in_metrics_api() {
     in_a_network(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
@@ -305,7 +305,7 @@ fn definition() -> Value {
 }
 
 #[tokio::test]
-async fn what_is_served_here_has_apiservices_of_itself() {
+async fn built_in_groups_and_crds_get_automanaged_apiservices() {
     let server = server().await;
     let caller = Caller::new(&server);
     let label = "kube-aggregator.kubernetes.io/automanaged";

@@ -61,7 +61,7 @@ async fn an_issued_token_is_recorded_by_its_id() {
 }
 
 #[tokio::test]
-async fn by_default_who_did_what_and_nothing_secret() {
+async fn default_policy_records_request_metadata_and_no_secrets() {
     let (server, directory) = server(None, |_| {}).await;
     let caller = Caller::of(&server, "jane", &["ops"]);
     let secret = json!({"metadata": {"generateName": "s-"}, "data": {"password": HIDDEN}});
@@ -110,7 +110,7 @@ async fn by_default_who_did_what_and_nothing_secret() {
 
 /// A watch is recorded when it starts and when its client has gone.
 #[tokio::test]
-async fn watches_have_a_start_and_an_end() {
+async fn watch_is_audited_at_response_started_and_response_complete() {
     let (server, directory) = server(None, |_| {}).await;
     let caller = Caller::of(&server, "jane", &[]);
     assert_eq!(caller.get(&format!("{MAPS}?watch=1&timeoutSeconds=1")).await.code, 200);
@@ -123,7 +123,7 @@ async fn watches_have_a_start_and_an_end() {
 }
 
 #[tokio::test]
-async fn bodies_when_a_policy_asks_for_them() {
+async fn bodies_are_recorded_at_the_level_that_the_policy_sets() {
     let policy = r#"
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -167,7 +167,7 @@ rules:
 
 /// Failed authentication, denied requests and impersonation are audited.
 #[tokio::test]
-async fn refusals_and_impersonation() {
+async fn failed_authentication_and_impersonation_are_audited() {
     let (server, directory) = server(None, |layers| layers.authenticators.clear()).await;
     let (mut near, far) = tokio::io::duplex(64 * 1024);
     let serving = tokio::spawn(Arc::clone(&server).connection(
@@ -216,7 +216,7 @@ async fn the_request_uri_is_the_path_and_query_of_an_absolute_uri() {
 
 /// A request whose client disconnects is audited too.
 #[tokio::test]
-async fn a_client_that_goes_away_is_recorded() {
+async fn request_of_a_disconnected_client_is_audited() {
     let (server, directory) =
         server(None, |layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let (mut near, far) = tokio::io::duplex(64 * 1024);

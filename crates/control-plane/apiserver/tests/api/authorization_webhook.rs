@@ -49,7 +49,7 @@ async fn may_ask(caller: &Caller) -> bool {
 }
 
 #[tokio::test]
-async fn a_webhook_permits_refuses_or_leaves_it_to_roles() {
+async fn webhook_allows_denies_or_defers_to_rbac() {
     let webhook = Reviewer::start(judge).await;
     for (version, groups) in [("v1", "groups"), ("v1beta1", "group")] {
         let server = server(&webhook, json!({"subjectAccessReviewVersion": version})).await;
@@ -79,7 +79,7 @@ async fn a_webhook_permits_refuses_or_leaves_it_to_roles() {
 }
 
 #[tokio::test]
-async fn conditions_spare_it_questions() {
+async fn match_conditions_skip_the_webhook_call() {
     let webhook = Reviewer::start(judge).await;
     let conditions = json!([{"expression": "has(request.resourceAttributes) && request.user != 'eve'"}]);
     let version = "matchConditionSubjectAccessReviewVersion";
@@ -93,7 +93,7 @@ async fn conditions_spare_it_questions() {
 
 /// However the webhook fails, other requests proceed and `failurePolicy` applies.
 #[tokio::test]
-async fn one_that_fails_decides_nothing_or_refuses() {
+async fn failing_webhook_gives_no_opinion_or_denies_by_failure_policy() {
     let webhook = Reviewer::start(judge).await;
     for (policy, code) in [("NoOpinion", 201), ("Deny", 500)] {
         let server = server(&webhook, json!({"timeout": "100ms", "failurePolicy": policy})).await;

@@ -35,7 +35,7 @@ fn objects(text: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn published_objects_are_taken() {
+async fn published_manifests_pass_strict_apply() {
     let manifests = isopod_testkit::published_manifests().unwrap();
     let all: Vec<(PathBuf, Value)> = manifests
         .into_iter()
@@ -89,7 +89,7 @@ async fn published_objects_are_taken() {
 
 /// Published CRDs of real projects become established, and their sample objects are accepted.
 #[tokio::test]
-async fn published_kinds_are_served() {
+async fn published_crds_are_established_and_accept_their_samples() {
     let manifests = isopod_testkit::published_manifests().unwrap();
     let all: Vec<Value> = manifests.iter().flat_map(|(_, text)| objects(text)).collect();
     let (definitions, others): (Vec<&Value>, Vec<&Value>) =

@@ -48,7 +48,7 @@ fn told(list: &Value) -> Vec<[&str; 3]> {
 const LIST: &str = "/api/v1/componentstatuses";
 
 #[tokio::test]
-async fn parts_of_this_process_are_as_well_as_it_is() {
+async fn in_process_components_are_reported_healthy() {
     let server = server().await;
     let caller = Caller::new(&server);
     let list = caller.get(LIST).await;
@@ -66,7 +66,7 @@ async fn parts_of_this_process_are_as_well_as_it_is() {
 }
 
 #[tokio::test]
-async fn parts_that_run_apart_are_asked() {
+async fn separate_components_are_probed_at_healthz() {
     let mut config = config();
     config.controllers = Controllers::Apart {
         scheduler: component("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await,

@@ -4,7 +4,7 @@
 use crate::support::{Caller, guarded_server_with};
 
 #[tokio::test]
-async fn it_can_be_turned_off_and_gives_tokens_for_certificates_alone() {
+async fn console_can_be_disabled_and_its_tokens_need_a_client_certificate() {
     for on in [true, false] {
         let server = guarded_server_with(|config| config.console = on).await;
         let caller = Caller::of(&server, "jane", &[]);

@@ -80,7 +80,7 @@ async fn contended(how: Interference) -> (Arc<ApiServer>, Caller, Arc<Concurrent
 }
 
 #[tokio::test]
-async fn writes_without_a_precondition_outlast_conflicts() {
+async fn writes_without_a_precondition_are_retried_on_conflict() {
     let (_server, caller, rival) = contended(Interference::Patch).await;
     assert_eq!(caller.post(SETS, &set()).await.code, 201);
     let (status, scale) = (format!("{SET}/status"), format!("{SET}/scale"));

@@ -138,7 +138,7 @@ impl Watch {
 }
 
 #[tokio::test]
-async fn every_version_shows_every_object() {
+async fn objects_are_readable_in_every_version_whatever_their_stored_version() {
     let (server, caller, hook) = cluster("/convert").await;
     created(&caller, &uri("v1"), &host("v1", "one", json!({"hostPort": "localhost:8080"}))).await;
     let seen = caller.get(&format!("{}/one", uri("v2"))).await.body;
@@ -175,7 +175,7 @@ async fn every_version_shows_every_object() {
 }
 
 #[tokio::test]
-async fn every_write_goes_through_every_version() {
+async fn create_update_patch_and_apply_convert_between_versions() {
     let (server, caller, _hook) = cluster("/convert").await;
     let made = created(&caller, &uri("v2"), &host("v2", "a", json!({"host": "h", "port": "1"}))).await;
     assert_eq!((&made["apiVersion"], &made["port"]), (&json!("stable.example.com/v2"), &json!("1")));
@@ -205,7 +205,7 @@ async fn every_write_goes_through_every_version() {
 }
 
 #[tokio::test]
-async fn field_managers_are_followed_across_versions() {
+async fn field_ownership_is_tracked_across_versions() {
     let (server, caller, _hook) = cluster("/convert").await;
     let (one, two) = (format!("{}/a", uri("v1")), format!("{}/a", uri("v2")));
     let mut labelled = host("v1", "a", json!({"hostPort": "h:1"}));
@@ -230,7 +230,7 @@ async fn field_managers_are_followed_across_versions() {
 
 /// Upstream's `CustomResourceFieldSelectors MUST list and watch custom resources matching the field selector`.
 #[tokio::test]
-async fn each_version_has_fields_to_select_by() {
+async fn field_selectors_list_and_watch_by_the_fields_of_each_version() {
     let (server, caller, _hook) = cluster("/convert").await;
     let select = |version: &str, selector: &str| format!("{}?fieldSelector={selector}", uri(version));
     let follow = |version: &str, selector: &str| format!("{}&watch=true", select(version, selector));
@@ -264,7 +264,7 @@ async fn each_version_has_fields_to_select_by() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_asked_once_for_all() {
+async fn one_conversion_call_serves_a_whole_list_or_all_watchers() {
     let (server, caller, hook) = cluster("/convert").await;
     for number in 0..20 {
         created(&caller, &uri("v1"), &host("v1", &format!("h{number:02}"), json!({"hostPort": "h:1"}))).await;
@@ -296,7 +296,7 @@ async fn a_webhook_is_asked_once_for_all() {
 }
 
 #[tokio::test]
-async fn failures_are_told_in_upstreams_words() {
+async fn conversion_failures_are_reported_with_upstream_messages() {
     let (server, caller, hook) = cluster("/convert").await;
     let subject = "conversion webhook for stable.example.com/v1, Kind=Host failed:";
     let mut bad = host("v1", "bad", json!({"hostPort": "h:1"}));
@@ -338,7 +338,7 @@ async fn failures_are_told_in_upstreams_words() {
 
 /// A webhook that never responds blocks only the requests that need it.
 #[tokio::test]
-async fn a_webhook_that_hangs_holds_up_its_own_version() {
+async fn hanging_webhook_blocks_only_requests_that_need_conversion() {
     let (server, caller, _hook) = cluster("/hang").await;
     let _watch = Watch::start(&caller, &format!("{}?watch=true", uri("v2"))).await;
     created(&caller, &uri("v1"), &host("v1", "a", json!({"hostPort": "h:1"}))).await;
@@ -368,7 +368,7 @@ fn behave_as_of_old(_: &str, request: &Value) -> Reply {
 }
 
 #[test]
-fn a_service_converts_that_only_knows_v1beta1() {
+fn service_webhook_converts_with_a_v1beta1_conversion_review() {
     in_a_network(|| async {
         let server = api_server().await;
         let hook = Hook::start_at(ADDRESS, &["hook.default.svc"], behave_as_of_old).await;
@@ -391,7 +391,7 @@ fn a_service_converts_that_only_knows_v1beta1() {
 }
 
 #[tokio::test]
-async fn a_policy_sees_its_parameters_in_the_version_that_it_names() {
+async fn admission_policy_params_are_converted_to_the_param_kind_version() {
     let (server, hook) = (guarded_server().await, Hook::start(&["127.0.0.1"], behave).await);
     let caller = Caller::new(&server);
     created(&caller, DEFINITIONS, &definition(&hook.client("/convert"), "v1")).await;

@@ -80,7 +80,7 @@ pub(crate) async fn established(caller: &Caller, name: &str) {
 }
 
 #[tokio::test]
-async fn a_kind_from_its_definition_to_its_end() {
+async fn custom_resource_is_served_from_crd_creation_until_deletion() {
     let server = server().await;
     let caller = Caller::new(&server);
     assert_eq!(caller.get(WIDGETS).await.code, 404);
@@ -121,7 +121,7 @@ async fn a_kind_from_its_definition_to_its_end() {
 
 /// A CRD that is Established on one API server is usable there, whichever server set the condition.
 #[tokio::test]
-async fn two_servers_agree_on_what_is_established() {
+async fn crd_established_on_one_server_is_usable_on_another() {
     let store = MemoryStore::new();
     let one = server_on(Arc::clone(&store), |_| {}).await;
     let other = server_on(store, |_| {}).await;
@@ -142,7 +142,7 @@ async fn two_servers_agree_on_what_is_established() {
 }
 
 #[tokio::test]
-async fn a_definition_waits_for_finalizers_of_its_objects() {
+async fn crd_deletion_waits_for_the_finalizers_of_its_objects() {
     let server = server().await;
     let caller = Caller::new(&server);
     define(&caller, &definition()).await;
@@ -196,7 +196,7 @@ async fn an_object_without_replicas_can_be_scaled() {
 }
 
 #[tokio::test]
-async fn objects_obey_their_schema() {
+async fn custom_resources_are_validated_and_pruned_by_their_schema() {
     let server = server().await;
     let caller = Caller::new(&server);
     define(&caller, &definition()).await;
@@ -238,7 +238,7 @@ async fn objects_obey_their_schema() {
 }
 
 #[tokio::test]
-async fn every_way_to_change_an_object() {
+async fn custom_resources_support_update_patch_status_and_scale() {
     let server = server().await;
     let caller = Caller::new(&server);
     define(&caller, &definition()).await;
@@ -338,7 +338,7 @@ async fn apply_merges_by_the_schema() {
 }
 
 #[tokio::test]
-async fn definitions_that_are_wrong_are_refused() {
+async fn invalid_crds_are_refused_with_field_paths() {
     let server = server().await;
     let caller = Caller::new(&server);
     for (pointer, value, why) in [
@@ -369,7 +369,7 @@ async fn definitions_that_are_wrong_are_refused() {
 }
 
 #[tokio::test]
-async fn rules_hold() {
+async fn cel_validation_rules_are_compiled_and_enforced() {
     let server = server().await;
     let caller = Caller::new(&server);
     let mut definition = definition();
@@ -410,7 +410,7 @@ async fn rules_hold() {
 
 /// Quotas and roles know custom resources by their names alone.
 #[tokio::test]
-async fn quotas_and_roles_hold_for_them() {
+async fn quotas_and_rbac_apply_to_custom_resources() {
     let server = guarded_server().await;
     let caller = Caller::new(&server);
     define(&caller, &definition()).await;
@@ -442,7 +442,7 @@ async fn quotas_and_roles_hold_for_them() {
 }
 
 #[tokio::test]
-async fn names_are_given_once() {
+async fn crd_with_conflicting_names_is_established_only_once_they_are_free() {
     let server = server().await;
     let caller = Caller::new(&server);
     define(&caller, &definition()).await;
@@ -499,7 +499,7 @@ async fn versions_are_served_side_by_side() {
 }
 
 #[tokio::test]
-async fn clients_find_the_schema() {
+async fn openapi_documents_publish_and_track_the_crd_schema() {
     let server = server().await;
     let caller = Caller::new(&server);
     let before = caller.get("/openapi/v2").await;
@@ -553,7 +553,7 @@ async fn clients_find_the_schema() {
 
 /// What was stored before a schema had a default is shown with it.
 #[tokio::test]
-async fn a_definition_can_grow() {
+async fn schema_change_defaults_and_prunes_stored_objects_on_read() {
     let server = server().await;
     let caller = Caller::new(&server);
     let name = "widgets.example.com";

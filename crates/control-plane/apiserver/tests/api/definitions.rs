@@ -55,7 +55,7 @@ async fn becomes(caller: &Caller, uri: &str, holds: impl Fn(&Value) -> bool) -> 
 }
 
 #[tokio::test]
-async fn they_are_listed_and_deleted_by_their_labels() {
+async fn crds_are_listed_and_deleted_by_label_selector() {
     let server = server().await;
     let caller = Caller::new(&server);
     for number in 0..4 {
@@ -76,7 +76,7 @@ async fn they_are_listed_and_deleted_by_their_labels() {
 }
 
 #[tokio::test]
-async fn their_status_can_be_written() {
+async fn crd_status_can_be_updated_and_patched() {
     let server = server().await;
     let caller = Caller::new(&server);
     let uri = format!("{}/status", define(&caller, &definition(&["v1"], json!({}))).await);
@@ -101,7 +101,7 @@ async fn their_status_can_be_written() {
 }
 
 #[tokio::test]
-async fn defaults_hold_for_requests_and_for_what_is_stored() {
+async fn schema_defaults_apply_to_requests_and_stored_objects() {
     let server = server().await;
     let caller = Caller::new(&server);
     let text = json!({"type": "string"});
@@ -121,7 +121,7 @@ async fn defaults_hold_for_requests_and_for_what_is_stored() {
 }
 
 #[tokio::test]
-async fn documents_follow_versions() {
+async fn openapi_drops_renamed_and_unserved_crd_versions() {
     let server = server().await;
     let caller = Caller::new(&server);
     let spec = json!({"spec": {"type": "object", "description": "What it is."}});
@@ -208,7 +208,7 @@ async fn apply_merges_at_every_depth() {
 
 /// Field ownership survives a list changing from atomic to merged, and back.
 #[tokio::test]
-async fn apply_bears_a_list_that_changes_its_type() {
+async fn apply_keeps_field_ownership_when_the_list_type_changes() {
     let server = server().await;
     let caller = Caller::new(&server);
     let named = json!({"type": "object", "required": ["name"], "properties": {"name": {"type": "string"}}});
@@ -256,7 +256,7 @@ async fn apply_bears_a_list_that_changes_its_type() {
 }
 
 #[tokio::test]
-async fn fields_are_validated_by_the_server() {
+async fn strict_apply_refuses_unknown_and_duplicate_fields() {
     let server = server().await;
     let caller = Caller::new(&server);
     let template = json!({"type": "object", "x-kubernetes-embedded-resource": true,
@@ -288,7 +288,7 @@ async fn fields_are_validated_by_the_server() {
 }
 
 #[tokio::test]
-async fn one_with_the_name_of_a_built_in_resource_leaves_its_objects_alone() {
+async fn deleting_a_crd_named_like_a_built_in_resource_keeps_built_in_objects() {
     let server = server().await;
     let caller = Caller::new(&server);
     let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
@@ -336,7 +336,7 @@ async fn a_stale_apply_to_the_status_conflicts() {
 }
 
 #[tokio::test]
-async fn a_name_that_an_update_gives_up_goes_to_the_one_that_waits() {
+async fn short_name_released_by_an_update_goes_to_the_waiting_crd() {
     let server = server().await;
     let caller = Caller::new(&server);
     let mut things = definition(&["v1"], json!({}));
@@ -355,7 +355,7 @@ async fn a_name_that_an_update_gives_up_goes_to_the_one_that_waits() {
 }
 
 #[tokio::test]
-async fn one_without_a_served_version_is_deleted_with_its_objects() {
+async fn crd_without_a_served_version_is_deleted_with_its_objects() {
     let server = server().await;
     let caller = Caller::new(&server);
     let things = definition(&["v1"], json!({}));
@@ -383,7 +383,7 @@ async fn store_definition(store: &MemoryStore, mut metadata: Value) {
 }
 
 #[tokio::test]
-async fn a_status_that_could_not_be_written_is_written_later() {
+async fn failed_crd_status_write_is_retried() {
     let store = MemoryStore::new();
     let server = server_on(store.clone(), |_| {}).await;
     *store.failing_key.lock() = Some(THINGS_KEY.into());
@@ -394,7 +394,7 @@ async fn a_status_that_could_not_be_written_is_written_later() {
 }
 
 #[tokio::test]
-async fn one_that_was_replaced_unnoticed_is_finalized_too() {
+async fn crd_replaced_without_a_delete_event_is_finalized_too() {
     let store = MemoryStore::new();
     let server = server_on(store.clone(), |_| {}).await;
     for uid in ["1", "2"] {
@@ -411,7 +411,7 @@ async fn one_that_was_replaced_unnoticed_is_finalized_too() {
 }
 
 #[tokio::test]
-async fn an_api_service_that_could_not_be_deleted_is_deleted_later() {
+async fn failed_api_service_deletion_is_retried() {
     const SERVICE: &str = "apiregistration.k8s.io/v1/apiservices/v1.example.com";
     let store = MemoryStore::new();
     let server = server_on(store.clone(), |_| {}).await;

@@ -38,7 +38,7 @@ fn named<'v>(list: &'v Value, key: &str, name: &str) -> Option<&'v Value> {
 }
 
 #[tokio::test]
-async fn groups_versions_and_resources() {
+async fn discovery_lists_groups_versions_and_resources() {
     let server = server().await;
     let caller = Caller::new(&server);
     for (group, version, resource) in EXPECTED {
@@ -63,7 +63,7 @@ async fn groups_versions_and_resources() {
 }
 
 #[tokio::test]
-async fn all_in_one_document() {
+async fn aggregated_discovery_lists_built_in_and_custom_resources() {
     let server = server().await;
     let caller = Caller::new(&server);
     let definition = json!({"metadata": {"name": "testcrds.group.example.com"}, "spec": {"group": "group.example.com",

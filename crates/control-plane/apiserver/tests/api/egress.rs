@@ -83,7 +83,7 @@ pub(crate) async fn make_pod(caller: &Caller) {
 }
 
 #[tokio::test]
-async fn the_cluster_is_reached_through_a_proxy() {
+async fn pods_and_webhooks_are_reached_through_an_http_connect_proxy() {
     let hook = Hook::start(&["hook.example"], |_, _| deny("not here")).await;
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("proxy.sock");
@@ -146,7 +146,7 @@ fn authority(directory: &Path) -> Authority {
 }
 
 #[tokio::test]
-async fn a_proxy_at_an_address_is_asked_in_tls_and_by_name() {
+async fn tcp_proxy_is_dialed_with_mutual_tls_and_its_name_is_verified() {
     let directory = tempfile::tempdir().unwrap();
     let place = |name: &str| directory.path().join(name);
     let authority = authority(directory.path());

@@ -38,7 +38,7 @@ fn holds(haystack: &[u8], needle: &str) -> bool {
 }
 
 #[tokio::test]
-async fn values_lie_encrypted_and_are_written_anew_after_a_rotation() {
+async fn values_are_stored_encrypted_and_reencrypted_after_key_rotation() {
     let store = MemoryStore::new();
     let first =
         server(&store, "[secrets]", "[aesgcm: {keys: [{name: one, secret: KEY1}]}, identity: {}]").await;

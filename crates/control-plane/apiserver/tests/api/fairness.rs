@@ -155,7 +155,7 @@ async fn a_streamed_list_keeps_its_seats() {
 
 /// Administrators' changes take effect, except on the mandatory objects.
 #[tokio::test]
-async fn stored_objects_are_followed() {
+async fn flow_control_changes_take_effect_and_mandatory_objects_are_restored() {
     let server = crate::support::server().await;
     let admin = Caller::new(&server);
     let base = "/apis/flowcontrol.apiserver.k8s.io/v1";

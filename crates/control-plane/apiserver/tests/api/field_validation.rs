@@ -40,7 +40,7 @@ const REST: &str =
     "  cronSpec: \"* * * * */5\"\n  ports:\n  - name: x\n    containerPort: 80\n    protocol: TCP";
 
 #[tokio::test]
-async fn typed_objects() {
+async fn strict_refuses_unknown_and_duplicate_fields_of_built_in_kinds() {
     let server = server().await;
     let caller = Caller::new(&server);
     let uri = "/apis/apps/v1/namespaces/default/deployments?fieldManager=field_validation_mgr&fieldValidation=Strict";
@@ -68,7 +68,7 @@ async fn typed_objects() {
 }
 
 #[tokio::test]
-async fn custom_resources() {
+async fn strict_refuses_unknown_and_duplicate_fields_of_custom_resources() {
     let server = server().await;
     let caller = Caller::new(&server);
     let with = |spec: Value| json!({"type": "object", "properties": {"spec": spec}});

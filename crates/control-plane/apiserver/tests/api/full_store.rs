@@ -117,7 +117,7 @@ async fn deletes_finish_and_leases_are_renewed_while_the_store_is_full() {
 }
 
 #[tokio::test]
-async fn the_alarm_is_shown_without_failing_what_load_balancers_ask() {
+async fn nospace_alarm_is_reported_without_failing_health_endpoints() {
     let server = server_of(config(), embedded(&SimStorage::new(3)), |_| {}).await;
     let caller = Caller::new(&server);
     assert_eq!(text(&caller, "/readyz/etcd-space").await, (200, "ok".to_owned()));

@@ -23,7 +23,7 @@ fn pod(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_pod_that_has_them_can_be_changed_while_they_are_off() {
+async fn pod_with_gated_fields_can_be_updated_after_the_gates_are_disabled() {
     let store = MemoryStore::new();
     let both = Gates::NONE
         .with(Gate::ContainerStopSignals, true)

@@ -35,7 +35,7 @@ async fn checks_have_the_names_of_upstream() {
 }
 
 #[tokio::test]
-async fn checks_can_be_left_out() {
+async fn checks_can_be_excluded_by_query_parameter() {
     let server = server().await;
     let answer = Caller::new(&server).get("/livez?verbose&exclude=etcd&exclude=x").await;
     let text = String::from_utf8(answer.bytes).unwrap();

@@ -18,7 +18,7 @@ fn pod(init_image: &str) -> Value {
 }
 
 #[tokio::test]
-async fn the_backend_judges_images_and_the_default_applies_when_it_fails() {
+async fn backend_reviews_images_and_default_allow_applies_when_it_fails() {
     let backend = Reviewer::start(review).await;
     for (default_allow, code) in [(false, 403), (true, 201)] {
         let file = tempfile::NamedTempFile::new().unwrap();

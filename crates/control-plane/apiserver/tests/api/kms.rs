@@ -63,7 +63,7 @@ async fn later(seconds: u64) {
 }
 
 #[tokio::test]
-async fn a_plugin_guards_the_keys_and_may_change_its_own() {
+async fn secrets_are_kms_encrypted_and_reencrypted_after_key_rotation() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("kms.sock");
     let plugin = KmsPlugin::start(&socket).unwrap();
@@ -107,7 +107,7 @@ async fn a_plugin_guards_the_keys_and_may_change_its_own() {
 }
 
 #[tokio::test]
-async fn one_that_fails_costs_only_those_who_need_it() {
+async fn failing_kms_plugin_fails_only_the_requests_that_need_it() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("kms.sock");
     let plugin = KmsPlugin::start(&socket).unwrap();

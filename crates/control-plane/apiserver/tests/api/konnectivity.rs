@@ -73,7 +73,7 @@ async fn attend(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet
 }
 
 #[tokio::test]
-async fn the_cluster_is_reached_by_calls_of_a_proxy() {
+async fn pods_are_reached_through_a_grpc_proxy_and_dial_errors_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("proxy.sock");
     let egress = way("GRPC", &json!({"uds": {"udsName": socket}}));

@@ -7,7 +7,7 @@ use isopod_api::{Value, json};
 use isopod_apiserver::RuntimeConfig;
 
 #[tokio::test]
-async fn an_object_of_the_cluster_loses_its_namespace() {
+async fn namespace_of_a_cluster_scoped_object_is_dropped() {
     let server = server().await;
     let caller = Caller::new(&server);
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
@@ -41,7 +41,7 @@ async fn an_object_of_the_cluster_loses_its_namespace() {
 
 /// Event recorders for the older version update the count on the same Event.
 #[tokio::test]
-async fn an_event_can_be_changed_by_its_older_version() {
+async fn event_is_mutable_through_core_v1_but_not_the_events_group() {
     let server = server().await;
     let caller = Caller::new(&server);
     let (old, new) =
@@ -62,7 +62,7 @@ async fn an_event_can_be_changed_by_its_older_version() {
 }
 
 #[tokio::test]
-async fn what_has_no_effect_is_taken_with_a_warning() {
+async fn storage_version_migration_is_accepted_with_a_no_effect_warning() {
     let mut config = config();
     config.runtime_config =
         RuntimeConfig::parse(&["storagemigration.k8s.io/v1beta1=true".to_owned()]).unwrap();
@@ -81,7 +81,7 @@ async fn what_has_no_effect_is_taken_with_a_warning() {
 }
 
 #[tokio::test]
-async fn whoever_deletes_a_job_learns_that_its_pods_stay() {
+async fn job_deletion_without_a_propagation_policy_warns_that_pods_stay() {
     let server = server_of(config(), MemoryStore::new(), |_| {}).await;
     let caller = Caller::new(&server);
     let jobs = "/apis/batch/v1/namespaces/default/jobs";

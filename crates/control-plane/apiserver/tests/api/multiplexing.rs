@@ -90,7 +90,7 @@ impl Admission for HangingAdmission {
 }
 
 #[tokio::test]
-async fn a_write_that_waits_holds_up_nobody_and_ends_with_its_client() {
+async fn blocked_write_delays_no_other_stream_and_is_cancelled_with_its_client() {
     let (asked, mut stuck) = mpsc::channel(1);
     let server = server_with(|layers| {
         layers.authenticators = vec![Arc::new(AdminAuthenticator)];
@@ -212,7 +212,7 @@ async fn a_streamed_list_has_the_items_of_its_pages_in_every_format() {
 }
 
 #[tokio::test]
-async fn a_watch_begins_with_what_there_was_however_slowly_it_is_read() {
+async fn slowly_read_watch_gets_all_initial_events_before_later_changes() {
     let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let client = Client::of(&server).await;
     let mut expected = Vec::new();

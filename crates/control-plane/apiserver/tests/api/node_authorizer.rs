@@ -22,7 +22,7 @@ async fn create_pod(admin: &Caller, volumes: Value) {
 }
 
 #[tokio::test]
-async fn access_ends_with_the_pod() {
+async fn node_access_to_related_objects_ends_when_the_pod_is_deleted() {
     let server = guarded_server().await;
     let admin = Caller::new(&server);
     let [own, other] =

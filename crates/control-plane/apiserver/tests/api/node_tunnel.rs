@@ -107,7 +107,7 @@ async fn log_becomes(caller: &Caller, code: u16) {
 }
 
 #[tokio::test]
-async fn a_node_opens_the_way_to_its_own_kubelet_alone() {
+async fn node_can_open_a_tunnel_only_to_its_own_kubelet() {
     let (port, tls) = kubelet().await;
     let server = cluster(tls).await;
     let caller = Caller::new(&server);

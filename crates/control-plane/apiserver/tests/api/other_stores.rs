@@ -3,21 +3,21 @@
 use crate::support::swaps;
 
 #[test]
-fn embedded() {
+fn any_store_tests_pass_on_the_embedded_store() {
     swaps::again_on_embedded();
 }
 
 #[test]
-fn three_members() {
+fn any_store_tests_pass_on_a_three_member_store() {
     swaps::again_on_three_members();
 }
 
 #[test]
-fn etcd_3_4() {
+fn any_store_tests_pass_on_etcd_3_4() {
     swaps::again_on_etcd_3_4();
 }
 
 #[test]
-fn etcd_3_5() {
+fn any_store_tests_pass_on_etcd_3_5() {
     swaps::again_on_etcd_3_5();
 }

@@ -107,7 +107,7 @@ const BY_RULE: [&str; 6] =
     ["field", "struct.field", "list[0].field", "list[1].field", "map[foo].field", "map[bar].field"];
 
 #[tokio::test]
-async fn what_the_schema_says() {
+async fn schema_errors_are_ratcheted_only_for_unchanged_fields() {
     let server = server().await;
     let caller = Caller::new(&server);
     let kind = Kind::new(&caller, "kept").await;
@@ -123,7 +123,7 @@ async fn what_the_schema_says() {
 }
 
 #[tokio::test]
-async fn what_rules_say() {
+async fn cel_rules_are_ratcheted_for_unchanged_fields_except_transition_rules() {
     let server = server().await;
     let caller = Caller::new(&server);
     let obeys =
@@ -161,7 +161,7 @@ async fn what_rules_say() {
 
 /// Items without a key count as new whenever their list changes.
 #[tokio::test]
-async fn lists_without_keys() {
+async fn items_of_a_changed_list_without_keys_are_not_ratcheted() {
     let server = server().await;
     let caller = Caller::new(&server);
     let lists = |last: &[&str]| {

@@ -22,7 +22,7 @@ async fn code(server: &Arc<ApiServer>, method: &str, path: &str, headers: &str) 
 }
 
 #[tokio::test]
-async fn strangers_reach_health_and_version_alone() {
+async fn anonymous_clients_reach_only_health_and_version() {
     let server = guarded_server().await;
     for path in ["/healthz", "/livez", "/readyz", "/readyz?verbose", "/version", "/version/"] {
         assert_eq!(code(&server, "GET", path, "").await, 200, "{path}");
@@ -70,7 +70,7 @@ async fn strangers_reach_health_and_version_alone() {
 }
 
 #[tokio::test]
-async fn strangers_get_less_where_that_is_wanted() {
+async fn authentication_config_restricts_anonymous_paths() {
     let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
         "anonymous": {"enabled": true, "conditions": [{"path": "/livez"}, {"path": "/api"}]}});
     let paths = isopod_apiserver::authn::oidc::anonymous_paths(configuration.to_string().as_bytes());
@@ -102,7 +102,7 @@ async fn profiling_is_served_to_nobody() {
 
 /// A role that may `get` what runs commands does not let its holder run any; `create` does.
 #[tokio::test]
-async fn commands_in_containers_need_create() {
+async fn exec_attach_and_port_forward_need_the_create_verb() {
     let server = guarded_server().await;
     let admin = Caller::of(&server, "admin", &["system:masters"]);
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
@@ -153,7 +153,7 @@ async fn admin_access_to_devices_needs_a_label() {
 
 /// External IPs are rejected unless the admission plugin is disabled.
 #[tokio::test]
-async fn external_addresses_are_allowed_by_the_administrator_alone() {
+async fn external_ips_are_refused_unless_the_admission_plugin_is_disabled() {
     let service =
         json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}], "externalIPs": ["192.0.2.9"]}});
     for (disabled, code) in [(vec![], 403), (vec!["DenyServiceExternalIPs".to_owned()], 201)] {
@@ -168,7 +168,7 @@ async fn external_addresses_are_allowed_by_the_administrator_alone() {
 /// A node may request certificates only for itself, nobody may request an administrator's, and approving or signing
 /// needs a permission on the signer.
 #[tokio::test]
-async fn certificate_requests_are_held_to_their_authors() {
+async fn csr_subjects_are_restricted_and_approval_needs_signer_permission() {
     use base64::Engine as _;
     let server = guarded_server().await;
     let admin = Caller::of(&server, "admin", &["system:masters"]);

@@ -59,7 +59,7 @@ async fn pods_are_debugged_bound_and_evicted() {
 }
 
 #[tokio::test]
-async fn finalize_takes_finalizers_alone() {
+async fn namespace_finalize_updates_only_finalizers() {
     let server = server().await;
     let caller = Caller::new(&server);
     let held = json!({"metadata": {"name": "n", "finalizers": ["example.com/hold"]}});
@@ -84,7 +84,7 @@ async fn node_ports_are_shared_between_protocols_but_not_with_health_checks() {
 }
 
 #[tokio::test]
-async fn what_new_objects_start_with() {
+async fn new_service_cidr_has_no_conditions_and_put_creates_a_runtime_class() {
     let server = server().await;
     let caller = Caller::new(&server);
     let cidr = json!({"metadata": {"name": "c"}, "spec": {"cidrs": ["10.9.0.0/24"]},
@@ -172,7 +172,7 @@ async fn events_take_any_finalizer_and_priority_classes_stay_at_their_first_gene
 }
 
 #[tokio::test]
-async fn a_certificate_request_must_be_signed_with_its_key() {
+async fn csr_must_be_signed_with_its_own_key() {
     let server = server().await;
     let caller = Caller::new(&server);
     let (pem, _) = isopod_pki::certificate_request(&isopod_pki::Identity::client("a", None)).unwrap();

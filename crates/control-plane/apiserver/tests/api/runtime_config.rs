@@ -172,7 +172,7 @@ impl Sample {
 }
 
 #[tokio::test]
-async fn every_version_there_is() {
+async fn every_optional_api_version_can_be_enabled_written_and_read() {
     let samples = samples();
     let mut left: Vec<String> = Vec::new();
     for facts in builtin().resources().iter().filter(|facts| !facts.served) {
@@ -239,7 +239,7 @@ async fn every_version_there_is() {
 }
 
 #[tokio::test]
-async fn documents_tell_of_them() {
+async fn discovery_and_openapi_list_enabled_optional_versions() {
     let store = MemoryStore::new();
     let plain = server().await;
     let server = serving(&store, &["api/beta=true", "scheduling.k8s.io/v1alpha2/workloads=true"]).await;
@@ -277,7 +277,7 @@ async fn documents_tell_of_them() {
 }
 
 #[tokio::test]
-async fn what_is_off_again_stays_stored() {
+async fn objects_of_a_disabled_version_stay_stored() {
     let store = MemoryStore::new();
     let workloads = "/apis/scheduling.k8s.io/v1alpha2/namespaces/default/workloads";
     let claims = |version: &str| format!("/apis/resource.k8s.io/{version}/namespaces/default/resourceclaims");
@@ -313,7 +313,7 @@ async fn what_is_off_again_stays_stored() {
 }
 
 #[tokio::test]
-async fn the_server_keeps_what_it_needs_itself() {
+async fn rbac_and_priority_admission_work_with_their_apis_disabled() {
     let off = parse(&["rbac.authorization.k8s.io/v1=false", "scheduling.k8s.io/v1/priorityclasses=false"]);
     let server = guarded_server_with(|config| config.runtime_config = off).await;
     let scheduler = Caller::of(&server, "system:kube-scheduler", &["system:authenticated"]);
@@ -336,7 +336,7 @@ async fn the_server_keeps_what_it_needs_itself() {
 
 /// Publishing a signer's trust bundle needs a permission on the signer.
 #[tokio::test]
-async fn trust_bundles_of_signers() {
+async fn publishing_a_trust_bundle_needs_attest_on_its_signer() {
     let beta = parse(&["certificates.k8s.io/v1beta1=true"]);
     let server = guarded_server_with(|config| config.runtime_config = beta).await;
     let admin = Caller::new(&server);

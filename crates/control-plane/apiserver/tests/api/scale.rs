@@ -5,7 +5,7 @@ use crate::support::{Caller, server};
 use isopod_api::json;
 
 #[tokio::test]
-async fn who_applies_a_scale_owns_the_number() {
+async fn applying_a_scale_takes_ownership_of_replicas() {
     let server = server().await;
     let caller = Caller::new(&server);
     let uri = "/apis/apps/v1/namespaces/default/deployments/d";

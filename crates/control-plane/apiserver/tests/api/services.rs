@@ -73,7 +73,7 @@ fn spec_of(answer: ApiResponse) -> Value {
 }
 
 #[tokio::test]
-async fn validating_admission_sees_what_is_stored() {
+async fn validating_admission_sees_the_allocated_cluster_ip_and_node_ports() {
     let (_server, caller, validator) = cluster().await;
     let plain = service("a", json!({"ports": [{"port": 80}]}));
     for uri in [format!("{SERVICES}?dryRun=All"), SERVICES.to_owned()] {

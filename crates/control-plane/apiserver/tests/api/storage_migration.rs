@@ -72,7 +72,7 @@ async fn server(store: &Arc<MemoryStore>, is_json: bool, providers: &str) -> Arc
 }
 
 #[tokio::test]
-async fn a_new_media_type_provider_or_key_is_used() {
+async fn no_op_write_migrates_to_a_new_media_type_provider_or_key() {
     let key = |provider: &str, secret: &str| format!("{provider}: {{keys: [{{name: k, secret: {secret}}}]}}");
     let (one, same_name, other) = (key("aesgcm", KEY_1), key("aesgcm", KEY_2), key("secretbox", KEY_1));
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"k": "dg=="}});
@@ -221,7 +221,7 @@ async fn custom_resources_move_through_their_conversion_webhook() {
 }
 
 #[tokio::test]
-async fn another_spelling_of_the_same_document_is_not_rewritten() {
+async fn stored_json_that_differs_only_in_whitespace_is_not_rewritten() {
     let store = MemoryStore::new();
     let server = server_on(store.clone(), |_| {}).await;
     let (caller, key) = (Caller::new(&server), "example.org/gadgets/probe");

@@ -66,12 +66,12 @@ async fn nobody_notices(conversion: Value) {
 }
 
 #[tokio::test]
-async fn nobody_notices_a_change_where_versions_are_alike() {
+async fn storage_version_change_is_invisible_to_clients_without_conversion() {
     nobody_notices(json!({"strategy": "None"})).await;
 }
 
 #[tokio::test]
-async fn nobody_notices_a_change_where_a_webhook_converts() {
+async fn storage_version_change_is_invisible_to_clients_with_a_webhook() {
     let hook = Hook::start(&["127.0.0.1"], |_, request| {
         let mut objects = request["objects"].clone();
         for object in objects.as_array_mut().unwrap() {

@@ -175,7 +175,7 @@ async fn objects_left_in_the_default_store_are_not_served() {
 }
 
 #[tokio::test]
-async fn the_server_itself_finds_moved_resources() {
+async fn authorizer_and_allocators_use_the_overridden_store() {
     let stores = TwoStores::new();
     let moved = stores.overrides(&["/*", "rbac.authorization.k8s.io/rolebindings", "apiextensions.k8s.io/*"]);
     let config = isopod_apiserver::Config { store_overrides: moved, ..guarded_config() };

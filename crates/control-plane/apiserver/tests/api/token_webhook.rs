@@ -48,7 +48,7 @@ async fn whoami(server: &Arc<ApiServer>, token: &str) -> Result<Value, u16> {
 }
 
 #[tokio::test]
-async fn a_webhook_says_whom_tokens_stand_for() {
+async fn webhook_authenticates_tokens_and_its_responses_are_cached() {
     let webhook = Reviewer::start(judge).await;
     for version in ["v1", "v1beta1"] {
         let server = server(&webhook, version, Duration::from_secs(600)).await;
@@ -79,7 +79,7 @@ async fn a_webhook_says_whom_tokens_stand_for() {
 }
 
 #[tokio::test]
-async fn one_that_hangs_costs_nobody_else_anything() {
+async fn hanging_webhook_does_not_block_cached_or_service_account_tokens() {
     let webhook = Reviewer::start(judge).await;
     let server = server(&webhook, "v1", Duration::from_secs(600)).await;
     assert!(whoami(&server, "ann-token").await.is_ok());
@@ -114,7 +114,7 @@ async fn one_that_hangs_costs_nobody_else_anything() {
 }
 
 #[tokio::test]
-async fn what_fails_is_refused_and_not_remembered() {
+async fn webhook_failure_gives_401_and_is_not_cached() {
     let webhook = Reviewer::start(judge).await;
     let server = server(&webhook, "v1", Duration::from_secs(600)).await;
     // A closed connection may have been stale, so a new one is tried.

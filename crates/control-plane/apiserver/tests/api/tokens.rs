@@ -16,7 +16,7 @@ fn claims(token: &str) -> Value {
 
 /// The token that a kubelet asks for by default lives for a year, unless the administrator is strict.
 #[tokio::test]
-async fn only_the_tokens_of_old_clients_are_extended() {
+async fn only_default_pod_bound_tokens_get_an_extended_expiration() {
     const YEAR: i64 = 365 * 24 * 60 * 60;
     for strict in [false, true] {
         let server =

@@ -150,7 +150,7 @@ async fn exec_is_piped_after_101() {
 
 /// A refused upgrade is an ordinary answer: the next request on the connection goes through all layers.
 #[tokio::test]
-async fn refusals_do_not_open_the_backend() {
+async fn refused_upgrade_does_not_pipe_the_connection_to_the_kubelet() {
     let server = cluster().await;
     let mut stream = connect(&server);
     let answer = request(&mut stream, "attach").await;
@@ -166,7 +166,7 @@ async fn refusals_do_not_open_the_backend() {
 
 /// A server at the node's address with a certificate from another CA receives nothing of the request.
 #[tokio::test]
-async fn a_kubelet_of_another_authority_is_refused() {
+async fn kubelet_with_a_certificate_from_another_ca_is_refused() {
     let (port, _) = kubelet().await;
     let (_, trusted) = kubelet().await;
     let server = cluster_with(port, trusted).await;
@@ -182,7 +182,7 @@ async fn a_kubelet_of_another_authority_is_refused() {
 }
 
 #[tokio::test]
-async fn links_lead_back_through_the_proxy() {
+async fn proxy_rewrites_links_and_redirects() {
     let server = cluster().await;
     let caller = Caller::new(&server);
     let get = async |path: &str| {
@@ -231,7 +231,7 @@ async fn a_log_comes_over_websocket_too() {
 }
 
 #[tokio::test]
-async fn logs_and_their_errors() {
+async fn pod_logs_are_served_and_invalid_requests_are_refused() {
     let server = cluster().await;
     let caller = Caller::new(&server);
     let pods = "/api/v1/namespaces/default/pods";

@@ -8,7 +8,7 @@ use isopod_api::json;
 const GROUP: &str = "/apis/metrics.k8s.io/v1beta1";
 
 #[tokio::test]
-async fn use_of_nodes_and_pods() {
+async fn node_and_pod_metrics_are_served_from_kubelet_metrics() {
     let server = cluster().await;
     let caller = Caller::new(&server);
     let patch = [("content-type", "application/merge-patch+json")];

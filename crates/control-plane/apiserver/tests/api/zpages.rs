@@ -6,7 +6,7 @@ use isopod_api::json;
 use crate::support::{Caller, guarded_server_with};
 
 #[tokio::test]
-async fn text_by_default_and_objects_on_request() {
+async fn zpages_are_text_by_default_and_structured_on_request() {
     let server = guarded_server_with(|config| config.flags = [("v".into(), "2".into())].into()).await;
     let caller = Caller::new(&server);
     let get =

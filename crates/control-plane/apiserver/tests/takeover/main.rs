@@ -33,18 +33,18 @@ const PATIENCE: Duration = Duration::from_secs(120);
 type Objects = BTreeMap<String, Value>;
 
 #[test]
-fn stored_as_protobuf() {
+fn takeover_works_with_protobuf_storage() {
     run(&[]);
 }
 
 #[test]
-fn stored_as_json() {
+fn takeover_works_with_json_storage() {
     run(&["--storage-media-type=application/json".to_owned()]);
 }
 
 /// An emulated release stores the beta versions of its time.
 #[test]
-fn stored_by_an_older_release() {
+fn takeover_works_with_the_storage_of_an_older_release() {
     let version = format!("--emulated-version=1.{}", upstream::minor_version() - 2);
     // Upstream's own controllers need the stable versions of those APIs.
     run(&[version, "--emulation-forward-compatible".to_owned()]);

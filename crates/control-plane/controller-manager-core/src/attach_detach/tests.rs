@@ -68,7 +68,7 @@ impl Case {
 const IN_USE: &str = "kubernetes.io/csi/d.example^7";
 
 #[test]
-fn names_are_those_that_kubelets_and_attachers_look_for() {
+fn volume_and_attachment_names_match_what_kubelets_and_attachers_expect() {
     let volume = volume("ReadWriteMany");
     assert_eq!(volume.in_status(), IN_USE);
     assert_eq!(
@@ -86,7 +86,7 @@ fn names_are_those_that_kubelets_and_attachers_look_for() {
 }
 
 #[test]
-fn a_volume_comes_and_goes_with_its_pods() {
+fn volume_is_attached_for_its_pods_and_detached_once_unused() {
     let mut case = Case::new(node(json!({})));
     case.check(expect![[r#"
         all: create volumeattachments/csi-X
@@ -120,7 +120,7 @@ fn a_volume_comes_and_goes_with_its_pods() {
 }
 
 #[test]
-fn a_driver_that_is_silent_is_told_of() {
+fn attach_timeout_is_reported_as_an_event() {
     let mut case = Case::new(node(json!({})));
     case.attachment = Some(attachment(json!(null)));
     case.check(expect![[r#"
@@ -134,7 +134,7 @@ fn a_driver_that_is_silent_is_told_of() {
 }
 
 #[test]
-fn a_volume_of_one_node_waits_for_the_other() {
+fn exclusive_volume_reports_multi_attach_until_detached_elsewhere() {
     let mut case = Case::new(node(json!({})));
     case.elsewhere = Some(vec![pod("a"), pod("b")]);
     case.check(expect![[r#"
@@ -158,7 +158,7 @@ fn a_volume_of_one_node_waits_for_the_other() {
 }
 
 #[test]
-fn lost_nodes_lose_their_volumes() {
+fn volumes_of_lost_or_out_of_service_nodes_are_force_detached() {
     let lost =
         json!({"status": {"volumesInUse": [IN_USE], "conditions": [{"type": "Ready", "status": "Unknown"}]}});
     let mut case = Case::new(node(lost.clone()));
@@ -192,7 +192,7 @@ fn lost_nodes_lose_their_volumes() {
 }
 
 #[test]
-fn nodes_that_attach_by_themselves_are_left_alone() {
+fn nodes_without_controller_managed_attach_are_ignored() {
     let mut case = Case::new(node(json!({"metadata": {"annotations": null}})));
     case.check(expect![""]);
     (case.wanted, case.attachment) = (false, Some(attachment(json!({"attached": true}))));
@@ -216,7 +216,7 @@ fn pods_need_volumes_until_their_last_container_ends() {
 }
 
 #[test]
-fn volumes_that_drivers_have_taken_over() {
+fn in_tree_volumes_are_attached_through_csi_migration() {
     let source = json!({"awsElasticBlockStore": {"volumeID": "vol-1"}});
     let old = isopod_api::object::typed(&json!({"metadata": {"name": "pv"}, "spec": source})).unwrap();
     let persistent = Volume::of(&old).unwrap();
@@ -291,7 +291,7 @@ fn an_attachment_that_is_stuck_in_deletion_is_reported() {
 }
 
 #[test]
-fn pods_of_other_namespaces_are_only_counted() {
+fn multi_attach_error_only_counts_pods_of_other_namespaces() {
     let text = taken(&volume("ReadWriteOnce"), "other", &[pod("a"), pod("b")]);
     assert!(text.ends_with("Volume is already used by 2 pod(s) in different namespaces"), "{text}");
 }

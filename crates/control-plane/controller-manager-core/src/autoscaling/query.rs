@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_and_their_paths() {
+    fn each_metric_type_maps_to_its_api_group_path_and_query() {
         let pods = LabelSelector::parse("app=web").unwrap();
         let plural = |group: &str, kind: &str| (kind == "Ingress").then(|| format!("ingresses.{group}"));
         let ask = |spec: Value| {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn answers() {
+    fn metrics_responses_parse_into_samples_or_values() {
         let list = json!({"items": [
             {"metadata": {"name": "a"}, "timestamp": "2026-01-01T00:00:00Z", "window": "15.062s", "containers": [
                 {"name": "main", "usage": {"cpu": "250m", "memory": "1Mi"}}, {"name": "side", "usage": {"cpu": "50m"}}]},

@@ -111,7 +111,7 @@ mod tests {
     type Case = (i64, [i64; 2], &'static [i64], Option<&'static str>, Result<i64, &'static str>);
 
     #[test]
-    fn of_pods_and_containers() {
+    fn request_comes_from_the_pod_level_or_the_containers() {
         let cases: &[Case] = &[
             (-1, [100, 50], &[], None, Ok(150)),
             (-1, [100, 50], &[20, 50], None, Ok(200)),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_does_not_say_itself_is_counted_as_by_the_scheduler() {
+    fn unset_pod_level_request_is_computed_as_by_the_scheduler() {
         let memory_alone = |containers, init: &[i64]| {
             let mut pod = pod(-1, containers, init);
             let spec = pod.spec.as_mut().unwrap();

@@ -77,7 +77,7 @@ fn told(plan: &Plan) -> String {
 }
 
 #[test]
-fn grows_under_load() {
+fn hpa_scales_up_above_target_utilization() {
     check(
         &autoscaler(json!({})),
         &scale(3, "app=web"),
@@ -95,7 +95,7 @@ fn grows_under_load() {
 }
 
 #[test]
-fn waits_before_it_shrinks() {
+fn hpa_scales_down_only_after_the_stabilization_window() {
     let (autoscaler, scale, seen) = (autoscaler(json!({})), scale(5, "app=web"), busy(5, 100));
     check(
         &autoscaler,
@@ -118,7 +118,7 @@ fn waits_before_it_shrinks() {
 }
 
 #[test]
-fn the_range_needs_no_metrics() {
+fn replicas_outside_min_and_max_are_handled_without_metrics() {
     let autoscaler = autoscaler(json!({}));
     let needs = [0, 1, 2, 10, 11].map(|replicas| wants_metrics(&autoscaler, &scale(replicas, "")));
     assert_eq!(needs, [false, false, true, true, false]);
@@ -148,7 +148,7 @@ fn the_range_needs_no_metrics() {
 }
 
 #[test]
-fn what_cannot_be_measured_does_not_shrink() {
+fn failed_metric_blocks_scale_down_but_not_scale_up() {
     let two = autoscaler(json!({"metrics": [
         {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}},
         {"type": "External", "external": {"metric": {"name": "queue"}, "target": {"type": "AverageValue", "averageValue": "30"}}},
@@ -180,7 +180,7 @@ fn what_cannot_be_measured_does_not_shrink() {
 }
 
 #[test]
-fn faults_are_told() {
+fn selector_and_scale_errors_are_reported_in_events_and_conditions() {
     let one = autoscaler(json!({}));
     check(
         &one,
@@ -242,7 +242,7 @@ fn a_pass_that_changes_nothing_writes_nothing() {
 
 /// Custom and external metrics: their names in events and conditions, and which target applies when two are set.
 #[test]
-fn metrics_of_adapters_are_named() {
+fn custom_and_external_metrics_are_named_in_events_and_conditions() {
     let service = json!({"apiVersion": "v1", "kind": "Service", "name": "front"});
     let both = |kind: &str| json!({"type": kind, "value": "10", "averageValue": "2"});
     let object = |kind: &str| {

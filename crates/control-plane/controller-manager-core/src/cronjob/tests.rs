@@ -48,7 +48,7 @@ fn check(cron: &Arc<CronJob>, jobs: &[Arc<Job>], now: &str, want: Expect) {
 }
 
 #[test]
-fn starts_at_its_time_and_waits_otherwise() {
+fn job_is_created_once_at_its_scheduled_time() {
     check(
         &cron(json!({}), json!({})),
         &[],
@@ -80,7 +80,7 @@ fn starts_at_its_time_and_waits_otherwise() {
 }
 
 #[test]
-fn policies_and_deadline() {
+fn concurrency_policy_suspend_and_invalid_schedule_govern_job_creation() {
     let active = json!({"active": [{"name": "old", "uid": "old"}]});
     let running = [job("old", None)];
     let forbid = cron(json!({"concurrencyPolicy": "Forbid"}), active.clone());
@@ -119,7 +119,7 @@ fn policies_and_deadline() {
 }
 
 #[test]
-fn finished_jobs_leave_the_list_and_old_ones_go() {
+fn finished_jobs_leave_the_active_list_and_history_is_pruned() {
     let active = json!({"active": [{"name": "a", "uid": "a"}, {"name": "b", "uid": "b"}, {"name": "lost", "uid": "lost"}]});
     let spec = json!({"suspend": true, "successfulJobsHistoryLimit": 1});
     let jobs = [job("a", Some("Complete")), job("b", Some("Complete")), job("f", Some("Failed"))];
@@ -138,7 +138,7 @@ fn finished_jobs_leave_the_list_and_old_ones_go() {
 }
 
 #[test]
-fn a_job_that_the_status_forgot_is_listed_again() {
+fn running_job_missing_from_the_status_is_listed_as_active_again() {
     let cron = cron(json!({"concurrencyPolicy": "Forbid"}), json!({}));
     for (end, listed) in [(None, 1), (Some("Complete"), 0)] {
         let jobs = [job("c-29453770", end)];
@@ -193,7 +193,7 @@ fn a_job_that_is_being_deleted_is_not_deleted_again() {
 }
 
 #[test]
-fn a_name_that_is_taken_does_not_count_as_scheduled() {
+fn job_name_conflict_does_not_count_as_scheduled() {
     let plan = plan_at(&cron(json!({}), json!({})), &[], "2026-01-01T00:10:01Z");
     let taken = ApiError {
         code: 409,
@@ -219,7 +219,7 @@ fn a_new_schedule_waits_for_its_next_time() {
 }
 
 #[test]
-fn warnings_about_the_schedule() {
+fn schedule_and_time_zone_problems_are_reported_as_events() {
     for (schedule, now, reason) in [
         ("0 0 31 2 *", "2026-01-01T00:01:00Z", "InvalidSchedule"),
         ("TZ=UTC 0 0 * * *", "2026-01-01T00:01:00Z", "UnsupportedSchedule"),

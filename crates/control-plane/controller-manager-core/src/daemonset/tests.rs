@@ -132,7 +132,7 @@ impl World {
 }
 
 #[test]
-fn one_pod_a_node_and_rolling_replacement() {
+fn each_node_gets_one_pod_and_updates_roll_node_by_node() {
     let mut w = world(json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}}));
     w.check(expect![[r#"
         create ds-0 v1 on n1
@@ -186,7 +186,7 @@ fn surging_keeps_the_old_pod_until_the_new_one_is_available() {
 }
 
 #[test]
-fn failed_pods_are_replaced_more_and_more_slowly() {
+fn failed_pods_are_replaced_with_exponential_backoff() {
     let mut failures = Failures::default();
     let at = |seconds: i64| crate::meta::plus_seconds(Timestamp::UNIX_EPOCH, seconds);
     let mut replaced = Vec::new();

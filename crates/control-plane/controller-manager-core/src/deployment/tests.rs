@@ -180,7 +180,7 @@ impl World {
 }
 
 #[test]
-fn first_rollout_update_and_undo() {
+fn rolling_update_and_undo_scale_replica_sets_and_record_revisions() {
     let mut w =
         world(3, json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}));
     w.check(expect![[r#"
@@ -257,7 +257,7 @@ fn recreate_waits_for_old_pods() {
 }
 
 #[test]
-fn scaling_in_the_middle_is_proportional() {
+fn scaling_during_a_rollout_is_proportional() {
     let mut w =
         world(10, json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}));
     w.settle();
@@ -275,7 +275,7 @@ fn scaling_in_the_middle_is_proportional() {
 }
 
 #[test]
-fn deadline_history_and_pause() {
+fn progress_deadline_history_limit_and_pause_are_honoured() {
     let mut w = world(1, json!({"type": "RollingUpdate"}));
     for version in ["v1", "v2", "v3", "v4"] {
         w.set_image(version);
@@ -300,7 +300,7 @@ fn deadline_history_and_pause() {
 }
 
 #[test]
-fn foreign_set_with_the_name_is_a_collision() {
+fn foreign_replica_set_with_the_same_name_raises_the_collision_count() {
     let mut w = world(1, json!({"type": "RollingUpdate"}));
     w.settle();
     let mut foreign = w.sets.values().next().unwrap().clone();

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_condition_is_reset() {
+    fn stale_disruption_target_condition_is_reset() {
         let check = |pod: &Pod, seconds| check_pod(pod, &[], plus_seconds(Timestamp::UNIX_EPOCH, seconds));
         let preempted = pod("Running", "PreemptionByScheduler");
         assert_eq!(describe(&check(&preempted, 100)), "requeue 20s\n");
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn several_budgets_are_reported() {
+    fn pod_with_several_pdbs_is_reported() {
         let budgets = [Arc::new(PodDisruptionBudget::default()), Arc::default()];
         let check = |budgets| describe(&check_pod(&Pod::default(), budgets, Timestamp::UNIX_EPOCH));
         assert!(check(&budgets[..]).starts_with("event MultiplePodDisruptionBudgets "));

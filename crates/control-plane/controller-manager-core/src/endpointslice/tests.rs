@@ -76,7 +76,7 @@ fn check(service: &Service, pods: Vec<Arc<Pod>>, slices: Vec<Arc<EndpointSlice>>
 }
 
 #[test]
-fn conditions_ports_and_labels() {
+fn slice_has_pod_conditions_and_service_ports_and_labels() {
     check(
         &service(json!({})),
         vec![pod(1, true, false), pod(2, false, false), pod(3, true, true)],
@@ -118,7 +118,7 @@ fn slices_fill_and_keep_their_endpoints() {
 }
 
 #[test]
-fn unready_pods_can_be_published_and_traffic_kept_near() {
+fn publish_not_ready_and_traffic_distribution_set_readiness_and_hints() {
     check(
         &service(json!({"publishNotReadyAddresses": true, "trafficDistribution": "PreferSameNode"})),
         vec![pod(1, false, false)],

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_zones() {
+    fn zone_shares_are_proportional_to_allocatable_cpu() {
         let nodes =
             [node("a", "2", "x"), node("a", "1", "x"), node("b", "1", "x"), node("", "8", EXCLUDED[0])];
         assert_eq!(shares(&nodes), Shares::from([("a".to_owned(), 0.75), ("b".to_owned(), 0.25)]));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_use_their_own_endpoints_and_lend_what_others_lack() {
+    fn hints_prefer_the_own_zone_and_fill_underserved_zones() {
         let halves = [("a", 0.5), ("b", 0.5)];
         for (zones, shares, wanted) in [
             ("aabb", &halves[..], "aabb"),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_fair_stays_and_the_lent_come_home() {
+    fn balanced_hints_are_stable_and_surplus_ones_return_to_their_zone() {
         let halves = [("a", 0.5), ("b", 0.5)];
         let mut before = endpoints("aaaa");
         assert_eq!(spread_over(&mut before, &[], &halves), "bbaa");

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_owner_is_asked_for_and_its_absence_looked_into() {
+    fn unknown_owner_is_looked_up_and_its_absence_enqueues_dependents() {
         let mut graph = Graph::default();
         assert_eq!(observe(&mut graph, &meta("child", &[("parent", false)], json!({}))).0, ["parent"]);
         assert!(graph.is_virtual("parent"));
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn every_deletion_of_a_held_object_is_processed() {
+    fn every_deletion_of_an_object_held_by_a_finalizer_is_processed() {
         let mut graph = Graph::default();
         observe(&mut graph, &meta("child", &[("parent", false)], json!({})));
         let mut held = |finalizers: &[&str]| {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn orphaning_cuts_references_first() {
+    fn orphaning_removes_owner_references_before_the_finalizer() {
         let mut graph = Graph::default();
         let going = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [ORPHAN]});
         assert_eq!(observe(&mut graph, &meta("parent", &[], going.clone())).1, ["parent"]);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_by_the_state_of_owners() {
+    fn object_is_deleted_only_when_no_solid_owner_remains() {
         use OwnerState::{Absent, Solid, Waiting};
         let object = latest(meta("child", &[("a", false), ("b", false)], json!({})));
         for (owners, dependents, want) in [
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_that_keeps_the_owners_does_not_save_an_object() {
+    fn update_that_keeps_the_owners_does_not_prevent_collection() {
         use OwnerState::{Absent, Solid};
         let owners = [("a", false), ("b", false)];
         let object = latest(meta("child", &owners, json!({})));

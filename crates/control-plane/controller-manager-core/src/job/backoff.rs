@@ -78,7 +78,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_pod_ends_with_its_last_sidecar() {
+    fn pod_finish_time_includes_its_last_sidecar() {
         let ended = |name: &str, at: &str| {
             json!([{"name": name, "ready": false, "restartCount": 0, "image": "", "imageID": "",
                 "state": {"terminated": {"exitCode": 1, "finishedAt": at}}}])

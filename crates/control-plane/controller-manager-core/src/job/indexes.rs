@@ -86,7 +86,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn text_form() {
+    fn index_intervals_parse_and_print_in_canonical_form() {
         for (text, completions, want) in [
             ("", 10, ""),
             ("1,3-5,7", 10, "1,3-5,7"),
@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_a_plain_set(a in prop::collection::btree_set(0..60i32, 0..40), b in prop::collection::btree_set(0..60i32, 0..40)) {
+        fn indexes_agree_with_a_plain_set(a in prop::collection::btree_set(0..60i32, 0..40), b in prop::collection::btree_set(0..60i32, 0..40)) {
             let (x, y) = (Indexes::default().with(a.clone()), Indexes::default().with(b.clone()));
             prop_assert_eq!(x.total(), i32::try_from(a.len()).unwrap());
             prop_assert_eq!(x.common(&y), i32::try_from(a.intersection(&b).count()).unwrap());

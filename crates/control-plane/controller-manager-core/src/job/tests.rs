@@ -161,7 +161,7 @@ impl World {
 }
 
 #[test]
-fn completes_after_a_failure() {
+fn job_replaces_a_failed_pod_and_completes() {
     let mut w = world(json!({}));
     w.check(expect![[r#"
         create j-0
@@ -189,7 +189,7 @@ fn completes_after_a_failure() {
 }
 
 #[test]
-fn gives_up_at_the_backoff_limit() {
+fn job_fails_at_the_backoff_limit() {
     let mut w = world(json!({"backoffLimit": 0, "parallelism": 2, "completions": 2}));
     w.settle();
     w.log.clear();
@@ -207,7 +207,7 @@ fn gives_up_at_the_backoff_limit() {
 }
 
 #[test]
-fn indexed_with_a_limit_per_index() {
+fn backoff_limit_per_index_fails_only_the_exhausted_index() {
     let mut w = world(json!({"completionMode": "Indexed", "completions": 3, "parallelism": 3,
         "backoffLimitPerIndex": 1, "backoffLimit": 2147483647}));
     w.check(expect![[r#"
@@ -246,7 +246,7 @@ fn indexed_with_a_limit_per_index() {
 }
 
 #[test]
-fn failure_policy_ends_or_ignores() {
+fn pod_failure_policy_fails_the_job_or_ignores_the_failure() {
     let policy = json!({"rules": [
         {"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}},
         {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]}]});
@@ -277,7 +277,7 @@ fn failure_policy_ends_or_ignores() {
 }
 
 #[test]
-fn success_policy_stops_the_rest() {
+fn met_success_policy_deletes_remaining_pods_and_completes_the_job() {
     let mut w = world(json!({"completionMode": "Indexed", "completions": 3, "parallelism": 3,
         "successPolicy": {"rules": [{"succeededIndexes": "0-1", "succeededCount": 1}]}}));
     w.settle();
@@ -297,7 +297,7 @@ fn success_policy_stops_the_rest() {
 }
 
 #[test]
-fn suspend_resume_and_deadline() {
+fn job_suspends_resumes_and_fails_at_its_active_deadline() {
     let mut w = world(json!({"suspend": true, "activeDeadlineSeconds": 60}));
     w.check(expect![[r#"
         event Suspended Job suspended

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_holds_in_either_order() {
+    fn reclaim_policy_applies_whether_pvc_or_pv_is_deleted_first() {
         let deleted = &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
         let released = &json!({"status": {"phase": "Released"}});
         let unbound = &json!({"spec": {"claimRef": null}});

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_times() {
+    fn eviction_time_follows_the_first_toleration_and_pod_creation() {
         let at = |seconds| plus_seconds(Timestamp::UNIX_EPOCH, seconds);
         let limited = json!({"key": taints::UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300});
         let first_counts = pod(json!([{"operator": "Exists"}, limited]));

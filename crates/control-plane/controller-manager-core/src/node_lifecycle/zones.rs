@@ -76,7 +76,7 @@ mod tests {
     use crate::meta::plus_seconds;
 
     #[test]
-    fn states() {
+    fn zone_state_follows_the_share_of_unready_nodes() {
         for (ready, unready, want) in [
             (0, 1, ZoneState::Full),
             (10, 2, ZoneState::Normal),
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn one_token_every_ten_seconds() {
+    fn limiter_gives_tokens_at_its_rate_and_none_at_rate_zero() {
         let mut limiter = Limiter::new(0.1, Timestamp::UNIX_EPOCH);
         let taken: Vec<i64> =
             (0..=20).filter(|s| limiter.take(plus_seconds(Timestamp::UNIX_EPOCH, *s))).collect();

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_followed_until_it_is_gone() {
+    fn pod_is_tracked_as_a_candidate_until_it_is_deleted() {
         let (waiting, bound) = (pod("d", "p", 2000, "", json!({})), pod("d", "p", 2000, "n", json!({})));
         let mut ending = pod("d", "p", 2000, "n", json!({"phase": "Failed"}));
         ending.metadata.deletion_timestamp = ending.metadata.creation_timestamp.clone();

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_the_nodes_that_take_traffic() {
+    fn ingress_lists_the_addresses_of_eligible_nodes() {
         let slice = |node: &str, ready: bool| json!({"addresses": ["10.42.0.1"], "nodeName": node, "conditions": {"ready": ready}});
         let slice: EndpointSlice = isopod_api::object::typed(&json!({
             "addressType": "IPv4", "endpoints": [slice("a", false), slice("b", true), slice("inner", true)],
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_balancer_goes_with_its_type_and_its_service() {
+    fn load_balancer_is_removed_on_type_change_or_service_deletion() {
         let view = View { nodes: nodes(), ..View::default() };
         for (part, field, value) in
             [("spec", "type", "ClusterIP"), ("metadata", "deletionTimestamp", "2026-01-02T00:00:00Z")]
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn another_load_balancer_gets_the_service() {
+    fn service_is_yielded_to_another_load_balancer_controller() {
         let mut in_cloud = nodes();
         Arc::make_mut(&mut in_cloud[0]).spec.get_or_insert_default().provider_id =
             Some("aws:///i-1".to_owned());
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_without_a_condition_are_ours_if_a_node_has_one() {
+    fn ingress_without_a_condition_is_adopted_if_it_has_a_node_address() {
         let view = View { nodes: nodes(), ..View::default() };
         for (ips, ownership) in
             [(["10.0.0.1", "10.9.9.9"], Ownership::Assigned), (["10.9.9.8", "10.9.9.9"], Ownership::Yielded)]
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_belongs_to_one_service() {
+    fn service_with_a_conflicting_port_gets_no_address() {
         let other = |name: &str, day: u8, change: Value| {
             let mut other = service(change);
             other.metadata.name = Some(name.to_owned());

@@ -126,7 +126,7 @@ impl World {
 }
 
 #[test]
-fn in_order_up_updated_from_the_end_and_down() {
+fn pods_are_created_in_order_and_updated_and_removed_in_reverse() {
     let mut w = world(json!({}));
     w.check(expect![[r#"
         create db-0 v1
@@ -163,7 +163,7 @@ fn in_order_up_updated_from_the_end_and_down() {
 }
 
 #[test]
-fn a_partition_keeps_the_lower_ones_and_parallel_does_not_wait() {
+fn partition_keeps_lower_ordinals_and_parallel_creates_all_at_once() {
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 2}});
     let mut w = world(json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy}));
     w.check(expect![[r#"
@@ -218,7 +218,7 @@ fn a_partition_counts_from_the_first_ordinal() {
 }
 
 #[test]
-fn max_unavailable_counts_only_when_switched_on() {
+fn max_unavailable_applies_only_when_enabled() {
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 2}});
     let mut w = world(json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy}));
     w.settle();
@@ -257,7 +257,7 @@ fn max_unavailable_counts_only_when_switched_on() {
 }
 
 #[test]
-fn claims_are_made_and_go_as_the_policy_says() {
+fn pvcs_are_created_and_follow_the_retention_policy_on_scale_down() {
     let template = json!([{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"]}}]);
     let mut w = world(json!({"replicas": 2, "volumeClaimTemplates": template,
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Delete"}}));
@@ -281,7 +281,7 @@ fn claims_are_made_and_go_as_the_policy_says() {
 }
 
 #[test]
-fn a_pod_that_fails_at_once_is_not_made_again_at_once() {
+fn pod_that_fails_immediately_is_recreated_after_a_delay() {
     let mut w = world(json!({"replicas": 1}));
     w.settle();
     let now: Timestamp = "2026-01-01T01:00:00Z".parse().unwrap();

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unused_released_volume_is_emptied() {
+    fn only_an_unused_released_pv_is_recycled() {
         assert!(reconcile(&volume("Bound"), None, &[]).is_idle());
         let used = reconcile(&volume("Released"), None, &[Arc::new(pod("", "Running"))]);
         assert!(describe(&used).starts_with("event VolumeFailedRecycle Volume is used by pods: default/"));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_recycler_runs_where_the_volume_is() {
+    fn recycler_pod_gets_the_node_affinity_of_its_pv() {
         let nodes = json!({"nodeSelectorTerms": [
             {"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]});
         let mut volume = volume("Released");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_counts_for_one_release() {
+    fn recycler_result_applies_only_to_the_current_release() {
         let delete = "delete pods/recycler-for-v";
         for (phase, recycler, want) in [
             ("Released", pod("u", "Running"), ""),

@@ -92,7 +92,7 @@ fn replace<T: Meta + serde::de::DeserializeOwned>(all: &mut [Arc<T>], name: &str
 }
 
 #[test]
-fn claims_find_volumes_that_people_made() {
+fn pvcs_bind_to_statically_provisioned_pvs() {
     let mut world = World {
         claims: vec![
             claim_of("a", json!({})),
@@ -141,7 +141,7 @@ fn two_claims_never_share_a_volume() {
 }
 
 #[test]
-fn classes_decide_when_and_by_whom_a_volume_is_made() {
+fn storage_class_selects_the_binding_mode_and_provisioner() {
     let mut world = World {
         claims: vec![
             claim_of("any", json!({})),
@@ -181,7 +181,7 @@ fn classes_decide_when_and_by_whom_a_volume_is_made() {
 }
 
 #[test]
-fn a_volume_that_nobody_can_delete_fails() {
+fn released_pv_without_a_deleter_fails() {
     let held = json!({"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "d", "name": "a", "uid": "u"}});
     let mut world = World { volumes: vec![volume_of("v", held)], ..World::default() };
     world.settle();
@@ -192,7 +192,7 @@ fn a_volume_that_nobody_can_delete_fails() {
 }
 
 #[test]
-fn provisioners_that_became_drivers() {
+fn in_tree_provisioners_are_migrated_to_csi_drivers() {
     let mut class = StorageClass::clone(&class_named("old", "Immediate", false));
     class.provisioner = "kubernetes.io/gce-pd".into();
     let waits = claim_of("c", json!({"storageClassName": "old"}));
@@ -229,7 +229,7 @@ fn annotated<T: Object + Clone>(object: &Arc<T>, name: &str, value: &str) -> Arc
 }
 
 #[test]
-fn the_choice_among_existing_volumes() {
+fn binding_prefers_a_fitting_pre_bound_pv_then_fewest_access_modes() {
     let pre_bound = json!({"claimRef": {"namespace": "d", "name": "c"}, "storageClassName": "other"});
     let mut too_small = pre_bound.clone();
     too_small["capacity"] = json!({"storage": "1Mi"});
@@ -248,7 +248,7 @@ fn the_choice_among_existing_volumes() {
 }
 
 #[test]
-fn released_volumes_fail_only_if_nothing_reclaims_them() {
+fn released_pvs_fail_only_if_no_plugin_can_reclaim_them() {
     let csi = json!({"driver": "d.example", "volumeHandle": "7"});
     for (policy, csi, provisioner, want) in [
         ("Delete", csi, "", "Released "),
@@ -312,7 +312,7 @@ fn the_status_of_a_claim_follows_its_volume() {
 }
 
 #[test]
-fn pending_claims_keep_reporting_why() {
+fn pending_pvcs_keep_reporting_the_reason_in_events() {
     let waiting = claim_of("c", json!({"storageClassName": "s"}));
     let check = |waiting: &PersistentVolumeClaim, mode: &str, provisioner: &str, pods: &[(&str, &str)]| {
         let class =
@@ -351,7 +351,7 @@ fn the_migration_annotation_follows_the_provisioner() {
 }
 
 #[test]
-fn a_claim_waits_again_without_its_annotation() {
+fn pvc_without_the_bind_completed_annotation_is_pending_again() {
     for phase in ["Lost", "Bound"] {
         let mut lost = PersistentVolumeClaim::clone(&claim_of("c", json!({"volumeName": "v"})));
         lost.status.get_or_insert_default().phase = Some(phase.into());
@@ -387,7 +387,7 @@ fn the_in_tree_finalizer_stays_only_while_storage_is_to_be_deleted() {
 }
 
 #[test]
-fn a_named_volume_must_fit_only_until_it_was_bound() {
+fn named_pv_must_match_its_pvc_only_until_binding_completes() {
     let selector = json!({"volumeName": "v", "selector": {"matchLabels": {"a": "b"}}});
     let taken = json!({"claimRef": {"namespace": "d", "name": "other"}});
     for (spec, offered, completed, want) in [

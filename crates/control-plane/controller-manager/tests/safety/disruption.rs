@@ -22,7 +22,7 @@ async fn create_guarded(cluster: &Cluster, app: &str, owner: Value, count: usize
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_scale_subresource_gives_the_expected_pods() {
+async fn pdb_expected_pods_come_from_the_scale_subresource() {
     let cluster = Cluster::start(|config| {
         // It would delete the pod whose owner has another UID.
         config.controllers = vec!["*".into(), "-garbage-collector-controller".into()];
@@ -57,7 +57,7 @@ async fn the_scale_subresource_gives_the_expected_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn finished_pods_are_expected_and_a_stale_disruption_is_reset() {
+async fn pdb_counts_finished_pods_and_stale_disruption_target_is_reset() {
     let cluster = Cluster::start(|_| {}).await;
     cluster.account("default").await;
     let pods = cluster.api("v1", "Pod", "pods", Some("default"));
@@ -80,7 +80,7 @@ async fn finished_pods_are_expected_and_a_stale_disruption_is_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_expected_pods_follow_a_workload_whose_pods_do_not_change() {
+async fn pdb_expected_pods_follow_workload_changes_without_pod_events() {
     let cluster = Cluster::start(|config| config.controllers = vec!["disruption-controller".into()]).await;
     cluster.create("serviceaccounts", object("v1", "ServiceAccount", "default", json!({}))).await;
     let workload = |kind, replicas| {

@@ -115,7 +115,7 @@ async fn a_reference_with_a_wrong_name_does_not_make_the_owner_absent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_object_that_is_deleted_again_loses_the_collectors_finalizer_again() {
+async fn gc_finalizer_is_removed_after_each_repeated_delete() {
     let cluster = Cluster::start(|_| {}).await;
     let maps = cluster.api("v1", "ConfigMap", "configmaps", Some("default"));
     let hold = json!(["example.com/hold"]);

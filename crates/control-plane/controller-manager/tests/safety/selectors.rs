@@ -64,7 +64,7 @@ async fn a_replication_controller_adopts_and_releases() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_and_budgets_follow_the_labels_of_pods() {
+async fn endpoints_and_pdbs_follow_pod_label_changes() {
     let cluster = Cluster::start(|_| {}).await;
     cluster.account("default").await;
     let pods = cluster.api("v1", "Pod", "pods", Some("default"));

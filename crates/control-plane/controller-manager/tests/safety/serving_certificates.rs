@@ -82,7 +82,7 @@ fn is_approved(request: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_waits_while_another_node_has_its_address() {
+async fn serving_csr_is_not_approved_while_another_node_has_its_address() {
     let mut cluster = Cluster::start(|_| {}).await;
     for (name, address) in [("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.2")] {
         let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});

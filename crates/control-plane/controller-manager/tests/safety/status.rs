@@ -6,7 +6,7 @@ use crate::support::Cluster;
 use crate::{object, template, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sets_report_their_status_when_pods_are_refused() {
+async fn daemonset_and_statefulset_report_status_when_pods_are_refused() {
     let cluster = Cluster::start(|_| {}).await;
     cluster.create("nodes", json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n"}})).await;
     let mut refused = template("a");

@@ -80,7 +80,7 @@ impl isopod_controller_manager::TokenSigner for FixedToken {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unused_legacy_token_is_deleted_and_leaves_its_account() {
+async fn unused_legacy_token_is_deleted_and_unlisted_from_its_account() {
     let mut cluster = Cluster::start(|config| config.controllers.clear()).await;
     let secrets = cluster.api("v1", "Secret", "secrets", Some("default"));
     let accounts = cluster.api("v1", "ServiceAccount", "serviceaccounts", Some("default"));
@@ -162,7 +162,7 @@ async fn an_owner_in_another_namespace_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_gets_claims_from_late_templates_and_leaves_a_device_that_was_tainted_before_its_binding() {
+async fn pod_gets_claims_from_late_templates_and_is_evicted_by_device_taint() {
     let cluster = Cluster::start(|_| {}).await;
     cluster.account("default").await;
     let pods = cluster.api("v1", "Pod", "pods", Some("default"));

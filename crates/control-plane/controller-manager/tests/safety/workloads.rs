@@ -57,7 +57,7 @@ async fn a_daemonset_deletes_pods_although_new_ones_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_object_rolls_out_and_the_annotation_rolls_back() {
+async fn empty_affinity_rolls_out_and_the_rollback_annotation_rolls_back() {
     let cluster = Cluster::start(|_| {}).await;
     let deployments = cluster.api("apps/v1", "Deployment", "deployments", Some("default"));
     let sets = cluster.api("apps/v1", "ReplicaSet", "replicasets", Some("default"));

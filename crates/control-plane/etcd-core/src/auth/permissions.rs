@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_merged() {
+    fn overlapping_and_adjacent_permission_ranges_are_merged() {
         let show = |list: &[(&'static str, &'static str)]| format!("{:?}", ranges(list).read.0);
         assert_eq!(show(&[("b", "d"), ("a", "c")]), r#"[(b"a", Some(b"d"))]"#);
         assert_eq!(show(&[("a", "b"), ("b", "c")]), r#"[(b"a", Some(b"c"))]"#);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_must_be_covered_whole() {
+    fn permissions_must_cover_the_whole_requested_range() {
         let permissions = ranges(&[("a", "c"), ("c", "e"), ("k", ""), ("x", "\0")]);
         let may = |key: &str, end: &str| permissions.may_read(key.as_bytes(), end.as_bytes());
         assert!(may("a", "") && may("a", "e") && may("b", "d") && may("k", "") && may("z", "\0"));

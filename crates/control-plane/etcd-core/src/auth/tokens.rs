@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_while_it_is_used() {
+    fn token_expires_unless_it_is_used_within_its_ttl() {
         let mut tokens = Tokens::new(s(300));
         tokens.insert(session("a"), s(0));
         tokens.insert(session("b"), s(0));

@@ -20,7 +20,7 @@ use isopod_kv::{
 };
 
 #[test]
-fn scripts() {
+fn testdata_scripts_produce_the_expected_output() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let mut files: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();

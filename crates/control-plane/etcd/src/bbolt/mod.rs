@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn buckets_round_trip() {
         let many: Content = (0..20_000u32)
             .map(|number| (number.to_be_bytes().to_vec(), vec![number as u8; (number % 50) as usize]))
             .collect();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_the_first_pages_is_enough() {
+    fn one_valid_meta_page_is_enough_to_open_the_file() {
         let mut file = write(&[("a", vec![(b"k".to_vec(), b"v".to_vec())])]);
         file[20] ^= 1;
         assert_eq!(read(&file, b"a").unwrap().unwrap().len(), 1);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_ends() {
+    fn page_cycle_is_reported_as_corruption() {
         let many: Content = (0..2000u32).map(|number| (number.to_be_bytes().to_vec(), vec![7; 40])).collect();
         let mut file = write(&[("a", many)]);
         // The branch's second child becomes the branch itself.
@@ -166,7 +166,7 @@ mod tests {
 
         /// Reading a corrupt file terminates without a panic.
         #[test]
-        fn damage_is_survived(
+        fn reading_a_corrupt_file_does_not_panic(
             changes in prop::collection::vec((0usize..30_000, any::<u8>()), 1..20),
             cut in 0usize..30_000,
         ) {

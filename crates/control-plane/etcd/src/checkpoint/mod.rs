@@ -78,7 +78,7 @@ mod tests {
 
     /// A checkpoint large enough to be read on two threads loads completely, and corruption anywhere is detected.
     #[test]
-    fn a_large_one_is_read_and_its_damage_found() {
+    fn large_checkpoint_loads_and_its_corruption_is_detected() {
         let mut state = State::default();
         for key in 0..40u64 {
             let put = PutRequest::new(format!("{key:03}"), vec![b'x'; 500 << 10]);

@@ -242,7 +242,7 @@ fn run(seed: u64, fsync: bool) {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_whenever_the_machine_dies() {
+fn acknowledged_writes_survive_a_crash_at_any_point() {
     for seed in 0..SEEDS {
         run(seed, true);
     }
@@ -280,7 +280,7 @@ fn a_crash_during_recovery_loses_nothing() {
 }
 
 #[test]
-fn a_flipped_bit_is_found_named_and_left_alone() {
+fn bit_flip_is_reported_with_its_location_and_the_file_is_unchanged() {
     for seed in 0..SEEDS {
         let mut world = World::new(seed);
         let mut core = world.open(seed);

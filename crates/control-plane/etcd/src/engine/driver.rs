@@ -356,7 +356,7 @@ mod tests {
     use crate::storage::SimStorage;
 
     #[tokio::test]
-    async fn a_panic_ends_the_member_and_tells_who_waits() {
+    async fn panic_stops_the_member_and_fails_its_requests() {
         let storage = Arc::new(SimStorage::new(1));
         let engine = super::super::open_in(storage, Config::new("")).unwrap();
         engine.driver.lock().in_step = true;

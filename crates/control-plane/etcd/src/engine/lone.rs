@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_lent_thread_writes_if_nobody_else_does() {
+    async fn caller_thread_is_lent_for_writes_only_while_the_driver_is_idle() {
         let engine = super::super::open_in(std::sync::Arc::new(SimStorage::new(1)), Config::new("")).unwrap();
         assert!(!lends(&engine, true), "nobody has allowed it");
         engine.lend_threads();
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_runtime_with_one_thread_lends_none() {
+    async fn single_threaded_runtime_lends_no_thread() {
         assert!(runtime().is_none());
     }
 
     /// One client's write waits for the disk on one of the server's two threads. The others are served all the same.
     #[test]
-    fn a_disk_that_stalls_keeps_nobody_else_waiting() {
+    fn write_on_a_stalled_disk_does_not_block_other_clients() {
         let (storage, shutdown) = (SimStorage::new(1), CancellationToken::new());
         let server =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

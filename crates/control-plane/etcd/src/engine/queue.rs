@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_held_until_enough_have_come() {
+    fn proposals_are_held_until_the_batch_is_full_or_times_out() {
         let queue = Queue::default();
         propose(&queue);
         assert_eq!(queue.take(None, gathering(1, LONG)).pending.len(), 1, "one is enough for one");
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_held() {
+    fn batching_does_not_delay_inputs_reads_deadlines_or_stop() {
         let queue = Queue::default();
         propose(&queue);
         assert!(queue.push_input(Input::Tick, 1));

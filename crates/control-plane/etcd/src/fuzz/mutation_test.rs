@@ -5,31 +5,31 @@ use isopod_fuzzing::run_mutations;
 use super::TARGETS;
 
 #[test]
-fn directories() {
+fn mutated_data_directories_do_not_panic() {
     run_mutations(TARGETS, "log", 4000);
 }
 
 #[test]
-fn checkpoints() {
+fn mutated_checkpoints_do_not_panic() {
     run_mutations(TARGETS, "checkpoint", 4000);
 }
 
 #[test]
-fn snapshots() {
+fn mutated_snapshots_do_not_panic() {
     run_mutations(TARGETS, "snapshot", 2000);
 }
 
 #[test]
-fn streams_of_peers() {
+fn mutated_peer_frames_do_not_panic() {
     run_mutations(TARGETS, "frames", 4000);
 }
 
 #[test]
-fn members_among_peers() {
+fn mutated_peer_messages_do_not_panic() {
     run_mutations(TARGETS, "peers", 4000);
 }
 
 #[test]
-fn requests_of_clients() {
+fn mutated_client_requests_do_not_panic() {
     run_mutations(TARGETS, "requests", 150);
 }

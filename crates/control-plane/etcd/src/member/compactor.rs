@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_of_history_is_kept_and_an_idle_store_sleeps() {
+    fn periodic_compaction_keeps_one_period_and_sleeps_when_idle() {
         let mut compactor = Compactor::new(AutoCompaction::Periodic(s(100)));
         assert_eq!(compactor.deadline(1, -1), None);
         assert_eq!(compactor.deadline(5, -1), Some(s(0)));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_of_revisions_is_kept() {
+    fn revision_compaction_keeps_the_configured_number_of_revisions() {
         let mut compactor = Compactor::new(AutoCompaction::Revision(100));
         assert_eq!(compactor.deadline(90, -1), None);
         assert_eq!(compactor.due(s(0), 150, -1), Some(50));

@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_taken_once_by_the_leader_it_is_meant_for() {
+    fn forwarded_proposal_is_accepted_once_and_only_for_a_term_led() {
         let mut taken = ForwardedProposals::default();
         assert!(!taken.is_first(5, (1, 7), 10), "never led");
         taken.lead(5);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_what_is_forgotten_is_not_taken() {
+    fn deduplication_is_bounded_and_refuses_forgotten_proposals() {
         let mut taken = ForwardedProposals::default();
         taken.lead(1);
         assert!((0..3000).all(|number| taken.is_first(1, (1, 1), number)));

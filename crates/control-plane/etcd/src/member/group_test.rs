@@ -285,7 +285,7 @@ impl Group {
 }
 
 #[test]
-fn any_member_takes_writes_and_all_apply_the_same() {
+fn any_member_accepts_writes_and_all_members_converge() {
     for count in [3, 5] {
         let mut group = Group::new(count, 1);
         group.leader();
@@ -303,7 +303,7 @@ fn any_member_takes_writes_and_all_apply_the_same() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn simulation_is_deterministic_for_a_seed() {
     let run = |seed| {
         let mut group = Group::new(5, seed);
         let leader = group.leader();
@@ -320,7 +320,7 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
-fn a_lost_leader_is_replaced_and_its_uncommitted_tail_goes() {
+fn partitioned_leader_is_replaced_and_its_uncommitted_tail_dropped() {
     let mut group = Group::new(3, 2);
     let old = group.leader();
     group.put(old, "a", "1").unwrap();
@@ -350,7 +350,7 @@ fn a_lost_leader_is_replaced_and_its_uncommitted_tail_goes() {
 }
 
 #[test]
-fn a_majority_lost_refuses_writes_in_time_and_all_restart_together() {
+fn writes_time_out_without_quorum_and_resume_after_a_full_restart() {
     let mut group = Group::new(3, 3);
     let leader = group.leader();
     group.put(leader, "a", "1").unwrap();
@@ -368,7 +368,7 @@ fn a_majority_lost_refuses_writes_in_time_and_all_restart_together() {
 }
 
 #[test]
-fn reads_on_followers_see_what_was_acknowledged() {
+fn follower_reads_see_all_acknowledged_writes() {
     let mut group = Group::new(3, 4);
     let (leader, follower) = (group.leader(), group.follower());
     for n in 0..20 {
@@ -382,7 +382,7 @@ fn reads_on_followers_see_what_was_acknowledged() {
 }
 
 #[test]
-fn who_fell_behind_is_brought_a_snapshot() {
+fn lagging_follower_catches_up_from_a_snapshot() {
     let mut group = Group::new(3, 5);
     let (leader, follower) = (group.leader(), group.follower());
     group.put(leader, "a", "1").unwrap();
@@ -411,7 +411,7 @@ fn who_fell_behind_is_brought_a_snapshot() {
 }
 
 #[test]
-fn a_watch_that_history_has_left_behind_is_told_so() {
+fn watch_on_a_lagging_follower_reports_compaction() {
     let mut group = Group::new(3, 6);
     let (leader, follower) = (group.leader(), group.follower());
     group.put(leader, "a", "1").unwrap();
@@ -430,7 +430,7 @@ fn a_watch_that_history_has_left_behind_is_told_so() {
 
 /// Writers learn the outcome of their writes while members crash and are partitioned.
 #[test]
-fn nothing_acknowledged_is_lost_whatever_crashes() {
+fn acknowledged_writes_survive_crashes_and_partitions() {
     for seed in 0..40 {
         let mut group = Group::new(3, seed);
         let random = SimStorage::new(seed);
@@ -490,7 +490,7 @@ fn nothing_acknowledged_is_lost_whatever_crashes() {
 
 /// No bytes from a peer crash a member.
 #[test]
-fn rubbish_from_a_peer_ends_nobody() {
+fn corrupt_peer_messages_do_not_crash_a_member() {
     let mut group = Group::new(3, 10);
     let leader = group.leader();
     group.put(leader, "a", "1").unwrap();
@@ -529,7 +529,7 @@ fn rubbish_from_a_peer_ends_nobody() {
 
 /// Two of three members are lost with their disks. The survivor does not know that its last entries were committed.
 #[test]
-fn all_that_was_acknowledged_is_on_the_disk_of_a_survivor() {
+fn acknowledged_writes_are_recoverable_from_the_leaders_disk_alone() {
     let mut group = Group::new(3, 15);
     let leader = group.leader();
     (0..5).for_each(|n| drop(group.put(leader, &format!("{n}"), "value").unwrap()));

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_begins_the_connection_anew() {
+    fn peer_silence_resets_connection_stability() {
         let mut heard = PeerActivity::new(10);
         assert!(!heard.is_stable(1, 0, 0));
         for now in [5, 15, 25] {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_counts_once_the_peer_speaks() {
+    fn connection_is_stable_only_after_the_peer_sends_a_message() {
         let mut heard = PeerActivity::new(10);
         heard.connect(1, 0);
         assert!(!heard.is_stable(1, 5, 0));

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_goes_unless_a_follower_needs_it() {
+    fn applied_entries_are_trimmed_unless_a_follower_needs_them() {
         let mut log = log();
         log.set_applied(8, 2);
         log.trim(4, usize::MAX, u64::MAX);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_given_in_pieces() {
+    fn entries_are_returned_within_the_size_limit_and_log_bounds() {
         let log = log();
         let get = |low, high, max: u64| {
             log.entries(low, high, max, GetEntriesContext::empty(false)).map(|entries| entries.len())

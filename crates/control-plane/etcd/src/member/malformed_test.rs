@@ -66,7 +66,7 @@ fn log(storage: &SimStorage, members: Vec<MemberInfo>, terms: &[u64], tail: &[u8
 }
 
 #[test]
-fn a_log_whose_terms_go_back_is_damaged() {
+fn wal_with_decreasing_terms_is_refused() {
     let storage = SimStorage::default();
     // The group begins in term 1.
     log(&storage, vec![info(2)], &[0], &[]);
@@ -76,7 +76,7 @@ fn a_log_whose_terms_go_back_is_damaged() {
 
 /// The WAL overwrites a tail, and the checkpoint is at an entry that replaced another.
 #[test]
-fn what_a_tail_had_before_it_was_replaced_does_not_count() {
+fn overwritten_wal_tail_is_ignored_on_recovery() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
     let append = |term: u64, (index, log_term): (u64, u64), commit: u64, terms: &[u64]| {
@@ -104,7 +104,7 @@ fn what_a_tail_had_before_it_was_replaced_does_not_count() {
 
 /// The WAL announces a snapshot and continues after it, but the checkpoint is missing.
 #[test]
-fn a_log_that_goes_on_from_a_missing_checkpoint_is_damaged() {
+fn wal_that_continues_from_a_missing_checkpoint_is_refused() {
     let storage = SimStorage::default();
     let mut install = Vec::new();
     append_record(&mut install, kind::INSTALL, 16, |out| {
@@ -122,7 +122,7 @@ fn a_log_that_goes_on_from_a_missing_checkpoint_is_damaged() {
 }
 
 #[test]
-fn a_group_without_voters_is_damaged() {
+fn stored_membership_without_voters_is_refused() {
     let storage = SimStorage::default();
     let learners = vec![MemberInfo { is_learner: true, ..info(2) }];
     log(&storage, learners, &[], &[]);
@@ -131,7 +131,7 @@ fn a_group_without_voters_is_damaged() {
 }
 
 #[test]
-fn a_group_with_a_member_without_id_is_damaged() {
+fn stored_member_without_an_id_is_refused() {
     let storage = SimStorage::default();
     log(&storage, vec![info(2), MemberInfo { is_learner: true, ..info(0) }], &[], &[]);
     let error = open(&storage).unwrap_err().to_string();
@@ -140,7 +140,7 @@ fn a_group_with_a_member_without_id_is_damaged() {
 
 /// Raft reports term 0 for missing entries, so such an entry would match an empty log.
 #[test]
-fn an_entry_of_no_term_is_dropped() {
+fn entry_with_term_zero_is_dropped() {
     let config = Config { name: "m2".to_owned(), ..Config::new("test") };
     let bootstrap =
         Bootstrap::Join { cluster_id: CLUSTER, member_id: 2, members: (1..=3).map(info).collect() };
@@ -155,7 +155,7 @@ fn an_entry_of_no_term_is_dropped() {
 }
 
 #[test]
-fn what_cannot_be_opened_is_left_as_it_is() {
+fn failed_open_leaves_the_wal_unchanged() {
     let storage = SimStorage::default();
     // The WAL also has a torn batch, which a successful open would truncate.
     log(&storage, vec![MemberInfo { is_learner: true, ..info(2) }], &[1], &[kind::ENTRY, 0, 0]);
@@ -166,7 +166,7 @@ fn what_cannot_be_opened_is_left_as_it_is() {
 }
 
 #[test]
-fn a_log_that_ends_before_its_group_began_is_damaged() {
+fn wal_without_its_bootstrap_entry_is_refused() {
     let storage = SimStorage::default();
     let mut bytes = Vec::new();
     append_prelude(&mut bytes, WAL_MAGIC, 2);
@@ -209,7 +209,7 @@ fn entries_that_do_not_decode_do_not_enter_the_log() {
 
 /// Raft takes the term zero for that of every index that it does not have, and would go there.
 #[test]
-fn a_snapshot_of_term_zero_is_not_listened_to() {
+fn snapshot_with_term_zero_is_ignored() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
     say(&mut member, RaftMessage { kind: HEARTBEAT, term: 2, ..Default::default() });
@@ -219,7 +219,7 @@ fn a_snapshot_of_term_zero_is_not_listened_to() {
 }
 
 #[test]
-fn a_vote_in_term_zero_is_not_given() {
+fn vote_request_with_term_zero_is_ignored() {
     let config = Config { segment_bytes: 4096, ..Config::new("test") };
     let members = (1..=3).map(info).collect();
     let bootstrap = Bootstrap::Join { cluster_id: CLUSTER, member_id: 2, members };
@@ -231,7 +231,7 @@ fn a_vote_in_term_zero_is_not_given() {
 
 /// Incrementing them would overflow.
 #[test]
-fn positions_at_the_end_of_all_numbers_are_not_listened_to() {
+fn terms_and_indexes_that_would_overflow_are_refused() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
     say(&mut member, RaftMessage { kind: HEARTBEAT, term: u64::MAX, ..Default::default() });
@@ -248,7 +248,7 @@ fn positions_at_the_end_of_all_numbers_are_not_listened_to() {
 }
 
 #[test]
-fn a_snapshot_of_another_group_than_is_announced_is_refused() {
+fn snapshot_whose_members_differ_from_its_metadata_is_refused() {
     let storage = SimStorage::default();
     let member = open(&storage).unwrap();
     assert!(arrive(&member, (4, 1), vec![1, 2, 3]).is_ok());
@@ -259,7 +259,7 @@ fn a_snapshot_of_another_group_than_is_announced_is_refused() {
 /// Entries of the sender's term would follow the snapshot, and a WAL with decreasing terms is rejected at the next
 /// start.
 #[test]
-fn a_snapshot_of_a_later_term_than_its_sender_is_not_taken() {
+fn snapshot_with_a_later_term_than_its_sender_is_ignored() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
     for (term, taken) in [(3, false), (2, true)] {

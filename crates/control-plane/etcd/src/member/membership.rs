@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_checked_as_etcd_does() {
+    fn membership_changes_are_validated_as_in_etcd() {
         let mut group = three();
         assert_eq!(group.check(&Change::Add(member(1))), Err(Error::MemberExists));
         let twin = Member { id: 9, ..member(1) };
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_loses_the_quorum_is_seen() {
+    fn membership_change_that_would_lose_quorum_is_detected() {
         let mut group = three();
         assert!(enough_started(&group, &Change::Add(member(4))));
         assert!(enough_started(&group, &Change::Remove(1)));
@@ -282,7 +282,7 @@ mod tests {
 
     /// The expected IDs are those that etcd prints for these flags.
     #[test]
-    fn ids_are_etcds() {
+    fn member_and_cluster_ids_match_etcd() {
         let id = member_id(&["http://localhost:2380".to_owned()], "etcd-cluster");
         assert_eq!(format!("{id:x}"), "8e9e05c52164694d");
         assert_eq!(format!("{:x}", cluster_id(&[id])), "cdf818194e3a8c32");

@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_too_little_has_to_be_enough_for_good() {
+    fn low_space_clears_only_25_percent_above_the_threshold() {
         let mut space = Space::default();
         space.judge(100, 100);
         assert!(!space.low);

@@ -88,7 +88,7 @@ fn only_recent_and_small_values_stay_in_memory() {
 }
 
 #[test]
-fn values_of_the_branches_taken_are_located() {
+fn values_put_by_executed_txn_branches_are_evicted_to_disk() {
     let mut member = open(&SimStorage::new(1), 0, 1);
     let puts = |numbers: std::ops::Range<u8>| numbers.map(|number| put(number).into()).collect::<Vec<_>>();
     let fails = vec![Compare::mod_revision_is("absent", 5)];
@@ -115,7 +115,7 @@ fn a_checkpoint_closes_the_files_that_it_replaces() {
 }
 
 #[test]
-fn a_checkpoint_that_fails_moves_nothing() {
+fn failed_checkpoint_does_not_relocate_values() {
     let disk = SimStorage::new(1);
     let mut member = filled(&disk, 3);
     disk.set_fault(Some(Fault::SyncFails));

@@ -50,7 +50,7 @@ fn open(storage: &SimStorage, seed: u64) -> Member {
 }
 
 #[test]
-fn an_old_log_is_that_of_a_group_of_one_and_goes_on() {
+fn version_1_wal_opens_as_a_single_member_and_accepts_writes() {
     let storage = old_log(&["a", "b", "c"]);
     let mut member = open(&storage, 1);
     assert_eq!((member.cluster_id(), member.id()), (7, 8), "it keeps its identity");

@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_local_does_not_travel_and_rubbish_does_not_decode() {
+    fn local_messages_are_not_sent_and_corrupt_bytes_do_not_panic() {
         let mut local = eraftpb::Message::default();
         local.set_msg_type(MessageType::MsgHup);
         assert_eq!(PeerMessage::raft(local), None);

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_have_scheme_host_and_port() {
+    fn peer_urls_require_scheme_host_and_port() {
         let address = |tls, host: &str, port| Some(Address { tls, host: host.to_owned(), port });
         assert_eq!(Address::parse("http://10.0.0.1:2380"), address(false, "10.0.0.1", 2380));
         assert_eq!(Address::parse("https://[::1]:1/"), address(true, "::1", 1));

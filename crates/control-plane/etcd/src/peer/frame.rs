@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_found_in_pieces_and_large_ones_refused() {
+    fn partial_frames_are_buffered_and_oversized_frames_refused() {
         let mut frames = Frames::default();
         frames.push(&[0, 0]);
         assert_eq!(frames.next(), Ok(None));
@@ -142,7 +142,7 @@ mod tests {
 
     /// The buffer grows to the full size of a partial message, so that it is not copied repeatedly.
     #[test]
-    fn there_is_room_for_what_comes() {
+    fn read_buffer_grows_to_the_announced_frame_size() {
         let mut frames = Frames::default();
         assert!(frames.room().capacity() >= READ_BYTES);
         frames.push(&(1u32 << 20).to_be_bytes());

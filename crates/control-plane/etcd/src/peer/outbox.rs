@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_connection_does_not_take_waits_and_keeps_its_order() {
+    async fn messages_queue_in_order_while_the_connection_is_blocked() {
         let outbox = Outbox::new(metrics::Peer::new(1, 2));
         assert!(!outbox.send(&message(0)), "nobody is there");
         let (near, mut far) = duplex(64);

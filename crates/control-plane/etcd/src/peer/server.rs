@@ -366,7 +366,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn silent_connections_make_room_for_a_peer() {
+    async fn oldest_silent_connection_is_closed_at_the_peer_connection_limit() {
         let dir = tempfile::tempdir().unwrap();
         let engine = crate::open(crate::Config::new(dir.path().join("data"))).unwrap();
         let mut server = Server::new(engine.clone(), None, CancellationToken::new());

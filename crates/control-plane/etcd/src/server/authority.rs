@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn only_authorities_change() {
+    fn only_http2_authority_headers_are_rewritten() {
         let plain = fields(b"\x09http://me");
         let hidden = fields(b"\x09XXXXXXXXX");
         // RFC 7541, C.4.1: www.example.com.
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn http_1_passes() {
+    fn http_1_requests_pass_through_unchanged() {
         let mut request = b"PRI / HTTP/1.1\r\nhost: me\r\n\r\n".to_vec();
         let sent = request.clone();
         Frames::default().pass(&mut request);

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_name_checks() {
+    fn livez_and_readyz_paths_select_their_checks() {
         let names = |path: &str| {
             checks(path).map(|(kind, checks)| {
                 let names: Vec<_> = checks.iter().map(|check| check.name()).collect();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_exclude() {
+    fn health_query_parses_verbose_exclude_and_serializable() {
         let query = Query("verbose&exclude=a&exclude=b&serializable=true");
         assert!(query.has("verbose") && query.excludes("a") && query.excludes("b") && !query.excludes("c"));
         assert_eq!(query.value("serializable"), Some("true"));

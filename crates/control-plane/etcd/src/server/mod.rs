@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn silent_connections_make_room_and_an_idle_grpc_client_stays() {
+    async fn connection_limit_evicts_silent_connections_but_not_idle_grpc_clients() {
         let dir = tempfile::tempdir().unwrap();
         let server = Server {
             engine: crate::open(crate::Config::new(dir.path().join("data"))).unwrap(),

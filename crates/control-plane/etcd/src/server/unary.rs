@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn one_message_is_read() {
+    fn single_grpc_message_is_read_across_chunks() {
         assert_eq!(check(&[b"\0\0\0\0\x03abc"]), Ok("abc".into()));
         assert_eq!(check(&[b"\0\0\0\0\0"]), Ok("".into()));
         assert_eq!(check(&[b"\0\0", b"\0\0", b"\x03a", b"", b"bc"]), Ok("abc".into()));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn truncated_extra_compressed_or_oversized_messages_are_refused() {
         assert_eq!(check(&[]), Err(Code::Internal));
         assert_eq!(check(&[b"\0\0\0\0"]), Err(Code::Internal));
         assert_eq!(check(&[b"\0\0\0\0\x03ab"]), Err(Code::Internal));

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_entries_after_the_applied_one_are_read() {
+    fn only_entries_after_the_applied_index_are_read() {
         let log = segment(&[(1, "a"), (2, "b"), (3, "x"), (4, "y"), (3, "c")]);
         assert_eq!([0, 1, 3].map(|applied| keys(&log, applied).unwrap()), ["abc", "bc", ""]);
         assert!(keys(&segment(&[(3, "c")]), 1).unwrap_err().contains("before 3 are missing"));

@@ -92,7 +92,7 @@ mod tests {
 
     /// Buffered reads see both direct and buffered writes.
     #[test]
-    fn direct_and_other_writes_make_one_file() {
+    fn buffered_reads_see_both_direct_and_buffered_writes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let options = || fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).clone();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_filesystem_without_it_is_left_to_the_cache() {
+    fn direct_write_is_declined_where_direct_io_is_unsupported() {
         let file = fs::OpenOptions::new().write(true).open("/dev/null").unwrap();
         let mut direct = Direct::Impossible;
         assert!(!direct.write_at(&file, 0, &[0; 4096]).unwrap());

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn every_method_signs_and_a_public_key_is_enough_to_verify() {
+    fn every_algorithm_signs_and_verifies_with_only_the_public_key() {
         use Algorithm as M;
         let rsa = [M::Rs256, M::Rs384, M::Rs512, M::Ps256, M::Ps384, M::Ps512].map(|m| (m, "rsa"));
         let others = [(M::Es256, "p256"), (M::Es256, "p256-sec1"), (M::Es384, "p384"), (M::EdDsa, "ed25519")];
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_to_fit() {
+    fn missing_mismatched_or_wrong_type_keys_are_refused() {
         use Algorithm as M;
         let refused =
             |method, public, private| jwt(method, public, private).expect_err("refused").to_string();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_and_late_tokens_are_refused() {
+    fn forged_and_expired_tokens_are_refused() {
         let time = Arc::new(AtomicI64::new(1000));
         let clock = time.clone();
         let jwt = Jwt::new(

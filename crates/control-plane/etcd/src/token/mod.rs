@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_read_as_etcd_reads_them() {
+    fn auth_token_options_parse_as_in_etcd() {
         let refused = |text: &str| TokenOptions::parse(text).expect_err(text).to_string();
         assert_eq!(TokenOptions::parse("simple").ok(), Some(TokenOptions::Simple));
         assert_eq!(refused("other"), "auth: invalid auth options");

@@ -125,18 +125,18 @@ mod tests {
     }
 
     #[test]
-    fn whole_blocks_are_written_and_zeros_ahead_of_small_batches() {
+    fn writes_are_block_aligned_and_zero_fill_ahead_of_small_batches() {
         let small = writes(true, 4 << 20, &[1000, 1000, 3000, 60_000, 1000]);
         assert_eq!(small, [(0, 65_536), (0, 4096), (0, 8192), (4096, 61_440), (61_440, 69_632)]);
     }
 
     #[test]
-    fn nothing_is_written_beyond_what_is_reserved() {
+    fn block_padding_stays_within_the_reserved_size() {
         assert_eq!(writes(true, 5000, &[1000, 4000]), [(0, 5000), (0, 5100)]);
     }
 
     #[test]
-    fn a_file_that_is_not_synced_is_appended_to() {
+    fn unsynced_file_is_appended_to_without_padding() {
         assert_eq!(writes(false, 4 << 20, &[1000, 20_000]), [(100, 1000), (1100, 20_000)]);
     }
 }

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_flip_is_noticed_and_never_taken_for_a_torn_batch() {
+    fn bit_flip_is_reported_as_corruption_and_never_as_a_torn_batch() {
         let (bytes, offsets) = file();
         for byte in PRELUDE_BYTES..bytes.len() {
             let mut bytes = bytes.clone();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_unwritten_last_batch_is_torn() {
+    fn truncated_or_unwritten_last_batch_is_torn() {
         let (bytes, offsets) = file();
         for length in offsets[4] + 1..bytes.len() {
             let bad = if length < offsets[5] { offsets[4] } else { offsets[5] };
@@ -298,7 +298,7 @@ mod tests {
 
     /// Of a record that begins in the last bytes of a sector, that sector may be the one that was not written.
     #[test]
-    fn a_head_across_two_sectors_may_be_torn() {
+    fn record_header_across_two_sectors_may_be_torn() {
         for kind in [kind::ENTRY, kind::PROPOSAL, kind::CONFIG, kind::HARD_STATE, kind::INSTALL] {
             for before in 1..HEADER_BYTES {
                 let start = 2 * SECTOR_BYTES - before;

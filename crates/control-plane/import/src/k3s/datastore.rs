@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_followed_or_refused_without_their_password() {
+    fn sqlite_endpoints_resolve_and_others_are_refused_without_the_password() {
         let find = |endpoint| Datastore::find(&Root::new("/mnt"), Path::new("/mnt/server"), endpoint);
         for (endpoint, file) in [
             (None, "/mnt/server/db/state.db"),

@@ -138,7 +138,7 @@ mod compat {
     }
 
     #[test]
-    fn rows_are_those_that_sqlite_selects() {
+    fn rows_read_match_those_that_sqlite_selects() {
         let directory = tempfile::tempdir().unwrap();
         for page_size in [512, 4096, 65536] {
             let path = directory.path().join(format!("{page_size}.db"));
@@ -159,7 +159,7 @@ mod compat {
     }
 
     #[test]
-    fn damage_is_refused() {
+    fn corrupt_database_or_wal_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.db");
         sqlite(&path, &["PRAGMA journal_mode = WAL", SCHEMA, ROWS]);
@@ -188,7 +188,7 @@ mod compat {
     }
 
     #[test]
-    fn no_damage_causes_a_panic_or_a_loop() {
+    fn bit_flips_in_the_database_cause_no_panic_or_endless_loop() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.db");
         sqlite(

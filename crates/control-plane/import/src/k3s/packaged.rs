@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_users_applied_through_k3s_stays() {
+    fn packaged_components_are_removed_and_user_objects_kept() {
         let mut objects = Objects::of(&[
             applied("ServiceAccount", "metrics-server", "metrics-server-deployment"),
             applied("ServiceAccount", "mine", "mine"),

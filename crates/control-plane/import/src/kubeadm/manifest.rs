@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_read_in_every_spelling() {
+    fn flags_parse_with_equals_space_or_no_value() {
         let text = "# KUBELET_X=--no\r\nKUBELET_KUBEADM_ARGS=\"--a=1 --b 2 --c\"\r\nKUBELET_EXTRA_ARGS=-v=3 --a=x=y\n";
         let mut flags = Flags::parse_environment(text);
         assert_eq!(format!("{:?}", flags.0), r#"{"a": ["1", "x=y"], "b": ["2"], "c": ["true"], "v": ["3"]}"#);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_lead_through_the_innermost_volume() {
+    fn container_paths_resolve_through_the_innermost_volume_mount() {
         let directory = tempfile::tempdir().unwrap();
         let manifest = directory.path().join("pod.yaml");
         let pod = "\u{feff}kind: Pod\nspec:\n  containers:\n  - volumeMounts: [{name: a, mountPath: /etc}, {name: b, \

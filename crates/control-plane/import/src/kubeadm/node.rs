@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_configuration_names_the_plugin() {
+    fn cni_plugin_is_read_from_the_first_config_file() {
         let directory = tempfile::tempdir().unwrap();
         let add = |name: &str, text: &str| {
             std::fs::write(directory.path().join(name), text).unwrap();

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kubeconfig_has_all_that_kubectl_needs() {
+    fn kubeconfig_has_the_context_namespace_and_ca_bundle() {
         let login =
             Login { token: "t".into(), end: "2026-01-02T03:04:05Z".into(), namespace: Some("shop".into()) };
         let cluster = Cluster {

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_are_known_however_they_were_given() {
+    fn roles_are_found_through_service_account_and_user_subjects() {
         let given = [
             binding("anna", "edit", "ClusterRole", Some("shop")),
             binding("anna", "view", "ClusterRole", None),

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_holder_lets_go_before_another_takes_over() {
+    fn holder_releases_the_vip_before_another_server_takes_over() {
         let start = Instant::now();
         let mut holder = Election::new(Holder::Nobody, start);
         assert!(holder.next_write() == start && !holder.holds(start));

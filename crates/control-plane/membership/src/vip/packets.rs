@@ -87,7 +87,7 @@ mod tests {
     const MAC: [u8; 6] = [2, 0, 0, 0, 0, 7];
 
     #[test]
-    fn arp_asks_for_the_senders_own_address() {
+    fn gratuitous_arp_targets_the_senders_own_address() {
         let frame = announcement(MAC, [192, 0, 2, 9].into());
         assert_eq!((frame.len(), &frame[22..28]), (42, &MAC[..]));
         assert_eq!([&frame[28..32], &frame[38..]], [[192, 0, 2, 9]; 2]);

@@ -72,7 +72,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn requests_are_rounded_up_to_what_can_be_had() {
+    fn capacity_requests_are_rounded_up_by_the_request_policy() {
         let device = |policy: isopod_api::Value| -> Device {
             let capacity = json!({"memory": {"value": "40Gi", "requestPolicy": policy}});
             isopod_api::object::typed(&json!({"name": "d", "capacity": capacity})).expect("a device")

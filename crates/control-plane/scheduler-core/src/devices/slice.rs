@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_selectors_say_is_remembered_within_bounds() {
+    fn selector_results_are_cached_within_a_bound() {
         let slice = isopod_api::json!({"metadata": {}, "spec": {"driver": "d", "devices": [{"name": "a"}],
             "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}}});
         let slice = Slice::new(Arc::new(isopod_api::object::typed(&slice).expect("a slice")));

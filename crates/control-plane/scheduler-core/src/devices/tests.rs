@@ -90,7 +90,7 @@ impl World {
 }
 
 #[test]
-fn devices_are_found_request_by_request() {
+fn free_devices_are_allocated_by_count_mode_and_alternatives() {
     let two = || vec![slice("s", json!({"devices": [device("d1"), device("d2")]}))];
     let one = asks(json!({}));
     let count = |count: i64| asks(json!({"count": count}));
@@ -135,7 +135,7 @@ fn devices_are_found_request_by_request() {
 }
 
 #[test]
-fn pools_count_when_they_are_whole_and_in_reach() {
+fn only_complete_valid_pools_reachable_from_the_node_are_used() {
     let devices = json!([device("d1")]);
     let with = |more: Value| {
         let mut slice = slice("s", json!({"devices": devices}));
@@ -178,7 +178,7 @@ fn pools_count_when_they_are_whole_and_in_reach() {
 }
 
 #[test]
-fn attributes_select_and_bind_devices_together() {
+fn cel_selectors_and_attribute_constraints_restrict_allocation() {
     let of = |name: &str, numa: i64| json!({"name": name, "attributes": {"numa": {"int": numa}}});
     let slices = vec![slice("s", json!({"devices": [of("d1", 1), of("d2", 2), of("d3", 2), device("d4")]}))];
     let world = world(slices, vec![]);
@@ -212,7 +212,7 @@ fn attributes_select_and_bind_devices_together() {
 }
 
 #[test]
-fn a_claim_has_a_budget() {
+fn allocation_times_out_when_its_cost_budget_is_exhausted() {
     const TIMED_OUT: &str = "timed out trying to allocate devices";
     let devices: Vec<Value> = (0..100).map(|n| device(&format!("d{n}"))).collect();
     let world = world(vec![slice("s", json!({"devices": devices}))], vec![]);
@@ -246,7 +246,7 @@ fn a_claim_has_a_budget() {
 }
 
 #[test]
-fn taints_keep_devices_from_those_who_do_not_tolerate_them() {
+fn tainted_device_is_allocated_only_with_a_toleration() {
     let tainted = json!({"name": "d1", "taints": [{"key": "broken", "effect": "NoSchedule"}]});
     let world = world(vec![slice("s", json!({"devices": [tainted]}))], vec![]);
     assert_eq!(world.allocate(&[claim("c", asks(json!({})))]), "nothing");
@@ -299,7 +299,7 @@ fn pod(uid: &str, claims: Value) -> PodInfo {
 }
 
 #[test]
-fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
+fn in_flight_allocation_holds_devices_until_observed_or_released() {
     let mut world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
     for name in ["a", "b"] {
         let claim = claim(name, asks(json!({})));
@@ -389,7 +389,7 @@ fn a_written_allocation_outlasts_its_pod_until_that_version_is_observed() {
 }
 
 #[test]
-fn what_a_pod_lacks_is_told() {
+fn missing_resource_claim_is_reported() {
     let world = world(vec![], vec![]);
     let told = |claims: Value| {
         world.devices.needs(&pod("p", claims)).err().map(|error| error.to_string()).unwrap_or_default()
@@ -402,7 +402,7 @@ fn what_a_pod_lacks_is_told() {
 }
 
 #[test]
-fn an_allocation_says_all_that_drivers_and_nodes_need() {
+fn allocation_result_has_devices_config_and_node_selector() {
     let world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
     let mut devices = asks(json!({}));
     devices["config"] = json!([{"requests": ["req-0"], "opaque": {"driver": "driver-a", "parameters": {"from": "claim"}}},
@@ -456,7 +456,7 @@ fn class(name: &str, made: &str, resource: &str) -> Arc<DeviceClass> {
 }
 
 #[test]
-fn extended_resources_are_asked_for_container_by_container() {
+fn extended_resources_map_to_device_requests_per_container() {
     let mut world = world(vec![], vec![]);
     world.devices.set_class(class("gpus", "2026-01-01T00:00:00Z", "x.com/gpu"));
     let told = |pod: &PodInfo| {
@@ -485,7 +485,7 @@ fn extended_resources_are_asked_for_container_by_container() {
 }
 
 #[test]
-fn a_class_offers_an_extended_resource_where_no_plugin_has_it() {
+fn device_class_backs_an_extended_resource_without_a_device_plugin() {
     let mut world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
     let pod = asks_extended("x.com/gpu", &[], &[1]);
     let fits = |world: &World, pod: &PodInfo| {

@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_lie_on_the_shape() {
+    fn score_is_interpolated_between_shape_points() {
         let shape: Vec<Point> =
             serde_json::from_str(r#"[{"utilization": 20, "score": 0}, {"utilization": 60, "score": 10}]"#)
                 .unwrap();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_of_a_shape_is_rounded() {
+    fn requested_to_capacity_ratio_rounds_the_mean_score() {
         let shape = vec![Point { utilization: 0, score: 0 }, Point { utilization: 100, score: 10 }];
         let strategy = Strategy { kind: Kind::RequestedToCapacityRatio, resources: usual(), shape };
         let amounts = |milli_cpu, memory| Resources { milli_cpu, memory, ..Resources::default() };

@@ -8,7 +8,7 @@ fn read(profile: &str) -> Result<Config, Error> {
 }
 
 #[test]
-fn plugins_are_switched_at_every_point() {
+fn multi_point_and_per_point_plugin_settings_are_merged() {
     let config = read(
         "{schedulerName: packer, plugins: {\
          multiPoint: {disabled: [{name: '*'}], enabled: [{name: NodeResourcesFit}, {name: TaintToleration, weight: 7}]}, \
@@ -29,7 +29,7 @@ fn built(profile: &str) -> Profile {
 }
 
 #[test]
-fn an_extension_point_switches_only_its_own_step() {
+fn disabling_plugins_at_one_extension_point_affects_only_that_point() {
     let without = |point: &str| {
         let profile = built(&format!("{{plugins: {{{point}: {{disabled: [{{name: '*'}}]}}}}}}"));
         let taints = profile.plugins.iter().find(|part| part.plugin.name() == "TaintToleration").expect("on");
@@ -52,7 +52,7 @@ fn timeouts_are_read_and_an_unstated_weight_is_one() {
 }
 
 #[test]
-fn what_has_no_meaning_is_refused() {
+fn invalid_configuration_is_refused_with_the_reason() {
     for (profile, why) in [
         ("{schedulerName: ''}", "schedulerName must not be empty"),
         ("{percentageOfNodesToScore: 101}", "at most 100"),
@@ -109,7 +109,7 @@ fn extenders_and_back_off_are_read_and_checked() {
 }
 
 #[test]
-fn the_election_is_as_the_file_says() {
+fn leader_election_settings_are_parsed_and_validated() {
     let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
     let read = |election: &str| Config::from_yaml(&format!("{head}leaderElection: {election}"));
     let config =

@@ -32,7 +32,7 @@ fn an_assumed_pod_stays_until_its_binding_fails() {
 }
 
 #[test]
-fn a_pod_is_tried_again_when_its_claim_has_a_volume() {
+fn pod_is_retried_when_its_pvc_is_bound() {
     let claim = |bound: bool| {
         let phase = if bound { "Bound" } else { "Pending" };
         let claim = json!({"metadata": {"name": "c", "namespace": "d"}, "spec": {"volumeName": "v"},
@@ -116,7 +116,7 @@ fn a_preemptor_is_held_until_its_evictions_return() {
 }
 
 #[test]
-fn a_nomination_that_ends_wakes_other_pods() {
+fn cleared_nomination_requeues_other_pods() {
     let nominee = large(
         "nominee",
         json!({"spec": {"schedulingGates": [{"name": "g"}]}, "status": {"nominatedNodeName": "n"}}),
@@ -137,7 +137,7 @@ fn a_nomination_that_ends_wakes_other_pods() {
 }
 
 #[test]
-fn without_nodes_nothing_is_appended_and_a_pod_that_may_not_preempt_keeps_its_nomination() {
+fn no_nodes_message_has_no_suffix_and_nomination_is_kept() {
     let mut state = state();
     let pod =
         large("p", json!({"spec": {"preemptionPolicy": "Never"}, "status": {"nominatedNodeName": "n"}}));
@@ -146,7 +146,7 @@ fn without_nodes_nothing_is_appended_and_a_pod_that_may_not_preempt_keeps_its_no
 }
 
 #[test]
-fn a_pod_that_is_deleted_in_pre_bind_releases_its_room_and_its_claim() {
+fn pod_deleted_in_pre_bind_releases_its_node_resources_and_pv() {
     let mut state = with_node();
     let class = json!({"metadata": {"name": "s"}, "provisioner": "kubernetes.io/no-provisioner",
         "volumeBindingMode": "WaitForFirstConsumer"});
@@ -182,7 +182,7 @@ fn a_pod_that_is_deleted_in_pre_bind_releases_its_room_and_its_claim() {
 }
 
 #[test]
-fn a_pod_that_changed_while_it_was_assumed_is_retried_as_it_is_now() {
+fn a_pod_updated_while_assumed_is_retried_with_its_latest_version() {
     let mut state = with_node();
     let old = large("p", json!({}));
     attempt(&mut state, old.clone());

@@ -183,7 +183,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[tokio::test]
-    async fn an_extender_is_reached_once_the_files_have_its_ca_and_a_certificate_that_it_trusts() {
+    async fn extender_client_reloads_its_ca_and_certificate_files() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let identity = Identity { client: true, ..Identity::server("e", [], [[127, 0, 0, 1].into()]) };
         let issue = || Leaf::self_signed(&identity, Duration::from_secs(3600), SystemClock.now()).unwrap();

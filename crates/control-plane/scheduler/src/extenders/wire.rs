@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_in_any_case() {
+    fn filter_result_field_names_are_case_insensitive() {
         let pairs =
             |list: &[(&str, &str)]| list.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect();
         for answer in [

@@ -83,7 +83,7 @@ fn names(nodes: &Value) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_refuses_scores_and_binds() {
+async fn extender_filters_scores_and_binds_pods_with_managed_resources() {
     let cluster = Cluster::start().await;
     for name in ["a", "b", "c"] {
         cluster.node(name, "z").await;
@@ -120,7 +120,7 @@ async fn one_refuses_scores_and_binds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_says_why_no_node_is_left() {
+async fn extender_filter_reasons_are_reported_for_an_unschedulable_pod() {
     let cluster = Cluster::start().await;
     cluster.node("a", "z").await;
     cluster.node("b", "z").await;
@@ -140,7 +140,7 @@ async fn one_says_why_no_node_is_left() {
 
 /// Pods wait for an extender that fails, with the reason, and are placed without one that may be ignored.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_hangs_answers_nonsense_or_refuses() {
+async fn a_failing_extender_blocks_scheduling_unless_ignorable() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let nobody = format!("http://{}", closed.local_addr().unwrap());
     drop(closed);
@@ -176,7 +176,7 @@ async fn one_that_hangs_answers_nonsense_or_refuses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_says_who_has_to_leave() {
+async fn extender_selects_the_preemption_victims() {
     let cluster = Cluster::start().await;
     cluster.node("a", "z").await;
     cluster.node("b", "z").await;
@@ -226,7 +226,7 @@ async fn other_nodes_are_tried_when_one_rejects_the_nominated_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_prevents_preemption_is_quoted() {
+async fn extender_veto_or_failure_in_preemption_is_reported() {
     let cluster = Cluster::start().await;
     cluster.node("a", "z").await;
     let (url, _) = any_extender(None, |_, arguments| match arguments["Pod"]["metadata"]["name"].as_str() {
@@ -250,7 +250,7 @@ async fn one_that_prevents_preemption_is_quoted() {
 
 /// Mutual TLS: each side presents a certificate that the other trusts.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_behind_tls() {
+async fn extender_is_called_over_mutual_tls_only_if_trusted() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let certificate = |name: &str| rcgen::generate_simple_self_signed(vec![name.to_owned()]).unwrap();
     let (own, client) = (certificate("extender.test"), certificate("scheduler"));

@@ -68,7 +68,7 @@ impl Cluster {
 
 /// With two nodes for three pods none is bound, and what is alone goes first.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gang_has_all_its_nodes_or_none() {
+async fn a_gang_is_scheduled_all_or_nothing() {
     let cluster = Cluster::start_with(with_groups).await;
     cluster.node("a", "z").await;
     cluster.node("b", "z").await;
@@ -91,7 +91,7 @@ async fn a_gang_has_all_its_nodes_or_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_has_to_leave_for_a_part_of_a_gang() {
+async fn a_gang_preempts_only_if_all_its_pods_then_fit() {
     let cluster = Cluster::start_with(with_groups).await;
     cluster.node("a", "z").await;
     cluster.node("b", "z").await;
@@ -113,7 +113,7 @@ async fn nobody_has_to_leave_for_a_part_of_a_gang() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn others_go_on_where_no_groups_are_served() {
+async fn ordinary_pods_are_scheduled_without_the_pod_group_api() {
     let cluster = Cluster::start().await;
     cluster.node("a", "z").await;
     let stop = cluster.schedule_with(with_gangs());

@@ -127,7 +127,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_of_a_service_are_spread_unasked() {
+async fn default_constraints_spread_the_pods_of_a_service() {
     let cluster = Cluster::start().await;
     for (name, zone) in [("a1", "a"), ("a2", "a"), ("a3", "a"), ("b1", "b")] {
         cluster.node(name, zone).await;

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_by_name() {
+    fn invalid_s3_locations_are_refused_naming_the_flag() {
         let good = location("s3.example:9000", "bucket", "/a/b/").checked(false).expect("fine");
         assert_eq!((good.endpoint.as_str(), good.folder.as_str()), ("https://s3.example:9000", "a/b"));
         assert_eq!((good.key("f"), good.to_string()), ("a/b/f".to_owned(), "s3://bucket/a/b".to_owned()));

@@ -144,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn a_checksum() {
+    fn content_md5_matches_known_values() {
         assert_eq!(content_md5(b""), "1B2M2Y8AsgTpgAmY7PhCfg==");
         assert_eq!(content_md5(b"abc"), "kAFQmDzST7DWlj99KOF/cg==");
     }
 
     #[test]
-    fn the_documented_examples() {
+    fn signatures_match_the_aws_documentation_examples() {
         assert_eq!(hash(b""), EMPTY);
         check(
             "GET",
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded() {
+    fn paths_and_queries_are_canonically_percent_encoded() {
         assert_eq!(encode_path("a/b c+ü~"), "a/b%20c%2B%C3%BC~");
         assert_eq!(
             query(&pairs(&[("b", "x/y"), ("a", ""), ("a-", "1"), ("B", "&")])),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_token_is_signed_along_and_nothing_secret_is_shown() {
+    fn a_session_token_is_signed_and_debug_output_hides_secrets() {
         let credentials = Credentials {
             access_key: "AK".into(),
             secret_key: "very-secret".to_owned().into(),

@@ -93,7 +93,7 @@ mod tests {
         <Contents><Key>c</Key><Size>1</Size></Contents></ListBucketResult>"#;
 
     #[test]
-    fn a_listing() {
+    fn bucket_listing_elements_are_extracted_and_unescaped() {
         let contents = elements(LIST, "Contents");
         assert_eq!(contents.len(), 2);
         assert_eq!(text(contents[0], "Key").as_deref(), Some("a&bAB"));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_left_out() {
+    fn malformed_xml_and_unknown_entities_are_tolerated() {
         for bad in ["", "<", "<Key", "<Key>", "<Key>a</Ke", "Key", "<<Key>>", "é<Key é", "<Key/"] {
             assert!(elements(bad, "Key").len() <= 1, "{bad}");
             let _ = text(bad, "Key");

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_leader_a_term() {
+    fn two_leaders_in_one_term_are_detected() {
         let mut agreement = Agreement::default();
         assert_eq!(agreement.leads(1, 5), Ok(()));
         assert_eq!(agreement.leads(1, 5), Ok(()));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn one_state_after_an_index_and_no_way_back() {
+    fn diverging_entries_and_a_regressing_applied_index_are_detected() {
         let mut agreement = Agreement::default();
         assert_eq!(agreement.applied(1, 1, 1, 2), Ok(()));
         assert_eq!(agreement.applied(2, 1, 1, 2), Ok(()));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn one_state_a_revision() {
+    fn differing_hashes_at_one_revision_are_detected() {
         let mut agreement = Agreement::default();
         assert_eq!(agreement.hash(1, 7, -1, 3), Ok(()));
         assert_eq!(agreement.hash(2, 7, -1, 3), Ok(()));

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_may_expire_after_its_time_and_not_before() {
+    fn a_lease_that_expires_before_its_ttl_is_detected() {
         assert_eq!(judged(5, 15), []);
         // A clock may be a tenth quicker.
         assert_eq!(judged(5, 14), []);

@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_serializable_read_may_be_old_but_not_wrong_nor_from_the_future_nor_go_back() {
+    fn serializable_reads_may_be_stale_but_must_be_correct_and_monotonic() {
         let puts = || vec![put(1, (0, 10), "a", "1", 2), put(2, (30, 40), "a", "2", 3)];
         let old = serializable(get(3, (50, 55), "a", Some(kv("a", "1", 2, 2, 1)), 2));
         let new = serializable(get(3, (45, 46), "a", Some(kv("a", "2", 2, 3, 2)), 3));
@@ -363,14 +363,14 @@ mod tests {
     }
 
     #[test]
-    fn writes_keep_the_order_of_the_clock() {
+    fn writes_that_violate_real_time_order_are_detected() {
         let operations = vec![put(1, (0, 10), "a", "2", 3), put(2, (20, 30), "a", "1", 2)];
         let found = violations(operations, &two_puts());
         assert!(matches!(&found[..], [Violation::Stale { .. }]), "{found:?}");
     }
 
     #[test]
-    fn an_unknown_write_may_be_there_or_not_but_once_and_not_before_it_was_asked_for() {
+    fn an_indeterminate_write_applies_at_most_once_and_after_its_call() {
         let unknown = put_unknown(1, (0, 10), "a", "1");
         assert_eq!(violations(vec![unknown.clone()], &[]), []);
         assert_eq!(violations(vec![unknown.clone()], &[put_event("a", "1", 2, 2, 1)]), []);
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_must_not_happen() {
+    fn a_refused_write_that_was_applied_is_detected() {
         let mut refused = put_unknown(1, (0, 10), "a", "1");
         refused.outcome = Outcome::Refused("no".to_owned());
         let found = violations(vec![refused], &[put_event("a", "1", 2, 2, 1)]);
@@ -391,14 +391,14 @@ mod tests {
     }
 
     #[test]
-    fn two_answers_cannot_share_a_revision() {
+    fn two_writes_acknowledged_with_one_revision_are_detected() {
         let operations = vec![put(1, (0, 10), "a", "1", 2), put(2, (0, 10), "a", "1", 2)];
         let found = violations(operations, &[put_event("a", "1", 2, 2, 1)]);
         assert!(matches!(&found[..], [Violation::Twice { revision: 2, .. }]), "{found:?}");
     }
 
     #[test]
-    fn of_two_deletions_one_finds_nothing() {
+    fn concurrent_deletes_pass_if_only_one_removes_the_key() {
         let events = [put_event("a", "1", 2, 2, 1), deleted("a", 3)];
         let operations =
             vec![put(1, (0, 1), "a", "1", 2), delete(1, (2, 9), "a", 0, 3), delete(2, (2, 9), "a", 1, 3)];
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_of_a_lease_vanish_together() {
+    fn partial_deletion_of_a_leases_keys_is_detected() {
         let events = |keys: &[&str]| {
             let mut events = vec![leased("a", 7, 2), leased("b", 7, 3)];
             events.extend(keys.iter().map(|key| deleted(key, 4)));

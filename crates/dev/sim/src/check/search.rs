@@ -337,14 +337,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_does_not_come_back() {
+    fn reads_that_change_without_a_write_are_not_linearizable() {
         let intervals =
             [at(0, 10, write("1")), at(0, 10, write("2")), at(11, 12, read("1")), at(13, 14, read("2"))];
         assert_eq!(search(&intervals), Verdict::NotLinearizable);
     }
 
     #[test]
-    fn what_was_answered_is_seen() {
+    fn an_acknowledged_write_must_be_visible_to_later_reads() {
         assert_eq!(search(&[at(0, 1, write("1")), at(2, 3, read(""))]), Verdict::NotLinearizable);
         assert_eq!(
             search(&[at(0, 1, write("1")), at(2, 3, Step::Write(None)), at(4, 5, read(""))]),
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_comes_late_or_never_but_not_twice() {
+    fn an_indeterminate_write_applies_late_or_never_but_not_twice() {
         let unknown = at(0, u64::MAX, write("1"));
         assert_eq!(
             search(&[unknown.clone(), at(5, 6, read("")), at(7, 8, read("1"))]),
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_needs_its_value() {
+    fn compare_and_swap_must_agree_with_the_current_value() {
         let swap = |from: &'static str, to: &'static str| {
             Step::Swap(Bytes::from_static(from.as_bytes()), Bytes::from_static(to.as_bytes()))
         };
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn many_concurrent_writes_do_not_explode() {
+    fn the_search_completes_with_many_concurrent_writes() {
         let mut intervals: Vec<Interval> =
             (0..40).map(|n| at(0, u64::MAX, Step::Write(Some(format!("{n}").into())))).collect();
         for n in 0..40u64 {
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_taken_apart_by_key() {
+    fn linearizability_is_checked_per_key() {
         let operations = vec![
             put(1, (0, 1), "a", "1", 2),
             put(1, (2, 3), "b", "2", 3),

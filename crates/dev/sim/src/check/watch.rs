@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_history_passes_in_any_portions() {
+    fn a_complete_watch_history_passes_in_any_batching() {
         let all = events();
         let (first, both, last) = (&all[..1], &all[2..4], &all[4..]);
         assert_eq!(run(2, &[(2, first), (4, both), (5, last), (5, &[])]), Ok(()));
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_repetitions_and_disorder_are_found() {
+    fn missing_duplicate_and_reordered_events_are_detected() {
         let all = events();
         let (first, both, last) = (&all[..1], &all[2..4], &all[4..]);
         assert_eq!(run(2, &[(2, first), (5, last)]), Err(WatchViolation::Order { expected: 4, got: 5 }));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn untrue_progress_is_found() {
+    fn progress_notifications_ahead_of_events_are_detected() {
         let all = events();
         assert_eq!(
             run(2, &[(2, &all[..1]), (4, &[])]),

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_nothing_changes_nothing() {
+    fn deleting_a_missing_key_creates_no_event_or_revision() {
         let (events, answer) = evaluate(&versions(), 4, &Call::Delete(DeleteRangeRequest::key("b")));
         assert!(events.is_empty());
         assert_eq!(answer.revision(), Some(4));

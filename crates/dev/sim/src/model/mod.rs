@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_is_refused() {
+    fn revision_gaps_and_inconsistent_counters_are_refused() {
         let gap = Versions::new(&[put_event("a", "1", 3, 3, 1)]).unwrap_err();
         assert_eq!(gap, BadEvents::Gap { last: 1, found: 3 });
         let counters = Versions::new(&[put_event("a", "1", 2, 2, 2)]).unwrap_err();

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_at_one_moment_keeps_its_order_over_an_end() {
+    fn simultaneous_events_stay_in_fifo_order_across_a_deadline() {
         let mut queue = Queue::default();
         for client in 0..3 {
             queue.push(10, ScheduledEvent::Next { client });

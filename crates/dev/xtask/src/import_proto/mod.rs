@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn rejects_what_it_cannot_translate() {
+    fn unsupported_or_malformed_proto_definitions_are_rejected() {
         let error = |text: &str| {
             let render = |file| {
                 let files: [parse::File; 1] = [file];

@@ -14,7 +14,7 @@ fn is_of_a_part(path: &Path) -> bool {
 }
 
 #[test]
-fn parts_do_not_read_the_environment() {
+fn library_crates_do_not_read_the_environment() {
     check("rs", |path, text| {
         let reads = ["env::var(", "env::var_os(", "env::vars(", "env::vars_os("].map(|call| text.find(call));
         let at = reads.into_iter().flatten().min().filter(|_| is_of_a_part(path))?;

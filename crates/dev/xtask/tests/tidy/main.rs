@@ -51,7 +51,7 @@ fn check(extension: &str, fault: impl Fn(&Path, &str) -> Option<String>) {
 }
 
 #[test]
-fn files_are_of_a_size_to_be_read() {
+fn source_files_stay_within_the_line_limit() {
     check("rs", |_, text| {
         let lines = text.lines().count();
         (lines > FILE_LINES_MAX).then(|| format!("{lines} lines, at most {FILE_LINES_MAX}"))
@@ -59,7 +59,7 @@ fn files_are_of_a_size_to_be_read() {
 }
 
 #[test]
-fn files_say_what_they_are_for() {
+fn source_files_begin_with_a_module_doc() {
     check("rs", |path, text| {
         let test = path.components().any(|c| c.as_os_str() == "tests");
         (!test && !text.starts_with("//!")).then(|| "does not begin with //!".to_owned())
@@ -67,7 +67,7 @@ fn files_say_what_they_are_for() {
 }
 
 #[test]
-fn no_unfinished_marks() {
+fn source_files_have_no_todo_comments() {
     let marks = ["TODO", "FIXME", "XXX"].map(|m| format!("// {m}"));
     check("rs", |path, text| {
         let own = path.ends_with("tidy/main.rs");
@@ -76,7 +76,7 @@ fn no_unfinished_marks() {
 }
 
 #[test]
-fn no_vague_names() {
+fn source_files_have_no_vague_names() {
     check("rs", |path, _| {
         let stem = path.file_stem()?.to_str()?;
         ["utils", "util", "helpers", "misc", "common"]
@@ -147,7 +147,7 @@ fn layer(name: &str) -> u8 {
 }
 
 #[test]
-fn dependency_edges_are_the_reviewed_ones_and_point_down() {
+fn crate_dependencies_match_the_reviewed_list_and_the_layering() {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
         .current_dir(root())

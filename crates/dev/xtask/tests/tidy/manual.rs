@@ -41,7 +41,7 @@ fn leads_somewhere(page: &Path, target: &str) -> bool {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn markdown_links_resolve() {
     check("md", |page, text| {
         let dead: Vec<&str> = links(text).filter(|target| !leads_somewhere(page, target)).collect();
         (!dead.is_empty()).then(|| format!("nothing is at {}", dead.join(", ")))
@@ -49,7 +49,7 @@ fn links_lead_somewhere() {
 }
 
 #[test]
-fn the_readme_leads_to_every_page() {
+fn the_readme_links_to_every_page() {
     let readme = std::fs::read_to_string(root().join("README.md")).expect("README.md");
     let linked: BTreeSet<_> = links(&readme).map(|target| root().join(target)).collect();
     let mut pages = Vec::new();
@@ -59,7 +59,7 @@ fn the_readme_leads_to_every_page() {
 }
 
 #[test]
-fn pages_that_code_names_exist() {
+fn doc_pages_referenced_in_code_exist() {
     check("rs", |_, text| {
         let names = text.match_indices("docs/").filter_map(|(at, _)| Some(text[at..].split_once(".md")?.0));
         let mut names =

@@ -27,7 +27,7 @@ const WITHOUT: [(&str, &[&str]); 3] = [
 ];
 
 #[test]
-fn modules_do_without_what_lies_around_them() {
+fn isolated_modules_do_not_use_forbidden_dependencies() {
     for (module, without) in WITHOUT {
         let mut sources = Vec::new();
         files(&root().join(module), "rs", &mut sources);

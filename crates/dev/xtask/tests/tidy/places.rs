@@ -25,7 +25,7 @@ fn own(directory: &Path, example: &str) -> Option<PathBuf> {
 }
 
 #[test]
-fn things_go_where_contributing_says() {
+fn the_contributing_table_of_locations_matches_the_sources() {
     let page = std::fs::read_to_string(root().join("CONTRIBUTING.md")).expect("CONTRIBUTING.md");
     let mut sources = Vec::new();
     // Tables too: roles are in one.

@@ -116,7 +116,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_status_from_the_snapshot_does_not_count() {
+    fn pod_status_restored_from_a_snapshot_does_not_count_as_ready() {
         let [nodes, containers, ready] =
             ["a", "old", "was-ready"].map(|one| BTreeSet::from([one.to_owned()]));
         let saved = SavedPods { nodes, containers, ready };

@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_components() {
+    fn component_lists_are_parsed_and_validated() {
         for (text, want) in [
             ("", " false None"),
             ("0", " false None"),

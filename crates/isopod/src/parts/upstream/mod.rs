@@ -216,7 +216,7 @@ mod tests {
 
     /// A declared flag would shadow its entry in the table.
     #[test]
-    fn the_table_names_what_the_parts_do_not_have() {
+    fn the_flag_table_omits_flags_that_components_declare() {
         for name in PARTS {
             let (command, table) = (part(name), Table::of(name));
             assert!(table.names().count() > 20, "{name}");
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_meaning_here_is_told_and_what_would_weaken_the_cluster_refused() {
+    fn ineffective_flags_are_reported_and_unsafe_flags_refused() {
         let words = [
             "--watch_cache-sizes",
             "pods#10",
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_file_is_flags_that_the_command_line_overrides() {
+    fn config_file_fields_become_flags_that_the_command_line_overrides() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("config.yaml");
         let config = format!("--config={}", file.display());
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn kube_proxy_fields_whose_zero_value_matters() {
+    fn meaningful_zero_values_of_kube_proxy_fields_are_kept() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("config.yaml");
         let text = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n\
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_names_the_file_that_has_it() {
+    fn an_error_names_the_config_file_or_drop_in_that_set_the_field() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = |name: &str| directory.path().join(name);
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_group_has_a_reason_and_every_flag_one_place() {
+    fn every_table_entry_has_a_reason_and_consistent_handling() {
         for part in super::super::PARTS {
             let table = Table::of(part);
             for flag in table.0.values() {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_within_another_one_shares_its_fate() {
+    fn a_nested_field_inherits_its_parents_handling() {
         let table = Table::of("kube-proxy");
         let flag = table.field("winkernel.enableDSR").expect("a field");
         assert_eq!((flag.name, flag.handling), (".winkernel", Handling::Same));

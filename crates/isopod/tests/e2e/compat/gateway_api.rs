@@ -35,7 +35,7 @@ spec:
 "#;
 
 #[test]
-fn a_route_reaches_pods_beside_an_ingress() -> Result<()> {
+fn an_http_route_reaches_pods_alongside_an_ingress() -> Result<()> {
     sandbox!();
     let (cluster, outside) = serve_ingress()?;
     // The Gateway API is served from when its definitions are there.

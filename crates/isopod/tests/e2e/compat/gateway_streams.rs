@@ -121,7 +121,7 @@ fn a_udp_flow_follows_its_service(cluster: &Cluster, outside: &Host) -> Result<(
 }
 
 #[test]
-fn streams_datagrams_and_client_certificates() -> Result<()> {
+fn gateways_route_tcp_udp_and_tls_and_verify_client_certificates() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let (outside, node) = (cluster.lan.host()?, cluster.host.address);

@@ -145,7 +145,7 @@ fn helm(cluster: &LocalCluster, arguments: &[&str]) -> Result<String> {
 }
 
 #[test]
-fn a_chart_from_install_to_uninstall() -> Result<()> {
+fn a_chart_installs_upgrades_and_uninstalls() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
     import_haproxy(&cluster)?;

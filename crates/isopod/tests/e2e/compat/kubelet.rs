@@ -220,7 +220,7 @@ impl<'a> Machine<'a> {
 }
 
 #[test]
-fn pods_of_upstreams_kubelet_live_on_the_runtime_service() -> Result<()> {
+fn upstreams_kubelet_runs_pods_on_the_runtime_service() -> Result<()> {
     sandbox!();
     let cluster = control_plane()?;
     let node = Node::with_isopod_runtime(&cluster.host, cluster.directory.path().join("node"))?;

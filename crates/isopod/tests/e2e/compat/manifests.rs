@@ -11,7 +11,7 @@ fn field<'t>(document: &'t str, start: &str) -> &'t str {
 }
 
 #[test]
-fn published_manifests_are_taken() -> Result<()> {
+fn published_manifests_pass_a_server_side_dry_run() -> Result<()> {
     sandbox!();
     let manifests = published_manifests()?;
     let mut all: Vec<&str> = manifests.iter().flat_map(|(_, text)| text.split("\n---")).collect();

@@ -4,7 +4,7 @@ use crate::release::{package, shell, source};
 use anyhow::{Result, ensure};
 
 #[test]
-fn is_valid_spdx() -> Result<()> {
+fn the_sbom_is_valid_spdx() -> Result<()> {
     let validator = source().join("target/tools/spdx/bin/pyspdxtools");
     ensure!(validator.exists(), "{} is missing: run scripts/install-deps compat", validator.display());
     let directory = tempfile::tempdir()?;

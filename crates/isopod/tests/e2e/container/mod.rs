@@ -91,7 +91,7 @@ impl ContainerCluster {
 }
 
 #[test]
-fn a_cluster_in_podman() -> Result<()> {
+fn a_cluster_in_podman_starts_joins_a_node_and_restarts() -> Result<()> {
     sandbox!();
     let mut podman = Podman::new()?;
     let arch = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };

@@ -15,7 +15,7 @@ const MAIN_PID: &str = "systemctl show --property MainPID --value";
 const CONTAINERS: &str = "pgrep -f 'demo-serve[r]'";
 
 #[test]
-fn a_server_from_its_installation_to_its_removal() -> Result<()> {
+fn the_script_installs_upgrades_and_uninstalls_a_server() -> Result<()> {
     sandbox!();
     let mut lan = Lan::new()?;
     let machine = Machine::boot(&lan.host()?)?;

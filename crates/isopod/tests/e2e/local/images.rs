@@ -45,7 +45,7 @@ fn fails(mut command: Command, message: &str) -> Result<()> {
 }
 
 #[test]
-fn a_loaded_image_is_on_every_node_for_as_long_as_one_uses_it() -> Result<()> {
+fn a_loaded_image_is_on_every_node_and_is_kept_while_in_use() -> Result<()> {
     sandbox!();
     let machine = Machine::new()?;
     machine.cluster("create a --agents 1")?;

@@ -41,7 +41,7 @@ spec:
 }
 
 #[test]
-fn a_cluster_is_as_configured_and_comes_back_after_a_stop() -> Result<()> {
+fn a_cluster_follows_its_config_and_restarts_after_a_stop() -> Result<()> {
     sandbox!();
     let machine = Machine::new()?;
     std::fs::create_dir(machine.path("site"))?;

@@ -47,7 +47,7 @@ fn an_agent_is_added_partitioned_stopped_and_removed() -> Result<()> {
 }
 
 #[test]
-fn a_cluster_grows_to_three_servers_and_outlives_the_first() -> Result<()> {
+fn a_cluster_grows_to_three_servers_and_survives_losing_the_first() -> Result<()> {
     sandbox!();
     let machine = Machine::new()?;
     machine.cluster("create")?;

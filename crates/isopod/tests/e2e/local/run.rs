@@ -12,7 +12,7 @@ use std::process::{Child, ChildStdout, Stdio};
 const RUN: &str = "cluster run --server-arg=--disable-agent --";
 
 #[test]
-fn the_command_gets_a_cluster_and_gives_its_exit_code() -> Result<()> {
+fn run_gives_the_command_a_cluster_and_returns_its_exit_code() -> Result<()> {
     sandbox!();
     let machine = Machine::new()?;
     let script = "cat; kubectl get nodes -o name; echo $ISOPOD_CLUSTER; exit 7";

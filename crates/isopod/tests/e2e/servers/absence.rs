@@ -31,7 +31,7 @@ pub(super) fn mark_lost(cluster: &Cluster, node: &str) -> Result<()> {
 }
 
 #[test]
-fn a_cluster_comes_back_after_thirteen_months() -> Result<()> {
+fn a_cluster_recovers_after_thirteen_months_offline() -> Result<()> {
     sandbox!();
     // The agent's Node stays Ready, so only its old key gets its request approved.
     let flags = ["--disable-agent", "--node-monitor-grace-period=1h"];
@@ -83,7 +83,7 @@ fn a_cluster_comes_back_after_thirteen_months() -> Result<()> {
 }
 
 #[test]
-fn a_start_replaces_certificates_of_a_wrong_clock() -> Result<()> {
+fn startup_replaces_certificates_issued_with_a_wrong_clock() -> Result<()> {
     sandbox!();
     let next_month = SystemClock.now() + 30 * DAY;
     for first_start in [next_month, Timestamp::UNIX_EPOCH] {

@@ -39,7 +39,7 @@ pub(super) fn run_pod(kubectl: impl Fn(&[&str]) -> Result<String>, name: &str, n
 }
 
 #[test]
-fn one_command_rotates_an_ha_cluster() -> Result<()> {
+fn one_command_rotates_the_cas_of_an_ha_cluster() -> Result<()> {
     sandbox!();
     let (mut cluster, mut servers) = three_servers(&[], None)?;
     let (host, image) = (cluster.lan.host()?, busybox(BUSYBOX)?.write(cluster.directory.path())?);

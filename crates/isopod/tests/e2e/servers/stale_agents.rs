@@ -66,7 +66,7 @@ fn an_agent_starts_pods_after_the_holder_of_the_virtual_ip_is_cut_off() -> Resul
 }
 
 #[test]
-fn an_agent_follows_a_store_whose_files_were_restored() -> Result<()> {
+fn an_agent_resyncs_after_the_stores_files_are_restored() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let _agent = agents::join(&mut cluster, "agent")?;

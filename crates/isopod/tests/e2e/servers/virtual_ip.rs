@@ -53,7 +53,7 @@ fn announced(
 }
 
 #[test]
-fn an_ipv4_address_follows_the_healthy_servers() -> Result<()> {
+fn an_ipv4_virtual_ip_fails_over_to_a_healthy_server() -> Result<()> {
     sandbox!();
     let vip: IpAddr = "192.168.77.100".parse()?;
     let flag = format!("--api-vip={vip}");
@@ -104,7 +104,7 @@ fn an_ipv4_address_follows_the_healthy_servers() -> Result<()> {
 }
 
 #[test]
-fn an_ipv6_address_is_announced_by_its_next_holder() -> Result<()> {
+fn an_ipv6_virtual_ip_is_announced_by_its_next_holder() -> Result<()> {
     sandbox!();
     let vip: IpAddr = "fd77::100".parse()?;
     let flag = format!("--api-vip={vip}");

@@ -197,7 +197,7 @@ fn no_request_fails_in_an_upgrade_or_a_rollback() -> Result<()> {
 
 /// Such a release cannot start while another process holds its ports.
 #[test]
-fn a_release_that_takes_no_sockets_binds_its_ports_itself() -> Result<()> {
+fn a_release_without_socket_handover_binds_its_own_ports() -> Result<()> {
     sandbox!();
     let (directory, mut lan) = (tempfile::tempdir()?, Lan::new()?);
     let current = copy(binary(), directory.path().join("current"))?;

@@ -87,14 +87,14 @@ fn check_server(page_size: PageSize) -> Result<()> {
 }
 
 #[test]
-fn a_server_with_pages_of_4_kib() -> Result<()> {
+fn a_server_runs_with_4_kib_pages() -> Result<()> {
     let _alone = ALONE.lock();
     sandbox!();
     check_server(PageSize::Kib4)
 }
 
 #[test]
-fn a_server_with_pages_of_16_kib() -> Result<()> {
+fn a_server_runs_with_16_kib_pages() -> Result<()> {
     let _alone = ALONE.lock();
     sandbox!();
     check_server(PageSize::Kib16)
@@ -119,7 +119,7 @@ fn check_upgrade(cluster: &Cluster, machine: &mut Machine) -> Result<()> {
 }
 
 #[test]
-fn an_agent_joins_a_server_of_this_machines_architecture() -> Result<()> {
+fn an_arm64_agent_joins_a_server_of_the_host_architecture() -> Result<()> {
     let _alone = ALONE.lock();
     sandbox!();
     // The upgrade replaces the file that the server was started from.

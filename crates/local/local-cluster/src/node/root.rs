@@ -163,7 +163,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn nothing_is_written_through_a_link() {
+    fn writes_do_not_escape_the_node_root_through_links() {
         let directory = tempfile::tempdir().unwrap();
         let (inside, outside) = (directory.path().join("root"), directory.path().join("outside"));
         [&inside, &outside].iter().for_each(|path| fs::create_dir(path).unwrap());
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_symlink_leads_where_it_does_for_the_node() {
+    fn absolute_symlinks_resolve_inside_the_node_root() {
         let directory = tempfile::tempdir().unwrap();
         let root = Root::open(directory.path()).unwrap();
         root.create_dir("/node-run", 0o755).unwrap();

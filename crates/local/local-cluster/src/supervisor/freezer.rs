@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_cannot_fake_its_state_with_its_name() {
+    fn stat_parsing_is_not_fooled_by_the_process_name() {
         assert_eq!(parse_stat("12 (a) T 1 (b) R 7 12 12 0"), Some(('R', 7)));
         assert_eq!(parse_stat(""), None);
     }

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exported_clusters_of_any_content() {
+    fn archive_decoding_and_extraction_survive_fuzzing() {
         extract(&mut Input::new(&seeds()[0][1..])).unwrap();
         isopod_fuzzing::run_mutations(TARGETS, "clusters", 500);
     }

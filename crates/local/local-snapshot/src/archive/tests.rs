@@ -22,7 +22,7 @@ fn export(fixture: &Fixture) -> PathBuf {
 }
 
 #[test]
-fn an_import_has_the_same_files() {
+fn export_and_import_preserve_files_and_manifest() {
     let fixture = Fixture::new();
     import(&fixture, &export(&fixture)).unwrap();
     fixture.restore("imported", "b");

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls() {
+    fn auth_urls_parse_and_invalid_ones_are_refused() {
         for (url, want) in [
             ("http://auth.ns.svc:4180/check?a=1", Some("false auth.ns.svc 4180 /check?a=1")),
             ("https://$host/oauth2/auth", Some("true $host 443 /oauth2/auth")),

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn origins() {
+    fn allowed_origins_match_by_scheme_host_port_and_wildcard() {
         for (allowed, origin, by_gateway, by_nginx) in [
             ("https://a.com", "https://A.com", true, true),
             ("https://a.com:443", "https://a.com", true, true),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn dialects() {
+    fn cors_headers_follow_the_gateway_or_nginx_dialect() {
         let (own, other) = ("http://a", "http://b");
         for (dialect, allowed, method, origin, is_preflight, want) in [
             (

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets() {
+    fn rewrite_target_expands_captures_and_merges_the_query() {
         let regex = Arc::new(Regex::new("^/app(/|$)(.*)").unwrap());
         for (target, path, query, want) in [
             ("/$2", "/app/a/b", None, Some("/a/b")),

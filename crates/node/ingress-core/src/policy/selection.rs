@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn header_then_cookie_then_weight() {
+    fn canary_is_selected_by_header_then_cookie_then_weight() {
         let pattern = CanaryHeader::Pattern(Arc::new(Regex::new("^b").unwrap()));
         let value = CanaryHeader::Value("beta".into());
         for (test, fields, of_100) in [
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_holds_its_session() {
+    fn affinity_cookie_round_trips_its_session() {
         let affinity = Affinity {
             cookie: "route".into(),
             path: "/app".into(),

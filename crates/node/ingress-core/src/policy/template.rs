@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn variables() {
+    fn known_variables_expand_and_invalid_templates_are_refused() {
         for (template, want) in [
             ("$scheme://$http_host$request_uri", Some("https://a.com:8443/x%20y?q=1&r")),
             ("//${host}x/?rd=$escaped_request_uri", Some("//a.comx/?rd=%2Fx%2520y%3Fq%3D1%26r")),

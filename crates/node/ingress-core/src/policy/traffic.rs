@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_and_then_the_rate() {
+    fn rate_limit_admits_a_burst_and_then_the_steady_rate() {
         let period = Duration::from_secs(1);
         let limit = RateLimit { zone: "a/b".into(), requests: 2, period, burst: 10, exempt: Vec::new() };
         let mut due = Duration::ZERO;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn fractions() {
+    fn mirror_takes_its_configured_fraction_of_requests() {
         for (numerator, denominator, of_100) in
             [(20, 100, 20), (1, 4, 25), (0, 100, 0), (1, 1, 100), (1, 0, 0)]
         {

@@ -119,7 +119,7 @@ fn an_access_annotation_on_a_service_denies_its_paths() {
 }
 
 #[test]
-fn source_ranges_and_passwords() {
+fn source_ranges_and_basic_auth_combine_according_to_satisfy() {
     let (allow, deny) =
         (("whitelist-source-range", "10.0.0.0/8, 2001:db8::1"), ("denylist-source-range", "10.9.0.0/16"));
     let (basic, secret, any) = (("auth-type", "basic"), ("auth-secret", "d/users"), ("satisfy", "any"));
@@ -149,7 +149,7 @@ fn source_ranges_and_passwords() {
 }
 
 #[test]
-fn source_ranges_and_an_auth_service() {
+fn source_ranges_and_external_auth_combine_according_to_satisfy() {
     let (allow, any) = (("allowlist-source-range", "10.0.0.0/8"), ("satisfy", "any"));
     // For clients in the allowlist, outside it, and with an unknown address.
     for (annotations, want) in [
@@ -213,7 +213,7 @@ fn a_restricted_regular_expression_covers_what_it_matches() {
 }
 
 #[test]
-fn invalid_values_deny() {
+fn invalid_access_annotation_values_deny_requests() {
     let (basic, secret) = (("auth-type", "basic"), ("auth-secret", "users"));
     for annotations in [
         &[("allowlist-source-range", "")][..],
@@ -258,7 +258,7 @@ fn a_password_is_asked_for_over_tls_where_there_is_tls() {
 }
 
 #[test]
-fn annotations_take_effect_and_end_with_a_single_change() {
+fn incremental_update_adds_and_removes_access_restrictions() {
     let objects = |annotations: &[(&str, &str)]| {
         let mut objects = class();
         objects.ingress("open", &["Prefix a.com/ web"]);

@@ -31,7 +31,7 @@ fn rule_of(annotations: &[(&str, &str)]) -> Arc<Rule> {
 }
 
 #[test]
-fn rewrites() {
+fn rewrite_target_annotation_rewrites_the_path_or_redirects() {
     for (path, target, request, want) in [
         ("/something(/|$)(.*)", "/$2", "/something", "/"),
         ("/something(/|$)(.*)", "/$2", "/something/", "/"),
@@ -92,7 +92,7 @@ fn a_path_that_does_not_compile_is_reported_and_blocks_no_other() {
 }
 
 #[test]
-fn a_regular_expression_comes_and_goes_with_a_single_change() {
+fn incremental_update_turns_regex_matching_on_and_off() {
     let objects = |annotations: &[(&str, &str)]| {
         let mut objects = class();
         objects.ingress("web", &["Prefix a.com/v[12] web"]).annotate(annotations);
@@ -108,7 +108,7 @@ fn a_regular_expression_comes_and_goes_with_a_single_change() {
 }
 
 #[test]
-fn redirects_to_https() {
+fn ssl_redirect_annotations_redirect_to_https_except_acme_challenges() {
     let paths = ["Prefix a.com/ web", "Prefix b.org/ web", "Prefix a.com/.well-known/acme-challenge acme"];
     let (tls, none) = (json!([{"hosts": ["*.com"], "secretName": "x"}]), json!([]));
     for (tls, annotations, a, b) in [
@@ -137,7 +137,7 @@ fn redirects_to_https() {
 }
 
 #[test]
-fn other_redirects() {
+fn app_root_permanent_and_temporal_redirect_annotations_redirect() {
     let objects = annotated(&[("app-root", "/app")]);
     objects.check(&[
         ("a.com/?q host=a.com:8080", "http://a.com:8080/app"),
@@ -176,7 +176,7 @@ fn the_sign_in_url_says_where_to_return_to() {
 }
 
 #[test]
-fn backend_protocols() {
+fn backend_protocol_annotation_selects_http2_and_tls() {
     for (protocol, want) in
         [("HTTP", (false, false)), ("https", (false, true)), ("GRPC", (true, false)), ("GRPCS", (true, true))]
     {
@@ -186,7 +186,7 @@ fn backend_protocols() {
 }
 
 #[test]
-fn tls_passthrough() {
+fn ssl_passthrough_streams_a_host_to_its_root_path_backend() {
     let mut objects = class();
     objects.ingress("web", &["Prefix a.com/api api", "Prefix a.com/ web", "Prefix b.com/api api"]);
     objects.annotate(&[("ssl-passthrough", "true"), ("allowlist-source-range", "10.0.0.0/8")]);
@@ -204,7 +204,7 @@ fn tls_passthrough() {
 }
 
 #[test]
-fn limits_and_timeouts() {
+fn annotations_set_body_limit_timeouts_and_rate_limits() {
     let plain = rule_of(&[]);
     assert_eq!((plain.body_limit, plain.timeouts), (None, IdleTimeouts::default()));
     for (size, want) in [("0", None), ("100", Some(100)), ("8M", Some(8 << 20)), ("5g", Some(5 << 30))] {
@@ -227,7 +227,7 @@ fn limits_and_timeouts() {
 }
 
 #[test]
-fn cors() {
+fn cors_annotations_set_the_policy_and_warn_of_invalid_origins() {
     assert_eq!(rule_of(&[("cors-max-age", "5")]).cors, None);
     let cors = rule_of(&[("enable-cors", "true")]).cors.clone().unwrap();
     assert_eq!((&cors.origins[..], cors.credentials, cors.max_age), (&["*".to_owned()][..], true, 1_728_000));
@@ -244,7 +244,7 @@ fn cors() {
 }
 
 #[test]
-fn cookie_affinity() {
+fn affinity_annotations_configure_the_session_cookie() {
     let affinity =
         |annotations: &[(&str, &str)]| Affinity::clone(rule_of(annotations).affinity.as_ref().unwrap());
     let default = affinity(&[("affinity", "cookie")]);

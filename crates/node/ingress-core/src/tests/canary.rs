@@ -14,7 +14,7 @@ fn pair(canary: &[(&str, &str)], main: &[(&str, &str)]) -> Objects {
 }
 
 #[test]
-fn by_header_then_cookie_then_weight() {
+fn canary_annotations_route_by_header_then_cookie_then_weight() {
     let (header, cookie) = (("canary-by-header", "X-Next"), ("canary-by-cookie", "next"));
     let (value, pattern) = (("canary-by-header-value", "yes"), ("canary-by-header-pattern", "v[23]"));
     for (annotations, request, want) in [
@@ -52,7 +52,7 @@ fn a_canary_has_the_restrictions_and_the_protocol_of_its_main_ingress() {
 }
 
 #[test]
-fn canaries_that_get_nothing() {
+fn unusable_canaries_get_no_traffic_and_an_event() {
     for (name, rule, event) in [
         ("other/second", "Prefix a.com/api second", "no other Ingress in the namespace"),
         ("second", "Exact a.com/api second", "no other Ingress in the namespace"),

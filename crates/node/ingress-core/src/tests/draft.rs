@@ -20,7 +20,7 @@ impl Lookup for CountingLookup {
 }
 
 #[test]
-fn a_change_of_one_ingress_is_as_if_all_were_read() {
+fn incremental_ingress_update_equals_a_full_evaluation() {
     let tls = |host: &str| json!([{"hosts": [host], "secretName": host}, {"secretName": "missing"}]);
     let specs = [
         Value::Null,
@@ -78,7 +78,7 @@ fn a_change_of_one_ingress_is_as_if_all_were_read() {
 }
 
 #[test]
-fn one_change_among_many_ingresses_is_little_work() {
+fn incremental_update_touches_only_the_changed_ingress() {
     let mut objects = class();
     let spec =
         |host: &str| json!({"rules": rules(&[&format!("Prefix {host}/ s")]), "tls": [{"secretName": "x"}]});

@@ -114,7 +114,7 @@ fn the_oldest_tcp_or_udp_route_gets_the_port() {
 }
 
 #[test]
-fn server_names_choose_between_streams_and_https() {
+fn sni_selects_between_tls_routes_and_https() {
     let lines = ["Passthrough 443 *.a.com", "TLS 443 db.a.com", "HTTPS 443 web.a.com", "Passthrough 8443"];
     let mut objects = gateway_with(json!({"listeners": listeners(&lines)}));
     objects.add("TLSRoute", "any", attached("*.a.com", &["*.a.com"], "through", 443));

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn matches_of_routes() {
+fn http_and_grpc_route_matches_select_the_backend() {
     let mut objects = gateway(json!({}));
     let with = |mut conditions: Value, service| {
         conditions["path"] = json!({"type": "PathPrefix", "value": "/x"});
@@ -53,7 +53,7 @@ fn matches_of_routes() {
 }
 
 #[test]
-fn filters_of_routes() {
+fn route_filters_apply_and_invalid_rules_return_500() {
     let mut objects = gateway(json!({}));
     let redirect =
         json!({"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 301}});
@@ -89,7 +89,7 @@ fn filters_of_routes() {
 }
 
 #[test]
-fn why_a_route_does_not_attach() {
+fn route_conditions_report_why_it_does_not_attach() {
     let rules = || json!([{"backendRefs": to("s")}]);
     let plain =
         |reference: Value| json!({"parentRefs": [reference], "hostnames": ["a.com"], "rules": rules()});
@@ -187,7 +187,7 @@ fn regular_expressions_have_a_limit() {
 
 /// The regular expressions of a route that may not attach are not compiled.
 #[test]
-fn a_route_that_is_left_out_costs_no_expression() {
+fn regexes_of_an_unattached_route_are_not_compiled() {
     let mut objects = gateway(json!({}));
     objects.add(
         "HTTPRoute",
@@ -199,13 +199,13 @@ fn a_route_that_is_left_out_costs_no_expression() {
 }
 
 #[test]
-fn a_new_table_takes_over_expressions() {
+fn compiled_regexes_are_reused() {
     let one = matching::regex("/taken/[a-z]+/over").unwrap();
     assert!(Arc::ptr_eq(&one, &matching::regex("/taken/[a-z]+/over").unwrap()));
 }
 
 #[test]
-fn a_grant_opens_another_namespace() {
+fn reference_grant_allows_a_cross_namespace_backend() {
     let mut objects = gateway(json!({}));
     let far = json!([{"backendRefs": [{"name": "s", "namespace": "far", "port": 80}]}]);
     objects.add("HTTPRoute", "one", route(&[], far));
@@ -216,7 +216,7 @@ fn a_grant_opens_another_namespace() {
 }
 
 #[test]
-fn conditions_of_gateways_and_listeners() {
+fn gateway_and_listener_conditions_reflect_listener_validity() {
     let tls = |name| json!({"port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": name}]}});
     let fine = "Accepted=Accepted ResolvedRefs=ResolvedRefs !Conflicted=NoConflicts Programmed=Programmed";
     for (listener, gate, conditions) in [
@@ -255,7 +255,7 @@ fn conditions_of_gateways_and_listeners() {
 }
 
 #[test]
-fn a_status_that_is_right_is_not_written_again() {
+fn up_to_date_status_is_not_written_again() {
     let mut objects = class();
     objects.add("Ingress", "one", json!({"rules": rules(&["Prefix a.com/ s"])}));
     objects.0.extend(gateway(json!({})).0);

@@ -112,7 +112,7 @@ impl Cluster {
 }
 
 #[test]
-fn no_address_leads_a_route_to_a_pod_that_a_policy_closes() {
+fn route_cannot_reach_an_isolated_pod_through_any_address() {
     let mut cluster = Cluster::new();
     let ports = json!([{"name": "http", "port": 8080}]);
     cluster.publish(
@@ -178,7 +178,7 @@ fn a_namespace_admits_routes_as_it_admits_pods() {
 }
 
 #[test]
-fn egress_policies_hold_a_route_except_to_its_own_pods_and_to_nodes() {
+fn egress_policies_restrict_a_route_except_to_its_own_pods_and_nodes() {
     let mut cluster = Cluster::new();
     let (ports, selector) = (json!([{"name": "http", "port": 443}]), json!({"a": "b"}));
     cluster.publish("kube-system/ingress-443", json!({"ports": ports}), "10.42.0.1");

@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn where_bodies_end() {
+    fn response_head_determines_body_framing_and_keep_alive() {
         for (fields, is_head, body, is_kept, sent) in [
             ("content-length: 3\r\n", false, Length::Bytes(3), true, "content-length: 3"),
             ("content-length: 3\r\n", true, Length::Bytes(0), true, "content-length: 3"),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer() {
+    fn malformed_interim_and_partial_response_heads_are_recognized() {
         for head in [
             "what?\r\n\r\n",
             "HTTP/1.1 101 X\r\nupgrade: x\r\n\r\n",

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_in_pieces() {
+    fn chunked_bodies_decode_the_same_however_they_are_split() {
         for (body, want) in [
             ("0\r\n\r\n", Some(("", true))),
             ("3\r\nabc\r\n0\r\n\r\n", Some(("abc", true))),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_body_is_left() {
+    fn bytes_after_a_chunked_body_are_not_consumed() {
         let (mut chunks, mut input) = (Chunks::new(), &b"0\r\n\r\nHTTP/1.1"[..]);
         assert_eq!((chunks.next(&mut input), input), (Ok(None), &b"HTTP/1.1"[..]));
     }

@@ -71,7 +71,7 @@ mod tests {
     use std::task::Poll;
 
     #[tokio::test(start_paused = true)]
-    async fn silence_is_never_noticed_early_and_at_most_a_tick_late() {
+    async fn idle_timeout_fires_never_early_and_at_most_a_tick_late() {
         for limit in [60, 100, 3600].map(Duration::from_secs) {
             let mut watch = Watch::new(&CancellationToken::new());
             sleep(TICK - Duration::from_secs(1)).await;

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_the_node_itself_and_of_its_link() {
+    fn loopback_link_local_and_multicast_upstreams_are_refused() {
         for ip in
             ["127.0.0.2", "0.0.0.0", "169.254.0.1", "224.0.0.1", "::1", "::", "::ffff:127.0.0.1", "fe80::1"]
         {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_services() {
+    fn cluster_dns_names_are_recognized_as_services() {
         let (service, certificate) = (Box::new(|_: &_| (None, Vec::new())), Box::new(|_: &_| None));
         let cluster = Cluster { domain: "cluster.local".into(), service, certificate };
         for name in ["web.shop.svc", "web.shop.svc.cluster.local", "web.shop.svc.cluster.local."] {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn verification() {
+    async fn backend_certificate_is_verified_by_ca_server_name_and_sans() {
         let ca = ca();
         let bundle = |ca: &Ca| Trust::Bundle(CaBundle(ca.pem().into()));
         let (dns, uri) =
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_certificate_and_no_server_name() {
+    async fn handshake_sends_the_client_certificate_without_sni() {
         let client_certificate = Some(("d".into(), "s".into()));
         let tls = BackendTls {
             server_name: None,

@@ -36,7 +36,7 @@ async fn a_rewrite_stays_below_its_target() {
 }
 
 #[tokio::test]
-async fn the_body_size_limit() {
+async fn body_over_the_size_limit_gets_413() {
     let (at, mut seen) = backend(|_| ok("")).await;
     let proxy = annotated(&[("proxy-body-size", "1k")], vec![service("web", &[at])]).await;
     let half = "x".repeat(512);
@@ -87,7 +87,7 @@ async fn the_send_timeout_ends_an_upload_that_the_backend_does_not_read() {
 }
 
 #[tokio::test]
-async fn a_rate_limit_with_its_burst() {
+async fn rate_limit_returns_503_after_the_burst() {
     let proxy = annotated(&[("limit-rpm", "1"), ("limit-burst-multiplier", "2")], vec![echo().await]).await;
     for want in ["200", "200", "200", "503", "503"] {
         assert_eq!(status(&get(&proxy, "/").await), want);
@@ -106,7 +106,7 @@ fn auth_service(request: &str) -> String {
 const AUTH_URL: (&str, &str) = ("auth-url", "http://auth.d.svc.cluster.local/check");
 
 #[tokio::test]
-async fn an_auth_service_decides() {
+async fn auth_service_response_allows_or_denies_the_request() {
     let ((auth, mut asked), (web, mut served)) = (backend(auth_service).await, backend(ok).await);
     let annotations = [AUTH_URL, ("auth-response-headers", "X-User, X-Groups")];
     let proxy = annotated(&annotations, vec![service("web", &[web]), service("auth", &[auth])]).await;
@@ -133,7 +133,7 @@ async fn an_auth_service_decides() {
 }
 
 #[tokio::test]
-async fn signing_in_and_preflight_requests() {
+async fn unauthenticated_requests_redirect_to_sign_in_except_preflights() {
     let auth = service("auth", &[backend(auth_service).await.0]);
     let annotations = [AUTH_URL, ("auth-signin", "https://$host/start"), ("enable-cors", "true")];
     let proxy = annotated(&annotations, vec![echo().await, auth]).await;
@@ -144,7 +144,7 @@ async fn signing_in_and_preflight_requests() {
 }
 
 #[tokio::test]
-async fn a_missing_auth_service_lets_nobody_in() {
+async fn missing_auth_service_fails_closed_with_500() {
     assert_eq!(status(&get(&annotated(&[AUTH_URL], vec![echo().await]).await, "/").await), "500");
 }
 

@@ -18,7 +18,7 @@ async fn answer(client: &mut BufReader<TcpStream>) -> String {
 }
 
 #[tokio::test]
-async fn a_connection_changes_hands_between_requests() {
+async fn pipelined_requests_survive_the_handover_from_the_fast_path() {
     let first_line = |head: &str| ok(head.lines().next().unwrap_or_default());
     let proxy = plain(&[server(first_line).await]).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
@@ -32,7 +32,7 @@ async fn a_connection_changes_hands_between_requests() {
 }
 
 #[tokio::test]
-async fn a_head_that_comes_in_pieces() {
+async fn fragmented_request_head_is_reassembled() {
     let proxy = plain(&[server(|_| ok("served")).await]).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
     client.get_ref().set_nodelay(true).unwrap();
@@ -47,7 +47,7 @@ async fn a_head_that_comes_in_pieces() {
 }
 
 #[tokio::test]
-async fn bodies_of_every_kind() {
+async fn chunked_early_hint_and_large_responses_share_one_connection() {
     let long = "0123456789".repeat(100_000);
     let body = long.clone();
     let answers = server(move |head| {
@@ -86,7 +86,7 @@ async fn closing(text: &'static str) -> (std::net::SocketAddr, Arc<AtomicUsize>)
 }
 
 #[tokio::test]
-async fn a_body_that_ends_with_the_connection_leaves_the_clients_open() {
+async fn close_delimited_response_keeps_the_client_connection_open() {
     let (at, _) = closing("HTTP/1.1 200 OK\r\n\r\nall").await;
     let proxy = plain(&[at]).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
@@ -102,7 +102,7 @@ async fn a_body_that_ends_with_the_connection_leaves_the_clients_open() {
 }
 
 #[tokio::test]
-async fn a_kept_connection_that_the_server_closed_costs_no_answer() {
+async fn closed_keep_alive_backend_connection_fails_no_request() {
     let (at, served) = closing("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nall").await;
     let proxy = plain(&[at]).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
@@ -114,7 +114,7 @@ async fn a_kept_connection_that_the_server_closed_costs_no_answer() {
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_not_taken_for_whole() {
+async fn truncated_response_is_not_forwarded_as_complete() {
     for text in [
         "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\npart",
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart\r\n",
@@ -131,7 +131,7 @@ async fn an_answer_that_breaks_off_is_not_taken_for_whole() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_takes_its_request_along() {
+async fn client_disconnect_closes_the_backend_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = plain(&[listener.local_addr().unwrap()]).await;
     let mut client = TcpStream::connect(proxy.at).await.unwrap();

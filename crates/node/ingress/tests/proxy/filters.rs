@@ -20,7 +20,7 @@ fn retry() -> Value {
 }
 
 #[tokio::test]
-async fn retries_by_status_and_after_resets() {
+async fn requests_are_retried_on_listed_statuses_and_resets() {
     for (times, failure, want, tries) in [
         (2, respond(500, ""), "200", 3),
         (3, respond(500, ""), "500", 3),
@@ -46,7 +46,7 @@ async fn a_streamed_body_is_sent_once() {
 }
 
 #[tokio::test]
-async fn retries_and_timeouts() {
+async fn backend_timeout_is_retried_and_request_timeout_ends_retries() {
     // An incomplete head leaves the proxy waiting.
     let (at, _) = backend(failing(1, "HTTP/1.1".into())).await;
     let rule = json!({"retry": retry(), "timeouts": {"backendRequest": "1s"}});
@@ -63,7 +63,7 @@ fn mirror(name: &str, percent: u32) -> Value {
 }
 
 #[tokio::test]
-async fn mirrors_get_copies_and_change_nothing() {
+async fn mirrors_get_request_copies_without_affecting_the_response() {
     let (web, _) = backend(|request| ok(body(request))).await;
     let ((copy, mut copies), (never, none)) = (backend(|_| respond(500, "")).await, backend(ok).await);
     let deaf = listener().await;
@@ -111,7 +111,7 @@ async fn the_proxy_answers_preflight_requests() {
 }
 
 #[tokio::test]
-async fn filters_of_one_backend() {
+async fn backend_ref_filters_rewrite_and_redirect() {
     let web = service("web", &[backend(ok).await.0]);
     let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"});
     let through = async |filter: Value| {

@@ -110,7 +110,7 @@ async fn get(proxy: &StandaloneProxy, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_server_learns_who_asks_and_nothing_of_the_hop() {
+async fn backend_gets_forwarded_headers_and_no_hop_by_hop_headers() {
     let proxy = plain(&[server(ok).await]).await;
     let request = "GET /x?y=1 HTTP/1.1\r\nHost: A.com:80\r\nConnection: close, x-hop\r\nX-Hop: 1\r\n\
                    X-Forwarded-For: 9.9.9.9\r\nUpgrade: h2c\r\nAccept: text/plain\r\n\r\n";
@@ -136,7 +136,7 @@ async fn a_server_learns_who_asks_and_nothing_of_the_hop() {
 }
 
 #[tokio::test]
-async fn requests_that_are_none() {
+async fn malformed_requests_are_refused_with_4xx() {
     let proxy = plain(&[server(|_| ok("served")).await]).await;
     let long = format!("GET / HTTP/1.1\r\nhost: a.com\r\nx: {}\r\n\r\n", "x".repeat(100_000));
     for (request, status) in [
@@ -163,7 +163,7 @@ async fn requests_that_are_none() {
 
 /// A request with conflicting lengths reaches the backend as one message, and the connection is closed.
 #[tokio::test]
-async fn a_message_with_two_lengths_is_one_message() {
+async fn request_with_conflicting_lengths_cannot_smuggle_another() {
     let heads = Arc::new(std::sync::Mutex::new(Vec::new()));
     let seen = heads.clone();
     let proxy = plain(&[server(move |head| {
@@ -187,7 +187,7 @@ async fn a_message_with_two_lengths_is_one_message() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_none() {
+async fn malformed_chunked_request_body_still_gets_a_response() {
     let proxy = plain(&[server(|_| ok("served")).await]).await;
     let head = "POST / HTTP/1.1\r\nhost: a.com\r\ntransfer-encoding: chunked\r\n\r\n";
     let answer = ask(&proxy, format!("{head}zz\r\nab\r\n").as_bytes()).await;
@@ -196,7 +196,7 @@ async fn a_body_that_is_none() {
 }
 
 #[tokio::test]
-async fn servers_that_fail() {
+async fn failing_backends_yield_502_or_503_unless_another_works() {
     for (what, servers, status) in [
         ("garbage", vec![server(|_| "what?\r\n\r\n".into()).await], "502"),
         ("an end instead of an answer", vec![server(|_| String::new()).await], "502"),
@@ -222,7 +222,7 @@ async fn servers_that_fail() {
 }
 
 #[tokio::test]
-async fn a_dead_server_costs_nobody_an_answer() {
+async fn requests_fail_over_from_a_dead_backend_without_duplicates() {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     let alive = server(move |_| {
@@ -241,7 +241,7 @@ async fn a_dead_server_costs_nobody_an_answer() {
 }
 
 #[tokio::test]
-async fn a_server_that_says_nothing() {
+async fn silent_backend_times_out_with_504() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = silent.local_addr().unwrap();
     for timeouts in [json!({"request": "50ms"}), json!({"backendRequest": "50ms"})] {
@@ -252,7 +252,7 @@ async fn a_server_that_says_nothing() {
 }
 
 #[tokio::test]
-async fn filters_change_what_goes_and_comes() {
+async fn filters_rewrite_the_url_and_modify_request_and_response_headers() {
     let header = |name: &str, value: &str| json!({"name": name, "value": value});
     let rule = json!({
         "matches": [{"path": {"type": "PathPrefix", "value": "/api"}}],
@@ -274,7 +274,7 @@ async fn filters_change_what_goes_and_comes() {
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_is_a_pipe() {
+async fn upgraded_connection_relays_bytes_both_ways() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = plain(&[listener.local_addr().unwrap()]).await;
     tokio::spawn(async move {
@@ -329,7 +329,7 @@ async fn bodies_stream_both_ways_at_once() {
 }
 
 #[tokio::test]
-async fn connections_are_used_again() {
+async fn backend_connections_are_reused() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = plain(&[listener.local_addr().unwrap()]).await;
     let accepted = Arc::new(AtomicUsize::new(0));
@@ -364,7 +364,7 @@ async fn curl(arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn http2_from_clients_and_to_servers() {
+async fn http2_is_proxied_from_clients_and_to_backends() {
     let answers = server(|head| ok(head.lines().next().unwrap_or_default())).await;
     let to_http1 = plain(&[answers]).await;
     let of = |proxy: &StandaloneProxy| format!("a.com:{}:127.0.0.1", proxy.at.port());
@@ -406,7 +406,7 @@ async fn serves_again(proxy: &StandaloneProxy) {
 }
 
 #[tokio::test]
-async fn answers_that_a_client_leaves_unread_keep_their_places() {
+async fn unread_responses_count_against_the_clients_request_limit() {
     let limits = Limits { requests: 8, ..Limits::default() };
     let proxy = limited("HTTPRoute", json!({}), &[server(|_| ok("served")).await], limits).await;
     let (mut one, mut other) =
@@ -425,7 +425,7 @@ async fn answers_that_a_client_leaves_unread_keep_their_places() {
 }
 
 #[tokio::test]
-async fn an_upgraded_connection_keeps_its_place() {
+async fn upgraded_connection_counts_against_the_connection_limit() {
     let switched = "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\nconnection: upgrade\r\n\r\n";
     let limits = Limits { connections: 2, ..Limits::default() };
     let answers = server(|head| if head.contains("upgrade") { switched.into() } else { ok("served") }).await;

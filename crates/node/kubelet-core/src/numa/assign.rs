@@ -172,7 +172,7 @@ mod tests {
 
     /// The cases of upstream's `TestTakeByTopologyNUMAPacked`.
     #[test]
-    fn few_and_full_parts_are_taken() {
+    fn packed_cpu_allocation_matches_upstream() {
         let (single, dual, four) = (single_socket(), dual_socket(), dual_socket_four_nodes());
         for (machine, free, count, want) in [
             (&single, "0-7", 0, ""),
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn caches_and_cores_can_be_told_to_matter() {
+    fn packing_options_spread_across_cores_or_align_by_cache() {
         let (spread, by_cache) = (
             PackingStrategy { spread: true, by_cache: false },
             PackingStrategy { spread: false, by_cache: true },

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_what_is_damaged_is_not() {
+    fn checkpoints_round_trip_and_corrupt_ones_are_refused() {
         let own = BTreeMap::from([("c".to_owned(), "4-5".parse().unwrap())]);
         let state = ("0-3".parse().unwrap(), processors::Assignments::from([("p".to_owned(), own)]));
         let text = write_cpus(&state.0, &state.1);

@@ -206,7 +206,7 @@ mod tests {
 
     /// Cases as in upstream's `TestTakeByTopologyNUMADistributed`.
     #[test]
-    fn equal_parts_of_few_nodes_are_taken() {
+    fn distributed_cpu_allocation_matches_upstream() {
         let (dual, four) = (dual_socket(), dual_socket_four_nodes());
         let uneven = "0-8,10-18,20-39,40-48,50-58,60-79";
         for (machine, free, count, group, want) in [
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_of_one_socket_are_preferred_where_that_is_wanted() {
+    fn align_by_socket_prefers_numa_nodes_of_one_socket() {
         let machine = dual_socket_four_nodes();
         // Most even would be one node of each socket.
         let free = "0-7,10-19,20-27,30-39,40-47,50-59,60-67,70-79".parse().unwrap();

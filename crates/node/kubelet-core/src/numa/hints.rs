@@ -248,7 +248,7 @@ mod tests {
 
     /// Cases as in upstream's tests of its policies.
     #[test]
-    fn the_best_that_suits_all_is_chosen() {
+    fn topology_policies_merge_hints_as_upstream() {
         let some = |list: &[Hint]| Some(list.to_vec());
         let (zero, one, both) = (hint(&[0], true), hint(&[1], true), hint(&[0, 1], false));
         let best = |resources: &[Hints]| decide(Policy::BestEffort, 2, resources);
@@ -275,14 +275,14 @@ mod tests {
 
     /// Where nothing is preferred, as many nodes as the most demanding resource needs are better than fewer.
     #[test]
-    fn the_most_demanding_resource_sets_the_measure() {
+    fn non_preferred_hint_is_as_wide_as_the_most_demanding_resource() {
         let wide = Some(vec![hint(&[0, 1], true), hint(&[0, 1, 2, 3], false)]);
         let narrow = Some(vec![hint(&[0], true), hint(&[0, 1], false), hint(&[0, 1, 2, 3], false)]);
         assert_eq!(decide(Policy::BestEffort, 4, &[wide, narrow]), (Some(vec![0, 1]), false, true));
     }
 
     #[test]
-    fn close_nodes_are_preferred_where_distances_count() {
+    fn closest_numa_nodes_are_preferred_when_distances_are_given() {
         let distances = vec![vec![10, 40, 20], vec![40, 10, 40], vec![20, 40, 10]];
         let pairs = Some(vec![hint(&[0, 1], true), hint(&[0, 2], true), hint(&[1, 2], true)]);
         let nodes = |distances| {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn topology_policy_names_round_trip() {
         for (name, policy) in POLICIES {
             assert_eq!((name.parse(), policy.to_string()), (Ok(policy), name.to_owned()));
         }

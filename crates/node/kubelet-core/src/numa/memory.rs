@@ -376,7 +376,7 @@ mod tests {
 
     /// Cases as in upstream's tests of its static policy.
     #[test]
-    fn nodes_serve_alone_or_together() {
+    fn numa_nodes_do_not_mix_single_and_cross_node_allocations() {
         let mut memory = Memory::open(machine(), None).unwrap();
         let none = Reusable::new();
         assert_eq!(
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_init_containers_had_is_used_again() {
+    fn init_container_memory_is_reused() {
         let mut memory = Memory::open(machine(), None).unwrap();
         let (any, none) = (Hint::default(), Reusable::new());
         memory.assign("a", "init", &amounts(6), any, &none).unwrap();
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_assigned_must_fit() {
+    fn memory_checkpoint_must_match_the_machine() {
         let mut memory = Memory::open(machine(), None).unwrap();
         memory.assign("a", "c", &amounts(12), Hint::default(), &Reusable::new()).unwrap();
         let known = || Some((memory.nodes.clone(), memory.assigned.clone()));

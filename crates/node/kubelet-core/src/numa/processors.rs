@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_processors_of_guaranteed_pods_are_ones_own() {
+    fn only_guaranteed_pods_with_integer_cpus_get_exclusive_cpus() {
         let count = |cpu: &str, limit: &str| {
             let amounts = |cpu: &str| json!({"cpu": cpu, "memory": "1Gi"});
             let resources = json!({"requests": amounts(cpu), "limits": amounts(limit)});
@@ -424,7 +424,7 @@ mod tests {
 
     /// Cases as in upstream's tests of its static policy.
     #[test]
-    fn containers_get_and_give_back() {
+    fn exclusive_cpus_are_assigned_and_released_as_upstream() {
         let mut cpus = open(single_socket(), &[]);
         assert_eq!((cpus.reserved.to_string(), cpus.allocatable().to_string()), ("0".into(), "1-7".into()));
         let none = CpuSet::default();
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_are_shared_with_nobody_where_that_is_wanted() {
+    fn full_pcpus_only_assigns_only_whole_cores() {
         let mut cpus = open(single_socket(), &["full-pcpus-only"]);
         let none = CpuSet::default();
         let text = "SMT Alignment Error: requested 1 cpus not multiple cpus per core = 2";
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_told_and_heeded() {
+    fn numa_hints_are_generated_and_followed() {
         let mut cpus = open(dual_socket(), &[]);
         let none = CpuSet::default();
         let told = |hints: Hints| {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_assigned_must_fit() {
+    fn inconsistent_cpu_checkpoint_or_options_are_refused() {
         let open = |names: &[&str], shared: &str, own: &str| {
             let own = Assignments::from([("p".to_owned(), BTreeMap::from([("c".to_owned(), set(own))]))]);
             let known = Some((set(shared), own));

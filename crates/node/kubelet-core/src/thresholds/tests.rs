@@ -23,7 +23,7 @@ fn read(hard: &str, soft: &str, grace: &str, reclaim: &str) -> Result<Vec<Thresh
 }
 
 #[test]
-fn a_soft_limit_waits_and_a_hard_one_does_not() {
+fn soft_threshold_waits_for_its_grace_period_and_hard_does_not() {
     let thresholds =
         read("memory.available=1Gi", "memory.available=2Gi", "memory.available=120", "").unwrap();
     let mut watch = Watch::default();
@@ -44,7 +44,7 @@ fn a_soft_limit_waits_and_a_hard_one_does_not() {
 }
 
 #[test]
-fn pods_go_until_as_much_is_free_as_is_to_be_reclaimed() {
+fn eviction_continues_until_the_minimum_reclaim_is_met() {
     let thresholds = read("memory.available=1Gi", "", "", "memory.available=500Mi").unwrap();
     let mut watch = Watch::default();
     let mut due = |available: i64, seconds: i64| {
@@ -59,7 +59,7 @@ fn pods_go_until_as_much_is_free_as_is_to_be_reclaimed() {
 }
 
 #[test]
-fn memory_is_the_most_urgent() {
+fn memory_threshold_ranks_before_disk_and_pid_thresholds() {
     let thresholds = read("nodefs.available=10% pid.available=5% memory.available=10%", "", "", "").unwrap();
     let short = Observation { available: 1, capacity: 1000 };
     let seen = SIGNALS.into_iter().map(|(signal, ..)| (signal, short)).collect();
@@ -73,7 +73,7 @@ fn memory_is_the_most_urgent() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn thresholds_parse_and_invalid_ones_are_refused() {
     assert_eq!(
         read("nodefs.available=0% imagefs.available=100% containerfs.available=1%", "", "", "").unwrap(),
         []

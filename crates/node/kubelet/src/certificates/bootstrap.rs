@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_kubeconfig_is_replaced_only_if_it_is_useless() {
+    async fn bootstrap_is_needed_only_if_the_kubeconfig_is_missing_or_expired() {
         const HOUR: Duration = Duration::from_secs(3600);
         let dir = tempfile::tempdir().unwrap();
         let [own, bootstrap] = ["own", "bootstrap"].map(|name| dir.path().join(name));

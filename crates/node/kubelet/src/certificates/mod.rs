@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_one_that_lasts_longer_is_used_and_renewed_in_time() {
+    fn later_expiring_certificate_is_used_and_renewed_before_expiry() {
         let now = SystemClock.now();
         let make = |name: &str, hours: u64| {
             let identity = Identity::client(name, Some("system:nodes"));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn upstreams_symlinks_stay() {
+    fn writing_a_certificate_keeps_upstreams_symlinks() {
         let dir = tempfile::tempdir().expect("a directory");
         std::os::unix::fs::symlink(dir.path().join("dated.pem"), dir.path().join(CLIENT_FILE))
             .expect("a symlink");
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_serving_certificate_tells_its_names() {
+    fn identity_is_read_back_from_a_serving_certificate() {
         let names = ["a".to_owned()];
         let mut identity = Identity::server("system:node:a", names, [[192, 0, 2, 1].into()]);
         identity.organization = Some("system:nodes".into());

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containerds_default_handler_decides() {
+    fn cgroup_driver_comes_from_containerds_default_runtime_handler() {
         let config = |default: &str| {
             let handlers = r#"{"runc": {"options": {"SystemdCgroup": true}}, "plain": {"options": null}}"#;
             format!(r#"{{"containerd": {{"defaultRuntimeName": "{default}", "runtimes": {handlers}}}}}"#)

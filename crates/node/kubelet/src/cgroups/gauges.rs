@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn files_stay_open_while_somebody_asks() {
+    fn cgroup_files_stay_open_only_while_they_are_scraped() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         let groups = Cgroups::new(Layout::V2(root.to_owned()), "");
@@ -202,7 +202,7 @@ mod tests {
 
     /// Needs root and cgroups, which every supported machine has.
     #[test]
-    fn a_group_that_is_made_anew_is_found_again() {
+    fn recreated_cgroup_is_read_again() {
         let groups = Cgroups::detect("", 0, None);
         let name = format!("/isopod-test-gauges-{}", std::process::id());
         let accounts = |controller: &str| Path::new(super::super::ROOT).join(controller).join(&name[1..]);

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_read_where_the_kernel_has_it() {
+    fn psi_is_read_where_the_kernel_provides_it() {
         let root = tempfile::tempdir().unwrap();
         let groups = Cgroups::new(Layout::V2(root.path().to_owned()), "");
         fs::write(root.path().join("cpu.pressure"), "some avg10=1.50 avg60=0.25 avg300=0.00 total=77\n")

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_upstreams() {
+    fn systemd_slice_names_match_upstream() {
         let pod = path("/kubepods/burstable/pod12-ab");
         assert_eq!(pod, "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod12_ab.slice");
         assert_eq!(unit(&pod).and_then(pod_uid).as_deref(), Some("12-ab"));
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_in_each_version() {
+    fn limits_map_to_systemd_properties_on_cgroup_v1_and_v2() {
         let limits = Limits { shares: 1024, quota_us: 12_300, memory_bytes: 4096 };
         let ms = |ms| Some(Duration::from_millis(ms));
         let quota = || number("CPUQuotaPerSecUSec", 130_000);

@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_leaves_out_the_files_of_higher_ones() {
+    fn detail_level_omits_the_stats_of_higher_levels() {
         let of = |detail| read(OF_V2, true, detail).map(|u| (u.get(Stat::Swap), u.get(Stat::Threads)));
         assert_eq!([Detail::Basic, Detail::Swap].map(of), [Some((None, None)), Some((Some(300), None))]);
     }

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_plugins_say() {
+    async fn plugin_responses_are_validated_without_leaking_secrets() {
         let long = Duration::from_secs(60);
         let answer = |rest: &str| {
             format!("echo '{{\"kind\":\"CredentialProviderResponse\",\"apiVersion\":\"{VERSION}\",{rest}}}'")
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_hangs_is_ended_with_all_that_it_started() {
+    async fn hung_plugin_is_killed_with_its_child_processes() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("pid");
         let script = format!("sleep 1000 & echo $! > {0}.new; mv {0}.new {0}; wait", file.display());

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_those_of_upstream() {
+    fn upstream_provider_config_parses_and_debug_output_hides_secrets() {
         let all = read(&[format!("{HEAD}{FINE}  args: [get]\n  env: [{{name: A, value: s3cret}}]\n{TOKEN}")])
             .unwrap();
         let provider = &all.providers[0];
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_line_or_field() {
+    fn provider_config_errors_name_the_line_or_field() {
         let without = |line: &str| {
             FINE.lines().filter(|l| !l.contains(line)).map(|l| format!("{l}\n")).collect::<String>()
         };

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_as_the_driver_knows_them() {
+    fn target_paths_are_translated_to_the_drivers_kubelet_directory() {
         let (data, target) = (Path::new("/srv/isopod/kubelet"), Path::new("/srv/isopod/kubelet/pods/u/v"));
         let driver = |endpoint: &str, socket: &str| {
             Driver::new("d", [1, 0, 0], Path::new(endpoint), Path::new(socket), data).path(target)

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_in_use_as_long_as_a_pod_is_to_have_it() {
+    fn volume_is_in_use_until_its_last_pod_leaves_and_it_is_released() {
         let tmp = tempfile::tempdir().unwrap();
         let csi = Csi::open(tmp.path());
         csi.enter("v", "a", true);

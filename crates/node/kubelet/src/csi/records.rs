@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn found_again_where_upstream_looks() {
+    fn volume_records_round_trip_at_upstreams_paths() {
         let tmp = tempfile::tempdir().unwrap();
         let data = tmp.path();
         let record =

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn highest_v1_csi_version_is_chosen() {
         let check = |list: &[&str]| version(&list.iter().map(ToString::to_string).collect::<Vec<_>>());
         assert_eq!(check(&["1.0.0", "v1.11.0", "1.2"]).unwrap(), [1, 11, 0]);
         assert_eq!(check(&["2.0.0", "1.0.0", "x"]).unwrap(), [1, 0, 0]);

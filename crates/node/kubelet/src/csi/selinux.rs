@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_the_policy_says() {
+    fn file_context_is_read_from_the_policy_only_if_selinux_is_enabled() {
         let tmp = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = tmp.path().join(path);

@@ -45,7 +45,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn critical_and_static_pods_stay() {
+    fn critical_and_static_pods_are_exempt_from_storage_limit_eviction() {
         let held = |priority: i32, limits: isopod_api::Value, is_static: bool| {
             let containers = json!([{"name": "c", "resources": {"limits": limits}}]);
             let pod = json!({"spec": {"priority": priority, "containers": containers}});

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn who_could_pull_it_may_use_it() {
+    fn pulled_image_is_usable_only_with_credentials_that_pulled_it() {
         let dir = tempfile::tempdir().unwrap();
         let access = open(dir.path());
         let (own, other) = (secret("own", "a"), secret("other", "b"));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_that_was_cut_short_leaves_no_open_image() {
+    fn image_of_an_interrupted_pull_still_needs_credential_verification() {
         let dir = tempfile::tempdir().unwrap();
         let access = open(dir.path());
         let (image, own) = ("docker.io/library/a:1", secret("own", "a"));

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies() {
+    fn verification_policies_decide_which_images_need_credentials() {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
         let parse = |policy: &str, items: &[&str]| CredentialVerification::parse(policy, &list(items));
         let asks = |policy: &str, pulled| parse(policy, &[]).unwrap().asks("docker.io/library/x", pulled);

@@ -186,7 +186,7 @@ mod tests {
         "r.example/b":{"nodePodsAccessible":true}}}"#;
 
     #[test]
-    fn files_are_those_of_upstream() {
+    fn pull_records_round_trip_in_upstreams_format() {
         let dir = tempfile::tempdir().unwrap();
         let records = Records::open(dir.path()).unwrap();
         let file = dir.path().join("image_manager/pulled").join(file_name("sha256:1"));

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines() {
+    fn cri_and_docker_json_log_lines_parse() {
         let l = Line::parse(b"2026-01-02T03:04:05.6Z stderr P a b").unwrap();
         assert_eq!((l.stderr, l.partial, &*l.text), (true, true, &b"a b"[..]));
         assert!(Line::parse(b"2026-01-02T03:04:05Z stdout F ").unwrap().text.is_empty());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn tail_of_a_log() {
+    fn log_tail_is_limited_by_lines_and_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let text: String = (0..10).map(|i| format!("2026-01-02T03:04:05Z stdout F l{i}\n")).collect();

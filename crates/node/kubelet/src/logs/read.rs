@@ -259,7 +259,7 @@ mod tests {
                        2026-01-02T00:00:02Z stdout F o\n2026-01-02T00:00:03Z stderr F three\n";
 
     #[tokio::test]
-    async fn options() {
+    async fn tail_limit_since_stream_and_timestamp_options_shape_the_output() {
         assert_eq!(read(LOG, Options::default()).await, "one\ntwo\nthree\n");
         assert_eq!(read(LOG, Options { tail: Some(2), ..Options::default() }).await, "two\nthree\n");
         assert_eq!(read(LOG, Options { tail: Some(0), ..Options::default() }).await, "");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn follows_over_a_rotation() {
+    async fn follow_continues_across_a_log_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         fs::write(&path, "2026-01-02T00:00:01Z stdout F one\n").unwrap();

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_the_newest() {
+    fn trim_keeps_the_newest_rotated_logs() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         for n in ["0.log", "0.log.20260101-000000", "0.log.20260102-000000", "1.log.20260101-000000"] {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn compresses_all_but_the_newest() {
+    fn rotated_logs_are_compressed_except_the_newest() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         for name in ["0.log", "0.log.1.gz", "0.log.2", "0.log.3"] {

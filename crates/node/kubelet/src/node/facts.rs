@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine() {
+    fn host_capacity_is_read_and_formatted_as_quantities() {
         assert!(cpus() > 0 && meminfo("MemTotal").unwrap() > 0);
         assert!(disk(Path::new("/nonexistent/x")).capacity > 0);
         assert_eq!(

@@ -68,7 +68,7 @@ mod tests {
     use isopod_kubelet_core::numa::topology::Level;
 
     #[test]
-    fn a_machine_with_two_nodes() {
+    fn two_node_numa_topology_is_read_from_sysfs() {
         let dir = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine() {
+    fn host_topology_covers_all_online_cpus() {
         let online = facts::online_cpus();
         let machine = read(Path::new("/sys/devices/system"), &online);
         assert_eq!(machine.topology.all(), online);

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_with_limits() {
+    fn container_limits_are_read_on_cgroup_v1_and_v2() {
         let memory = LimitedMemory { limit: 4000, usage: 3000, working_set: 2500, rss: 2000 };
         let wanted = (Some(memory), Some(1500), "1-2".to_owned(), Some(7000));
         let v1 = [
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_and_containers_without_limits() {
+    fn hosts_and_unlimited_containers_report_no_limits() {
         let v2 = ("cgroup.controllers", "");
         let cases: [&[(&str, &str)]; 5] = [
             &[],

@@ -483,7 +483,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upstreams_assignments_count_until_there_are_own_ones() {
+    fn upstream_checkpoint_is_used_until_isopod_has_its_own() {
         let [own, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let upstream = [theirs.path().to_owned()];
         let chosen = || source(own.path(), &upstream, CPUS, |text| !text.is_empty());

@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_a_status_is_given_all_of_it() {
+    fn status_patch_is_complete_for_a_node_without_a_status() {
         let new = NodeStatus { phase: Some("Running".to_owned()), ..NodeStatus::default() };
         let all = json!({"phase": "Running"});
         assert_eq!(Value::Object(difference(None, &new)), all);
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resource_that_is_gone_is_taken_away() {
+    fn status_patch_deletes_a_removed_resource() {
         let status = |names: &[&str]| {
             let amounts = names.iter().map(|name| ((*name).to_owned(), Quantity("2".to_owned()))).collect();
             NodeStatus { allocatable: Some(amounts), ..NodeStatus::default() }

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_time_between_successful_heartbeats_counts() {
+    fn watch_staleness_counts_only_time_between_successful_heartbeats() {
         for (case, heartbeats, expected) in [
             ("healthy", "11122233", "........"),
             ("dead watch", "111111112", "...fSSfS."),

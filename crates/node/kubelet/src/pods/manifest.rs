@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_follows_the_manifest() {
+    fn static_pod_uid_changes_only_with_the_manifest_content() {
         let a = pod(MANIFEST).unwrap();
         assert_eq!(a.metadata.name.as_deref(), Some("web-n1"));
         assert_eq!(a.spec.as_ref().unwrap().restart_policy.as_deref(), Some("Always"));
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn is_read_however_it_was_saved() {
+    fn manifest_parses_the_same_however_the_file_was_saved() {
         let text = "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\n  annotations:\n    place: Orléans\nspec:\n  \
                     shareProcessNamespace: yes\n  containers:\n  - name: c\n    image: x\n  volumes:\n  - name: s\n    \
                     downwardAPI:\n      defaultMode: 0440\n";
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_name_line_and_field() {
+    fn manifest_errors_name_the_line_and_field() {
         let with = |more: &str| {
             format!(
                 "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\nspec:\n  containers:\n  - name: c\n    image: x\n{more}"

@@ -426,7 +426,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_pod_holds_no_room() {
+    fn rejected_pod_does_not_count_as_active() {
         let pods = Pods::new();
         let mut pod = Pod::default();
         pod.metadata.uid = Some("u".into());

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed() {
+    fn status_patch_contains_only_changed_fields() {
         let from = status(json!({
             "phase": "Pending", "message": "m", "hostIP": "1.1.1.1", "podIPs": [{"ip": "1.2.3.4"}],
             "conditions": [
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn fractions_of_a_second_are_no_difference() {
+    fn subsecond_time_differences_cause_no_status_patch() {
         let at = |time: &str| {
             let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time});
             status(

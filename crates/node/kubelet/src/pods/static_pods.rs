@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn one_pod_of_a_name_runs() {
+    fn only_one_of_two_manifests_with_the_same_pod_name_runs() {
         let dir = tempfile::tempdir().unwrap();
         let (first, last) = (dir.path().join("web.yaml"), dir.path().join("web.yaml.bak"));
         fs::write(&first, MANIFEST).unwrap();

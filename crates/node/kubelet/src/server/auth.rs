@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes() {
+    fn request_paths_map_to_authorization_verbs_and_subresources() {
         for (method, path, want) in [
             (Method::GET, "/exec/ns/p/c", ("create", vec!["proxy"])),
             (Method::GET, "/containerLogs/ns/p/c", ("get", vec!["proxy"])),

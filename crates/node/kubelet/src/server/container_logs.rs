@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_pull_failures_are_called_so() {
+    fn waiting_message_blames_the_image_only_for_pull_failures() {
         assert_eq!(waiting_text("ErrImagePull"), "image can't be pulled");
         assert_eq!(waiting_text("CreateContainerConfigError"), "CreateContainerConfigError");
     }

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries() {
+    fn query_strings_parse_repeated_values_flags_and_escapes() {
         let r = Request::get("/x?command=sh&command=-c&command=a%20b%26+c&tty=1&stdin=0&bad=%zz")
             .body(())
             .unwrap();

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_asked_for_is_measured() {
+    fn only_requested_metrics_are_measured() {
         let measured = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(ToString::to_string).collect();
             let wanted = MetricFilter(&names);

@@ -431,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_interfaces() {
+    fn node_network_stats_exclude_loopback_and_veth_interfaces() {
         let table = "face |bytes\n lo: 9 0 0 0 0 0 0 0 9 0 0 0\n eth0: 1 0 2 0 0 0 0 0 3 0 4 0\nveth1: 9 0 0 0 0 0 0 0 9 0 0 0\n";
         let found = node_network(traffic::parse(table), Timestamp::UNIX_EPOCH);
         let eth0 = json!({"name": "eth0", "rxBytes": 1, "rxErrors": 2, "txBytes": 3, "txErrors": 4});

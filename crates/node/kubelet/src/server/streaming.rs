@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_of_channels() {
+    fn websocket_port_forward_requires_valid_port_parameters() {
         let ask = |query: &str, protocol: &'static str| {
             let request =
                 Request::get(format!("/portForward/ns/pod?{query}")).header(header::UPGRADE, "websocket");

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_cgroup_on_both_versions() {
+    fn own_memory_cgroup_is_found_on_cgroup_v1_and_v2() {
         let table = "5:cpu,cpuacct:/a\n4:memory:/system.slice/k.service\n0::/unified\n";
         assert_eq!(memory_cgroup(table, false), Some("/system.slice/k.service"));
         assert_eq!(memory_cgroup(table, true), Some("/unified"));

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_directories_and_nothing_outside() {
+    async fn logs_endpoint_serves_only_paths_inside_the_log_directory() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("log");
         std::fs::create_dir_all(root.join("pods")).unwrap();

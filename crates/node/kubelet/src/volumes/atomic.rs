@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn swaps_all_at_once() {
+    fn payload_is_swapped_atomically_and_only_when_changed() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = tmp.path();
         let now = Timestamp::from_second(1_700_000_000).unwrap();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_to_leave() {
+    fn empty_reserved_and_escaping_paths_are_refused() {
         let tmp = tempfile::tempdir().unwrap();
         for path in ["../x", "/x", "a/../../x", "..data", "./..data", ".", ""] {
             assert!(

@@ -87,7 +87,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     #[test]
-    fn types() {
+    fn host_path_type_is_checked_and_or_create_types_create_the_path() {
         let tmp = tempfile::tempdir().unwrap();
         let (dir, file, socket) = (tmp.path().join("d/e"), tmp.path().join("f"), tmp.path().join("s"));
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();

@@ -138,7 +138,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn nothing_leads_out_of_the_root() {
+    fn local_volume_operations_stay_inside_the_root() {
         let tmp = tempfile::tempdir().unwrap();
         let root = tmp.path().join("volumes");
         let outside = tmp.path().join("outside");

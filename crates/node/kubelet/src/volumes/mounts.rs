@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn options_add_to_those_of_the_source() {
+    fn bind_mount_options_add_to_the_flags_of_the_source() {
         let dir = SymlinkedDir::new();
         let (source, target) = (dir.at("real/pod/volume"), dir.at("real/target"));
         fs::create_dir(&target).unwrap();

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_mount_is_told() {
+    fn mount_arguments_include_options_and_bracket_ipv6_servers() {
         let check = |server: &str, read_only: bool, options: &[&str]| {
             let options: Vec<String> = options.iter().map(ToString::to_string).collect();
             arguments(&export(server), read_only, &options, Path::new("/at")).join(" ")
@@ -92,7 +92,7 @@ mod tests {
 
     /// A shell replaces `mount`, which would need a server and NFS support in the kernel.
     #[tokio::test]
-    async fn mounted_once_and_told_why_not() {
+    async fn nfs_mount_is_idempotent_and_failures_include_the_output() {
         let tmp = tempfile::tempdir().unwrap();
         let at = tmp.path().join("at");
         let run = async |script: &str| {

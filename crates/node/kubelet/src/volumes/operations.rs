@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_is_wanted_then_mounted_then_gone() {
+    fn volume_metrics_track_desired_and_actual_state() {
         let (states, name) = (VolumeStates::default(), "kubernetes.io/csi:test.example");
         let spec = isopod_api::yaml::from_slice(b"csi: {driver: test.example, volumeHandle: h}").unwrap();
         let counts = || {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_cannot_choose_a_label() {
+    fn volume_metric_label_does_not_contain_an_inline_csi_driver_name() {
         let of = |yaml: &str| Plugin::of_inline(&isopod_api::yaml::from_slice(yaml.as_bytes()).unwrap());
         assert_eq!(of("{name: v, csi: {driver: anything}}").unwrap().name, CSI);
         assert_eq!(of("{name: v, persistentVolumeClaim: {claimName: c}}"), None);

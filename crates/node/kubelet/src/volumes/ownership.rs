@@ -173,7 +173,7 @@ mod tests {
 
     /// Needs root, as the kubelet does.
     #[test]
-    fn everything_below_gets_the_group() {
+    fn fs_group_is_applied_recursively_without_following_symlinks() {
         let tmp = tempfile::tempdir().unwrap();
         let volume = tmp.path().join("volume");
         fs::create_dir_all(volume.join("a/b")).unwrap();
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn also_where_no_path_leads() {
+    fn fs_group_is_applied_to_trees_deeper_than_path_max() {
         let tmp = tempfile::tempdir().unwrap();
         let name = "long".repeat(60);
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
@@ -226,7 +226,7 @@ mod tests {
 
     /// A container keeps swapping a directory for a symlink; nothing outside the volume changes.
     #[test]
-    fn a_swapped_directory_leads_nowhere() {
+    fn directory_swapped_for_a_symlink_changes_nothing_outside_the_volume() {
         let tmp = tempfile::tempdir().unwrap();
         let (volume, outside) = (tmp.path().join("volume"), tmp.path().join("outside"));
         for dir in [volume.join("d"), outside.clone()] {

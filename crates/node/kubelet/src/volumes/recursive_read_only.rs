@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_with_and_without_support() {
+    fn recursive_read_only_depends_on_mode_and_runtime_support() {
         for (mode, with, without) in [
             (None, Some(false), Some(false)),
             (Some("Disabled"), Some(false), Some(false)),

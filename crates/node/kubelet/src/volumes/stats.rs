@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_system_that_hangs_is_asked_once() {
+    async fn hung_file_system_is_not_measured_again_while_it_hangs() {
         let (answer, answered) = std::sync::mpsc::sync_channel(1);
         let hangs = move |_: &Path| answered.recv().unwrap_or_default();
         assert_eq!(measure("/hangs".into(), hangs, Duration::ZERO).await, None);

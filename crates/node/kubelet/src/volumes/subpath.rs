@@ -134,7 +134,7 @@ mod tests {
     use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
     #[test]
-    fn symlinks_stay_inside() {
+    fn sub_path_symlinks_cannot_escape_the_volume() {
         let tmp = tempfile::tempdir().unwrap();
         let volume = tmp.path().join("vol");
         fs::create_dir_all(volume.join("real")).unwrap();
@@ -161,7 +161,7 @@ mod tests {
 
     /// Needs root, as the kubelet does.
     #[test]
-    fn what_is_made_has_the_mode_of_the_volume() {
+    fn created_sub_path_inherits_the_volumes_mode_and_group() {
         let tmp = tempfile::tempdir().unwrap();
         let volume = tmp.path().join("vol");
         for (mode, gid) in [(0o777, 0), (0o2775, 2000)] {

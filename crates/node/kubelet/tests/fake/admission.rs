@@ -70,7 +70,7 @@ async fn a_cloud_provider_owns_the_addresses_and_the_kubelet_the_platform_labels
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cpu_limits_may_go_unenforced_and_cores_limit_the_pods() {
+async fn cpu_quota_can_be_disabled_and_pods_per_core_limits_capacity() {
     let node = Node::start_with(|config| {
         (config.cpu_quota_period, config.node_status_max_images) = (None, 0);
         (config.pods_per_core, config.max_pods, config.lease_duration_seconds) = (1, 10_000, 80);

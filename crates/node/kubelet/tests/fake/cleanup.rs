@@ -68,7 +68,7 @@ async fn an_orphan_keeps_its_directory_until_its_sandbox_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_deleted_pod_leaves_is_removed_once_that_is_possible() {
+async fn failed_removal_of_a_deleted_pods_logs_is_retried() {
     let mut logs = std::path::PathBuf::new();
     let node = Node::start_with(|config| logs.clone_from(&config.pod_log_dir)).await;
     node.pod("p", json!({"containers": [{"name": "a", "image": "public:1"}]})).await;

@@ -45,7 +45,7 @@ fn providers(directory: &std::path::Path) -> CredentialProviders {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plugins_know_credentials() {
+async fn credential_provider_plugins_supply_pull_credentials() {
     let node = Node::start_with(|config| {
         config.credential_providers = providers(&config.data_dir.with_file_name("plugins"));
     })

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_the_network() {
+    fn bandwidth_annotation_becomes_a_capability_or_is_refused() {
         assert_eq!(
             limited("10M").unwrap(),
             json!({"ingressRate": 10_000_000, "ingressBurst": 4_294_967_295_u32})

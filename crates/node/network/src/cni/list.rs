@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_and_single_plugins() {
+    fn conflists_and_single_configs_parse_and_invalid_ones_are_refused() {
         let parse = |file: Value| List::parse(file.to_string().as_bytes());
         let list =
             parse(json!({"cniVersion": "1.0.0", "cniVersions": ["0.4.0", "1.1.0", "9.0.0"], "name": "pods",
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn plugins_are_told_what_they_can_do() {
+    fn plugin_input_has_runtime_config_only_for_its_capabilities() {
         let file = json!({"cniVersion": "1.1.0", "name": "pods", "plugins": [
             {"type": "bridge"}, {"type": "portmap", "snat": true, "capabilities": {"portMappings": true, "dns": false}}]});
         let list = List::parse(file.to_string().as_bytes()).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_the_pod_alone() {
+    fn cni_result_yields_only_the_first_pod_address_of_each_family() {
         let result = json!({"interfaces": [{"name": "cni0"}, {"name": "eth0", "sandbox": "/run/netns/a"}], "ips": [
             {"address": "10.1.0.1/24", "interface": 0}, {"address": "10.1.0.5/24", "interface": 1},
             {"address": "10.1.0.6/24", "interface": 1}, {"address": "fd00::5/64"}]});

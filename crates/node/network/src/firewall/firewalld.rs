@@ -109,7 +109,7 @@ mod tests {
     use crate::firewall::exceptions::tests::ranges;
 
     #[test]
-    fn what_the_administrator_added_stays() {
+    fn zone_members_added_by_the_administrator_are_kept() {
         let wanted = members(&ranges(&["192.0.2.7"]));
         let (added, options) = changes("trusted\n  interfaces: \n  sources: 10.42.0.0/16\n", "", &wanted);
         assert_eq!(added, ["interface=isopod+"]);

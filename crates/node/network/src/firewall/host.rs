@@ -174,7 +174,7 @@ mod tests {
 
     /// In network namespaces, which needs root.
     #[test]
-    fn the_kernel_gets_what_nft_makes_of_the_text() {
+    fn firewall_rules_via_netlink_equal_those_loaded_by_nft() {
         let mut ranges = ranges(&["192.0.2.7", "2001:db8::7"]);
         ranges.pods.push("fd42::/47".parse().unwrap());
         ranges.services.push("fd43::/112".parse().unwrap());

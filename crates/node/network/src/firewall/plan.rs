@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_jump_goes_before_the_default() {
+    fn jump_is_inserted_before_the_chains_default_deny() {
         for (policy, rules, wanted) in [
             ("ACCEPT", "", ""),
             ("ACCEPT", "FORWARD -s 192.0.2.1/32 -j DROP", ""),
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_changed() {
+    fn plan_contains_only_the_steps_that_change_something() {
         let (own, chain, ranges) = ("ISOPOD-FORWARD", "FORWARD", ranges(&[]));
         let rules = ranges.exceptions(Family::Ip, Hook::Forward, &[]);
         let fill = || Step::Fill { own, rules: rules.clone(), stamp: stamp(&rules) };

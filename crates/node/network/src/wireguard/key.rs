@@ -77,7 +77,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn it_is_kept_and_private() {
+    fn wireguard_key_is_persisted_privately_and_replaced_if_corrupt() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         let first = Secret::kept(&file).unwrap().0;

@@ -244,7 +244,7 @@ mod tests {
     use crate::nftables::{Constant, Field, Relation};
 
     #[test]
-    fn a_split_keeps_a_rule_with_its_list_and_each_part_is_answered() {
+    fn split_batch_keeps_a_rule_with_its_set_and_requests_one_ack_per_part() {
         let mut script = Script::default();
         let mut table = script.table(Family::V4, "t");
         let ports = || (0..1_000).map(Constant::Port);

@@ -93,7 +93,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn base_chains_come_last_and_only_filters_overlap() {
+    fn staging_adds_base_chains_last_and_overlaps_only_filter_chains() {
         let mut script = Script::default();
         let mut table = script.table(Family::V4, "t");
         table.recreate(None);

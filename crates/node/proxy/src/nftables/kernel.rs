@@ -184,7 +184,7 @@ mod tests {
 
     /// In network namespaces, which needs root.
     #[test]
-    fn the_kernel_gets_what_nft_makes_of_the_text() {
+    fn netlink_batches_produce_the_same_ruleset_as_nft() {
         for view in views() {
             let all = everything(view);
             let mut full = all.script();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_that_ended_by_themselves_are_left_out() {
+    fn deletion_is_retried_without_elements_that_already_expired() {
         let element = |port| {
             let tuple = Tuple { protocol: Protocol::Tcp, ip: [10, 43, 0, 80].into(), port };
             Change::Delete(Key::Affinity(tuple, [10, 42, 0, 9].into()))

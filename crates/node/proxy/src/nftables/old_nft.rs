@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions() {
+    fn nft_before_1_0_3_is_detected_as_old() {
         let old = |version: &str| is_old(&format!("nftables v{version} (Lester Gooch)\n"));
         assert_eq!(
             ["0.9.8", "1.0.2", "1.0.3", "1.0.10", "1.1.1"].map(old),

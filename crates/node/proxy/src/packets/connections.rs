@@ -171,7 +171,7 @@ pub(super) async fn endpoints_that_are_gone_finish_their_connections(
 
 /// If an endpoint refuses, the next is tried. nftables cannot do that, since the client has already got the reset.
 #[test]
-fn an_endpoint_that_refuses_is_passed_over() {
+fn refusing_endpoint_is_skipped() {
     check(Mode::Userspace, Family::V4, async |world, proxier| {
         // The third pod serves neither port, and its ICMP errors are not rate limited.
         world.pods[1].run("sysctl -qw net.ipv4.icmp_ratelimit=0");
@@ -194,7 +194,7 @@ fn an_endpoint_that_refuses_is_passed_over() {
 
 /// An endpoint that does not respond, as when its node is down, is skipped too.
 #[test]
-fn an_endpoint_that_is_silent_is_passed_over() {
+fn unresponsive_endpoint_is_skipped() {
     check(Mode::Userspace, Family::V4, async |world, proxier| {
         let pod3 = &world.pods[1];
         pod3.run("nft add table ip silence");
@@ -212,7 +212,7 @@ fn an_endpoint_that_is_silent_is_passed_over() {
 
 /// A NodePort that another process uses is reported, left to that process, and opened once it is free.
 #[test]
-fn a_node_port_in_use_is_told_of() {
+fn node_port_in_use_is_reported_and_opened_once_free() {
     check(Mode::Userspace, Family::V4, async |world, proxier| {
         let holder = TcpListener::bind("0.0.0.0:30080").unwrap();
         put(proxier, json!({}), "TCP", 8080, &[2]);

@@ -65,7 +65,7 @@ for_every_backend! {
 
 /// The cases that may differ when the forwarder sends without io_uring batching.
 #[test]
-fn connections_without_io_uring() {
+fn connections_are_forwarded_without_io_uring() {
     isopod_testkit::without_io_uring(|| {
         check(Mode::Userspace, Family::V4, cluster_ip);
         check(Mode::Userspace, Family::V4, half_closed);
@@ -315,7 +315,7 @@ fn flushed_rules_are_restored() {
 }
 
 #[test]
-fn a_refused_change_of_rules_heals() {
+fn next_sync_recovers_from_a_refused_rule_update() {
     check(Mode::Nftables, Family::V4, async |world, proxier| {
         put(proxier, json!({}), "TCP", 8080, &[2]);
         proxier.sync().await.unwrap();

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn other_limits_are_left_to_libcgroups() {
+    fn unsupported_v1_limits_are_left_to_libcgroups() {
         for other in [
             json!({"pids": {"limit": 1}}),
             json!({"cpu": {"shares": 2, "idle": 1}}),
@@ -186,7 +186,7 @@ mod tests {
 
     /// Needs root. A host without cgroup v1 never takes this path, and checks only that the resources are known.
     #[test]
-    fn a_cgroup_is_set_up_as_by_libcgroups() {
+    fn v1_cgroup_setup_matches_libcgroups() {
         let devices = crate::spec::device_rules(&Default::default(), &Default::default()).unwrap();
         let cpu = json!({"shares": 100, "quota": 20_000, "period": 50_000});
         let resources = parsed(json!({"devices": devices, "cpu": cpu, "memory": {"limit": 96 << 20}}));

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_in_each_version() {
+    fn limits_map_to_cgroup_v1_and_v2_files() {
         let limits = Limits {
             cpu_shares: 1024,
             cpu_quota: 50_000,

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pods_group_consists_of_its_containers() {
+    fn pod_group_consists_of_its_container_groups() {
         let state = tempfile::tempdir().unwrap();
         let groups = PinnedGroups::new(state.path());
         std::fs::create_dir(&groups.0).unwrap();

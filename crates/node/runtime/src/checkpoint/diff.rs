@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_links_and_what_is_gone() {
+    fn diff_archive_holds_files_symlinks_and_whiteouts() {
         let tmp = tempfile::tempdir().unwrap();
         let upper = tmp.path().join("upper");
         std::fs::create_dir_all(upper.join("etc/new")).unwrap();

@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_error_of_its_own_is_the_reason() {
+    fn failure_reason_is_the_last_specific_criu_error() {
         let status = std::os::unix::process::ExitStatusExt::from_raw(256);
         let log = "(00.01) Dumping\n(00.02) Error (criu/tun.c:1): tun: none\n\
                    (00.02) Error (criu/tty.c:1): tty: no peer\n(00.03) Error (criu/util.c:2): exited, status=1\n\

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn too_few_ids_are_named() {
+    fn insufficient_id_mappings_are_reported() {
         let check = |map: &str, may_set_groups| {
             let (uids, gids) = (IdMap::parse(map), IdMap::parse(map));
             let check =

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_has_an_image_for_every_machine() {
+    fn index_selects_the_linux_image_for_the_architecture() {
         let entry = |digit, os: &str, architecture: &str, variant: &str| {
             let platform = serde_json::json!({"os": os, "architecture": architecture, "variant": variant});
             serde_json::json!({"digest": digest(digit), "platform": platform})
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_an_empty_list() {
+    fn null_lists_parse_as_empty() {
         let config = serde_json::json!({"digest": digest('0'), "annotations": null});
         let manifest =
             serde_json::json!({"schemaVersion": 2, "config": config, "layers": null, "manifests": null});
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_image() {
+    fn artifact_type_is_reported_only_for_non_image_manifests() {
         let kind = |config: &str, artifact: &str| {
             let config = serde_json::json!({"digest": digest('0'), "mediaType": config});
             let manifest =

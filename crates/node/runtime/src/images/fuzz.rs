@@ -99,25 +99,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn manifests_of_any_content() {
+    fn fuzzed_manifests_do_not_panic() {
         assert!(seeds().iter().all(|seed| is_accepted(seed)));
         run_mutations(TARGETS, "manifests", 10_000);
     }
 
     #[test]
-    fn tar_streams_of_any_content() {
+    fn fuzzed_tar_streams_do_not_panic() {
         assert!(unpack::fuzz::stream_seeds().iter().all(|seed| unpack::fuzz::count_entries(seed) == 2));
         run_mutations(TARGETS, "tar", 2000);
     }
 
     #[test]
-    fn layers_of_any_entries() {
+    fn fuzzed_layers_do_not_panic() {
         unpack::fuzz::layer_seeds().iter().for_each(|seed| unpack::fuzz::unpack_layers(seed).unwrap());
         run_mutations(TARGETS, "layers", 300);
     }
 
     #[test]
-    fn archives_of_any_content() {
+    fn fuzzed_image_archives_do_not_panic() {
         archive::fuzz::seeds()
             .iter()
             .for_each(|seed| assert_eq!(archive::fuzz::count_layers(seed).unwrap(), 1));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn registry_responses_of_any_content() {
+    fn fuzzed_registry_responses_do_not_panic() {
         assert!(registry::fuzz::is_accepted(&registry::fuzz::seeds()[0]));
         run_mutations(TARGETS, "registry", 1000);
     }

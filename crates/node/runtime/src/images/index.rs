@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn any_spelling_finds_the_image() {
+    fn equivalent_references_find_the_same_image() {
         let mut index = Index::default();
         index.insert(image('a', &["docker.io/library/x:1"]));
         for name in ["x:1", "docker.io/x:1", "index.docker.io/x:1", "docker.io/library/x:1"] {
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_earlier_versions_are_completed() {
+    fn image_names_stored_by_earlier_versions_are_normalized() {
         let mut index = Index::default();
         index.images.push(image('a', &["docker.io/x:1", "docker.io/x:2", "a..b"]));
         index.images.push(image('b', &["docker.io/library/x:1"]));

@@ -113,7 +113,7 @@ mod tests {
     use std::os::fd::AsFd;
 
     #[test]
-    fn merged_as_overlayfs_does() {
+    fn lower_layers_merge_as_in_overlayfs() {
         crate::layer_format::FORMATS.into_iter().for_each(check);
     }
 

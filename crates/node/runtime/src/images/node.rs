@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pinned_image_stays_as_long_as_it_has_a_name() {
+    fn pinned_image_is_pinned_only_while_tagged() {
         let images = NodeImages { main: ImageStore::at(Path::new("/none")), saved: None, is_shared: false };
         let pinned = |tags: &[&str]| {
             let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();

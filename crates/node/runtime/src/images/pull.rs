@@ -223,7 +223,7 @@ mod tests {
     const LAYER: &str = "sha256:1234";
 
     #[tokio::test(start_paused = true)]
-    async fn one_process_downloads_a_layer() {
+    async fn layer_download_is_waited_for_unless_it_stalls() {
         let dir = tempfile::tempdir().unwrap();
         let store = ImageStore::open_for(dir.path(), None).unwrap();
         let claim = || store.claim_layer(LAYER);

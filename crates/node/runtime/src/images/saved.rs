@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_cluster_uses_or_could_not_pull_is_saved() {
+    fn used_and_imported_images_are_selected_for_saving() {
         let shared = index(&[
             ('1', "pulled", false),
             ('2', "pulled-by-another", false),

@@ -159,7 +159,7 @@ mod tests {
     const GROUP: &str = "root:x:0:\nwww:x:34:\nlogs:x:4:web,other\n";
 
     #[test]
-    fn a_number_is_never_a_name() {
+    fn numeric_user_or_group_is_never_looked_up_as_a_name() {
         let passwd = "1000:x:0:0::/:\n4294967296:x:0:0::/:\n-1:x:0:0::/:\n";
         let ids = |user| resolve(passwd, "2000:x:0:\n", user).ok().map(|user| (user.uid, user.gid));
         assert_eq!(ids("1000:2000"), Some((1000, 2000)));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn table() {
+    fn users_and_groups_resolve_from_passwd_and_group_files() {
         let check = |user: &str, expected: Result<(u32, u32, Vec<u32>), &str>| {
             let got =
                 resolve(PASSWD, GROUP, user).map(|u| (u.uid, u.gid, u.groups)).map_err(|e| e.to_string());

@@ -66,7 +66,7 @@ mod tests {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
     #[test]
-    fn frames_follow_one_another() {
+    fn concatenated_and_skippable_frames_are_decoded() {
         let large = vec![7; 1 << 20];
         let frame = |content: &[u8]| compress_to_vec(content, CompressionLevel::Fastest);
         // A skippable frame: magic number, length and content.

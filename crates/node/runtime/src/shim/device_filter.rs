@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn jumps_land_behind_their_rule() {
+    fn bpf_jumps_target_the_instruction_after_their_rule() {
         let program = program(&rules());
         for (i, instruction) in program.iter().enumerate() {
             if matches!(instruction.code, JUMP_NOT_EQUAL_VALUE | JUMP_NOT_EQUAL_REGISTER) {
@@ -218,13 +218,13 @@ mod tests {
     }
 
     #[test]
-    fn a_group_loses_its_devices() {
+    fn device_filter_denies_unlisted_devices() {
         let script = "(: < /dev/null) && echo null; (: < /dev/zero) 2>/dev/null || echo denied";
         assert_eq!(run_with("devices", &rules(), script), "null\ndenied\n");
     }
 
     #[test]
-    fn a_container_makes_any_node_and_opens_those_of_every_container() {
+    fn default_rules_allow_any_mknod_but_open_only_standard_devices() {
         let (container, security) = (Default::default(), Default::default());
         let rules = crate::spec::device_rules(&container, &security).unwrap();
         let rules: Vec<LinuxDeviceCgroup> = serde_json::from_value(rules.into()).unwrap();

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_parts_and_rotation() {
+    fn log_is_written_in_cri_format_with_partial_lines_and_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
         let mut log = Log::open(path.to_str().unwrap()).unwrap();

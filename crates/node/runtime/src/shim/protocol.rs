@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_arrive_whole_however_they_are_cut() {
+    fn message_is_decoded_only_once_all_its_bytes_arrive() {
         let sent = Request { version: VERSION, call: Call::ReopenLog { id: "x".into() } };
         let bytes = encode(&sent);
         let mut buffer = Vec::new();

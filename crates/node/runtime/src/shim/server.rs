@@ -562,7 +562,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn handlers_are_read_from_the_mask() {
+    fn signal_handlers_are_read_from_the_sigcgt_mask() {
         let status = "Name:\tsh\nSigIgn:\t0000000000004000\nSigCgt:\t0000000000004002\n";
         let handled = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].map(|signal| handles(status, signal));
         assert_eq!((handled, handles("", Signal::SIGTERM)), ([true, true, false], false));

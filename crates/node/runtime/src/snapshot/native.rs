@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_kept_and_marks_are_not() {
+    fn layer_copy_keeps_metadata_and_drops_whiteout_markers() {
         for format in FORMATS {
             let tmp = directories(&["bottom/d/hidden", "bottom/gone", "top/d"]);
             let at = |path: &str| tmp.path().join(path);

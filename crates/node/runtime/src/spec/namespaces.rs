@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_staged() {
+    fn namespace_paths_are_staged_only_with_a_user_namespace() {
         let mut namespaces = Namespaces { network: Some("/net".into()), ..Namespaces::default() };
         let (list, staged) = namespaces.render();
         assert_eq!(

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn command_and_arguments() {
+    fn command_and_args_override_the_image_entrypoint_and_cmd() {
         let list = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         let check = |command, arguments, expected: &str| {
             let all = args(&list(command), &list(arguments), &list("entry -e"), &list("cmd"));

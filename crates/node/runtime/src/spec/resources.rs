@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_user_namespace_leaves_out_limits() {
+    fn undelegated_limits_are_dropped_only_in_a_user_namespace() {
         let wanted = LinuxContainerResources {
             cpu_shares: 2,
             cpuset_cpus: "0".to_owned(),

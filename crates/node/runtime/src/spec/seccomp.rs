@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn guarded_calls_follow_capabilities() {
+    fn default_profile_allows_privileged_syscalls_only_by_capability() {
         let names = |profile: &Value| {
             let rules = profile["syscalls"].as_array().unwrap().clone();
             rules

@@ -159,7 +159,7 @@ mod tests {
     use caps::Capability;
 
     #[test]
-    fn conditions_select_rules() {
+    fn includes_and_excludes_conditions_select_rules() {
         let capabilities = CapsHashSet::from([Capability::CAP_CHOWN]);
         let facts = ConditionInput { capabilities: &capabilities, kernel: (6, 1) };
         for (key, condition, applies) in [

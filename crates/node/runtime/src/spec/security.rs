@@ -91,7 +91,7 @@ mod tests {
     use isopod_cri::v1::Capability as Changes;
 
     #[test]
-    fn add_and_drop() {
+    fn capabilities_are_added_to_and_dropped_from_the_default_set() {
         let node = Node {
             capabilities: caps::all().into_iter().collect(),
             swap_accounting: false,

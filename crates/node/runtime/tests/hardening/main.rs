@@ -43,7 +43,7 @@ fn holders(dir: &Path, text: &str, found: &mut Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_of_the_environment_stay_in_memory() {
+async fn environment_secrets_are_never_written_to_disk() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("main", &format!(": {SECRET}; exec sleep 1000"));
@@ -91,7 +91,7 @@ async fn secrets_of_the_environment_stay_in_memory() {
 
 /// A reboot clears tmpfs; the records on disk show that the container exited.
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_are_known_after_a_restart_of_the_machine() {
+async fn exited_container_status_survives_a_reboot() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = container("main", "exit 3");
@@ -127,7 +127,7 @@ async fn exec(node: &Node, id: &str) -> Result<String, isopod_cri::Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_working_directory_lies_inside_of_the_root() {
+async fn working_directory_cannot_escape_the_rootfs() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
@@ -167,7 +167,7 @@ async fn a_working_directory_lies_inside_of_the_root() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_null_device_is_not_opened() {
+async fn exec_refuses_a_replaced_dev_null() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     for replace in
@@ -186,7 +186,7 @@ async fn another_null_device_is_not_opened() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_source_that_was_replaced_is_not_mounted() {
+async fn mount_source_replaced_after_its_check_is_refused() {
     use std::os::unix::fs::MetadataExt;
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
@@ -275,7 +275,7 @@ impl Drop for Unmount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_are_not_the_containers_to_change() {
+async fn container_cannot_write_its_cgroup_files() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let write = "find /sys/fs/cgroup -type d | while read dir; do touch $dir/x 2>/dev/null; mkdir $dir/y 2>/dev/null; \
@@ -292,7 +292,7 @@ async fn limits_are_not_the_containers_to_change() {
 
 /// A container can start with any PID in its pod's namespace, including one that is unused on the host.
 #[tokio::test(flavor = "multi_thread")]
-async fn containers_start_as_any_process_of_the_pod() {
+async fn containers_start_with_any_pid_in_a_shared_pid_namespace() {
     let node = Node::new().await;
     let options = NamespaceOption { pid: NamespaceMode::Pod as i32, ..NamespaceOption::default() };
     let mut config = node.sandbox("pod");

@@ -48,7 +48,7 @@ async fn a_symlink_at_dev_changes_nothing_on_the_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_console_is_only_ever_a_terminal_of_devpts() {
+async fn console_must_be_a_devpts_terminal() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let mut config = ContainerConfig { tty: true, ..container("main", SLEEP) };

@@ -106,17 +106,17 @@ async fn compare_security_contexts() {
 }
 
 #[test]
-fn security_contexts() {
+fn security_contexts_match_runc() {
     host::run(Cgroups::Machine, compare_security_contexts());
 }
 
 #[test]
-fn security_contexts_on_cgroup_v2() {
+fn security_contexts_match_runc_on_cgroup_v2() {
     host::run(Cgroups::V2, compare_security_contexts());
 }
 
 #[test]
-fn propagation_and_read_only_volumes() {
+fn propagation_and_read_only_volumes_match_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         host::tmpfs(&pod.path("volume/sub"));
@@ -135,7 +135,7 @@ fn propagation_and_read_only_volumes() {
 }
 
 #[test]
-fn csi_node_plugin() {
+fn csi_node_plugin_mounts_match_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         compare(&pod, pod.csi_node_plugin()).await;
@@ -143,7 +143,7 @@ fn csi_node_plugin() {
 }
 
 #[test]
-fn devices() {
+fn devices_match_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         std::os::unix::fs::chown("/dev/gpu/card0", Some(7), Some(8)).unwrap();
@@ -156,7 +156,7 @@ fn devices() {
 }
 
 #[test]
-fn nested_mount_points() {
+fn nested_mount_points_match_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         // Laid out as a ConfigMap volume is.
@@ -184,7 +184,7 @@ fn nested_mount_points() {
 }
 
 #[test]
-fn mounts_in_proc() {
+fn mounts_in_proc_are_allowed_or_refused_as_by_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         fs::write(pod.path("file"), "").unwrap();

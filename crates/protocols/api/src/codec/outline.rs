@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_those_that_a_parser_finds() {
+    fn outline_finds_the_same_fields_as_a_full_parse() {
         let object = awkward();
         for text in [object.to_string(), format!(" {object:#}\n")] {
             let read =
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_no_field() {
+    fn truncated_or_malformed_json_yields_no_partial_field() {
         let text = awkward().to_string();
         let whole: Vec<_> = fields(&text).collect();
         for start in (0..text.len()).filter_map(|end| text.get(..end)) {

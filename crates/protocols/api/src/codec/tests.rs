@@ -25,7 +25,7 @@ fn embedded_objects_have_the_bytes_that_go_marshals() {
 }
 
 #[test]
-fn writes_what_upstream_always_writes() {
+fn empty_fields_are_written_or_omitted_as_upstream() {
     let got = check(
         "Namespace",
         r#"{"kind":"Namespace","metadata":{"name":"x","labels":{}}}"#,
@@ -35,7 +35,7 @@ fn writes_what_upstream_always_writes() {
 }
 
 #[test]
-fn an_object_is_answered_as_it_will_be_read() {
+fn settled_object_equals_its_protobuf_round_trip() {
     for (group, kind, object) in [
         ("rbac.authorization.k8s.io", "Role", json!({"metadata": {"name": "x"}, "rules": []})),
         ("", "Secret", json!({"data": {"a": null}, "metadata": {"name": "x"}})),
@@ -56,7 +56,7 @@ fn an_object_is_answered_as_it_will_be_read() {
 }
 
 #[test]
-fn names_unknown_and_duplicate_fields() {
+fn field_validation_reports_unknown_and_duplicate_fields() {
     let text = r#"{"spec":{"containers":[{"name":"a","foo":1,"image":"x","image":"y"}],"containers2":null}}"#;
     assert_eq!(
         check("Pod", text, FieldValidation::Strict),
@@ -68,7 +68,7 @@ fn names_unknown_and_duplicate_fields() {
 }
 
 #[test]
-fn words_errors_as_upstream() {
+fn decode_error_messages_match_upstream() {
     let check = |text: &str| check("Deployment", text, FieldValidation::Ignore);
     assert_eq!(
         check(r#"{"spec":{"replicas":"3"}}"#),
@@ -91,7 +91,7 @@ fn words_errors_as_upstream() {
 }
 
 #[test]
-fn bounds_nesting() {
+fn nesting_depth_is_limited() {
     let deep = format!("{{\"data\":{}1", "[".repeat(5000));
     assert!(check("ControllerRevision", &deep, FieldValidation::Ignore).contains("recursion limit"));
     let deep = format!("{{\"unknown\":{}1", "[".repeat(500_000));
@@ -99,7 +99,7 @@ fn bounds_nesting() {
 }
 
 #[test]
-fn normalises_scalars() {
+fn timestamps_and_quantities_are_normalized() {
     let text = r#"{"metadata":{"creationTimestamp":"2024-05-01T12:00:00.5+02:00","generation":0},
         "spec":{"containers":[{"name":"a","resources":{"limits":{"cpu":1.5,"memory":"1024Mi","x":2}},
         "ports":[{"containerPort":80}]}]}}"#;
@@ -111,7 +111,7 @@ fn normalises_scalars() {
 }
 
 #[test]
-fn reads_yaml_with_any_keys() {
+fn non_string_yaml_keys_decode_as_strings() {
     let text = "metadata:\n  labels:\n    1: a\n    true: b\ndata: {k: 'v'}\n";
     let decoded =
         decode(text.as_bytes(), MediaType::Yaml, &schema("", "v1", "ConfigMap"), FieldValidation::Strict)
@@ -120,7 +120,7 @@ fn reads_yaml_with_any_keys() {
 }
 
 #[test]
-fn keeps_what_it_does_not_know_of_custom_resources() {
+fn custom_resources_keep_unknown_fields_outside_metadata() {
     let text =
         r#"{"kind":"Crontab","apiVersion":"x/v1","metadata":{"name":"a","foo":1},"spec":{"a":null,"b":[]}}"#;
     let schema = facts::builtin().unstructured();
@@ -165,7 +165,7 @@ mod compat {
     }
 
     #[test]
-    fn goes_round() {
+    fn samples_round_trip_through_json_yaml_and_protobuf() {
         let samples = samples();
         let mut failures = Vec::new();
         for Sample { name, schema, json, proto } in &samples {
@@ -192,7 +192,7 @@ mod compat {
     }
 
     #[test]
-    fn torn_bytes_are_errors_not_panics() {
+    fn truncated_protobuf_does_not_panic() {
         for Sample { schema, proto, .. } in samples().iter().step_by(9) {
             for end in (0..proto.len()).step_by(7) {
                 // Truncated input yields an error or a smaller object, and never panics.

@@ -14,7 +14,7 @@ fn there_and_back(value: Value, to: (&str, &str)) -> Value {
 }
 
 #[test]
-fn events() {
+fn events_round_trip_between_api_groups() {
     let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "x"}, "message": "m", "count": 2,
         "involvedObject": {"kind": "Pod"}, "source": {"component": "kubelet"}});
     let there = there_and_back(event, ("events.k8s.io", "v1"));
@@ -24,7 +24,7 @@ fn events() {
 }
 
 #[test]
-fn autoscalers() {
+fn hpas_round_trip_between_v2_and_v1() {
     let spec = json!({"scaleTargetRef": {"kind": "Deployment", "name": "x"}, "maxReplicas": 3, "metrics": [
         {"type": "Pods", "pods": {"metric": {"name": "rate"}, "target": {"type": "AverageValue", "averageValue": "1k"}}},
         {"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 70}}}],
@@ -44,7 +44,7 @@ fn autoscalers() {
 }
 
 #[test]
-fn resource_claims() {
+fn resource_claims_and_slices_round_trip_between_versions() {
     let claim = json!({"apiVersion": "resource.k8s.io/v1beta1", "kind": "ResourceClaim", "metadata": {},
         "spec": {"devices": {"requests": [{"name": "a", "deviceClassName": "gpu", "count": 2}]}}});
     let there = there_and_back(claim, ("resource.k8s.io", "v1"));
@@ -60,7 +60,7 @@ fn resource_claims() {
 }
 
 #[test]
-fn custom_resource_definitions() {
+fn crds_round_trip_between_v1_and_v1beta1() {
     let version = |name: &str, column: &str| {
         json!({"name": name, "served": true, "storage": name == "v1", "subresources": {"status": {}},
             "schema": {"openAPIV3Schema": {"type": "object"}},
@@ -80,7 +80,7 @@ fn custom_resource_definitions() {
 }
 
 #[test]
-fn ingresses() {
+fn ingresses_round_trip_between_v1_and_v1beta1() {
     let path = json!({"backend": {"service": {"name": "b", "port": {"name": "http"}}}});
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "spec": {
         "defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}, "rules": [{"http": {"paths": [path]}}]}});
@@ -101,7 +101,7 @@ fn a_lossless_conversion_refuses_to_drop_a_field() {
 }
 
 #[test]
-fn unknown_targets() {
+fn conversion_to_an_unregistered_version_is_refused() {
     let error = convert(json!({"apiVersion": "v1", "kind": "Pod"}), "apps", "v1").unwrap_err();
     assert_eq!(error.to_string(), "no kind \"Pod\" is registered for version \"apps/v1\"");
 }

@@ -18,7 +18,7 @@ fn check(group: &str, kind: &str, yaml: &str, path: &str) -> Value {
 }
 
 #[test]
-fn pods() {
+fn pods_get_upstream_defaults() {
     let yaml = "
 spec:
   hostNetwork: true
@@ -49,7 +49,7 @@ spec:
 }
 
 #[test]
-fn templates_are_no_pods() {
+fn pod_templates_do_not_get_pod_only_defaults() {
     let yaml = "
 spec:
   selector: {}
@@ -62,7 +62,7 @@ spec:
 }
 
 #[test]
-fn pod_level_requests() {
+fn pod_level_requests_default_from_containers_or_limits() {
     let yaml = "
 spec:
   resources: {limits: {cpu: 2, memory: 2Gi}}
@@ -73,7 +73,7 @@ spec:
 }
 
 #[test]
-fn services() {
+fn services_get_upstream_defaults() {
     let spec = check("", "Service", "spec: {type: NodePort, ports: [{port: 80}]}", "/spec");
     assert_eq!(
         spec,
@@ -89,7 +89,7 @@ fn services() {
 }
 
 #[test]
-fn other_kinds() {
+fn other_kinds_get_upstream_defaults() {
     let ports = check("", "Endpoints", "subsets: [{ports: [{port: 80}]}]", "/subsets/0/ports");
     assert_eq!(ports, json!([{"port": 80, "protocol": "TCP"}]));
     let strategy = check("apps", "StatefulSet", "spec: {template: {}}", "/spec/updateStrategy");
@@ -142,7 +142,7 @@ fn other_kinds() {
 }
 
 #[test]
-fn images_are_pulled_anew_if_they_are_the_latest() {
+fn pull_policy_defaults_to_always_only_for_the_latest_tag() {
     let long = "a".repeat(300);
     let id = "0123456789abcdef".repeat(4);
     let (always, once) = ("Always", "IfNotPresent");
@@ -169,7 +169,7 @@ fn images_are_pulled_anew_if_they_are_the_latest() {
 }
 
 #[test]
-fn an_empty_text_is_a_value_where_upstream_has_a_pointer() {
+fn empty_string_is_not_defaulted_where_upstream_has_a_pointer() {
     for (group, kind, yaml, path, wanted) in [
         ("storage.k8s.io", "StorageClass", "{volumeBindingMode: ''}", "/volumeBindingMode", ""),
         ("storage.k8s.io", "StorageClass", "{}", "/volumeBindingMode", "Immediate"),
@@ -197,7 +197,7 @@ fn an_empty_text_is_a_value_where_upstream_has_a_pointer() {
 }
 
 #[test]
-fn the_first_of_a_list_is_told_under_both_names() {
+fn singular_and_plural_pod_cidr_and_pod_ip_fields_are_synced() {
     for (yaml, one, all) in [
         ("spec: {podCIDR: a}", "a", json!(["a"])),
         ("spec: {podCIDRs: [a, b]}", "a", json!(["a", "b"])),

@@ -4,7 +4,7 @@ use super::*;
 use crate::schema::ListType;
 
 #[test]
-fn fields_know_their_facts() {
+fn field_facts_give_list_types_merge_keys_defaults_and_enums() {
     let pod = builtin().kind("", "v1", "Pod").unwrap();
     let spec = pod.schema.field("spec").unwrap().node();
     assert_eq!(spec.model_name().unwrap(), "io.k8s.api.core.v1.PodSpec");
@@ -21,7 +21,7 @@ fn fields_know_their_facts() {
 }
 
 #[test]
-fn resources_know_their_places() {
+fn resource_facts_give_storage_paths_versions_and_subresources() {
     let check = |group, version, plural: &str| {
         let facts = builtin().resource(group, version, plural).unwrap();
         format!("{} {}/{}", facts.storage_path, facts.storage_group, facts.storage_version)
@@ -39,6 +39,6 @@ fn resources_know_their_places() {
 }
 
 #[test]
-fn tables_stay_small() {
+fn type_tables_take_less_than_a_mebibyte() {
     assert!(builtin().types().size_bytes() < 1 << 20, "{}", builtin().types().size_bytes());
 }

@@ -26,7 +26,7 @@ fn check_references(value: &Value, prefix: &str, definitions: &Map) {
 }
 
 #[test]
-fn whole_document() {
+fn v2_definitions_have_valid_references_and_descriptions() {
     let resources = facts::builtin().resources().iter();
     let all = definitions(resources.filter(|resource| resource.served), Flavor::V2);
     check_references(&Value::Object(all.clone()), "#/definitions/", &all);
@@ -47,7 +47,7 @@ fn whole_document() {
 }
 
 #[test]
-fn one_group() {
+fn v3_group_definitions_omit_unrelated_kinds() {
     let resources = facts::builtin().resources().iter();
     let apps = definitions(resources.filter(|resource| resource.group == "apps"), Flavor::V3);
     check_references(&Value::Object(apps.clone()), "#/components/schemas/", &apps);
@@ -61,7 +61,7 @@ fn one_group() {
 
 /// Types without a stable version have descriptions too.
 #[test]
-fn versions_before_the_stable_one() {
+fn alpha_and_beta_types_have_descriptions() {
     let others = facts::builtin().resources().iter().filter(|resource| !resource.served);
     let all = definitions(others, Flavor::V3);
     check_references(&Value::Object(all.clone()), "#/components/schemas/", &all);

@@ -196,7 +196,7 @@ mod tests {
     use crate::json;
 
     #[test]
-    fn operations() {
+    fn json_patch_operations_apply_or_leave_the_document_unchanged() {
         let table = [
             (
                 json!({"a": 1}),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn departures_from_the_rfc() {
+    fn json_patch_keeps_its_deviations_from_rfc_6902() {
         let patched = |operation: &str| {
             let mut document = json!({"a": [1, {"b": 2}]});
             let patch = Value::from_json(format!("[{operation}]").as_bytes()).unwrap();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_is_bounded() {
+    fn copy_operations_are_limited_in_depth_and_size() {
         let apply = |operation: Value, times: usize| {
             let mut document = json!({"a": {}});
             json_patch(&mut document, &Value::Array(vec![operation; times])).unwrap_err().to_string()

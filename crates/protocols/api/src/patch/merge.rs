@@ -52,7 +52,7 @@ mod tests {
 
     /// The examples of RFC 7386, appendix A.
     #[test]
-    fn rfc_7386() {
+    fn merge_patch_matches_the_rfc_7386_examples() {
         let table = [
             (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
             (json!({"a": "b"}), json!({"b": "c"}), json!({"a": "b", "b": "c"})),

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn order_can_be_set() {
+    fn set_element_order_directive_orders_lists() {
         let order = json!([{"name": "b"}, {"name": "c"}, {"name": "a"}]);
         check(
             containers(json!([{"name": "a"}, {"name": "b"}])),
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_and_directives() {
+    fn maps_merge_and_honor_patch_and_retain_keys_directives() {
         check(
             json!({"a": {"b": 1, "c": 2}}),
             json!({"a": {"b": null, "d": 3}}),

@@ -69,7 +69,7 @@ fn every_field_of_every_version_of_every_stored_kind_is_converted() {
 }
 
 #[test]
-fn a_v1beta1_crd_keeps_what_its_versions_share() {
+fn v1beta1_crd_top_level_fields_are_copied_to_each_version() {
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": {"type": "object"}}}});
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1beta1", "kind": "CustomResourceDefinition", "spec": {
         "group": "example.com", "version": "v1", "names": {"plural": "things", "kind": "Thing"}, "scope": "Cluster",
@@ -120,7 +120,7 @@ fn the_deepest_schema_that_json_can_have_is_read_from_protobuf() {
 }
 
 #[test]
-fn old_versions_keep_their_meaning() {
+fn objects_stored_in_old_versions_keep_their_semantics() {
     const PDB_LABEL: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
     const ZERO: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
     let flow = "flowcontrol.apiserver.k8s.io";
@@ -260,7 +260,7 @@ fn a_string_that_is_not_utf8_is_read_as_upstream_serves_it() {
 }
 
 #[test]
-fn what_cannot_be_decoded_is_named() {
+fn decode_errors_name_the_kind_and_version() {
     let claims = ("resource.k8s.io", "v1", "ResourceClaim");
     let error = |bytes: &[u8]| decode(bytes, claims, IpFamily::V4).unwrap_err().to_string();
     let removed =

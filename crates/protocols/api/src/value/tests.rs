@@ -64,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn a_map_of_any_size_is_a_map_and_its_copies_stay(changes in prop::collection::vec(any_change(), 0..400)) {
+    fn map_behaves_like_btree_map_and_clones_are_independent(changes in prop::collection::vec(any_change(), 0..400)) {
         let (mut map, mut model) = (Map::new(), BTreeMap::new());
         let mut copies = Vec::new();
         for change in changes {
@@ -95,12 +95,12 @@ proptest! {
 }
 
 #[test]
-fn a_value_is_three_words() {
+fn value_is_three_machine_words_in_size() {
     assert_eq!(size_of::<Value>(), 3 * size_of::<usize>());
 }
 
 #[test]
-fn literals() {
+fn json_macro_accepts_literals_and_expressions() {
     let (name, absent, numbers) = ("n", None::<bool>, vec![1, 2]);
     let value = json!({
         "b": [null, true, -1, numbers.len() + 1, {"c": []}, [{}]],
@@ -116,7 +116,7 @@ fn literals() {
 }
 
 #[test]
-fn steps_and_pointers() {
+fn values_are_accessed_by_index_and_json_pointer() {
     let mut value = json!({"a/b": [1, {"~": 2}], "": 3});
     for (pointer, found) in [
         ("/a~1b/1/~0", Some(2)),

@@ -13,7 +13,7 @@ fn as_json(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn scalars_are_those_of_upstream() {
+fn scalars_resolve_as_upstream() {
     for (plain, want) in [
         ("0440", "288"),
         ("0o440", "288"),
@@ -61,7 +61,7 @@ fn scalars_are_those_of_upstream() {
 }
 
 #[test]
-fn keys_are_texts() {
+fn scalar_keys_become_strings_and_other_keys_are_refused() {
     for (key, want) in [
         ("yes", "true"),
         ("0440", "288"),
@@ -79,7 +79,7 @@ fn keys_are_texts() {
 }
 
 #[test]
-fn the_last_of_equal_keys_counts_and_merge_keys_merge() {
+fn last_duplicate_key_wins_and_merge_keys_merge() {
     let twice = |line, json| format!("{json}\nline {line}: key \"a\" already set in map");
     assert_eq!(as_json(b"a: 1\nb: 3\na: 2"), twice(3, r#"{"a":2,"b":3}"#));
     assert_eq!(as_json(b"a: 1\n<<: {a: 2}"), twice(2, r#"{"a":2}"#));
@@ -91,7 +91,7 @@ fn the_last_of_equal_keys_counts_and_merge_keys_merge() {
 }
 
 #[test]
-fn the_first_document_counts() {
+fn only_the_first_document_is_read() {
     for (text, want) in [
         ("", "null"),
         ("# nothing\n", "null"),
@@ -108,7 +108,7 @@ fn the_first_document_counts() {
 }
 
 #[test]
-fn however_it_was_saved() {
+fn encoding_variants_parse_alike_or_report_the_cause() {
     let want = json!({"a": "réel", "b": [1, {"c": "x", "d": true}]});
     for file in saved("a: réel\nb:\n- 1\n- c: x\n  d: yes\n") {
         let read = read(&file.bytes).map_err(|error| error.to_string());
@@ -120,7 +120,7 @@ fn however_it_was_saved() {
 }
 
 #[test]
-fn faults_name_line_and_cause() {
+fn parse_errors_name_the_line_and_cause() {
     for (bytes, want) in [
         (
             &b"a: 1\nb: M\xfcller"[..],
@@ -153,7 +153,7 @@ fn faults_name_line_and_cause() {
 }
 
 #[test]
-fn characters_that_only_look_like_yamls_are_named() {
+fn lookalikes_of_yaml_syntax_characters_are_reported() {
     let found = |text: &str| match read(text.as_bytes()) {
         Ok(read) => read.lookalikes.cause(None).unwrap_or_default(),
         Err(error) => error.to_string(),
@@ -210,7 +210,7 @@ fn characters_that_only_look_like_yamls_are_named() {
 }
 
 #[test]
-fn what_it_costs_is_bounded() {
+fn alias_expansion_and_nesting_are_limited() {
     let mut bomb = "a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n".to_owned();
     for n in 1..12 {
         let copies = vec![format!("*a{}", n - 1); 10].join(", ");
@@ -244,7 +244,7 @@ fn settings(text: &str) -> Result<Settings, String> {
 }
 
 #[test]
-fn types_decide_what_a_scalar_is() {
+fn scalars_are_interpreted_by_the_target_type() {
     let want =
         Settings { name: Some("010".into()), port: Some(16443), on: Some(true), ..Settings::default() };
     for text in [
@@ -287,7 +287,7 @@ fn a_wrong_setting_names_its_line_and_field() {
 }
 
 #[test]
-fn a_fault_within_others_names_the_whole_way() {
+fn nested_error_names_the_full_field_path() {
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Tree {
@@ -313,7 +313,7 @@ fn a_fault_within_others_names_the_whole_way() {
 }
 
 #[test]
-fn settings_are_taken_by_name() {
+fn take_moves_the_named_keys_out_of_a_document() {
     let mut document = Document::parse(b"name: a\nport: '1'\non: yes").expect("YAML");
     let taken = document.take(&["port", "list"]).to::<Settings>();
     assert_eq!(taken, Ok(Settings { port: Some(1), ..Settings::default() }));
@@ -322,7 +322,7 @@ fn settings_are_taken_by_name() {
 }
 
 #[test]
-fn what_is_written_is_read_as_the_same() {
+fn strings_round_trip_through_yaml() {
     for text in [
         "",
         " ",
@@ -414,7 +414,7 @@ fn what_is_written_is_read_as_the_same() {
 }
 
 #[test]
-fn is_written_in_upstreams_layout() {
+fn output_layout_matches_upstream() {
     let value = json!({
         "kind": "Pod", "empty": {}, "none": [], "text": "a\nb\n", "quoted": "yes", "number": 1.5,
         "spec": {"list": [{"a": 1, "b": [1, [2, 3]]}, "x"]},

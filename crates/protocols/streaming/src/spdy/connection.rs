@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reset_is_more_than_an_end() {
+    async fn stream_reset_stops_writes_but_fin_does_not() {
         let (client, server) = tokio::io::duplex(1024);
         let mut connection = Connection::serve(server);
         let (read_half, write_half) = tokio::io::split(client);

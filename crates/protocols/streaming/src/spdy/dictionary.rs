@@ -92,7 +92,7 @@ pub(crate) fn dictionary() -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn has_the_checksum_of_the_specification() {
+    fn dictionary_checksum_matches_the_spdy_specification() {
         let (mut a, mut b) = (1u32, 0u32);
         let dictionary = super::dictionary();
         for byte in &dictionary {

@@ -293,7 +293,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(frames in proptest::collection::vec(frame(), 1..20)) {
+        fn frames_round_trip(frames in proptest::collection::vec(frame(), 1..20)) {
             let read = block_on(async {
                 let mut bytes = Vec::new();
                 let mut writer = FrameWriter::new(&mut bytes);
@@ -311,7 +311,7 @@ mod tests {
         }
 
         #[test]
-        fn nonsense_ends_in_an_error_or_the_end(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn random_bytes_end_in_an_error_or_eof(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             block_on(async {
                 let mut reader = FrameReader::new(bytes.as_slice());
                 while let Ok(Some(_)) = reader.next().await {}

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_share_a_context() {
+    fn header_blocks_round_trip_through_one_compression_context() {
         let (mut compressor, mut decompressor) = (Compressor::new(), Decompressor::new());
         let long = "x".repeat(20_000);
         for block in [
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_an_error() {
+    fn malformed_header_blocks_are_refused() {
         assert!(Decompressor::new().decompress(b"nonsense").is_err());
         assert!(Headers::decode(&[0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff]).is_err());
         assert!(Headers::decode(&[0xff; 4]).is_err());
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_is_refused() {
+    fn decompression_bomb_is_refused() {
         let mut compressor = Compressor::new();
         let block = headers(&[("bomb", &"x".repeat(2 * BLOCK_BYTES_MAX))]);
         let bytes = compressor.compress(&block).unwrap();

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn functions_give_the_formats_of_their_names() {
+    fn format_functions_return_their_named_format() {
         for format in &FORMATS {
             let function = native(&format!("format.{}", format.name)).expect(format.name);
             assert_eq!(function(&mut crate::work::Work::default(), &mut []).ok(), known(format.name));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_held_to_formats() {
+    fn formats_accept_valid_and_refuse_invalid_strings() {
         for (name, right, wrong) in [
             ("dns1123LabelPrefix", "a-", "a-."),
             ("uuid", "6ba7b810-9dad-11d1-80b4-00c04fd430c8", "6ba7b810-9dad-11d1-80b4-00c04fd430c"),

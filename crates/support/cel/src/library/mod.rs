@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_declared_function_is_there() {
+    fn every_declared_function_is_implemented() {
         // These are not plain calls, and have their own plan nodes.
         let special = ["_?_:_", "_&&_", "_||_", "_==_", "_!=_", "_[_]", "_[?_]", "or", "orValue", "check"];
         let names = FUNCTIONS.keys().filter(|name| !special.contains(&&***name));

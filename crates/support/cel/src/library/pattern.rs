@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn matches_follow_each_other_as_in_go() {
+    fn find_all_returns_the_same_matches_as_go() {
         let all = |pattern: &str, text, most| {
             Pattern::new(pattern).expect(pattern).find_all(text, most).expect(text)
         };
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_that_would_go_on_slowly_give_up() {
+    fn expensive_regex_match_is_aborted() {
         let pattern = Pattern::new("(a|b)*a(a|b){2000}$").expect("an expression");
         let mut state = 1u64;
         let text: String = (0..1_000_000)

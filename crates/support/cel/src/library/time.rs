@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_there_and_back() {
+    fn timestamps_round_trip_and_invalid_ones_are_refused() {
         for (text, written) in [
             ("2011-08-18T19:03:37.010000000+01:00", "2011-08-18T19:03:37.01+01:00"),
             ("2024-02-29T00:00:00Z", "2024-02-29T00:00:00Z"),
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn durations() {
+    fn durations_parse_and_format_as_seconds() {
         for (text, nanos) in [
             ("1h2m3s4ms", Some(3_723_004_000_000)),
             ("-1.5s", Some(-1_500_000_000)),

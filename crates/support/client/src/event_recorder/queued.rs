@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_leaves_the_queue_as_it_entered() {
+    fn events_round_trip_through_their_queued_form() {
         let object = isopod_api::json!({"apiVersion": "v1", "kind": "Pod", "namespace": "", "name": "é", "uid": "u",
             "fieldPath": "spec"});
         let plain = Occurrence {

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_list_removes_what_it_does_not_name() {
+    async fn relist_deletes_objects_missing_from_the_new_list() {
         let mut reflect = Reflect::new(|_| {});
         let informer = reflect.informer.clone();
         let log = Arc::new(Mutex::new(Vec::new()));
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_kind_that_is_not_served() {
+    fn informer_of_an_unserved_kind_counts_as_synced() {
         let mut reflect = Reflect::<ConfigMap>::new(|_| {});
         assert!(!reflect.informer.has_synced());
         reflect.absent();

@@ -118,7 +118,7 @@ mod tests {
     use k8s_openapi::api::events::v1::Event;
 
     #[test]
-    fn who_set_which_fields_is_left_out() {
+    fn managed_fields_are_stripped() {
         for (object, kept, version) in [
             (
                 r#"{"metadata": {"managedFields": [{"fieldsV1": {"f:a": {}}}], "resourceVersion": "7"}, "a": "managedFields"}"#,
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_nobody_set() {
+    fn missing_required_timestamps_decode_as_the_zero_time() {
         for time in ["", r#", "lastTransitionTime": null"#] {
             let text = format!(
                 r#"{{"metadata": {{"name": "a"}}, "status": {{"conditions": [

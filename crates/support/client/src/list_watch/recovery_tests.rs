@@ -147,7 +147,7 @@ async fn a_healthy_watch_is_confirmed_without_lists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_that_stands_still_is_checked_by_a_list() {
+async fn stalled_resource_version_is_checked_by_a_list() {
     let (server, freshness) = Server::start().await;
     let before = freshness.confirmations();
     assert_eq!(server.during(70, Mode::Healthy).await, ["/pods watch"; 3]);
@@ -163,7 +163,7 @@ async fn a_dead_watch_is_replaced_and_the_others_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_restart_only_the_monitored_watch_lists() {
+async fn only_the_monitored_watch_relists_after_a_server_restart() {
     let (server, _) = Server::start().await;
     assert_eq!(
         server.restart(105).await,

@@ -85,7 +85,7 @@ async fn told(watch: &mut Watch<ConfigMap>, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pages_then_a_watch_that_is_resumed() {
+async fn paginated_list_is_followed_by_a_watch_that_resumes() {
     let script = Script::default();
     script.list("more", "7", &["a", "b"]);
     script.list("", "7", &["c"]);
@@ -106,7 +106,7 @@ async fn pages_then_a_watch_that_is_resumed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_server_has_forgotten_is_listed_anew() {
+async fn expired_resource_version_causes_a_relist() {
     let gone = json!({"kind": "Status", "status": "Failure", "reason": "Expired", "code": 410, "message": "too old"});
     let script = Script::default();
     script.list("", "7", &["a"]);
@@ -124,7 +124,7 @@ async fn what_the_server_has_forgotten_is_listed_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failures_are_followed_by_growing_pauses() {
+async fn failed_lists_are_retried_with_backoff() {
     let script = Script::default();
     for _ in 0..20 {
         script.answer(500, "no");
@@ -141,7 +141,7 @@ async fn failures_are_followed_by_growing_pauses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_connection_is_given_up() {
+async fn silent_watch_connection_is_reopened() {
     let script = Script::default();
     script.list("", "7", &[]);
     let mut watch = Watch::<ConfigMap>::all(script.client());
@@ -165,7 +165,7 @@ async fn a_silent_connection_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_object_that_cannot_be_read_has_everything_listed_anew() {
+async fn undecodable_watch_event_causes_a_relist() {
     let script = Script::default();
     script.list("", "7", &[]);
     script.watch(&[("ADDED", json!({"metadata": {"resourceVersion": "8", "name": 1}}))]);
@@ -175,7 +175,7 @@ async fn an_object_that_cannot_be_read_has_everything_listed_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_read_is_asked_for_less_and_less() {
+async fn undecodable_list_is_retried_with_backoff() {
     let script = Script::default();
     let bad = json!({"metadata": {"resourceVersion": "7"}, "items": [{"metadata": {"name": 1}}]});
     for _ in 0..20 {

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_read_has_room_for_two_periods() {
+    fn capacity_reserved_for_a_large_read_lasts_two_periods() {
         let mut cache = DecodedCache::default();
         assert!(!cache.reserve(READ_MAX + 1));
         assert_eq!(cache.capacity(), RECENT_MAX);

@@ -34,7 +34,7 @@ fn verdict(level: Level, minor: Option<u32>, pod: &Value) -> String {
 }
 
 #[test]
-fn baseline() {
+fn baseline_level_reports_each_violation() {
     const C: &str = "/spec/containers/0";
     let context = |field: &str| format!("{C}/securityContext/{field}");
     let cases = [
@@ -104,7 +104,7 @@ fn baseline() {
 }
 
 #[test]
-fn restricted() {
+fn restricted_level_reports_each_violation() {
     assert_eq!(verdict(Level::Restricted, None, &pod(&[])), "");
     let plain = json!({"spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
     let expected = "allowPrivilegeEscalation != false (containers \"a\", \"b\" must set \
@@ -150,7 +150,7 @@ fn restricted() {
 }
 
 #[test]
-fn versions() {
+fn checks_depend_on_the_policy_version() {
     let probe = pod(&[("/spec/containers/0/livenessProbe", json!({"tcpSocket": {"host": "h"}}))]);
     assert_eq!(verdict(Level::Baseline, Some(33), &probe), "");
     assert_ne!(verdict(Level::Baseline, Some(34), &probe), "");
@@ -187,7 +187,7 @@ fn namespace(labels: Value) -> Value {
 }
 
 #[test]
-fn enforced_and_warned() {
+fn enforce_label_refuses_pods_and_warn_label_warns() {
     let privileged = pod(&[("/spec/containers/0/securityContext/privileged", json!(true))]);
     let create = |labels: Value| {
         Change::create("pods", privileged.clone()).stored("namespaces", vec![namespace(labels)])
@@ -215,7 +215,7 @@ fn enforced_and_warned() {
 }
 
 #[test]
-fn namespaces() {
+fn namespace_labels_are_validated_and_existing_violations_warned() {
     let mut bad =
         Change::create("namespaces", namespace(json!({"pod-security.kubernetes.io/enforce": "high"})));
     assert!(bad.verdict(&PLUGIN).contains("must be one of privileged, baseline, restricted"));
@@ -236,7 +236,7 @@ fn namespaces() {
 }
 
 #[test]
-fn cluster_defaults_and_exemptions() {
+fn configured_defaults_and_exemptions_apply() {
     const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
     let config = json!({"apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
         "defaults": {"enforce": "baseline", "enforce-version": "v1.30"},

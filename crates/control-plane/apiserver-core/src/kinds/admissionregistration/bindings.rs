@@ -116,7 +116,7 @@ mod tests {
     use crate::kinds::check::texts;
 
     #[test]
-    fn faults() {
+    fn invalid_policy_bindings_are_refused() {
         let binding = |spec: Value| json!({"spec": spec});
         let param = |param: Value| {
             binding(json!({"policyName": "p", "validationActions": ["Deny"], "paramRef": param}))

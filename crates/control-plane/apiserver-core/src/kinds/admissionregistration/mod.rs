@@ -92,7 +92,7 @@ mod tests {
 
     /// Stored policies may never have been validated.
     #[test]
-    fn what_is_stored_can_be_changed() {
+    fn stored_invalid_policy_accepts_unrelated_updates() {
         let policy = |labels: Value, rule: &str| {
             json!({"metadata": {"name": "p", "labels": labels}, "spec": {
                 "matchConstraints": {"resourceRules": [{"operations": ["CREATE"], "apiGroups": ["apps"],

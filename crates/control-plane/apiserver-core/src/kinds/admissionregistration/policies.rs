@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn validating_policies() {
+    fn invalid_validating_policies_are_refused() {
         let valid = || json!([{"expression": "object.spec.replicas > 1"}]);
         for (policy, want) in [
             (with(json!({"validations": valid()})), vec![]),
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_compile() {
+    fn uncompilable_expressions_are_refused_unless_already_stored() {
         let policy = with(json!({"validations": [{"expression": "params.a && variables.b"}]}));
         let faults = texts(&validating(&policy, None));
         for unknown in ["params", "variables"] {
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn mutating_policies() {
+    fn invalid_mutating_policies_are_refused() {
         let with = |mutation: Value| with(json!({"reinvocationPolicy": "Never", "mutations": [mutation]}));
         let apply = |expression: &str| {
             with(json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}))

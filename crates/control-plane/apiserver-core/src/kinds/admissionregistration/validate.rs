@@ -215,7 +215,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn faults() {
+    fn invalid_webhook_configurations_are_refused() {
         let object = json!({"webhooks": [{"name": "a.b", "clientConfig": {"url": "http://x"}, "sideEffects": "Some",
             "rules": [{"operations": ["*", "CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*", "pods"]}]}]});
         assert_eq!(
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_webhook_may_be() {
+    fn webhook_client_config_is_validated() {
         let faults = |config: Value| {
             let webhook = json!({"name": "a.b.c", "clientConfig": config, "sideEffects": "None",
                 "admissionReviewVersions": ["v1"]});

@@ -116,7 +116,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn workload_table_columns_are_rendered() {
         let now = Timestamp::UNIX_EPOCH;
         let template = json!({"spec": {"nodeSelector": {"os": "linux"},
             "containers": [{"name": "a", "image": "i:1"}, {"name": "b", "image": "j"}]}});

@@ -158,7 +158,7 @@ mod tests {
     const LOST: &str = "spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\"";
 
     #[test]
-    fn claims_give_volumes() {
+    fn volume_claim_templates_are_validated_and_count_as_volumes() {
         let other = json!([{"name": "x", "emptyDir": {}}]);
         let hidden = json!([{"name": "data", "emptyDir": {}}]);
         let nameless = json!([{"name": "x", "emptyDir": {}}, {"emptyDir": {}}]);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_changed_hinders_no_update() {
+    fn invalid_stored_immutable_fields_do_not_block_updates() {
         let old = set(json!({"serviceName": "a.b", "volumeClaimTemplates": [claim("0")]}));
         assert_eq!(create(&old, &CONTEXT).len(), 2);
         let mut new = old.clone();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_template_is_judged_only_if_it_was_right() {
+    fn pod_template_is_validated_on_update_only_if_it_was_valid() {
         let (wrong, right) = (set(json!({"volumeClaimTemplates": null})), set(json!({})));
         let scaled = set(json!({"volumeClaimTemplates": null, "replicas": 2}));
         assert_eq!(texts(&update(&scaled, &wrong, &CONTEXT)), [""; 0]);

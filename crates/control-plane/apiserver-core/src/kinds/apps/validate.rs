@@ -288,7 +288,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn revisions_hold_objects() {
+    fn controller_revision_data_must_be_an_object() {
         for (data, count) in [(json!({}), 0), (json!("text"), 1), (json!(null), 1)] {
             let faults = revision(&json!({"revision": 1, "data": data}), &Context::TEST);
             assert_eq!(faults.len(), count, "{data}");
@@ -307,7 +307,7 @@ mod tests {
     const CONTEXT: Context<'_> = Context::TEST;
 
     #[test]
-    fn selectors_name_values_of_labels() {
+    fn selector_values_must_be_valid_label_values() {
         for selector in [
             json!({"matchLabels": {"a": "x/y"}}),
             json!({"matchExpressions": [{"key": "a", "operator": "In", "values": ["b", "x/y"]}]}),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn deployments() {
+    fn invalid_deployments_and_selector_changes_are_refused() {
         for (spec, want) in [
             (json!({}), vec![]),
             (

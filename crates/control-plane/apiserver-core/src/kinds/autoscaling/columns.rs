@@ -79,7 +79,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn hpa_table_columns_are_rendered() {
         let cpu =
             json!({"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 80}}});
         let now =

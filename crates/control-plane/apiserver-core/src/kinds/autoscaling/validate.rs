@@ -242,7 +242,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn faults() {
+    fn invalid_hpas_are_refused_with_field_paths() {
         let object = json!({"spec": {"minReplicas": 3, "maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment"},
             "metrics": [{"type": "Resource"}, {"type": "Pods", "pods": {"target": {"type": "X"}}, "object": {}}]}});
         assert_eq!(
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn sources() {
+    fn hpa_metric_sources_are_validated() {
         let reference = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         let both = json!({"type": "Value", "value": "5", "averageValue": "1"});
         let object = json!({"spec": {"maxReplicas": 2, "scaleTargetRef": reference, "metrics": [
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn references_name_their_group() {
+    fn hpa_object_references_need_a_valid_api_version() {
         let spec = |target: (&str, &str), described: &str| {
             let metric = json!({"type": "Object", "object": {"metric": {"name": "m"},
                 "describedObject": {"apiVersion": described, "kind": "Service", "name": "x"},

@@ -98,7 +98,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn job_and_cron_job_table_columns_are_rendered() {
         let now: Timestamp = "2024-01-01T00:02:00Z".parse().unwrap();
         let failed = json!({"conditions": [{"type": "Failed", "status": "True"}]});
         let done = json!({"succeeded": 2, "startTime": "2024-01-01T00:00:00Z", "completionTime": "2024-01-01T00:00:07Z",

@@ -10,7 +10,7 @@ mod tests {
     use super::fault;
 
     #[test]
-    fn schedules() {
+    fn cron_schedules_parse_with_upstream_errors() {
         for right in ["* * * * *", "*/5 0-3,5 1 JAN-mar ?", "@hourly", "@every 1h30m", "0 0 * * sun"] {
             assert_eq!(fault(right), None, "{right}");
         }

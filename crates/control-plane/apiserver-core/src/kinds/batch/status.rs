@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_end_in_order() {
+    fn finished_job_status_must_be_consistent() {
         let complete = json!({"startTime": START, "completionTime": "2024-01-01T00:00:07Z", "succeeded": 1,
             "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
         let running = json!({"startTime": START, "active": 1, "ready": 1});
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_indexes() {
+    fn completed_and_failed_indexes_are_validated() {
         let indexed = json!({"completionMode": "Indexed", "completions": 5, "parallelism": 5, "backoffLimitPerIndex": 1});
         for (done, lost, want) in [
             ("0,2-3", "1,4", vec![]),

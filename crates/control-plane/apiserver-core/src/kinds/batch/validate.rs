@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs() {
+    fn invalid_jobs_and_job_updates_are_refused() {
         for (changes, want) in [
             (json!({}), vec![]),
             (
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_and_exit_codes() {
+    fn indexed_job_failure_and_success_policies_are_validated() {
         let indexed = |more: Value| {
             let mut job = json!({"spec": {"completionMode": "Indexed", "completions": 5, "parallelism": 5}});
             isopod_api::patch::merge_patch(&mut job["spec"], &more);
@@ -431,13 +431,13 @@ mod tests {
     }
 
     #[test]
-    fn time_zones() {
+    fn time_zone_names_must_match_exactly() {
         let found = ["Europe/Berlin", "UTC", "Etc/GMT+1", "EUROPE/BERLIN", "Mars/Base"].map(is_zone);
         assert_eq!(found, [true, true, true, false, false]);
     }
 
     #[test]
-    fn cron_jobs() {
+    fn invalid_cron_job_name_schedule_and_time_zone_are_refused() {
         let template = with(json!({}))["spec"]["template"].clone();
         let object = json!({"metadata": {"name": "x".repeat(53)}, "spec": {"schedule": "x", "concurrencyPolicy": "Allow",
             "timeZone": "Local", "jobTemplate": {"spec": {"template": template}}}});
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_that_make_a_success() {
+    fn succeeded_count_cannot_exceed_succeeded_indexes() {
         let of = |indexes: &str| {
             let rules = json!([{"succeededIndexes": indexes, "succeededCount": 2}]);
             let job = json!({"spec": {"completions": 3, "parallelism": 1, "completionMode": "Indexed",

@@ -71,7 +71,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn trust_bundle_and_pod_request_table_columns_are_rendered() {
         let now = Timestamp::UNIX_EPOCH;
         let object = json!({"metadata": {"name": "b"}, "spec": {"trustBundle": "x"}});
         assert_eq!(trust_bundle(&object, now), ["b", "<none>"]);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn states() {
+    fn csr_condition_column_summarizes_the_status() {
         for (status, want) in [
             (json!({}), "Pending"),
             (json!({"conditions": [{"type": "Approved"}], "certificate": "eA=="}), "Approved,Issued"),

@@ -235,7 +235,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn requests_of_pods() {
+    fn pod_certificate_requests_are_validated_and_final_once_issued() {
         let spec = json!({"signerName": "a.b/c", "podName": "p", "podUID": "1", "serviceAccountName": "s",
             "serviceAccountUID": "2", "nodeName": "n", "nodeUID": "3", "maxExpirationSeconds": 86_401});
         assert_eq!(texts(&pod_request(&json!({"spec": spec}), &Context::TEST)), [""; 0]);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn signers_are_a_domain_and_a_name() {
+    fn signer_names_must_be_a_domain_and_a_path() {
         let faults =
             |name: &str| texts(&check(&json!({"s": name}), |object| signer_name(&object.field("s")))).len();
         for (name, count) in
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn requests() {
+    fn csr_spec_and_approval_conditions_are_validated() {
         let bytes =
             base64::encode(b"-----BEGIN CERTIFICATE REQUEST-----\nx\n-----END CERTIFICATE REQUEST-----\n");
         let with = |spec: Value| {

@@ -59,7 +59,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn endpoints_and_endpoint_slice_table_columns_are_rendered() {
         let now = Timestamp::UNIX_EPOCH;
         let address = |ip: &str| json!({"ip": ip});
         let object = json!({"subsets": [{"addresses": [address("10.0.0.1"), address("10.0.0.2")],

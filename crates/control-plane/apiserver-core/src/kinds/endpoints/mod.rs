@@ -100,7 +100,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn slices_count_changes_of_labels() {
+    fn endpoint_slice_label_change_increments_generation() {
         let slice = |labels: Value, annotation: &str| json!({"metadata": {"generation": 3, "labels": labels, "annotations": {"a": annotation}}});
         let old = slice(json!({"a": "b"}), "b");
         for (mut new, generation) in [(slice(json!({"a": "b"}), "c"), 3), (slice(json!({"a": "c"}), "b"), 4)]

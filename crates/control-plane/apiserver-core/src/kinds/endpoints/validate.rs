@@ -143,7 +143,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn what_slices_may_say() {
+    fn endpoint_slice_hints_names_and_ports_are_validated() {
         let faults = |endpoint: Value, port: Value| {
             let mut object = json!({"addressType": "IPv4", "endpoints": [{"addresses": ["10.0.0.1"]}],
                 "ports": [{"name": "", "protocol": "TCP"}]});
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_endpoints_and_endpoint_slices_are_refused() {
         let context = Context::TEST;
         let object = json!({"subsets": [{"addresses": [{"ip": "127.0.0.1"}], "ports": [{"port": 80, "protocol": "TCP"}, {"name": "b", "port": 0, "protocol": "TCP"}]}, {}]});
         assert_eq!(

@@ -105,7 +105,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn each_group_has_its_own_labels() {
+    fn event_field_selector_labels_depend_on_the_api_group() {
         let label = |group, label| STRATEGIES[0].selectable_label(group, label);
         assert_eq!(label("events.k8s.io", "reportingController"), Some("reportingComponent"));
         assert_eq!(label("events.k8s.io", "regarding.name"), Some("involvedObject.name"));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_source_of_recent_events_is_who_reports_them() {
+    fn source_field_falls_back_to_reporting_component() {
         let source = |event: Value| STRATEGIES[0].field(&event, "source").map(|text| text.into_owned());
         let old = json!({"source": {"component": "a"}, "reportingComponent": "b"});
         assert_eq!(source(old).as_deref(), Some("a"));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn cells() {
+    fn event_table_columns_are_rendered() {
         let now: Timestamp = "2024-01-01T00:01:00Z".parse().unwrap();
         let event = json!({"metadata": {"name": "e"}, "type": "Normal", "reason": "Started", "message": " hi\n",
             "eventTime": "2024-01-01T00:00:30.000000Z", "reportingComponent": "kubelet", "reportingInstance": "n1",

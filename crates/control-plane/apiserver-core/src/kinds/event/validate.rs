@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn events_live_beside_their_objects() {
+    fn event_namespace_is_checked_against_the_involved_object() {
         let faults = |own: &str, about: &str, recent: bool| {
             let mut event = with("/metadata/namespace", own.into());
             event["involvedObject"]["namespace"] = about.into();
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_events_say_who_reports_them() {
+    fn events_with_event_time_require_reporting_fields() {
         assert_eq!(texts(&create(&recent(), &STRICT)), [""; 0]);
         let bare = json!({"metadata": {"namespace": "default"}, "eventTime": "2024-01-01T00:00:00.000000Z"});
         for (context, reporter) in [(Context::TEST, "reportingComponent"), (STRICT, "reportingController")] {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_group_is_stricter() {
+    fn events_api_group_is_validated_more_strictly_than_core() {
         let old = json!({"metadata": {"name": "E:1", "namespace": "default"}, "type": "x", "count": 1,
             "firstTimestamp": "2024-01-01T00:00:00Z", "lastTimestamp": "2024-01-01T00:00:00Z",
             "source": {"component": "x"}, "series": {"count": 1}});
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_series_changes() {
+    fn events_api_group_allows_updates_only_to_series() {
         let changed = with("/reason", "Other".into());
         assert_eq!(texts(&update(&changed, &recent(), &Context::TEST)), [""; 0]);
         let faults = texts(&update(&changed, &recent(), &STRICT));

@@ -277,7 +277,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn what_rules_may_say() {
+    fn flow_schema_rules_and_subjects_are_validated() {
         let faults = |field: &str, rule: Value| {
             let account =
                 json!({"kind": "ServiceAccount", "serviceAccount": {"name": "*", "namespace": "n"}});
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_flow_schemas_and_priority_levels_are_refused() {
         let object = json!({"metadata": {"name": "a"}, "spec": {"matchingPrecedence": 1, "priorityLevelConfiguration": {},
             "rules": [{"subjects": [{"kind": "User", "group": {"name": "g"}}]}]}});
         assert_eq!(

@@ -70,7 +70,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn resource_quota_table_columns_are_rendered() {
         let quota =
             json!({"status": {"hard": {"pods": "5", "limits.cpu": "2", "cpu": "1"}, "used": {"pods": "1"}}});
         assert_eq!(quota_row(&quota, Timestamp::UNIX_EPOCH), ["cpu: 0/1, pods: 1/5", "limits.cpu: 0/2"]);

@@ -252,7 +252,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn faults() {
+    fn invalid_quotas_and_limit_ranges_are_refused() {
         let context = Context::TEST;
         let object = json!({"spec": {"hard": {"cpu": "1", "foo": "1", "pods": "1500m"}, "scopes": ["BestEffort", "NotBestEffort"]}});
         assert_eq!(

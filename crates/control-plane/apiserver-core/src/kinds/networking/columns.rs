@@ -106,7 +106,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn networking_table_columns_are_rendered() {
         let now = Timestamp::UNIX_EPOCH;
         let hosts: Vec<Value> = ["a", "b", "c", "d"].map(|h| json!({"host": h})).to_vec();
         let object = json!({"spec": {"ingressClassName": "nginx", "rules": hosts, "tls": [{}]},

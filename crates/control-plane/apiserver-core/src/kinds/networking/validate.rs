@@ -303,7 +303,7 @@ mod tests {
     const CONTEXT: Context<'_> = Context::TEST;
 
     #[test]
-    fn ingresses() {
+    fn invalid_ingress_rules_are_refused() {
         assert_eq!(
             texts(&ingress(&json!({"spec": {}}), &CONTEXT)),
             ["spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"]
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn backends_and_parameters() {
+    fn ingress_backends_and_class_parameters_are_validated() {
         let of = |backend: Value| texts(&ingress(&json!({"spec": {"defaultBackend": backend}}), &CONTEXT));
         let resource = |group: &str| json!({"resource": {"apiGroup": group, "kind": "K", "name": "n"}});
         assert_eq!([of(resource("a.b")).len(), of(resource("")).len(), of(resource("A")).len()], [0, 1, 1]);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn services_may_begin_with_a_digit() {
+    fn service_names_may_begin_with_a_digit() {
         let backend = |name: &str| json!({"service": {"name": name, "port": {"number": 80}}});
         let faults =
             |name: &str| ingress(&json!({"spec": {"defaultBackend": backend(name)}}), &CONTEXT).len();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn network_policies() {
+    fn invalid_network_policy_ports_and_peers_are_refused() {
         let object = json!({"spec": {"podSelector": {}, "ingress": [{"ports": [{"port": 80, "endPort": 70}],
             "from": [{}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}}]}]}});
         assert_eq!(

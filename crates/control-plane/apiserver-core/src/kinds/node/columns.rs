@@ -89,7 +89,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn node_table_columns_are_rendered() {
         let object = json!({"metadata": {"name": "n", "labels": {"node-role.kubernetes.io/control-plane": "", "kubernetes.io/role": "a"}},
             "spec": {"unschedulable": true}, "status": {"conditions": [{"type": "Ready", "status": "True"}],
             "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}], "nodeInfo": {"kubeletVersion": "v1.36.3", "osImage": "Debian"}}});

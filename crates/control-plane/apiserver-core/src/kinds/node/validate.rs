@@ -169,7 +169,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn classes_tolerate_once() {
+    fn duplicate_runtime_class_tolerations_are_refused() {
         let toleration = |key: &str| json!({"key": key, "operator": "Exists"});
         let faults = |keys: [&str; 2]| {
             let class = json!({"handler": "h", "scheduling": {"tolerations": keys.map(toleration)}});
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_nodes_and_node_updates_are_refused() {
         let object = json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}, {"key": "a", "effect": "NoSchedule"}, {"key": "b", "effect": "X"}],
             "podCIDRs": ["10.0.0.0/24", "10.0.1.0/24"]}, "status": {"capacity": {"pods": "-1"}}});
         assert_eq!(
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn overhead_is_of_what_containers_have() {
+    fn runtime_class_overhead_allows_only_container_resources() {
         let class = |overhead: Value, tolerations: Value| {
             let scheduling = json!({"tolerations": tolerations});
             let object =

@@ -222,7 +222,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn status_in_one_word() {
+    fn pod_table_summarizes_readiness_status_and_restarts() {
         let now: Timestamp = "2024-01-01T01:00:00Z".parse().unwrap();
         let spec = json!({"nodeName": "n1", "containers": [{"name": "a"}, {"name": "b"}],
             "initContainers": [{"name": "i"}, {"name": "side", "restartPolicy": "Always"}]});

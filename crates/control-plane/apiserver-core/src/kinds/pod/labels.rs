@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_become_expressions_once() {
+    fn match_label_keys_are_merged_into_selectors_once() {
         let mut pod = json!({"metadata": {"labels": {"app": "a", "hash": "h"}}, "spec": {
             "topologySpreadConstraints": [{"labelSelector": {}, "matchLabelKeys": ["hash", "absent"]}],
             "affinity": {"podAntiAffinity": {(REQUIRED): [{"labelSelector": {}, "mismatchLabelKeys": ["app"]}]}}}});

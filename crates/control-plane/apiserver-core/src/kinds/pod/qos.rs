@@ -43,7 +43,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn classes() {
+    fn qos_class_follows_requests_and_limits() {
         let pod = |resources: Value| json!({"spec": {"containers": [{"resources": resources}]}});
         assert_eq!(qos_class(&pod(json!({}))), "BestEffort");
         assert_eq!(qos_class(&pod(json!({"requests": {"cpu": "1"}}))), "Burstable");

@@ -38,7 +38,7 @@ fn change(old: Value, new: Value, want: Expect) {
 }
 
 #[test]
-fn new_pods() {
+fn invalid_pod_specs_are_refused_on_create() {
     create(json!({}), expect![[""]]);
     create(
         json!({"spec": {"containers": [], "restartPolicy": "Sometimes", "dnsPolicy": "None", "nodeName": "n",
@@ -54,7 +54,7 @@ fn new_pods() {
 }
 
 #[test]
-fn containers() {
+fn invalid_containers_and_volumes_are_refused() {
     create(
         json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}, "hostPath": {"path": "/x"}}, {"name": "v"}], "containers": [
             container(json!({"name": "A", "image": "", "ports": [{"containerPort": 0, "protocol": "X"}],
@@ -101,7 +101,7 @@ fn containers() {
 }
 
 #[test]
-fn scheduling() {
+fn invalid_affinity_tolerations_and_spread_constraints_are_refused() {
     create(
         json!({"spec": {"tolerations": [{"operator": "Equal"}, {"key": "a", "operator": "Exists", "value": "x", "effect": "E"}],
             "topologySpreadConstraints": [{"maxSkew": 0, "topologyKey": "", "whenUnsatisfiable": "X"}],
@@ -122,7 +122,7 @@ fn scheduling() {
 }
 
 #[test]
-fn changed_pods() {
+fn pod_updates_may_change_only_mutable_fields() {
     let image = |image: &str| json!({"spec": {"containers": [container(json!({"image": image}))]}});
     change(image("a"), image("b"), expect![[""]]);
     change(json!({}), image(""), expect!["spec.containers[0].image: Required value"]);
@@ -150,7 +150,7 @@ fn changed_pods() {
 }
 
 #[test]
-fn annotations_that_stay() {
+fn mirror_annotation_is_immutable_and_deletion_cost_is_validated() {
     let with = |key: &str, value: Value| json!({"metadata": {"annotations": {key: value}}, "spec": {"nodeName": "n"}});
     let plain = || json!({"spec": {"nodeName": "n"}});
     let mirror = "kubernetes.io/config.mirror";
@@ -190,7 +190,7 @@ fn annotations_that_stay() {
 }
 
 #[test]
-fn addresses_of_statuses() {
+fn host_and_pod_ips_in_status_are_validated() {
     let status = |status: Value| {
         let of = |status: Value| pod(json!({"status": status}));
         texts(&status::validate(&of(status), &of(json!({})), &context("status")))
@@ -216,7 +216,7 @@ fn addresses_of_statuses() {
 }
 
 #[test]
-fn tokens_need_an_account() {
+fn projected_tokens_require_a_service_account_name() {
     let token = json!([{"name": "t", "projected": {"sources": [{"serviceAccountToken": {"path": "t", "expirationSeconds": 3600}}]}}]);
     create(json!({"spec": {"volumes": token, "serviceAccountName": "a"}}), expect![[""]]);
     create(
@@ -228,7 +228,7 @@ fn tokens_need_an_account() {
 }
 
 #[test]
-fn statuses() {
+fn invalid_pod_status_updates_are_refused() {
     let status = |new: Value, old: Value| {
         let of =
             |status: Value| pod(json!({"spec": {"resourceClaims": [{"name": "gpu"}]}, "status": status}));
@@ -280,7 +280,7 @@ fn statuses() {
 }
 
 #[test]
-fn resized_pods() {
+fn resize_changes_only_cpu_and_memory_and_keeps_the_qos_class() {
     let sized = |resources: Value| {
         pod(
             json!({"spec": {"containers": [container(json!({"resources": resources}))]}, "status": {"qosClass": "Burstable"}}),
@@ -307,7 +307,7 @@ fn resized_pods() {
 }
 
 #[test]
-fn pods_are_resized_as_a_whole() {
+fn pod_level_resources_can_be_resized_but_not_removed() {
     let sized = |resources: Value| {
         let spec = json!({"resources": resources, "containers": [container(json!({}))]});
         pod(json!({"spec": spec, "status": {"qosClass": "Burstable"}}))
@@ -330,7 +330,7 @@ fn pods_are_resized_as_a_whole() {
 }
 
 #[test]
-fn init_containers_are_resized() {
+fn init_containers_can_be_resized() {
     let sized = |policy: Value, cpu: &str| {
         let init =
             container(json!({"name": "i", "restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}}));
@@ -346,7 +346,7 @@ fn init_containers_are_resized() {
 }
 
 #[test]
-fn ended_containers_stay_ended() {
+fn terminated_containers_stay_terminated_unless_all_may_restart() {
     let with = |state: Value| {
         pod(
             json!({"spec": {"restartPolicy": "Never"}, "status": {"qosClass": "BestEffort", "containerStatuses": [{"name": "c", "state": state}]}}),
@@ -373,7 +373,7 @@ fn ended_containers_stay_ended() {
 }
 
 #[test]
-fn warned_of() {
+fn deprecated_and_duplicate_pod_fields_get_warnings() {
     let new = pod(
         json!({"metadata": {"name": "a.b"}, "spec": {"nodeSelector": {"beta.kubernetes.io/os": "linux"},
         "containers": [container(json!({"env": [{"name": "A"}, {"name": "A"}],
@@ -391,7 +391,7 @@ fn warned_of() {
 
 /// A blank image in a template may be a placeholder that a controller fills in.
 #[test]
-fn images_are_trimmed_in_pods_alone() {
+fn whitespace_in_images_is_refused_in_pods_but_not_templates() {
     let spaced = json!({"spec": {"containers": [container(json!({"image": " "}))]}});
     let template = json!({"template": pod(spaced.clone())});
     assert_eq!(texts(&(POD_TEMPLATE.validate)(&template, &context(""))), [""; 0]);

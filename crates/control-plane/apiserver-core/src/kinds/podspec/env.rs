@@ -207,7 +207,7 @@ mod tests {
     use isopod_api::{Value, json};
 
     #[test]
-    fn faults() {
+    fn invalid_env_divisors_and_references_are_refused() {
         let of = |resource: &str, divisor: &str| {
             let selector = json!({"resource": resource, "divisor": divisor});
             texts(&check(&json!({"s": selector}), |object| resource_selector(&object.field("s"), false)))
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_from_files() {
+    fn env_file_key_refs_are_validated() {
         let (empty, secret) = (json!({"emptyDir": {}}), json!({"secret": {}}));
         let volumes = Volumes::from([("work", &empty), ("secret", &secret)]);
         let of = |reference: Value| {

@@ -246,7 +246,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn a_user_namespace_goes_with_nothing_of_the_host() {
+    fn user_namespaces_forbid_host_namespaces_and_volume_devices() {
         let of = |spec: isopod_api::Value| {
             texts(&check(&json!({"spec": spec}), |o| user_namespace(&o.field("spec"))))
         };

@@ -32,7 +32,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn role_binding_table_columns_are_rendered() {
         let object = json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": "u"},
             {"kind": "User", "name": "v"}, {"kind": "ServiceAccount", "name": "s", "namespace": "n"}]});
         assert_eq!(binding(&object, Timestamp::UNIX_EPOCH), ["Role/r", "u, v", "", "n/s"]);

@@ -126,7 +126,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn faults() {
+    fn invalid_roles_and_role_ref_changes_are_refused() {
         let context = Context::TEST;
         let object =
             json!({"rules": [{}, {"verbs": ["get"], "nonResourceURLs": ["/x"], "resources": ["pods"]}]});

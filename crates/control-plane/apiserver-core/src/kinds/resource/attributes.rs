@@ -105,7 +105,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn names_and_values() {
+    fn device_attribute_names_and_values_are_validated() {
         let (long, text) = ("x".repeat(33), json!({"string": "x"}));
         for (name, attribute, want) in [
             ("a", text.clone(), ""),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_has_only_so_many() {
+    fn device_attribute_and_capacity_count_is_limited() {
         let with = |count: usize| {
             let entries = (0..count).map(|n| (format!("a{n}"), json!({"int": n})));
             let attributes: isopod_api::Map = entries.collect();

@@ -57,7 +57,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn taint_rule_and_resource_claim_table_columns_are_rendered() {
         let now: Timestamp = "2024-01-01T00:00:30Z".parse().unwrap();
         let taint = json!({"key": "a.b/c", "effect": "NoSchedule", "timeAdded": "2024-01-01T00:00:00Z"});
         assert_eq!(taint_rule(&json!({"spec": {"taint": taint}}), now), ["a.b/c", "", "NoSchedule", "30s"]);

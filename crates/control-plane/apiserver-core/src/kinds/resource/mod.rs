@@ -103,7 +103,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn taints_have_a_time() {
+    fn device_taint_time_added_is_defaulted_and_follows_the_effect() {
         let rule =
             |effect: &str, time: Value| json!({"spec": {"taint": {"effect": effect, "timeAdded": time}}});
         let (now, then) = ("1970-01-01T00:00:00Z", "2020-01-01T00:00:00Z");

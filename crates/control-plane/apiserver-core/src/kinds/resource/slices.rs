@@ -207,7 +207,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn slices_are_somewhere() {
+    fn resource_slice_node_selection_and_pool_are_validated() {
         let slice_of = |place: Value| {
             let mut object =
                 json!({"spec": {"driver": "a.b", "pool": {"name": "p", "resourceSliceCount": 1}}});

@@ -254,7 +254,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn templates_have_labels_that_claims_can_have() {
+    fn claim_template_labels_are_validated() {
         let template = |value: &str| json!({"spec": {"metadata": {"labels": {"a": value}}, "spec": {}}});
         let faults = |value: &str| texts(&claim_template(&template(value), &Context::TEST));
         assert_eq!(faults("b"), [""; 0]);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn faults() {
+    fn invalid_resource_claims_are_refused_with_field_paths() {
         let object = json!({"spec": {"devices": {"requests": [{"name": "a"}, {"name": "a", "exactly": {"allocationMode": "ExactCount"}}],
             "constraints": [{"requests": ["a", "c"]}]}}});
         assert_eq!(
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_offer_extended_resources() {
+    fn device_class_extended_resource_name_is_validated() {
         let told = |name: &str| {
             let class = json!({"spec": {"extendedResourceName": name}});
             texts(&device_class(&class, &Context::TEST)).join("; ")
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_claims_may_say() {
+    fn claim_config_constraints_and_requests_are_validated() {
         let config =
             |driver: &str, parameters: Value| json!({"opaque": {"driver": driver, "parameters": parameters}});
         let about = |names: &[&str]| json!({"matchAttribute": "a.b/c", "requests": names});
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_have_limits() {
+    fn device_selector_count_and_length_are_limited() {
         let select = |expression: &str| json!({"cel": {"expression": expression}});
         let long = format!("device.driver == '{}'", "x".repeat(EXPRESSION_MAX));
         let many: Vec<Value> = vec![select("true"); SELECTORS_MAX + 1];

@@ -65,7 +65,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn service_table_columns_are_rendered() {
         let ports =
             json!([{"port": 80, "protocol": "TCP"}, {"port": 443, "nodePort": 30443, "protocol": "TCP"}]);
         let lb = json!({"loadBalancer": {"ingress": [{"ip": "5.6.7.8"}, {"hostname": "lb.example.com"}]}});

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_load_balancer_status_goes_with_the_type() {
+    fn load_balancer_status_is_cleared_when_the_type_changes() {
         let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}});
         let service = |kind: &str| json!({"spec": {"type": kind}, "status": status});
         let mut new = service("ClusterIP");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_alone_takes_a_service_from_two_families_to_one() {
+    fn single_stack_policy_drops_the_secondary_ip_family() {
         let old = json!({"spec": {"type": "ClusterIP", "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1", "fd00::1"],
             "ipFamilies": ["IPv4", "IPv6"], "ipFamilyPolicy": "RequireDualStack"}});
         let changed = |spec: Value| {

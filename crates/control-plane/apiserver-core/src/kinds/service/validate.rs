@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn new_services() {
+    fn invalid_services_are_refused_on_create() {
         for (spec, want) in [
             (json!({}), vec![]),
             (json!({"ports": []}), vec!["spec.ports: Required value"]),
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_services() {
+    fn service_updates_cannot_change_allocated_ips_or_health_check_port() {
         let ips = |ip: &str| with(json!({"clusterIP": ip, "clusterIPs": [ip]}));
         assert_eq!(
             texts(&service_update(&ips("10.0.0.2"), &ips("10.0.0.1"), &CONTEXT)),

@@ -112,7 +112,7 @@ mod tests {
     const CONTEXT: Context<'_> = Context::TEST;
 
     #[test]
-    fn topologies_are_told_apart() {
+    fn duplicate_or_empty_allowed_topologies_are_refused() {
         let term = |values: &[&str]| json!({"matchLabelExpressions": [{"key": "zone", "values": values}]});
         let faults = |terms: Value| {
             let class =
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_stay() {
+    fn storage_class_provisioner_is_immutable() {
         let class = |provisioner: &str| json!({"provisioner": provisioner, "volumeBindingMode": "Immediate"});
         assert_eq!(storage_class(&class("a/b"), &CONTEXT), vec![]);
         assert_eq!(
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_of_classes() {
+    fn reclaim_policy_and_volume_binding_mode_are_validated() {
         let faults = |field: &str, value: &str| {
             let mut class = json!({"provisioner": "a", "volumeBindingMode": "Immediate"});
             class[field] = value.into();

@@ -178,7 +178,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn cells() {
+    fn storage_table_columns_are_rendered() {
         let now = Timestamp::UNIX_EPOCH;
         let object = json!({"spec": {"capacity": {"storage": "5Gi"}, "accessModes": ["ReadOnlyMany", "ReadWriteOnce"],
             "persistentVolumeReclaimPolicy": "Retain", "claimRef": {"namespace": "a", "name": "b"}, "storageClassName": "fast"},

@@ -203,7 +203,7 @@ mod tests {
     use isopod_api::json;
 
     #[test]
-    fn attachments() {
+    fn volume_attachment_source_and_error_length_are_validated() {
         let attachment = |message: String| {
             json!({"spec": {"attacher": "D.example", "nodeName": "n", "source": {"persistentVolumeName": "v"}},
                 "status": {"attached": false, "attachError": {"message": message}}})
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_keep_how_volumes_reach_nodes() {
+    fn csi_driver_attach_required_and_lifecycle_modes_are_immutable() {
         let driver = |field: &str, value: Value| {
             let mut spec = json!({"attachRequired": true, "podInfoOnMount": false, "storageCapacity": false,
                 "fsGroupPolicy": "File", "volumeLifecycleModes": ["Persistent"]});
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_live_between_ten_minutes_and_an_age() {
+    fn csi_token_request_expiration_is_bounded() {
         for (seconds, count) in [(599, 1), (600, 0), (1_i64 << 32, 0), ((1 << 32) + 1, 1)] {
             let spec = json!({"attachRequired": true, "podInfoOnMount": false, "storageCapacity": false,
                 "tokenRequests": [{"audience": "a", "expirationSeconds": seconds}]});
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_on_nodes_keep_what_they_said() {
+    fn csi_node_id_is_immutable_but_allocatable_may_change() {
         let node = |id: &str, count: i64| json!({"spec": {"drivers": [{"name": "d", "nodeID": id, "allocatable": {"count": count}}]}});
         let faults = |new: Value| texts(&csi_node_update(&new, &node("n", 1), &Context::TEST)).len();
         assert_eq!((faults(node("n", 2)), faults(node("m", 1)), faults(node("n", -1))), (0, 1, 1));

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_old_field_for_data_knows_claims_and_snapshots() {
+    fn data_source_is_dropped_unless_a_pvc_or_snapshot() {
         let kept = |source: Value| {
             let mut claim = json!({"spec": {"dataSource": source}});
             drop_unknown_data_source(&mut claim);

@@ -387,7 +387,7 @@ mod tests {
     const CONTEXT: Context<'_> = Context::TEST;
 
     #[test]
-    fn volumes() {
+    fn invalid_persistent_volumes_are_refused() {
         let object = json!({"spec": {"capacity": {"storage": "0"}, "accessModes": ["X"], "local": {"path": "/a/../b"}, "nfs": {}}});
         assert_eq!(
             texts(&volume(&object, &CONTEXT)),
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_grow() {
+    fn bound_pvc_can_grow_but_not_shrink_or_change_access_modes() {
         let claim = |size: &str, mode: &str| {
             json!({"spec": {"accessModes": [mode], "resources": {"requests": {"storage": size}}},
             "status": {"phase": "Bound", "capacity": {"storage": "2Gi"}}})
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_of_claims_are_filled_in_once() {
+    fn pvc_storage_and_attributes_class_changes_are_restricted() {
         let claim = |class: Option<&str>, annotation: Option<&str>| {
             let mut claim = json!({"metadata": {"annotations": {}}, "status": {"phase": "Bound"},
                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_in_the_status_of_claims() {
+    fn pvc_resize_status_fields_are_validated() {
         let faults = |status: Value| texts(&claim_status(&json!({"status": status}), &Value::Null, &CONTEXT));
         let good = json!({"allocatedResources": {"storage": "1Gi"},
             "allocatedResourceStatuses": {"storage": "NodeResizePending"}});
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_get_the_secret_of_their_resizer_late() {
+    fn controller_expand_secret_can_be_added_but_not_removed() {
         let volume = |secret: Value, handle: &str| {
             json!({"spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
                 "csi": {"driver": "d", "volumeHandle": handle, "controllerExpandSecretRef": secret}}})
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn file_servers_have_absolute_paths() {
+    fn nfs_paths_must_be_absolute() {
         let faults = |path: &str| {
             let nfs = json!({"server": "s", "path": path});
             let spec = json!({"accessModes": ["ReadWriteMany"], "capacity": {"storage": "1Gi"}, "nfs": nfs});
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_of_volumes_and_their_secrets() {
+    fn csi_volume_driver_and_secret_refs_are_validated() {
         let of = |csi: Value| {
             let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "csi": csi});
             texts(&volume(&json!({"spec": spec}), &CONTEXT))

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_similar_watches_are_small_and_lose_nothing() {
+    fn similar_watch_records_compress_losslessly() {
         let _base = watch_of("node-1").pack().unwrap();
         let mut record = watch_of("node-2");
         let whole = serde_json::to_vec(&(&record.request, &*record.state.lock())).unwrap();

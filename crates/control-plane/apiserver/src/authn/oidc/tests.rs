@@ -139,7 +139,7 @@ async fn a_rule_revokes_a_token_by_its_id() {
 }
 
 #[tokio::test]
-async fn whom_a_token_stands_for() {
+async fn valid_id_tokens_map_to_users_and_invalid_ones_are_refused() {
     let (ours, other) = (key(), key());
     let server = server(set(&[&ours])).await;
     let issuers = issuers(&by_claims(&server));
@@ -172,7 +172,7 @@ async fn whom_a_token_stands_for() {
 }
 
 #[tokio::test]
-async fn keys_that_an_issuer_has_changed() {
+async fn rotated_issuer_keys_are_fetched_again() {
     let (old, new) = (key(), key());
     let server = server(set(&[&old])).await;
     let issuers = issuers(&by_claims(&server));
@@ -188,7 +188,7 @@ async fn keys_that_an_issuer_has_changed() {
 }
 
 #[tokio::test]
-async fn an_issuer_that_hangs_holds_up_nobody_whose_key_is_known() {
+async fn hanging_issuer_does_not_delay_tokens_with_a_cached_key() {
     let key = key();
     let server = server(set(&[&key])).await;
     let issuers = issuers(&by_claims(&server));
@@ -203,7 +203,7 @@ async fn an_issuer_that_hangs_holds_up_nobody_whose_key_is_known() {
 }
 
 #[test]
-fn expressions_say_who_it_is() {
+fn cel_expressions_map_and_validate_claims() {
     let jwt = json!({
         "issuer": {"url": "https://login.example", "audiences": ["a"]},
         "claimValidationRules": [{"claim": "hd", "requiredValue": "example.com"},
@@ -239,7 +239,7 @@ fn expressions_say_who_it_is() {
 }
 
 #[test]
-fn faults_name_their_fields() {
+fn authentication_config_errors_name_their_fields() {
     let told = |jwt: Value| {
         Issuers::new(&configuration(jwt), &["https://new".into(), "https://own".into()], &algorithms())
             .unwrap_err()
@@ -285,7 +285,7 @@ fn faults_name_their_fields() {
 }
 
 #[test]
-fn a_changed_file_acts_and_a_broken_one_does_not() {
+fn authentication_config_is_reloaded_unless_invalid() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("authentication.yaml");
     let text = |url: &str| {

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_of_a_new_text_share_it_and_old_ones_are_unpacked() {
+    fn recent_encodings_are_shared_and_older_ones_are_unpacked() {
         let (bases, newest) = (Bases::default(), NewestTexts::new());
         let text = |number: usize| Bytes::from(format!("{number:-<1000}"));
         let pack = |text: Bytes| {

@@ -9,7 +9,7 @@ use self::pods::running_pod;
 use super::*;
 
 #[test]
-fn revision_is_put_in_and_replaced() {
+fn resource_version_is_inserted_and_replaced_in_cached_json() {
     let object = json!({"apiVersion": "v1", "kind": "A", "data": {"x": "y"},
             "metadata": {"name": "n", "resourceVersion": "7"}});
     let json = Template::new(&object).at(12);

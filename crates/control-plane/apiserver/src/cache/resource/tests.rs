@@ -42,7 +42,7 @@ fn candidates(snapshot: &Snapshot, fields: &str) -> String {
 }
 
 #[test]
-fn the_index_follows_changes_and_a_snapshot_keeps_its_own() {
+fn field_index_follows_writes_and_old_snapshots_are_unchanged() {
     let cache = pods();
     for (key, node) in [("b/p", "n1"), ("a/p", "n1"), ("a/q", "n2"), ("a/r", "")] {
         write(&cache, key, Some(node));
@@ -107,7 +107,7 @@ fn only_the_watcher_furthest_behind_is_evicted() {
 }
 
 #[test]
-fn a_queue_has_room_for_the_changes_during_its_initial_events() {
+fn watcher_queue_has_room_for_changes_during_initial_events() {
     let cache = pods();
     (0..100).for_each(|number| write(&cache, &format!("a/p{number}"), Some("n")));
     let subscribe = || cache.subscribe(Filter::namespace(""), cache.revision()).unwrap();
@@ -125,7 +125,7 @@ fn a_queue_has_room_for_the_changes_during_its_initial_events() {
 }
 
 #[test]
-fn watchers_of_objects_that_never_change_are_forgotten() {
+fn closed_watchers_of_unchanged_objects_are_removed() {
     let cache = pods();
     let mut open = cache.subscribe(selecting("spec.nodeName=n"), 0).unwrap();
     for number in 0..1000 {
@@ -138,7 +138,7 @@ fn watchers_of_objects_that_never_change_are_forgotten() {
 }
 
 #[tokio::test]
-async fn a_fill_starts_again_after_a_reset() {
+async fn cache_fill_restarts_after_a_reset() {
     let storage = Arc::new(isopod_etcd::storage::SimStorage::new(1));
     let store: Arc<dyn isopod_kv::Store> =
         isopod_etcd::open_in(storage, isopod_etcd::Config::new("sim")).unwrap();
@@ -153,7 +153,7 @@ async fn a_fill_starts_again_after_a_reset() {
 }
 
 #[test]
-fn the_ring_grows_with_the_resource() {
+fn event_ring_grows_with_the_object_count() {
     let kept =
         |objects| (1..).find(|events| ring_overflows(*events, events * (16 << 10), objects)).unwrap() - 1;
     assert_eq!([0, 8192, 16_384, 1_000_000].map(kept), [512, 512, 1024, 4096]);

@@ -180,7 +180,7 @@ mod tests {
 
     /// NaCl's own example of a secretbox.
     #[test]
-    fn secretbox_is_nacls() {
+    fn secretbox_matches_the_nacl_test_vector() {
         let key = bytes("1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389");
         let nonce = bytes("69696ee955b62b73cd62bda875fc73d68219e0036b7a0b37");
         let tag = bytes("f3ffc7703f9400e52a7dfb4b3d3305d9");
@@ -194,7 +194,7 @@ mod tests {
 
     /// The first block of NIST SP 800-38A F.2.5, and its padding.
     #[test]
-    fn cbc_is_nists() {
+    fn aes_cbc_matches_the_nist_test_vector() {
         let key = bytes("603deb1015ca71be2b73aef0857d77811f352c073b6108d72d9810a30914dff4");
         let vector = bytes("000102030405060708090a0b0c0d0e0f");
         let value = bytes("6bc1bee22e409f96e93d7e117393172a");
@@ -205,7 +205,7 @@ mod tests {
 
     /// Go's `hkdf.Expand` and `cipher.NewGCM`, put together as upstream does.
     #[test]
-    fn a_seed_has_a_key_for_each_value() {
+    fn seed_cipher_derives_a_key_per_value_with_hkdf() {
         let seed = [7; SEED];
         let cipher = Cipher::new("seed", &seed).unwrap();
         let sealed = cipher.seal(b"", "k", b"value").unwrap();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_of_keys() {
+    fn each_provider_accepts_only_its_key_lengths() {
         for (provider, lengths) in
             [("aesgcm", &[16, 32][..]), ("aescbc", &[16, 24, 32]), ("secretbox", &[32]), ("other", &[])]
         {

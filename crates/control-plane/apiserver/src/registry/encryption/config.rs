@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_name_the_place_and_no_key() {
+    fn config_errors_name_the_field_and_never_leak_a_key() {
         let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\n";
         let secret = "c2VjcmV0LWtleS1tYXRlcmlhbA==";
         let with = |resources: &str, providers: &str| {

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_changed_file_acts_and_a_broken_one_does_not() {
+    async fn encryption_config_is_reloaded_unless_invalid() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("encryption.yaml");
         let key = |name: &str| {

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn all_providers_there_and_back() {
+    fn all_encryption_providers_round_trip() {
         for provider in ["aesgcm", "aescbc", "secretbox"] {
             let text = format!("{provider}:a:1");
             let transformer = secrets(&[&text, "identity"]);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_key_writes_all_read_and_the_rest_is_stale() {
+    fn first_key_encrypts_and_other_keys_decrypt_as_stale() {
         let old = secrets(&["aesgcm:a:1"]);
         let new = secrets(&["aescbc:b:2", "aesgcm:a:1"]);
         let sealed = old.seal(KEY, b"value".to_vec()).unwrap();
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_and_wildcards() {
+    fn encrypted_resources_match_by_name_or_wildcard() {
         let of = |resources: &str| {
             let text = format!(
                 "kind: EncryptionConfiguration\napiVersion: apiserver.config.k8s.io/v1\nresources:\n- resources: {resources}\n  providers: [identity: {{}}]\n"
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_holds_no_key() {
+    fn debug_output_contains_no_key() {
         expect![[r#"Transformer(2 providers for ["secrets"])"#]]
             .assert_eq(&format!("{:?}", secrets(&["aesgcm:a:1", "identity"])));
     }

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn links_of_all_writings() {
+    fn links_are_rewritten_in_every_attribute_syntax() {
         check(r#"<!DOCTYPE html><html lang=en><link rel="x" href="@/a.css"/><a href='@/b'>/b</a>"#);
         check("<A\n CLASS='x'\tHREF = \"@/b>c\" id=1>b</A><img alt=\">\" src=@/i.png><img src=@/j/>");
         check(
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_tag() {
+    fn comments_raw_text_and_unclosed_tags_are_not_rewritten() {
         check(
             "<!-- <a href=/a> --><a href=@/b><!--><a href=@/c><!---><a href=@/d><!-- - -- --> <a href=@/e>",
         );
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_without_end_is_not_kept() {
+    fn unterminated_tag_is_buffered_only_up_to_a_limit() {
         let mut page = page();
         let mut kept = 0;
         let mut passed = page.push(b"<a href='").len();

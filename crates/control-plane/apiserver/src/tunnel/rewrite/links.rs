@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn locations() {
+    fn backend_locations_are_rewritten_to_the_proxy_path() {
         for (link, new) in [
             ("/login", "/pods/web/proxy/login"),
             ("/a/?q=/b#/c", "/pods/web/proxy/a/?q=/b#/c"),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes() {
+    fn attribute_links_are_rewritten_with_html_entities_preserved() {
         for (value, new) in [
             ("/a?b=1&amp;c=2&nbsp;", Some("/pods/web/proxy/a?b=1&amp;c=2&nbsp;")),
             ("&#x2F;a&#47;ü", Some("/pods/web/proxy&#x2F;a&#47;ü")),

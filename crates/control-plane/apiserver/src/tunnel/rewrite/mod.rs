@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn compressed_pages() {
+    async fn compressed_html_is_rewritten_and_recompressed() {
         let kind = (header::CONTENT_TYPE, "text/html; charset=utf-8");
         let coded = |coding| [kind.clone(), (header::CONTENT_ENCODING, coding)];
         // Noise between the links, such that it fills several pieces.

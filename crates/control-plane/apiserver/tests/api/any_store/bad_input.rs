@@ -10,7 +10,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 type Case<'c> = (&'c str, &'c str, &'c [(&'c str, &'c str)], Vec<u8>, u16, &'c str);
 
 #[tokio::test]
-async fn statuses() {
+async fn bad_requests_get_a_status_with_the_right_code_and_reason() {
     let server = server().await;
     let caller = Caller::new(&server);
     let json_type: &[(&str, &str)] = &[("content-type", "application/json")];
@@ -82,7 +82,7 @@ async fn statuses() {
 }
 
 #[tokio::test]
-async fn unknown_fields() {
+async fn unknown_fields_are_warned_or_refused_by_field_validation() {
     let server = server().await;
     let caller = Caller::new(&server);
     let body = json!({"metadata": {"name": "a"}, "dta": {}});
@@ -117,7 +117,7 @@ async fn invalid_objects_name_their_fields() {
 
 /// A panic in a handler fails only its request, with 500.
 #[tokio::test]
-async fn a_panic_stays_in_its_request() {
+async fn handler_panic_fails_only_its_own_request() {
     struct Faulty;
     #[async_trait::async_trait]
     impl isopod_apiserver::layers::VirtualResource for Faulty {

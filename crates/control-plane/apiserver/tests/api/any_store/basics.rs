@@ -7,7 +7,7 @@ use isopod_api::json;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn create_get_update_delete() {
+async fn config_map_is_created_read_updated_and_deleted() {
     let server = server().await;
     let caller = Caller::new(&server);
     let created = caller.post(MAPS, &json!({"metadata": {"name": "a"}, "data": {"k": "v"}})).await;
@@ -39,7 +39,7 @@ async fn create_get_update_delete() {
 }
 
 #[tokio::test]
-async fn list_pages_and_selectors() {
+async fn lists_filter_by_selector_and_paginate_at_one_revision() {
     let server = server().await;
     let caller = Caller::new(&server);
     for i in 0..25 {
@@ -77,7 +77,7 @@ async fn list_pages_and_selectors() {
 }
 
 #[tokio::test]
-async fn watch_sees_transitions() {
+async fn watch_reports_objects_entering_and_leaving_its_selector() {
     let server = server().await;
     let caller = Caller::new(&server);
     let start = caller.get(MAPS).await.body["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
@@ -98,7 +98,7 @@ async fn watch_sees_transitions() {
 }
 
 #[tokio::test]
-async fn services_get_addresses_and_ports() {
+async fn service_cluster_ips_and_node_ports_are_allocated_and_released() {
     let server = server().await;
     let caller = Caller::new(&server);
     let services = "/api/v1/namespaces/default/services";
@@ -152,7 +152,7 @@ async fn services_get_addresses_and_ports() {
 }
 
 #[tokio::test]
-async fn subresources() {
+async fn subresources_update_only_their_part_of_the_object() {
     let server = server().await;
     let caller = Caller::new(&server);
     let deployment = json!({"metadata": {"name": "d"}, "spec": {"replicas": 2,
@@ -197,7 +197,7 @@ async fn subresources() {
 }
 
 #[tokio::test]
-async fn server_side_apply() {
+async fn server_side_apply_tracks_ownership_and_reports_conflicts() {
     let server = server().await;
     let caller = Caller::new(&server);
     let uri = "/apis/apps/v1/namespaces/default/deployments/d";
@@ -244,7 +244,7 @@ async fn server_side_apply() {
 }
 
 #[tokio::test]
-async fn evictions_respect_budgets() {
+async fn evictions_respect_pdbs() {
     let server = server().await;
     let caller = Caller::new(&server);
     let pods = "/api/v1/namespaces/default/pods";
@@ -287,7 +287,7 @@ async fn evictions_respect_budgets() {
 }
 
 #[tokio::test]
-async fn finalizers_policies_and_collections() {
+async fn delete_honours_finalizers_propagation_and_collection_paging() {
     let server = server().await;
     let caller = Caller::new(&server);
     let one = format!("{MAPS}/f");

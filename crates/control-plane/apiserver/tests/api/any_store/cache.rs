@@ -26,7 +26,7 @@ async fn names(caller: &Caller) -> Vec<String> {
 
 /// No write is lost while the store watch is broken.
 #[tokio::test]
-async fn broken_watches_lose_nothing() {
+async fn cache_loses_no_writes_when_the_store_watch_breaks() {
     let store = MemoryStore::new();
     let server = server_on(Arc::clone(&store), |_| {}).await;
     let caller = Caller::new(&server);
@@ -47,7 +47,7 @@ async fn broken_watches_lose_nothing() {
 
 /// A quota applies to the next request, even before the store has delivered its event.
 #[tokio::test]
-async fn admission_knows_what_was_written_here() {
+async fn admission_sees_local_writes_before_their_watch_events() {
     let store = MemoryStore::lagging(std::time::Duration::from_millis(30));
     let server = guarded_server_on(guarded_config(), store).await;
     let caller = Caller::new(&server);
@@ -67,7 +67,7 @@ async fn admission_knows_what_was_written_here() {
 
 /// A watcher that reads nothing is dropped; writers and other watchers go on.
 #[tokio::test]
-async fn a_slow_watcher_holds_nobody_up() {
+async fn slow_watcher_is_dropped_without_blocking_writers() {
     let server = server().await;
     let caller = Caller::new(&server);
     let uri = format!("{MAPS}?watch=true");
@@ -86,7 +86,7 @@ async fn a_slow_watcher_holds_nobody_up() {
 
 /// Concurrent increments by optimistic concurrency all count.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn optimistic_concurrency() {
+async fn concurrent_updates_conflict_and_lose_no_increment() {
     let server = server().await;
     let caller = Caller::new(&server);
     caller.post(MAPS, &json!({"metadata": {"name": "n"}, "data": {"count": "0"}})).await;
@@ -210,7 +210,7 @@ async fn a_client_that_gives_up_does_not_restart_the_filling_of_a_cache() {
 
 /// A client that pages too slowly gets a token to continue inconsistently.
 #[tokio::test]
-async fn an_old_page_is_continued_in_the_state_of_now() {
+async fn expired_continue_token_offers_an_inconsistent_continuation() {
     let store = MemoryStore::new();
     let server = server_on(Arc::clone(&store), |_| {}).await;
     let caller = Caller::new(&server);
@@ -239,7 +239,7 @@ async fn an_old_page_is_continued_in_the_state_of_now() {
 
 /// A page expires with its revision, also if no object of its kind has changed since.
 #[tokio::test]
-async fn an_old_page_of_what_never_changed_expires_too() {
+async fn continue_token_expires_after_compaction_even_if_its_kind_is_unchanged() {
     let store = MemoryStore::new();
     let server = server_on(Arc::clone(&store), |_| {}).await;
     let caller = Caller::new(&server);

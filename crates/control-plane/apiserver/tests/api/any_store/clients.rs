@@ -30,7 +30,7 @@ async fn soon(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn informers_follow_the_server() {
+async fn informers_track_creates_updates_and_deletes() {
     let server = server().await;
     let client = Caller::new(&server).0;
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
@@ -61,7 +61,7 @@ async fn informers_follow_the_server() {
 }
 
 #[tokio::test]
-async fn one_leads_and_hands_over() {
+async fn leader_election_has_one_leader_and_hands_over_on_stop() {
     let server = server().await;
     let client = Caller::new(&server).0;
     let elector = |identity: &str| {
@@ -92,7 +92,7 @@ async fn one_leads_and_hands_over() {
 }
 
 #[tokio::test]
-async fn events_count_up() {
+async fn repeated_events_increment_the_count_of_one_event() {
     let server = server().await;
     let client = Caller::new(&server).0;
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");

@@ -31,7 +31,7 @@ async fn settles(caller: &Caller, uri: &str, code: u16) {
 }
 
 #[tokio::test]
-async fn roles_decide_and_nobody_grants_more_than_they_hold() {
+async fn rbac_authorizes_by_role_and_prevents_escalation() {
     let server = guarded_server().await;
     let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &[]));
     let refused = jane.get("/api/v1/namespaces/default/configmaps").await;
@@ -66,7 +66,7 @@ async fn roles_decide_and_nobody_grants_more_than_they_hold() {
 }
 
 #[tokio::test]
-async fn sums_follow_their_parts() {
+async fn aggregated_cluster_roles_gain_the_rules_of_labelled_roles() {
     let server = guarded_server().await;
     let admin = Caller::new(&server);
     let part = json!({"metadata": {"name": "widgets", "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}},
@@ -88,7 +88,7 @@ async fn sums_follow_their_parts() {
 }
 
 #[tokio::test]
-async fn reviews() {
+async fn self_and_access_reviews_report_identity_and_permissions() {
     let server = guarded_server().await;
     let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &["devs"]));
     let own = jane.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &json!({})).await;
@@ -146,7 +146,7 @@ async fn tokens_are_issued_reviewed_and_bound() {
 }
 
 #[tokio::test]
-async fn pods_are_completed_and_judged() {
+async fn pod_admission_sets_defaults_and_enforces_pod_security() {
     let server = guarded_server().await;
     let admin = Caller::new(&server);
     let pods = "/api/v1/namespaces/team/pods";
@@ -180,7 +180,7 @@ async fn pods_are_completed_and_judged() {
 }
 
 #[tokio::test]
-async fn quotas_are_reserved_once() {
+async fn concurrent_creates_cannot_exceed_a_resource_quota() {
     let server = guarded_server().await;
     let admin = Caller::new(&server);
     let quotas = "/api/v1/namespaces/default/resourcequotas";
@@ -220,7 +220,7 @@ async fn quotas_are_reserved_once() {
 }
 
 #[tokio::test]
-async fn a_kubelet_sees_its_pods_alone() {
+async fn kubelet_is_authorized_only_for_its_own_node_and_pods() {
     let server = guarded_server().await;
     let admin = Caller::new(&server);
     let kubelet = Caller::of(&server, "system:node:n1", &["system:nodes"]);

@@ -18,7 +18,7 @@ async fn with_map(caller: &Caller) {
 }
 
 #[tokio::test]
-async fn protobuf_both_ways() {
+async fn protobuf_works_for_requests_responses_and_watches() {
     let server = server().await;
     let caller = Caller::new(&server);
     let facts = isopod_api::facts::builtin().kind("", "v1", "ConfigMap").unwrap();
@@ -52,7 +52,7 @@ async fn protobuf_both_ways() {
 
 /// It is encoded once for all of them.
 #[tokio::test]
-async fn watchers_in_protobuf_get_a_change_as_a_reader_does() {
+async fn protobuf_watch_events_carry_the_same_bytes_as_a_get() {
     let server = server().await;
     let caller = Caller::new(&server);
     let before = caller.get(MAPS).await.body["metadata"]["resourceVersion"].take();
@@ -71,7 +71,7 @@ async fn watchers_in_protobuf_get_a_change_as_a_reader_does() {
 }
 
 #[tokio::test]
-async fn tables_metadata_yaml() {
+async fn responses_are_served_as_table_metadata_yaml_or_pretty_json() {
     let server = server().await;
     let caller = Caller::new(&server);
     with_map(&caller).await;
@@ -94,7 +94,7 @@ async fn tables_metadata_yaml() {
 }
 
 #[tokio::test]
-async fn initial_events_and_bookmarks() {
+async fn send_initial_events_ends_with_a_bookmark() {
     let server = server().await;
     let caller = Caller::new(&server);
     with_map(&caller).await;
@@ -110,7 +110,7 @@ async fn initial_events_and_bookmarks() {
 }
 
 #[tokio::test]
-async fn discovery_and_openapi() {
+async fn aggregated_discovery_and_openapi_v3_describe_built_in_kinds() {
     let server = server().await;
     let caller = Caller::new(&server);
     assert_eq!(caller.get("/version").await.body["minor"], "36");
@@ -133,7 +133,7 @@ async fn discovery_and_openapi() {
 
 /// Versions of one resource, and twins in two groups, show the same objects.
 #[tokio::test]
-async fn versions_share_objects() {
+async fn api_versions_of_a_resource_serve_the_same_objects() {
     let server = server().await;
     let caller = Caller::new(&server);
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "default"},
@@ -152,7 +152,7 @@ async fn versions_share_objects() {
 }
 
 #[tokio::test]
-async fn over_tls() {
+async fn readyz_is_served_over_tls() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let key = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
@@ -204,7 +204,7 @@ async fn large_lists_are_compressed_when_asked() {
 
 /// A page whose snapshot is gone comes from the store, at the same revision.
 #[tokio::test]
-async fn old_pages_come_from_the_store() {
+async fn page_of_an_evicted_snapshot_is_read_from_the_store() {
     let server = server().await;
     let caller = Caller::new(&server);
     for i in 0..6 {
@@ -227,7 +227,7 @@ async fn old_pages_come_from_the_store() {
 
 /// Clients such as curl send files as they are: in the dialect that upstream reads, and as editors save them.
 #[tokio::test]
-async fn yaml_files_as_people_save_them() {
+async fn yaml_bodies_are_decoded_as_upstream_however_editors_save_them() {
     let server = server().await;
     let caller = Caller::new(&server);
     let text = "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\n  annotations:\n    place: Orléans\nspec:\n  \

@@ -43,7 +43,7 @@ async fn hook() -> Hook {
 }
 
 #[tokio::test]
-async fn one_after_the_other() {
+async fn mutating_webhooks_run_in_order() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let maps = rule(&["CREATE"], "/configmaps");
     let unless =
@@ -68,7 +68,7 @@ async fn one_after_the_other() {
 }
 
 #[tokio::test]
-async fn what_a_webhook_leaves_out_is_completed() {
+async fn fields_added_by_a_webhook_are_defaulted() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let pods = rule(&["CREATE"], "/pods");
     configure(&caller, MUTATING, "pods", json!([webhook("pods", &hook.client("/pods"), &pods, json!({}))]))
@@ -84,7 +84,7 @@ async fn what_a_webhook_leaves_out_is_completed() {
 }
 
 #[tokio::test]
-async fn again_when_others_have_changed_the_object() {
+async fn if_needed_webhook_is_reinvoked_after_later_mutations() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let maps = rule(&["CREATE"], "/configmaps");
     let one = |name: &str, path: &str, policy: &str| {
@@ -101,7 +101,7 @@ async fn again_when_others_have_changed_the_object() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_changed() {
+async fn invalid_or_forbidden_mutations_do_not_take_effect() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let all = rule(&["*"], "/configmaps");
     let configured = async |path: &str| {

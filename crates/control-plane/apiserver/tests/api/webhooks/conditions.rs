@@ -18,7 +18,7 @@ fn with(hook: &Hook, expressions: &[&str], more: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_webhook_is_asked_if_they_hold() {
+async fn webhook_is_called_only_if_all_match_conditions_hold() {
     let ((server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], |_, _| deny("asked")).await);
     let others = "!('system:nodes' in request.userInfo.groups) && object.metadata.name != 'skipped'";
     let may = "authorizer.group('').resource('configmaps').namespace('default').check('create').allowed()";
@@ -31,7 +31,7 @@ async fn a_webhook_is_asked_if_they_hold() {
 }
 
 #[tokio::test]
-async fn one_that_fails_is_a_matter_of_the_failure_policy() {
+async fn match_condition_error_follows_the_failure_policy() {
     let ((_server, caller), hook) =
         (cluster().await, Hook::start(&["127.0.0.1"], |_, _| deny("asked")).await);
     let fails = "object.data.lacks == 'x'";
@@ -49,7 +49,7 @@ async fn one_that_fails_is_a_matter_of_the_failure_policy() {
 }
 
 #[tokio::test]
-async fn expressions_are_checked_when_they_are_written() {
+async fn invalid_match_conditions_are_refused_on_create() {
     let ((_server, caller), hook) =
         (cluster().await, Hook::start(&["127.0.0.1"], |_, _| deny("asked")).await);
     for kind in [MUTATING, VALIDATING] {

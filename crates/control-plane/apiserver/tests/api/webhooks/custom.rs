@@ -53,7 +53,7 @@ fn notes(version: &str) -> String {
 }
 
 #[tokio::test]
-async fn custom_resources_are_refused_in_every_operation() {
+async fn webhook_can_deny_custom_resource_create_update_and_delete() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], behave).await);
     created(&caller, DEFINITIONS, &definition(None)).await;
     established(&caller, "notes.example.com").await;
@@ -78,7 +78,7 @@ async fn custom_resources_are_refused_in_every_operation() {
 }
 
 #[tokio::test]
-async fn custom_resources_are_changed_as_their_schema_allows() {
+async fn mutated_custom_resources_are_pruned_by_their_schema() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], behave).await);
     created(&caller, DEFINITIONS, &definition(Some(&["mutation-start", "mutation-stage-1"]))).await;
     established(&caller, "notes.example.com").await;

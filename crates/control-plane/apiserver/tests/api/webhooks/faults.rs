@@ -25,7 +25,7 @@ fn misbehave(path: &str, _: &Value) -> Reply {
 }
 
 #[tokio::test]
-async fn a_call_that_fails_is_told_in_upstreams_words() {
+async fn failed_webhook_calls_are_reported_with_upstream_messages() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], misbehave).await);
     let maps = rule(&["CREATE"], "/configmaps");
     let mut untrusted = hook.client("/allow");
@@ -69,7 +69,7 @@ async fn a_call_that_fails_is_told_in_upstreams_words() {
 }
 
 #[tokio::test]
-async fn nobody_waits_longer_than_they_want() {
+async fn request_timeout_cuts_a_webhook_call_short() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], misbehave).await);
     let maps = rule(&["CREATE"], "/configmaps");
     let patient = json!({"timeoutSeconds": 30, "failurePolicy": "Ignore"});
@@ -85,7 +85,7 @@ async fn nobody_waits_longer_than_they_want() {
 }
 
 #[tokio::test]
-async fn a_dry_run_asks_only_who_bears_it() {
+async fn dry_run_calls_a_webhook_without_side_effects() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], misbehave).await);
     let maps = rule(&["CREATE"], "/configmaps");
     configure(&caller, VALIDATING, "one", json!([webhook("one", &hook.client("/dry"), &maps, json!({}))]))
@@ -95,7 +95,7 @@ async fn a_dry_run_asks_only_who_bears_it() {
 }
 
 #[tokio::test]
-async fn connections_are_kept() {
+async fn webhook_connections_are_reused() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], misbehave).await);
     let maps = rule(&["CREATE"], "/configmaps");
     configure(&caller, VALIDATING, "one", json!([webhook("one", &hook.client("/allow"), &maps, json!({}))]))

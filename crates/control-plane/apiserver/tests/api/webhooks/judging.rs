@@ -36,7 +36,7 @@ async fn hook() -> Hook {
 }
 
 #[tokio::test]
-async fn objects_are_refused_however_they_are_written() {
+async fn webhook_denial_applies_to_create_update_patch_and_apply() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let unless = json!({"namespaceSelector":
         {"matchExpressions": [{"key": "skip-webhook-admission", "operator": "NotIn", "values": ["yes"]}]}});
@@ -68,7 +68,7 @@ async fn objects_are_refused_however_they_are_written() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_told_who_asks_for_what() {
+async fn admission_request_carries_user_operation_options_and_objects() {
     let ((server, _), hook) = (cluster().await, hook().await);
     let caller = Caller::of(&server, "jane", &["system:masters"]);
     let all = rule(&["*"], "/configmaps");
@@ -113,7 +113,7 @@ async fn a_webhook_is_told_who_asks_for_what() {
 }
 
 #[tokio::test]
-async fn subresources_are_judged_by_their_own_kinds() {
+async fn subresource_requests_are_reviewed_with_their_own_kinds() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let webhooks = json!([
         webhook("attach", &hook.client("/attach"), &rule(&["CONNECT"], "/pods/attach"), json!({})),
@@ -157,7 +157,7 @@ async fn subresources_are_judged_by_their_own_kinds() {
 }
 
 #[tokio::test]
-async fn what_configures_webhooks_is_out_of_their_reach() {
+async fn wildcard_rules_skip_webhook_configurations_and_critical_resources() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let everything = rule(&["*"], "*/*/*");
     configure(
@@ -193,7 +193,7 @@ async fn what_configures_webhooks_is_out_of_their_reach() {
 }
 
 #[tokio::test]
-async fn a_webhook_gives_its_own_code_and_warnings() {
+async fn webhook_status_code_and_warnings_reach_the_client() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let maps = rule(&["CREATE"], "/configmaps");
     let webhooks = json!([
@@ -217,7 +217,7 @@ async fn a_webhook_gives_its_own_code_and_warnings() {
 }
 
 #[tokio::test]
-async fn configurations_are_changed_listed_and_deleted_like_all_objects() {
+async fn configuration_updates_and_deletions_take_effect() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let (creates, updates) = (rule(&["CREATE"], "/configmaps"), rule(&["UPDATE"], "/configmaps"));
     let webhooks = |rule| json!([webhook("maps", &hook.client("/deny"), rule, json!({}))]);
@@ -241,7 +241,7 @@ async fn configurations_are_changed_listed_and_deleted_like_all_objects() {
 }
 
 #[tokio::test]
-async fn a_definition_can_be_refused() {
+async fn webhook_can_deny_a_crd() {
     let ((_server, caller), hook) = (cluster().await, hook().await);
     let definitions = rule(&["CREATE"], "apiextensions.k8s.io/customresourcedefinitions");
     configure(
@@ -259,7 +259,7 @@ async fn a_definition_can_be_refused() {
 }
 
 #[test]
-fn a_service_is_called_by_its_name() {
+fn webhook_is_called_through_its_service_reference() {
     in_a_network(|| async {
         let (_server, caller) = cluster().await;
         let hook = Hook::start_at(ADDRESS, &["hook.default.svc"], judge).await;

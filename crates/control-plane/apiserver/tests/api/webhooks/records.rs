@@ -8,7 +8,7 @@ use super::{MAPS, MUTATING, VALIDATING, configure, created, map, message, rule, 
 use crate::support::{Caller, guarded_server_with};
 
 #[tokio::test]
-async fn who_has_changed_what_and_who_was_away() {
+async fn mutations_and_failed_open_calls_are_recorded_as_audit_annotations() {
     let hook = Hook::start(&["127.0.0.1"], |path, _| match path {
         "/away" => Reply::Raw(http::StatusCode::NOT_FOUND, "", Vec::new()),
         _ => match patch(&json!([{"op": "add", "path": "/data/hidden", "value": "value"}])) {
@@ -62,7 +62,7 @@ async fn who_has_changed_what_and_who_was_away() {
 
 /// A denial may quote the Secret, so its message goes to the client but not to the audit log.
 #[tokio::test]
-async fn what_is_said_of_a_secret_is_not_noted() {
+async fn denial_message_for_a_secret_is_not_audited() {
     let hook = Hook::start(&["127.0.0.1"], |_, request| {
         let message = format!("never {}", request["object"]["data"]);
         Reply::Review(json!({"allowed": false, "status": {"code": 403, "message": message}}))

@@ -13,7 +13,7 @@ fn behavior(value: isopod_api::Value) -> HorizontalPodAutoscalerBehavior {
 }
 
 #[test]
-fn a_dip_does_not_shrink() {
+fn scale_down_waits_for_the_stabilization_window() {
     let mut memory = Memory::default();
     memory.begin(5, at(0));
     let window = Duration::from_secs(300);
@@ -24,7 +24,7 @@ fn a_dip_does_not_shrink() {
 }
 
 #[test]
-fn a_peak_does_not_grow() {
+fn scale_up_waits_for_the_stabilization_window() {
     let slow = behavior(
         json!({"scaleUp": {"stabilizationWindowSeconds": 60}, "scaleDown": {"stabilizationWindowSeconds": 0}}),
     );
@@ -71,7 +71,7 @@ fn policies_limit_the_rate() {
 }
 
 #[test]
-fn without_policies() {
+fn without_policies_scale_up_is_limited_to_double_or_four_replicas() {
     let range = Range { min: 2, max: 30 };
     let go = |current, wanted| {
         let limited = limit(current, wanted, range);
@@ -137,7 +137,7 @@ fn earlier_changes_count_against_policies() {
 type Windows = (&'static [(i32, i64)], (i32, i32), (i32, i32), i32);
 
 #[test]
-fn each_direction_has_its_window() {
+fn scale_up_and_scale_down_have_separate_stabilization_windows() {
     let cases: &[Windows] = &[
         (&[], (100, 5), (0, 0), 5),
         (&[(4, 2), (5, 1)], (100, 3), (0, 180), 5),

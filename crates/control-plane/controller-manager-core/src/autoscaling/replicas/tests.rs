@@ -42,7 +42,7 @@ fn of<'a>(pods: &'a [Arc<Pod>], replicas: i32, settings: &'a Settings) -> Replic
 type Case<T> = (&'static str, i32, &'static [i64], T, (i32, T));
 
 #[test]
-fn percent_of_what_is_requested() {
+fn replicas_for_a_utilization_target_match_upstream() {
     let settings = Settings::default();
     let cases: &[Case<i32>] = &[
         ("rrr", 3, &[300, 500, 700], 30, (5, 50)),
@@ -86,7 +86,7 @@ fn percent_of_what_is_requested() {
 }
 
 #[test]
-fn each_direction_has_its_tolerance() {
+fn scale_up_and_scale_down_have_separate_tolerances() {
     let (settings, pods) = (Settings::default(), pods("rrr"));
     let cases = [
         ((0.0, 0.0), [909, 1010, 1111], 4),
@@ -112,7 +112,7 @@ fn each_direction_has_its_tolerance() {
 }
 
 #[test]
-fn average_of_the_pods() {
+fn replicas_for_a_pod_average_target_match_upstream() {
     let settings = Settings::default();
     // Readiness matters only for CPU metrics.
     let cases: &[Case<i64>] = &[
@@ -136,7 +136,7 @@ fn average_of_the_pods() {
 }
 
 #[test]
-fn one_value_for_all() {
+fn replicas_for_an_object_or_external_metric_match_upstream() {
     let settings = Settings::default();
     // Pods, their number, value, target → replicas.
     for (states, replicas, value, target, want) in [
@@ -174,7 +174,7 @@ fn one_value_for_all() {
 
 /// Whether a CPU sample counts depends on the pod's start, its last readiness change, and the sample's time and window.
 #[test]
-fn a_start_is_not_work() {
+fn cpu_samples_of_starting_pods_are_ignored() {
     let settings = Settings {
         cpu_initialization: Duration::from_secs(120),
         initial_readiness_delay: Duration::from_secs(10),
@@ -207,7 +207,7 @@ fn a_start_is_not_work() {
 }
 
 #[test]
-fn what_cannot_be_computed() {
+fn missing_pods_containers_or_metrics_are_errors() {
     let settings = Settings::default();
     let by = |states: &str, uses: &[i64], container| {
         let pods = pods(states);

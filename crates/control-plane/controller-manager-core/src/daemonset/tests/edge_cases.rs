@@ -46,7 +46,7 @@ impl World {
 }
 
 #[test]
-fn a_broken_old_pod_uses_up_the_budget() {
+fn unavailable_old_pod_counts_against_max_unavailable() {
     let mut w = settled(json!({"maxUnavailable": 1}));
     w.set_phase(1, "Running");
     w.begin_update("v2");
@@ -97,7 +97,7 @@ fn an_unbound_pod_without_a_target_is_ignored() {
 }
 
 #[test]
-fn of_equally_old_duplicates_the_first_name_stays() {
+fn duplicate_pods_of_equal_age_keep_the_first_by_name() {
     let mut w = settled(json!({}));
     w.pods.push(w.pods[0].clone());
     (w.pod(3).metadata.name, w.pod(3).metadata.uid) = (Some("a".into()), Some("z".into()));

@@ -9,7 +9,7 @@ fn pass(w: &World) -> Plan {
 }
 
 #[test]
-fn a_lagging_status_does_not_enlarge_the_budget() {
+fn lagging_replica_set_status_does_not_allow_extra_scaling() {
     let mut w =
         world(10, json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}));
     w.settle();
@@ -54,7 +54,7 @@ fn terminating_replicas_are_unknown_only_if_a_synced_set_lacks_them() {
 }
 
 #[test]
-fn the_annotation_rolls_back() {
+fn rollback_to_annotation_rolls_back_and_is_removed() {
     let mut w = world(1, json!({"type": "RollingUpdate"}));
     for version in ["v1", "v2"] {
         w.set_image(version);
@@ -128,7 +128,7 @@ fn scaling_keeps_the_proportions() {
 }
 
 #[test]
-fn the_status_stands_in_for_an_unusable_annotation() {
+fn invalid_max_replicas_annotation_falls_back_to_the_status() {
     for max in ["", "0", "-5", "4294967296"] {
         assert_eq!(scaled(&[3, 2], max, 0, 10), [6, 4], "{max}");
     }

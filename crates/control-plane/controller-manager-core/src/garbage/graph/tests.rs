@@ -25,7 +25,7 @@ fn siblings_share_only_equal_references() {
 }
 
 #[test]
-fn nothing_accumulates() {
+fn graph_does_not_leak_entries_of_removed_objects() {
     let mut graph = Graph::default();
     for n in 0..100 {
         observe(&mut graph, &n.to_string(), "pod", true);

@@ -146,7 +146,7 @@ fn a_failure_names_the_first_matching_condition_of_the_pod() {
 }
 
 #[test]
-fn success_rules() {
+fn success_policy_rules_match_by_succeeded_indexes_and_count() {
     for (rule, succeeded, met) in [
         (json!({"succeededIndexes": "1-3"}), "0-3", true),
         (json!({"succeededIndexes": "1-3"}), "1,3", false),

@@ -113,7 +113,7 @@ fn check(silent: &[&str], seconds: &[i64], want: Expect) {
 }
 
 #[test]
-fn a_silent_node_is_unknown_and_tainted() {
+fn node_without_heartbeats_is_marked_unknown_and_tainted() {
     check(
         &["a"],
         &[0, 50, 55, 60],
@@ -136,7 +136,7 @@ fn a_silent_node_is_unknown_and_tainted() {
 }
 
 #[test]
-fn total_silence_evicts_nobody() {
+fn no_node_is_tainted_when_all_nodes_miss_heartbeats() {
     check(
         &["a", "b", "c", "d"],
         &[0, 55, 60],
@@ -306,7 +306,7 @@ fn healthy_nodes_and_marked_pods_are_not_read() {
 }
 
 #[test]
-fn a_heartbeat_that_the_summary_lacks_counts() {
+fn heartbeat_missing_from_the_node_summary_still_counts() {
     let (old, mut monitor) = ([node("a", "True")], Monitor::new(settings()));
     pass(&mut monitor, &old, "a", &[], 0);
     let mut new = old[0].as_ref().clone();

@@ -42,7 +42,7 @@ impl World {
 }
 
 #[test]
-fn claims_are_released_while_a_pod_is_unready() {
+fn pvcs_are_released_while_a_pod_is_unready() {
     let mut w = with_claims("Delete", "Retain");
     w.make_unready("db-1");
     w.set_policy("Retain", "Retain");
@@ -58,7 +58,7 @@ fn claims_are_released_while_a_pod_is_unready() {
 }
 
 #[test]
-fn claims_get_an_owner_only_up_to_an_unready_pod() {
+fn pvcs_get_an_owner_only_up_to_an_unready_pod() {
     let mut w = with_claims("Retain", "Retain");
     w.make_unready("db-1");
     w.set_policy("Delete", "Retain");
@@ -66,7 +66,7 @@ fn claims_get_an_owner_only_up_to_an_unready_pod() {
 }
 
 #[test]
-fn a_pod_waits_for_its_old_claim_to_go() {
+fn pod_creation_waits_until_its_old_pvc_is_deleted() {
     let mut w = with_claims("Retain", "Delete");
     let old = w.pods.remove("db-2").unwrap();
     w.claim("data-db-2").metadata.owner_references = Some(vec![controller_ref(&old)]);
@@ -88,7 +88,7 @@ fn a_pod_waits_for_its_old_claim_to_go() {
 }
 
 #[test]
-fn another_pod_stays_an_owner() {
+fn pvc_owned_by_another_pod_keeps_its_owner() {
     let mut w = with_claims("Retain", "Retain");
     w.claim("data-db-0").metadata.owner_references = Some(vec![controller_ref(&w.pods["db-1"])]);
     assert_eq!(w.next(), "");
@@ -114,7 +114,7 @@ fn a_pod_without_its_label_or_its_volume_is_updated_even_if_unready() {
 }
 
 #[test]
-fn parallel_creates_in_growing_batches() {
+fn parallel_policy_creates_pods_in_slow_start_batches() {
     let mut w = world(json!({"podManagementPolicy": "Parallel", "replicas": 0}));
     w.settle();
     w.set.spec.as_mut().unwrap().replicas = Some(9);

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_answers_earlier_requests_after_its_informers_or_the_timeout() {
+    async fn barrier_releases_earlier_requests_after_informer_sync_or_timeout() {
         let (barrier, timeout) = (Barrier::new(), Duration::from_secs(30));
         assert!(barrier.initial_sync().now_or_never().is_none());
 

@@ -36,7 +36,7 @@ mod tests {
     }
 
     #[test]
-    fn the_majority_is_right() {
+    fn members_that_differ_from_the_majority_are_corrupt() {
         check(3, &[(1, Ok(7)), (2, Ok(7)), (3, Ok(7))], &[]);
         check(3, &[(1, Ok(7)), (2, Ok(7)), (3, Ok(8))], &[3]);
         // The leader gets no special treatment.
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_of_all_it_is_everybody() {
+    fn mismatch_without_a_majority_marks_the_whole_group_corrupt() {
         check(2, &[(1, Ok(7)), (2, Ok(8))], &[WHOLE_GROUP]);
         check(3, &[(1, Ok(7)), (2, Ok(8))], &[WHOLE_GROUP]);
         check(5, &[(1, Ok(7)), (2, Ok(7)), (3, Ok(8))], &[WHOLE_GROUP]);

@@ -72,7 +72,7 @@ impl Group {
 }
 
 #[test]
-fn members_that_agree_raise_no_alarm_and_one_that_differs_is_named() {
+fn corruption_check_raises_an_alarm_only_for_the_divergent_member() {
     for damage in [Damage::Value, Damage::Lost] {
         for leads in [false, true] {
             let mut group = Group::comparing(20, |config| config.corrupt_check = EVERY);
@@ -92,7 +92,7 @@ fn members_that_agree_raise_no_alarm_and_one_that_differs_is_named() {
 }
 
 #[test]
-fn a_checksum_of_a_slow_disk_leaves_time_for_heartbeats() {
+fn hashing_on_a_slow_disk_leaves_time_for_heartbeats() {
     const VALUES: u32 = 100;
     let latency = Duration::from_millis(10);
     let mut group = Group::comparing(23, |config| config.corrupt_check = EVERY);
@@ -115,7 +115,7 @@ fn a_checksum_of_a_slow_disk_leaves_time_for_heartbeats() {
 }
 
 #[test]
-fn who_is_away_is_not_compared_and_two_that_differ_are_the_whole_group() {
+fn corruption_check_skips_absent_members_and_a_tie_alarms_the_group() {
     let mut group = Group::comparing(21, |config| config.corrupt_check = EVERY);
     let (leader, follower) = (group.leader(), group.follower());
     let away = group.ids().into_iter().find(|id| *id != leader && *id != follower).unwrap();
@@ -130,7 +130,7 @@ fn who_is_away_is_not_compared_and_two_that_differ_are_the_whole_group() {
 }
 
 #[test]
-fn a_check_after_compactions_needs_one() {
+fn compact_hash_check_runs_only_after_a_compaction() {
     let mut group = Group::comparing(22, |config| config.compact_hash_check = EVERY);
     let (leader, follower) = (group.leader(), group.follower());
     group.damage(follower, Damage::Value);
@@ -142,7 +142,7 @@ fn a_check_after_compactions_needs_one() {
 }
 
 #[test]
-fn a_member_that_differs_takes_no_part_after_a_restart() {
+fn initial_corruption_check_stops_a_divergent_member() {
     let mut group = Group::comparing(23, |config| config.initial_corrupt_check = true);
     let (leader, follower) = (group.leader(), group.follower());
     group.damage(follower, Damage::Value);
@@ -169,7 +169,7 @@ fn a_member_that_differs_takes_no_part_after_a_restart() {
 }
 
 #[test]
-fn members_that_agree_begin_together_and_without_those_that_are_away() {
+fn initial_corruption_check_passes_with_all_members_or_a_quorum() {
     let mut group = Group::comparing(24, |config| config.initial_corrupt_check = true);
     let ids = group.ids();
     for away in 0..2 {

@@ -33,7 +33,7 @@ impl Group {
 }
 
 #[test]
-fn a_new_connection_repeats_a_proposal_which_is_applied_once() {
+fn proposal_is_resent_on_reconnect_and_applied_once() {
     for was_dropped in [true, false] {
         let mut group = Group::new(3, 30);
         let (leader, follower) = (group.leader(), group.follower());
@@ -90,7 +90,7 @@ fn a_proposal_that_comes_twice_is_applied_once() {
 
 /// A duplicate that reaches a deposed leader must not make the sender re-propose what is already in the log.
 #[test]
-fn a_copy_that_comes_too_late_is_not_refused() {
+fn duplicate_proposal_at_a_deposed_leader_is_not_applied_twice() {
     let mut group = Group::new(3, 31);
     let (leader, follower) = (group.leader(), group.follower());
     group.put(leader, "a", "0").unwrap();
@@ -117,7 +117,7 @@ fn a_copy_that_comes_too_late_is_not_refused() {
 }
 
 #[test]
-fn what_a_lost_leader_was_given_is_done_by_the_next_one() {
+fn proposal_forwarded_to_a_crashed_leader_is_applied_once() {
     for seed in 31..37 {
         let mut group = Group::new(3, seed);
         let (leader, follower) = (group.leader(), group.follower());
@@ -138,7 +138,7 @@ fn what_a_lost_leader_was_given_is_done_by_the_next_one() {
 }
 
 #[test]
-fn what_a_leader_could_not_commit_is_done_once_another_leads() {
+fn partitioned_leaders_proposal_is_committed_by_the_next_leader() {
     let mut group = Group::new(3, 40);
     let old = group.leader();
     group.put(old, "a", "0").unwrap();

@@ -7,7 +7,7 @@ use super::super::{Input, Outcome};
 use super::Group;
 
 #[test]
-fn leases_are_the_leaders_and_outlive_it() {
+fn leases_renew_through_followers_and_survive_a_leader_change() {
     let mut group = Group::new(3, 9);
     let (leader, follower) = (group.leader(), group.follower());
     group.propose(follower, Op::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 10 })).unwrap();
@@ -34,7 +34,7 @@ fn leases_are_the_leaders_and_outlive_it() {
 
 /// A partitioned leader may have been deposed, so it must not confirm renewals.
 #[test]
-fn a_leader_that_is_cut_off_renews_nothing() {
+fn partitioned_leader_does_not_renew_leases() {
     let mut group = Group::new(3, 10);
     let leader = group.leader();
     group.propose(leader, Op::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 10 })).unwrap();

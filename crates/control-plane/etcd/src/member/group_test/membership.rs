@@ -9,7 +9,7 @@ use super::{Group, info};
 use crate::storage::SimStorage;
 
 #[test]
-fn members_come_learn_vote_and_go() {
+fn members_are_added_as_learners_promoted_and_removed() {
     let mut group = Group::new(3, 7);
     let leader = group.leader();
     for n in 0..60 {
@@ -58,7 +58,7 @@ fn members_come_learn_vote_and_go() {
 }
 
 #[test]
-fn one_becomes_three() {
+fn single_member_cluster_grows_to_three() {
     let mut group = Group::new(1, 8);
     let first = group.ids()[0];
     group.put(first, "a", "1").unwrap();
@@ -88,7 +88,7 @@ fn one_becomes_three() {
 }
 
 #[test]
-fn members_must_have_been_connected_for_a_while() {
+fn adding_a_member_needs_peers_connected_for_the_health_interval() {
     let mut group = Group::new(3, 41);
     group.config.health_interval = Duration::from_secs(5);
     for id in group.ids() {

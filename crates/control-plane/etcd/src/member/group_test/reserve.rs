@@ -42,7 +42,7 @@ impl Group {
 
 /// The segments are smaller than the reserve, so each case passes the point at which one would be closed.
 #[test]
-fn a_full_disk_takes_all_writes_then_updates_then_deletes() {
+fn full_disk_reserve_admits_all_writes_then_updates_then_only_deletes() {
     for (count, leads, restarts) in [(1, true, false), (1, true, true), (3, true, false), (3, false, false)] {
         let case = format!("{count} members, the leader's disk: {leads}, restarted: {restarts}");
         let mut group = Group::with_reserve(count);

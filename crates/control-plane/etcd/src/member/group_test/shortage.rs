@@ -45,7 +45,7 @@ impl Group {
 }
 
 #[test]
-fn a_full_store_takes_deletes_and_small_updates_and_recovers() {
+fn full_store_accepts_deletes_and_small_updates_and_recovers() {
     let mut group = Group::embedded(1);
     let id = group.leader();
     group.fill(id);
@@ -64,7 +64,7 @@ fn a_full_store_takes_deletes_and_small_updates_and_recovers() {
 }
 
 #[test]
-fn the_reserve_is_bounded_and_its_second_half_is_kept_for_the_smallest_updates() {
+fn reserve_is_bounded_and_keeps_half_for_the_smallest_updates() {
     let mut group = Group::embedded(1);
     let id = group.leader();
     group.fill(id);
@@ -112,7 +112,7 @@ fn the_smallest_quota_applies_to_all_while_its_member_is_alive() {
 }
 
 #[test]
-fn a_low_disk_leaves_small_updates_and_a_full_one_only_deletes() {
+fn low_disk_allows_small_updates_and_full_disk_only_deletes() {
     let mut group = Group::embedded(3);
     let (leader, member) = (group.leader(), group.follower());
     group.write(leader, "a", 10).unwrap();
@@ -133,7 +133,7 @@ fn a_low_disk_leaves_small_updates_and_a_full_one_only_deletes() {
 
 /// The other members neither compact by size nor report shortages, and the one that is restarted has raised the alarm.
 #[test]
-fn one_embedded_member_compacts_for_the_group_and_disarms_its_stored_alarm() {
+fn one_embedded_member_compacts_for_the_group_and_disarms_its_alarm() {
     let mut group = Group::new(3, 22);
     let (leader, member) = (group.leader(), group.follower());
     (0..20).for_each(|_| group.write(leader, "a", 10_000).unwrap());

@@ -8,7 +8,7 @@ use crate::config::WhenFull;
 
 /// A member that writes nothing may be waiting for a snapshot that does not fit.
 #[test]
-fn a_follower_sees_that_its_disk_was_filled_though_it_writes_nothing() {
+fn idle_follower_raises_the_alarm_when_its_disk_fills() {
     let mut group = Group::new(3, 12);
     let (leader, follower) = (group.leader(), group.follower());
     group.propose(leader, Op::Put(PutRequest::new("a", "1"))).unwrap();
@@ -22,7 +22,7 @@ fn a_follower_sees_that_its_disk_was_filled_though_it_writes_nothing() {
 }
 
 #[test]
-fn a_snapshot_without_a_place_raises_the_alarm_where_the_own_state_would_fit() {
+fn incoming_snapshot_that_does_not_fit_on_disk_raises_the_alarm() {
     let mut group = Group::new(3, 14);
     group.config.checkpoint_log_bytes = 16 << 10;
     group.config.when_full = WhenFull::Restrict { essential_prefixes: &[] };
@@ -50,7 +50,7 @@ fn a_snapshot_without_a_place_raises_the_alarm_where_the_own_state_would_fit() {
 
 /// The preallocated WAL has room for the alarm even when the disk is full.
 #[test]
-fn a_disk_filled_at_one_stroke_raises_the_alarm_and_stalls_nobody() {
+fn suddenly_full_disk_raises_the_alarm_and_stalls_no_member() {
     for (count, leads) in [(1, true), (3, true), (3, false)] {
         let mut group = Group::new(count, 13);
         let leader = group.leader();

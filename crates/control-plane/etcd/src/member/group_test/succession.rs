@@ -18,7 +18,7 @@ impl Group {
 }
 
 #[test]
-fn a_leader_whose_process_has_ended_is_replaced_at_once() {
+fn leader_whose_process_exited_is_replaced_immediately() {
     for (count, seed) in [(3, 1), (3, 2), (3, 3), (5, 4), (5, 5), (5, 6)] {
         let mut group = Group::new(count, seed);
         let old = group.leader();
@@ -35,7 +35,7 @@ fn a_leader_whose_process_has_ended_is_replaced_at_once() {
 }
 
 #[test]
-fn without_the_first_in_line_the_second_follows() {
+fn second_successor_is_elected_if_the_first_is_partitioned() {
     let mut group = Group::new(5, 7);
     let old = group.leader();
     group.crash(old);
@@ -53,7 +53,7 @@ fn without_the_first_in_line_the_second_follows() {
 }
 
 #[test]
-fn a_leader_said_to_have_ended_goes_on() {
+fn false_report_of_the_leaders_exit_causes_no_election() {
     let mut group = Group::new(3, 8);
     let leader = group.leader();
     group.put(leader, "a", "1").unwrap();
@@ -72,7 +72,7 @@ fn a_leader_said_to_have_ended_goes_on() {
 }
 
 #[test]
-fn a_leader_that_ends_hands_over() {
+fn stopping_leader_transfers_leadership() {
     let mut group = Group::new(3, 9);
     let old = group.leader();
     group.put(old, "a", "1").unwrap();

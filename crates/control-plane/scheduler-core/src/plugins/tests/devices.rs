@@ -31,7 +31,7 @@ fn the_node_with_the_first_alternative_wins() {
 }
 
 #[test]
-fn an_allocation_that_failed_to_bind_is_given_up() {
+fn allocation_that_failed_to_bind_is_marked_for_deallocation() {
     let (mut cache, pod) = with_claim(json!({}), json!({"allocation": {}}));
     assert!(decide(&mut cache, &pod).is_ok() && cache.devices.idle(&pod, cache.nodes()).is_none());
     cache.devices.find_failed(&pod, |_| true);
@@ -41,7 +41,7 @@ fn an_allocation_that_failed_to_bind_is_given_up() {
 }
 
 #[test]
-fn a_selector_that_fails_on_one_node_ends_the_attempt() {
+fn selector_error_on_one_node_aborts_the_scheduling_attempt() {
     let expression = "device.driver == 'small' || device.attributes['large'].fast";
     let request = json!({"deviceClassName": "any", "selectors": [{"cel": {"expression": expression}}]});
     let (mut cache, pod) =

@@ -23,7 +23,7 @@ fn named(uid: &str, claims: &[&str], priority: i32) -> PodInfo {
 }
 
 #[test]
-fn a_node_takes_as_many_volumes_as_its_driver_says() {
+fn csi_volume_limit_of_a_node_is_enforced() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
     for name in ["v1", "v2", "v3"] {
         cache.storage.set_volume(object(of_driver(name, "d")));
@@ -61,7 +61,7 @@ fn a_node_takes_as_many_volumes_as_its_driver_says() {
 }
 
 #[test]
-fn volumes_with_zones_stay_in_them() {
+fn zonal_volume_restricts_its_pod_to_its_zones() {
     let zone = "topology.kubernetes.io/zone";
     let in_zone = |name: &str, zone_of: &str| node(name, json!({"metadata": {"labels": {zone: zone_of}}}));
     let mut cache = cluster(&[in_zone("a", "one"), in_zone("b", "two")]);
@@ -81,7 +81,7 @@ fn volumes_with_zones_stay_in_them() {
 }
 
 #[test]
-fn a_claim_for_one_pod_serves_one() {
+fn read_write_once_pod_pvc_admits_only_one_pod() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
     cache.storage.set_volume(object(volume("v", "1Gi", None, "")));
     cache.storage.set_claim(object(bound("c", "v", "ReadWriteOncePod")));
@@ -104,7 +104,7 @@ fn a_claim_for_one_pod_serves_one() {
 }
 
 #[test]
-fn disks_that_one_pod_writes() {
+fn gce_disk_is_shared_on_a_node_only_if_read_only() {
     let disk = |uid: &str, read_only: bool| {
         let volume = json!({"name": "d", "gcePersistentDisk": {"pdName": "disk", "readOnly": read_only}});
         pod(json!({"uid": uid, "containers": [], "volumes": [volume]}))
@@ -119,7 +119,7 @@ fn disks_that_one_pod_writes() {
 }
 
 #[test]
-fn volumes_are_made_where_there_is_room() {
+fn provisioning_requires_csi_storage_capacity_on_the_node() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
     cache.storage.set_class(object(json!({"metadata": {"name": "fast"}, "provisioner": "d",
         "volumeBindingMode": "WaitForFirstConsumer"})));

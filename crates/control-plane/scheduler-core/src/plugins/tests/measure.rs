@@ -74,7 +74,7 @@ fn each_extension_point_is_timed_in_every_decision() {
 }
 
 #[test]
-fn single_plugins_are_timed_where_that_is_wanted() {
+fn individual_plugins_are_timed_when_requested() {
     let lines = told(true, &pod(asks("9", "1Gi")));
     let refused = lines.iter().filter(|line| *line == "NodeResourcesFit Filter refused").count();
     assert_eq!(refused, 2, "both nodes: {lines:?}");

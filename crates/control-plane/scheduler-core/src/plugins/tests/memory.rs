@@ -54,7 +54,7 @@ fn judged(profile: &crate::Profile, cache: &mut Cache, pod: &PodInfo) -> (BTreeM
 }
 
 #[test]
-fn memory_says_what_a_fresh_look_says() {
+fn cached_plugin_results_match_a_fresh_cache() {
     let mut seed = 11u64;
     let mut random = move |below: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -111,7 +111,7 @@ fn memory_says_what_a_fresh_look_says() {
 }
 
 #[test]
-fn pods_that_belong_together_are_spread_unasked() {
+fn pods_of_one_workload_are_spread_by_default() {
     let of = |name: &str, zone: &str| {
         let labels = json!({"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone});
         node(

@@ -60,7 +60,7 @@ fn an_emptier_node_wins() {
 }
 
 #[test]
-fn refusals_are_counted_and_sorted() {
+fn unschedulable_reasons_are_counted_and_sorted() {
     let mut cache = cluster(&[
         node("a", json!({"status": {"allocatable": {"cpu": "100m"}}})),
         node("b", json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}})),
@@ -77,7 +77,7 @@ fn refusals_are_counted_and_sorted() {
 }
 
 #[test]
-fn tolerations_lift_taints() {
+fn tainted_node_accepts_only_pods_with_a_matching_toleration() {
     let mut cache = cluster(&[node(
         "b",
         json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": "NoSchedule"}]}}),
@@ -96,7 +96,7 @@ fn tolerations_lift_taints() {
 }
 
 #[test]
-fn too_many_pods_and_taken_ports() {
+fn pod_limit_and_host_port_conflicts_reject_a_node() {
     let mut cache = cluster(&[node("a", json!({}))]);
     let web = |uid: &str, ip: Option<&str>| json!({"uid": uid, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80, "hostIP": ip}]}]});
     cache.set_pod("a", Arc::new(pod(web("1", Some("10.0.0.1")))));
@@ -124,7 +124,7 @@ fn preferred_affinity_outweighs_spreading() {
 }
 
 #[test]
-fn packing_by_strategy() {
+fn scoring_strategy_selects_between_packing_and_spreading() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
     let mut busy = asks("1", "2Gi");
     busy["uid"] = "busy".into();

@@ -18,7 +18,7 @@ fn a_pod_needs_a_node_that_declares_its_features() {
 }
 
 #[test]
-fn nodes_that_a_pod_does_not_name_are_counted() {
+fn nodes_excluded_by_name_affinity_are_counted_in_the_failure_message() {
     let mut cache = cluster(&[node("a", json!({"spec": {"unschedulable": true}})), node("b", json!({}))]);
     let others = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
     for (names, why) in [
@@ -36,7 +36,7 @@ fn nodes_that_a_pod_does_not_name_are_counted() {
 }
 
 #[test]
-fn balance_scores_the_change() {
+fn balanced_allocation_scores_the_change_in_balance() {
     let mut cache = cluster(&[node("a", json!({}))]);
     let mut busy = asks("1", "0");
     busy["uid"] = "busy".into();
@@ -73,7 +73,7 @@ fn only_extended_resources_are_ignored_and_they_do_not_prevent_preemption() {
 }
 
 #[test]
-fn image_volumes_draw_a_pod() {
+fn image_locality_counts_image_volumes() {
     let images = json!({"status": {"images": [{"names": ["model:1"], "sizeBytes": 1_000_000_000}]}});
     let mut cache = cluster(&[node("a", json!({})), node("b", images)]);
     let mut spec = asks("1", "1Gi");

@@ -60,7 +60,7 @@ fn require(kind: &str, terms: Value) -> Value {
 }
 
 #[test]
-fn pods_that_must_be_near_or_far() {
+fn required_pod_affinity_and_anti_affinity_filter_nodes() {
     let mut cache = zones();
     place(&mut cache, "a1", "db-1", "db", json!({}));
     place(&mut cache, "b1", "loner", "loner", require("podAntiAffinity", json!([term(ZONE, "shy")])));
@@ -119,7 +119,7 @@ fn pods_that_must_be_near_or_far() {
 }
 
 #[test]
-fn pods_spread_over_zones() {
+fn topology_spread_constraints_filter_nodes() {
     let mut cache = zones();
     for (node, uid) in [("a1", "1"), ("a2", "2"), ("b1", "3")] {
         place(&mut cache, node, uid, "web", json!({}));
@@ -171,7 +171,7 @@ fn pods_spread_over_zones() {
 }
 
 #[test]
-fn wishes_decide_between_nodes_that_fit() {
+fn preferred_pod_affinity_and_soft_spread_rank_feasible_nodes() {
     let mut cache = zones();
     place(&mut cache, "a1", "1", "web", json!({}));
     place(&mut cache, "b1", "2", "db", json!({}));
@@ -198,7 +198,7 @@ fn wishes_decide_between_nodes_that_fit() {
 
 /// After any change, the incremental counts equal a full recount.
 #[test]
-fn counts_follow_every_change() {
+fn incremental_topology_counts_match_a_full_recount() {
     let asks = json!({
         "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": {"matchLabels": {"app": "p1"}}, "nodeTaintsPolicy": "Honor"}],

@@ -44,7 +44,7 @@ fn two_full_nodes() -> Cache {
 }
 
 #[test]
-fn the_least_loss_makes_room() {
+fn preemption_picks_the_fewest_and_lowest_priority_victims() {
     let mut cache = two_full_nodes();
     let all = "preemption: 0/2 nodes are available: 2";
     let never = json!({"preemptionPolicy": "Never"});
@@ -65,7 +65,7 @@ fn the_least_loss_makes_room() {
 }
 
 #[test]
-fn budgets_are_spared_where_they_can_be() {
+fn preemption_avoids_violating_pdbs_where_possible() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
     let placed = |uid: &str, app: &str, priority: i32| {
         let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid, "labels": {"app": app}},
@@ -86,7 +86,7 @@ fn budgets_are_spared_where_they_can_be() {
 }
 
 #[test]
-fn room_that_is_made_is_kept() {
+fn nomination_reserves_resources_against_lower_priority_pods() {
     let mut cache = cluster(&[node("a", json!({}))]);
     let first = Arc::new(asking("first", "2", 9, json!({})));
     cache.nominations.set("a", first.clone());
@@ -99,7 +99,7 @@ fn room_that_is_made_is_kept() {
 }
 
 #[test]
-fn anti_affinity_gives_way() {
+fn preemption_resolves_anti_affinity_conflicts() {
     let mut cache = cluster(&[node("a", json!({}))]);
     let term = json!({"topologyKey": "name", "labelSelector": {}});
     let alone =
@@ -126,7 +126,7 @@ fn with_tokens(names: &[&str], tokens: u32) -> Cache {
 }
 
 #[test]
-fn one_more_leaves_where_the_spread_asks_for_it() {
+fn preemption_evicts_an_extra_victim_to_satisfy_topology_spread() {
     let mut cache = with_tokens(&["a", "b"], 10);
     cache.set_pod("a", Arc::new(wanting("high", 9, 1000, json!([]))));
     for uid in ["low-1", "low-2", "low-3"] {
@@ -140,7 +140,7 @@ fn one_more_leaves_where_the_spread_asks_for_it() {
 
 /// A controller recreates a victim. The replacement must wait, or pods would preempt each other in a loop.
 #[test]
-fn successors_of_victims_do_not_come_back_before_the_urgent() {
+fn replacements_of_victims_are_not_scheduled_before_the_preemptor() {
     let mut cache = with_tokens(&["a"], 1000);
     for (uid, amount, priority) in [("first", 200, 1), ("second", 300, 2), ("third", 450, 3)] {
         cache.set_pod("a", Arc::new(wanting(uid, amount, priority, json!([]))));
@@ -185,7 +185,7 @@ fn a_preemptor_waits_only_for_victims_on_a_usable_node() {
 }
 
 #[test]
-fn a_pod_without_labels_is_in_no_budget() {
+fn pod_without_labels_matches_no_pdb() {
     let mut cache = Cache::new();
     let budget = json!({"metadata": {"name": "b", "namespace": "d"},
         "spec": {"selector": {"matchExpressions": [{"key": "app", "operator": "DoesNotExist"}]}}});
@@ -194,7 +194,7 @@ fn a_pod_without_labels_is_in_no_budget() {
 }
 
 #[test]
-fn a_node_with_two_reasons_counts_once() {
+fn node_with_two_failure_reasons_counts_once_in_the_preemption_message() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({"spec": {"unschedulable": true}}))]);
     let large = asks("2", "4Gi");
     cache.set_pod("a", Arc::new(asking("high", "2", 9, large.clone())));

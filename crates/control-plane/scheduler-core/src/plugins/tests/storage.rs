@@ -29,7 +29,7 @@ pub(super) fn mounting(names: &[&str]) -> PodInfo {
 }
 
 #[test]
-fn claims_that_cannot_be_served_hold_their_pod() {
+fn unusable_pvcs_make_their_pod_unschedulable() {
     let mut cache = cluster(&[node("a", json!({}))]);
     cache.storage.set_volume(object(volume("v", "1Gi", None, "")));
     for (name, extra) in [
@@ -63,7 +63,7 @@ fn claims_that_cannot_be_served_hold_their_pod() {
 }
 
 #[test]
-fn pods_go_where_their_volumes_are_or_can_be() {
+fn pods_are_placed_where_their_pvs_exist_or_can_be_provisioned() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({})), node("c", json!({}))]);
     let class = |name: &str, provisioner: &str, zones: Value| {
         object(json!({"metadata": {"name": name}, "provisioner": provisioner,
@@ -159,7 +159,7 @@ fn a_pre_bound_volume_rules_out_the_others() {
 }
 
 #[test]
-fn a_binding_ends_as_soon_as_its_outcome_is_known() {
+fn volume_binding_wait_ends_as_soon_as_its_outcome_is_known() {
     let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "b"}}});
     let bound = |volume: &str| json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": volume}});
     let unreachable = BindingError::Unreachable { volume: "on-a".into(), node: "b".into() };
@@ -187,7 +187,7 @@ fn a_binding_ends_as_soon_as_its_outcome_is_known() {
 }
 
 #[test]
-fn a_missing_volume_is_named() {
+fn missing_pv_is_named_in_the_failure_message() {
     let mut cache = cluster(&[node("a", json!({}))]);
     cache.storage.set_claim(object(json!({"metadata": {"name": "c", "namespace": "d"},
         "spec": {"volumeName": "gone"}, "status": {"phase": "Bound"}})));

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plugin_prefers_and_the_kubelet_decides() {
+    fn allocation_honours_plugin_preferences_only_for_free_devices() {
         let set = |ids: &[&str]| ids.iter().map(ToString::to_string).collect::<BTreeSet<String>>();
         let list = |ids: &[&str]| ids.iter().map(ToString::to_string).collect::<Vec<String>>();
         let free = set(&["a", "b", "c", "d"]);

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_claim_is_prepared_once_and_taken_back_when_its_last_pod_is_gone() {
+    async fn claim_is_prepared_once_and_unprepared_after_its_last_pod() {
         let dir = tempfile::tempdir().unwrap();
         let fails = Arc::new(AtomicBool::new(true));
         let told = fails.clone();
@@ -363,7 +363,7 @@ mod tests {
 
     /// A new pod arrives while a slow driver unprepares the claim of the last one.
     #[tokio::test]
-    async fn what_is_being_taken_back_is_prepared_anew() {
+    async fn claim_being_unprepared_is_prepared_again_for_a_new_pod() {
         let dir = tempfile::tempdir().unwrap();
         let (heard, mut hears) = watch::channel(false);
         let (go_on, waits) = watch::channel(false);

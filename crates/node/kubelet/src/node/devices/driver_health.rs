@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn words_hold_for_as_long_as_the_driver_says() {
+    fn device_health_expires_after_the_drivers_timeout() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let mut reports = Reports::default();
         let slow = DeviceHealth { health_check_timeout_seconds: 60, ..told("b", HealthStatus::Healthy, "") };
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_are_cut_between_letters() {
+    fn long_messages_are_truncated_at_a_character_boundary() {
         let message = Health::of(&told("a", HealthStatus::Unknown, &"é".repeat(600))).message.unwrap();
         assert_eq!((message.len(), message.ends_with("é...")), (1023, true));
     }

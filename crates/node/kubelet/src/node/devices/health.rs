@@ -97,7 +97,7 @@ mod tests {
     use isopod_plugin_api::dra_health::{DeviceHealth, DeviceIdentifier, HealthStatus, WatchResponse};
 
     #[test]
-    fn of_plugins_that_are_there_and_gone() {
+    fn device_health_comes_from_the_plugin_and_is_unknown_without_it() {
         let dir = tempfile::tempdir().unwrap();
         let devices = Devices::open(dir.path());
         let grant = Grant { devices: vec!["a".into(), "b".into()], ..Grant::default() };
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_claimed_devices_by_request() {
+    async fn dra_device_health_is_reported_per_claim_request() {
         let dir = tempfile::tempdir().unwrap();
         let devices = Devices::open(dir.path());
         let device = |request: &str, device: &str, cdi: &[&str]| json!({"requests": [request], "pool": "p", "device": device, "cdi": cdi, "share": null});

@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_extended_resources() {
+    fn only_valid_extended_resource_names_are_accepted() {
         for (name, wanted) in [
             ("example.com/gpu", true),
             ("cpu", false),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_of_a_lost_plugin_stay_for_a_while() {
+    fn devices_of_a_lost_plugin_stay_in_capacity_for_five_minutes() {
         let dir = tempfile::tempdir().unwrap();
         let devices = Devices::open(dir.path());
         devices.resources.lock().insert("x/y".into(), Resource { turn: 2, ..Resource::default() });

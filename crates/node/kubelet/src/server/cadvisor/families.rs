@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_measured_is_written_and_times_are_in_seconds() {
+    fn only_measured_stats_are_exported_and_times_are_in_seconds() {
         let mut used = Usage::default();
         used.set(Stat::Cpu, Some(1_500_000_000));
         used.set(Stat::Cache, Some(4096));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_counters_of_an_interface() {
+    fn interface_counters_are_exported_as_network_metrics() {
         let interfaces = traffic::parse("  eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0\n");
         let expected = [
             "network_receive_bytes_total{id=/c,interface=eth0} 1 0",

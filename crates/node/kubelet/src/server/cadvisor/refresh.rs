@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_of_a_sandbox_in_each_runtime() {
+    fn sandbox_pid_is_read_from_each_runtimes_info_format() {
         let infos = [r#"{"pid":7,"image":"pause"}"#, r#"{"shim_pid":8,"pause_pid":9}"#, r#"{"pid":0}"#, "{}"];
         assert_eq!(infos.map(process_in), [Some(7), Some(8), None, None]);
     }

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn challenges() {
+    fn www_authenticate_challenges_are_parsed() {
         let of = |lines: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for line in lines {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_for_tokens() {
+    fn token_request_uses_a_query_or_a_refresh_token_form() {
         let request = |secret| {
             token_request("https://a.example/t?x=1", Some("r s"), "repository:a:pull", &secret).unwrap()
         };

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_by_name() {
+    fn registry_url_is_https_except_on_loopback() {
         for (registry, url) in [
             ("docker.io", "https://registry-1.docker.io/v2"),
             ("registry.example:5000", "https://registry.example:5000/v2"),

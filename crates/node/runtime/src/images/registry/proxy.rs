@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn as_go_reads_them() {
+    fn proxy_environment_variables_are_interpreted_as_in_go() {
         let some = proxies(&[
             ("HTTPS_PROXY", "secure.example:3128"),
             ("http_proxy", "http://plain.example"),

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_worth_another_attempt() {
+    fn transient_statuses_are_retried_with_backoff_or_retry_after() {
         let seconds = |attempt, status, retry_after, is_last| {
             let now = "2015-10-21T07:27:30Z".parse().unwrap();
             let status = StatusCode::from_u16(status).unwrap();

@@ -163,7 +163,7 @@ mod tests {
     "#;
 
     #[test]
-    fn hosts_in_their_order() {
+    fn hosts_are_parsed_in_file_order_with_their_settings() {
         let tmp = tempfile::tempdir().expect("a directory");
         for name in ["ca.crt", "more.crt", "client.cert", "client.key"] {
             std::fs::write(tmp.path().join(name), name).expect("written");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn servers() {
+    fn server_values_are_normalized_to_api_urls() {
         for (server, is_path_whole, wanted) in [
             ("r.example:5000", false, "https://r.example:5000/v2"),
             ("http://r.example/v2/", false, "http://r.example/v2"),
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn directories() {
+    fn registry_directory_is_used_with_fallback_to_default() {
         let tmp = tempfile::tempdir().expect("a directory");
         let first = |registry: &str| {
             let found = endpoints(tmp.path(), registry).expect("readable")?;

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directory_goes_before_the_file() {
+    fn hosts_directory_takes_precedence_over_registries_yaml() {
         let tmp = tempfile::tempdir().expect("a directory");
         let mut files = RegistryFiles {
             file: tmp.path().join("registries.yaml"),

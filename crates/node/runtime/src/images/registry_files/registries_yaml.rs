@@ -164,7 +164,7 @@ configs:
 "#;
 
     #[test]
-    fn mirrors_rewrites_and_credentials() {
+    fn mirrors_rewrites_and_credentials_apply_to_endpoints() {
         let of = |name: &str| endpoints(FILE, &Reference::parse(name).expect("a name")).expect("endpoints");
         let seen = |name: &str| {
             let seen = of(name).into_iter().map(|e| (e.url, e.repository, e.credentials.is_some()));
@@ -188,7 +188,7 @@ configs:
     }
 
     #[test]
-    fn odd_files() {
+    fn empty_file_is_accepted_and_invalid_settings_are_refused() {
         let image = Reference::parse("busybox").expect("a name");
         assert_eq!(endpoints("# nothing\n", &image).expect("none").len(), 1);
         for (text, want) in [

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_parents_take_no_stack() {
+    fn deep_missing_parents_do_not_overflow_the_stack() {
         let root = tempfile::tempdir().unwrap();
         let (mut directories, path) = (directories(root.path()), PathBuf::from("d/".repeat(1000)));
         let thread = std::thread::Builder::new().stack_size(128 << 10);

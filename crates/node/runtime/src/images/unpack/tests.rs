@@ -112,7 +112,7 @@ fn an_image_cannot_set_the_attributes_that_overlayfs_reads() {
 }
 
 #[test]
-fn what_a_layer_only_leads_through_is_as_below() {
+fn implied_directories_inherit_metadata_from_lower_layers() {
     let (lower, outcome) = Layer::new()
         .add(EntryType::Directory, "srv", 0o1777, "", b"")
         .add(EntryType::Directory, "srv/app", 0o2750, "", b"")
@@ -147,7 +147,7 @@ fn what_a_layer_only_leads_through_is_as_below() {
 }
 
 #[test]
-fn a_directory_made_anew_hides_the_old_one() {
+fn whited_out_and_recreated_directory_is_opaque() {
     let entries = [(EntryType::Regular, ".wh.d"), (EntryType::Directory, "d")];
     for order in [[0, 1], [1, 0]] {
         let mut layer = Layer::new();
@@ -163,7 +163,7 @@ fn a_directory_made_anew_hides_the_old_one() {
 }
 
 #[test]
-fn a_directory_takes_the_place_of_a_link() {
+fn directory_entry_replaces_a_symlink() {
     let (dir, outcome) = Layer::new()
         .add(EntryType::Directory, "usr/bin", 0o755, "", b"")
         .add(EntryType::Symlink, "bin", 0o777, "/usr/bin", b"")
@@ -177,7 +177,7 @@ fn a_directory_takes_the_place_of_a_link() {
 }
 
 #[test]
-fn what_was_replaced_is_gone() {
+fn replaced_directories_are_not_reused_or_recreated() {
     let (dir, outcome) = Layer::new()
         .add(EntryType::Directory, "a/b", 0o755, "", b"")
         .add(EntryType::Symlink, "a", 0o777, "/elsewhere", b"")
@@ -195,7 +195,7 @@ fn what_was_replaced_is_gone() {
 }
 
 #[test]
-fn links_in_a_circle_lead_nowhere() {
+fn symlink_loop_is_refused() {
     let (_dir, outcome) = Layer::new()
         .add(EntryType::Symlink, "a", 0o777, "b", b"")
         .add(EntryType::Symlink, "b", 0o777, "none/../a", b"")
@@ -206,7 +206,7 @@ fn links_in_a_circle_lead_nowhere() {
 }
 
 #[test]
-fn files_links_modes_and_owners() {
+fn unpack_preserves_files_links_modes_and_owners() {
     let (dir, outcome) = Layer::new()
         .add(EntryType::Directory, "./usr/", 0o755, "", b"")
         .add(EntryType::Regular, "usr/bin/tool", 0o4755, "", b"hello")
@@ -226,7 +226,7 @@ fn files_links_modes_and_owners() {
 }
 
 #[test]
-fn whiteouts_become_those_of_overlayfs() {
+fn oci_whiteouts_become_overlayfs_whiteouts() {
     let (dir, outcome) = Layer::new()
         .add(EntryType::Regular, "etc/.wh.gone", 0o644, "", b"")
         .add(EntryType::Regular, "var/.wh..wh..opq", 0o644, "", b"")
@@ -237,7 +237,7 @@ fn whiteouts_become_those_of_overlayfs() {
 }
 
 #[test]
-fn nothing_leaves_the_root() {
+fn layer_entries_cannot_escape_the_root() {
     for layer in [
         Layer::new().add(EntryType::Regular, "../escape", 0o644, "", b"x"),
         Layer::new().add(EntryType::Regular, "a/../../escape", 0o644, "", b"x"),
@@ -274,7 +274,7 @@ fn nothing_leaves_the_root() {
 }
 
 #[test]
-fn bytes_are_limited() {
+fn layer_over_the_size_limit_is_refused() {
     let layer = || {
         Layer::new()
             .add(EntryType::Regular, "a", 0o644, "", &[0; 60])
@@ -296,7 +296,7 @@ fn bytes_are_limited() {
 }
 
 #[test]
-fn names_are_limited() {
+fn oversized_long_name_header_is_refused() {
     // A name that is too long to be read into memory.
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(EntryType::GNULongName);
@@ -309,7 +309,7 @@ fn names_are_limited() {
 }
 
 #[test]
-fn ids_are_checked() {
+fn out_of_range_uid_is_refused() {
     let mut header = tar::Header::new_gnu();
     header.set_path("f").unwrap();
     header.set_mode(0o644);
@@ -382,7 +382,7 @@ fn pax_values_may_hold_newlines() {
 }
 
 #[test]
-fn blank_numbers_are_zero() {
+fn blank_numeric_header_fields_are_read_as_zero() {
     let (dir, outcome) = Layer::new()
         .add(EntryType::Regular, "nul", 0o644, "", b"")
         .patch(1, 108, &[0; 40])
@@ -413,7 +413,7 @@ fn dot_dot_is_resolved_within_the_root() {
 }
 
 #[test]
-fn old_and_sloppy_headers() {
+fn legacy_and_nonconforming_tar_headers_are_accepted() {
     let (dir, outcome) = Layer::new()
         // V7 marks a directory by its name alone.
         .add(EntryType::Regular, "v7/", 0o755, "", b"")
@@ -436,7 +436,7 @@ fn old_and_sloppy_headers() {
 }
 
 #[test]
-fn sparse_files_of_every_format() {
+fn all_gnu_sparse_formats_are_unpacked() {
     let mut map_and_data = b"2\n2\n2\n6\n1\n".to_vec();
     map_and_data.resize(512, 0);
     map_and_data.extend(b"abc");

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn access_times_and_read_only_are_inherited() {
+    fn atime_and_read_only_mount_flags_are_inherited() {
         assert_eq!(locked_attributes(FsFlags::ST_RELATIME | FsFlags::ST_NOSUID), 0);
         assert_eq!(locked_attributes(FsFlags::empty()), libc::MOUNT_ATTR_STRICTATIME);
         assert_eq!(
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_processes_are_not_shown_to_a_container_with_a_pid_namespace() {
+    fn host_proc_is_not_substituted_in_a_private_pid_namespace() {
         let refused = substitute("proc", 0, true, &|_| Err(nix::Error::EPERM));
         assert_eq!(refused.err(), Some(nix::Error::EPERM));
     }

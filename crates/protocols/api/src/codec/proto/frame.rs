@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn every_list_is_its_metadata_and_then_its_items() {
+    fn every_list_kind_encodes_as_metadata_followed_by_items() {
         let facts = facts::builtin();
         let mut lists = 0;
         for resource in facts.resources() {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_are_told_beforehand_are_right() {
+    fn precomputed_lengths_match_the_encoded_bytes() {
         let envelope = Envelope::new("v1", "Pod");
         for message in lengths().map(|length| vec![7; length]) {
             let mut written = Vec::new();

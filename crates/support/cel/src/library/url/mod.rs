@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_of_urls() {
+    fn urls_parse_into_scheme_host_path_and_query() {
         let url = parse("https://user@[::1]:80/a b?k=a&k=b%20c&l=d#f", false).expect("a URL");
         assert_eq!((&*url.scheme, &*url.host, &*url.path), ("https", "[::1]:80", "/a%20b"));
         assert_eq!(split_port(&url.host), ("::1", "80"));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url() {
+    fn invalid_urls_are_refused_with_go_error_messages() {
         for (text, why) in [
             ("", "empty url"),
             ("a/b", "invalid URI for request"),

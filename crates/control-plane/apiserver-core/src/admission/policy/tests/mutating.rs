@@ -57,7 +57,7 @@ fn containers(names: &str) -> Value {
 }
 
 #[test]
-fn json_patches() {
+fn json_patch_mutations_apply_or_report_errors() {
     let at = "/spec/template/spec/containers";
     for (object, operations, want) in [
         (replicas(1), r#"JSONPatch{op: "test", path: "/spec/replicas", value: 100}, JSONPatch{op: "replace", path: "/spec/replicas", value: 3}"#.to_owned(), replicas(1)),
@@ -95,7 +95,7 @@ fn json_patches() {
 }
 
 #[test]
-fn apply_configurations() {
+fn apply_configuration_mutations_merge_or_report_errors() {
     let volume = "Object{spec: Object.spec{template: Object.spec.template{spec: Object.spec.template.spec{volumes: [Object.spec.template.spec.volumes{name: 'y'}]}}}}";
     for (object, expression, want) in [
         (
@@ -142,7 +142,7 @@ fn apply_configurations() {
 }
 
 #[test]
-fn one_after_the_other() {
+fn mutations_are_applied_in_order() {
     let more = apply("Object{spec: Object.spec{replicas: object.spec.replicas + 100}}");
     let ten = patch("[JSONPatch{op: 'replace', path: '/spec/replicas', value: object.spec.replicas * 10}]");
     assert_eq!(mutated(&replicas(1), &[more.clone(), ten.clone()]), Ok(canonical(replicas(1010))));

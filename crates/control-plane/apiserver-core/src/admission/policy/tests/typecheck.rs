@@ -15,7 +15,7 @@ fn built_in(group: &str, kind: &str) -> MatchedKind {
 }
 
 #[test]
-fn resources_that_are_named() {
+fn type_checking_skips_wildcards_and_subresources() {
     let rule = |groups: &[&str], versions: &[&str], resources: &[&str]| json!({"apiGroups": groups, "apiVersions": versions, "resources": resources});
     let rules = [
         rule(&["apps"], &["v1", "v1beta1"], &["deployments", "deployments/scale", "*"]),
@@ -30,7 +30,7 @@ fn resources_that_are_named() {
 }
 
 #[test]
-fn fields_and_types() {
+fn type_checking_warns_of_unknown_fields_and_type_mismatches() {
     let kinds = [built_in("apps", "Deployment"), built_in("", "ConfigMap")];
     let told = |spec: isopod_api::Value, kinds: &[MatchedKind]| -> Vec<(String, Vec<String>)> {
         let found = warnings(&json!({"spec": spec}), kinds, None).into_iter();
@@ -79,7 +79,7 @@ fn fields_and_types() {
 }
 
 #[test]
-fn kinds_of_ones_own() {
+fn custom_resources_are_type_checked_against_their_schema() {
     let kind = json!({"group": "a.com", "version": "v1", "kind": "Widget"});
     let model = json!({"type": "object", "x-kubernetes-group-version-kind": [kind], "properties": {
         "metadata": {"allOf": [{"$ref": "#/components/schemas/Meta"}]},

@@ -22,7 +22,7 @@ fn one(validation: Value) -> String {
 }
 
 #[test]
-fn messages_and_reasons() {
+fn denials_use_the_configured_message_and_reason_with_fallbacks() {
     let wants = |more: Value| {
         let mut validation = json!({"expression": " object.spec.replicas > 1 "});
         more.as_object().into_iter().flatten().for_each(|(key, value)| validation[key] = value.clone());
@@ -48,7 +48,7 @@ fn messages_and_reasons() {
 }
 
 #[test]
-fn what_expressions_see() {
+fn expressions_can_read_request_namespace_variables_and_authorizer() {
     for expression in [
         "oldObject == null",
         "params == null",
@@ -70,7 +70,7 @@ fn what_expressions_see() {
 }
 
 #[test]
-fn a_question_is_asked_once() {
+fn repeated_authorizer_checks_are_cached() {
     let question = "authorizer.group('').resource('endpoints').check('create').allowed()";
     let policy = policy(json!({"variables": [{"name": "may", "expression": question}],
         "validations": [{"expression": "variables.may"}, {"expression": question}, {"expression": "variables.may"}]}));
@@ -80,7 +80,7 @@ fn a_question_is_asked_once() {
 }
 
 #[test]
-fn failures() {
+fn evaluation_errors_follow_the_failure_policy() {
     let judged = |spec: Value| {
         let policy = policy(spec);
         let judgement = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen));
@@ -110,7 +110,7 @@ fn failures() {
 }
 
 #[test]
-fn costs() {
+fn expression_cost_limit_and_policy_budget_are_enforced() {
     let loops = "[0,1,2,3,4,5,6,7,8,9].all(a, variables.list.all(b, variables.list.all(c, variables.list.all(d, variables.list.all(e, variables.list.all(f, variables.list.all(g, 'x' == 'x')))))))";
     let loops = policy(json!({"variables": [{"name": "list", "expression": "[0,1,2,3,4,5,6,7,8,9]"}],
         "validations": [{"expression": loops}]}));
@@ -144,7 +144,7 @@ fn chained(count: usize, step: impl Fn(&str) -> String) -> Vec<Value> {
 
 /// Variables are evaluated recursively, on a stack of the size of a server thread's.
 #[test]
-fn variables_that_name_each_other() {
+fn deep_variable_chains_hit_the_cost_limit_without_stack_overflow() {
     let judged = |variables: Vec<Value>, used: &str| {
         let policy = policy(json!({"variables": variables, "validations": [{"expression": used}]}));
         TestRequest::new(deployment(1)).to(|seen| policy.judge(seen)).denials
@@ -177,7 +177,7 @@ fn variables_that_name_each_other() {
 
 /// Each variable may be large, and all are kept.
 #[test]
-fn variables_share_memory() {
+fn large_variables_together_exceed_the_cost_limit() {
     let list = |at: usize| json!({"name": format!("v{at}"), "expression": "lists.range(50000)"});
     let variables: Vec<Value> = (0..100).map(list).collect();
     let validations: Vec<Value> =
@@ -188,7 +188,7 @@ fn variables_share_memory() {
 }
 
 #[test]
-fn conditions() {
+fn match_conditions_gate_validation_and_follow_the_failure_policy() {
     let judged = |conditions: &[&str], failure: &str| {
         let conditions: Vec<Value> =
             conditions.iter().map(|source| json!({"name": "c", "expression": source})).collect();
@@ -213,7 +213,7 @@ fn conditions() {
 }
 
 #[test]
-fn annotations() {
+fn audit_annotations_skip_empty_values_and_follow_the_failure_policy() {
     let judged = |failure: &str| {
         let policy = policy(json!({"failurePolicy": failure, "auditAnnotations": [
             {"key": "replicas", "valueExpression": "' ' + string(object.spec.replicas)"},
@@ -254,7 +254,7 @@ fn verdict() -> Verdict {
 }
 
 #[test]
-fn verdicts() {
+fn deny_warn_and_audit_actions_are_applied() {
     let plugin = Plugin {
         handles: |_, _, _, _| true,
         validate: Some(|request, _| verdict().tell(request)),
