@@ -1,4 +1,4 @@
-# What people run: up, down, check, test, bench, release. Everything else is cargo.
+# What people run: up, down, check, test, bench, docs, release. Everything else is cargo.
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
@@ -15,7 +15,7 @@ E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 RELEASE_BUILD = $(CARGO) build --release --package isopod
 E2E = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test e2e -- --test-threads=$(E2E_THREADS)
 
-.PHONY: all build deb pgo-profile release sign up down purge check test test-compat test-vm bench audit lint lint-scripts deps clean
+.PHONY: all build deb pgo-profile release sign up down purge check test test-compat test-vm bench audit lint lint-scripts docs deps clean
 
 all: build
 
@@ -61,6 +61,12 @@ lint-scripts:
 	@shellcheck --severity=warning --external-sources install.sh $$(grep -l '^#!/bin/sh' scripts/* packaging/*) packaging/*.sh
 	@actionlint .github/workflows/*.yml
 
+# The manual as a site in target/docs/site, with its links checked.
+docs: export PATH := $(PATH):$(CURDIR)/target/tools/mdbook/bin
+docs:
+	@scripts/install-deps docs
+	@scripts/docs
+
 # A clean build is faster without incremental compilation.
 test test-compat: export CARGO_INCREMENTAL ?= 0
 
@@ -79,6 +85,7 @@ test:
 test-compat: build
 	@scripts/stage "compat install" scripts/install-deps compat
 	@scripts/stage "scripts and workflows" $(MAKE) --no-print-directory lint-scripts
+	@scripts/stage "docs site" $(MAKE) --no-print-directory docs
 	@scripts/stage "compat tests" $(CARGO) test --workspace --lib --test api -- compat::
 	@scripts/stage "compat end-to-end tests" $(E2E) compat::
 	@scripts/stage "etcd takeover" $(CARGO) test --workspace --test takeover

@@ -23,6 +23,16 @@ jobs:
           echo "$(go env GOPATH)/bin" >> "$GITHUB_PATH"
       - run: make lint-scripts
 
+  docs:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - run: cargo install --locked --debug mdbook --version 0.5.2
+      - run: make docs
+
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
