@@ -1,4 +1,4 @@
-//! The manual: its links lead to a file, and to a heading that is there; the README leads to all of it; and code that
+//! The manual: its links lead to a file, and to a heading that is there; its summary lists every page; and code that
 //! sends its reader to a page names one that exists.
 
 use std::collections::BTreeSet;
@@ -49,13 +49,14 @@ fn markdown_links_resolve() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let readme = std::fs::read_to_string(root().join("README.md")).expect("README.md");
-    let linked: BTreeSet<_> = links(&readme).map(|target| root().join(target)).collect();
+fn summary_lists_every_page() {
+    let summary = root().join("docs/SUMMARY.md");
+    let text = std::fs::read_to_string(&summary).expect("docs/SUMMARY.md");
+    let listed: BTreeSet<_> = links(&text).map(|target| summary.with_file_name(target)).collect();
     let mut pages = Vec::new();
     files(&root().join("docs"), "md", &mut pages);
-    pages.retain(|page| !linked.contains(page));
-    assert!(pages.is_empty(), "README.md does not link to {pages:?}");
+    pages.retain(|page| *page != summary && !listed.contains(page));
+    assert!(pages.is_empty(), "docs/SUMMARY.md does not list {pages:?}");
 }
 
 #[test]
