@@ -73,7 +73,7 @@ fn only_extended_resources_are_ignored_and_they_do_not_prevent_preemption() {
 }
 
 #[test]
-fn image_locality_counts_image_volumes() {
+fn image_score_counts_image_volumes() {
     let images = json!({"status": {"images": [{"names": ["model:1"], "sizeBytes": 1_000_000_000}]}});
     let mut cache = cluster(&[node("a", json!({})), node("b", images)]);
     let mut spec = asks("1", "1Gi");
