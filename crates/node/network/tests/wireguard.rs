@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 #![allow(clippy::disallowed_methods, reason = "runs the script that boots the machine")]
 
+#[path = "network/nodes.rs"]
 mod nodes;
 
 use isopod_network::wireguard;

@@ -1,10 +1,5 @@
-//! No secret is logged at any log level. A separate binary, since it captures the process-wide log.
+//! No secret is logged at any log level. The test has its own process, since it captures the process-wide log.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
-
-#[path = "api/support/mod.rs"]
-mod support;
-#[path = "api/webhooks/server.rs"]
-mod webhook;
 
 use std::io::Write;
 use std::sync::Arc;
@@ -12,9 +7,11 @@ use std::sync::Arc;
 use isopod_api::json;
 use isopod_apiserver::layers::PeerCertificates;
 use parking_lot::Mutex;
-use support::{Caller, guarded_server};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
+
+use crate::support::{Caller, guarded_server};
+use crate::webhooks::server as webhook;
 
 #[derive(Clone, Default)]
 struct LogBuffer(Arc<Mutex<Vec<u8>>>);
@@ -31,6 +28,7 @@ impl Write for LogBuffer {
 
 #[tokio::test]
 async fn no_credential_and_no_secret_is_logged() {
+    isopod_testkit::own_process!();
     let written = LogBuffer::default();
     let writer = written.clone();
     tracing_subscriber::fmt().with_env_filter("trace").with_writer(move || writer.clone()).init();

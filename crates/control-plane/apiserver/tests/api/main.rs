@@ -36,6 +36,7 @@ mod kms;
 mod konnectivity;
 mod leniency;
 mod lifecycle;
+mod logs;
 mod metrics;
 mod multiplexing;
 mod names;

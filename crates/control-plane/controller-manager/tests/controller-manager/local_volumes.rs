@@ -1,13 +1,10 @@
 //! The built-in provisioner against the real API server. The test plays the scheduler; the node's kubelet cannot be
 //! reached, so a directory counts as removed only when its node is deleted.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
 
-mod support;
-
+use crate::support::{Cluster, eventually, list};
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";

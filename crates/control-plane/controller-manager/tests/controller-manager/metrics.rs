@@ -1,14 +1,11 @@
 //! The controllers' metrics against the real API server. One test has the process to itself, so values are exact.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{Cluster, eventually, list};
 use isopod_metrics::Target;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 /// Waits until each line starts a line of the controller manager's metrics.
 async fn served(lines: &[&str]) {
@@ -122,6 +119,7 @@ async fn nodes(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_count_their_work_and_clear_their_gauges() {
+    isopod_testkit::own_process!();
     let cluster = Cluster::start(|config| {
         config.autoscaling.sync_period = Duration::from_millis(200);
         config.node_monitor_period = Duration::from_millis(100);

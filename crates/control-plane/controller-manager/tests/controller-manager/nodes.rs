@@ -1,13 +1,10 @@
 //! Tests of pod CIDRs, node taints, missed heartbeats and eviction, and of DaemonSets and StatefulSets.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::{Cluster, eventually, list};
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 async fn node(cluster: &Cluster, name: &str) {
     let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}});

@@ -1,10 +1,7 @@
 //! Type-checking warnings reach the status of admission policies, with the controller limited to its usual RBAC role.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
 
-mod support;
-
+use crate::support::{Cluster, eventually, list};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 const GROUP: &str = "admissionregistration.k8s.io/v1";
 

@@ -1,12 +1,9 @@
 //! CSI volumes and PVC expansion against the real API server. The test acts as kubelet, attacher and scheduler.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
 
-mod support;
-
+use crate::support::{Cluster, eventually, list};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Error};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 const NAME: &str = "kubernetes.io/csi/d.example^disk-7";
 

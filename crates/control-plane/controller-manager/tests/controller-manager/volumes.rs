@@ -1,12 +1,9 @@
 //! The volume controllers against the real API server: changes that must wake the reconciliation of another object.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
 
-mod support;
-
+use crate::support::{Cluster, eventually, list};
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 fn claims(cluster: &Cluster) -> Api<DynamicObject> {
     cluster.api("v1", "PersistentVolumeClaim", "persistentvolumeclaims", Some("default"))

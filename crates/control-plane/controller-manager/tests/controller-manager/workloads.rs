@@ -1,13 +1,10 @@
 //! Deployments, garbage collection and namespace deletion against the real API server.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
-
-mod support;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::support::{Cluster, eventually, list};
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use support::{Cluster, eventually, list};
 
 fn deployment(name: &str, replicas: i32, image: &str) -> Value {
     json!({

@@ -1,6 +1,5 @@
 //! Property tests: random commands are compared with a model that stores every revision as a full map, and with a state
 //! that is repeatedly restored from snapshots.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,5 @@
 //! A state whose values are in a file behaves as one that has them in memory, and does not diverge from it when the
 //! file cannot be read.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::{Arc, Mutex};
 

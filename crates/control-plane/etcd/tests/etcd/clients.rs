@@ -1,11 +1,8 @@
 //! Real clients: etcdctl as Debian ships it, TLS with client certificates, plain HTTP.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod served;
-
+use crate::support::{Certificates, TestServer, http_get};
 use futures::StreamExt;
 use isopod_kv::{Code, PutRequest, RangeRequest, WatchCreateRequest, grpc};
-use served::{Certificates, TestServer, http_get};
 use tokio::io::AsyncReadExt;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,5 +183,5 @@ async fn a_thousand_writers_share_one_connection() {
 
 #[test]
 fn again_with_a_later_etcdctl() {
-    served::again_with_a_later_etcdctl();
+    crate::support::rerun_with_etcdctl_3_5(module_path!());
 }

@@ -1,8 +1,4 @@
 //! Three member processes, driven with etcdctl: killed, restarted, added and removed.
-//!
-//! Without arguments this binary is the test; as `cluster member …` it is a member. It has no test harness, so that it
-//! can run itself as the process under test.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "the test itself polls and is not async")]
 
 use std::net::SocketAddr;
@@ -14,26 +10,23 @@ use std::time::{Duration, Instant};
 
 use isopod_etcd::{Config, InitialCluster, Listeners, is_member, open_member, serve, serve_peers};
 use isopod_kv::{PutRequest, RangeRequest, Store, grpc};
+use isopod_testkit::CurrentTest;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what anything here takes on an idle machine; what is missing fails the test instead of hanging it.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-fn main() {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+#[test]
+fn cluster_keeps_its_writes_through_kills_and_membership_changes() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    match args.iter().position(|arg| arg == "member") {
-        Some(at) => runtime.block_on(member(&args[at + 1..])),
-        None if args.iter().any(|arg| arg == "--list") => println!("cluster: test"),
-        None => {
-            test(&runtime);
-            println!("test cluster ... ok");
-        }
+    match CurrentTest::get().child_arguments() {
+        Some(arguments) => runtime.block_on(member(&arguments)),
+        None => run_scenario(&runtime),
     }
 }
 
-/// `member DIR NAME CLIENT PEER INITIAL_CLUSTER new|existing`
+/// Runs a member. The arguments are `DIR NAME CLIENT PEER INITIAL_CLUSTER new|existing`.
 async fn member(args: &[String]) {
     let [dir, name, client, peer, initial_cluster, state] = args else { panic!("six arguments") };
     let config = Config {
@@ -106,14 +99,10 @@ impl Cluster {
         let initial: Vec<String> =
             self.places.iter().map(|place| format!("{}=http://{}", place.name, place.peer)).collect();
         let place = &mut self.places[at];
-        let process = Command::new(std::env::current_exe().unwrap())
-            .arg("member")
-            .arg(&place.dir)
-            .args([&place.name, &place.client.to_string(), &place.peer.to_string()])
-            .args([&initial.join(","), state])
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
+        let (client, peer, initial) = (place.client.to_string(), place.peer.to_string(), initial.join(","));
+        let arguments: [&str; 6] =
+            [place.dir.to_str().unwrap(), &place.name, &client, &peer, &initial, state];
+        let process = CurrentTest::get().command(&arguments).stdout(Stdio::null()).spawn().unwrap();
         place.process = Some(Process(process));
     }
 
@@ -237,7 +226,7 @@ impl Writer {
     }
 }
 
-fn test(runtime: &tokio::runtime::Runtime) {
+fn run_scenario(runtime: &tokio::runtime::Runtime) {
     let mut cluster =
         Cluster { places: Vec::new(), dir: tempfile::tempdir().unwrap(), etcdctl: PathBuf::from("etcdctl") };
     for name in ["a", "b", "c"] {

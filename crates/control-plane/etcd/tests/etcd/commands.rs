@@ -1,13 +1,10 @@
 //! Checks the exact output of the etcdctl commands that no other test uses.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod served;
 
 use std::time::Duration;
 
+use crate::support::TestServer;
 use isopod_kv::grpc;
 use isopod_kv::{AlarmRequest, PutRequest, RangeRequest};
-use served::TestServer;
 
 /// Far beyond what any command takes.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -135,5 +132,5 @@ async fn grpc_health_check_answers_only_for_the_whole_server() {
 
 #[test]
 fn again_with_a_later_etcdctl() {
-    served::again_with_a_later_etcdctl();
+    crate::support::rerun_with_etcdctl_3_5(module_path!());
 }

@@ -1,17 +1,14 @@
 //! The Lock and Election services, alone and together with etcdctl's client-side implementation.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod served;
 
 use std::time::Duration;
 
+use crate::support::TestServer;
 use isopod_kv::grpc::{self, method, unary};
 use isopod_kv::{
     CampaignRequest, CampaignResponse, Error, LeaderRequest, LeaderResponse, LeaseGrantRequest, LockRequest,
     LockResponse, ProclaimRequest, ProclaimResponse, RangeRequest, ResignRequest, ResignResponse,
     UnlockRequest, UnlockResponse,
 };
-use served::TestServer;
 use tokio::io::AsyncBufReadExt;
 use tonic::transport::Channel;
 
@@ -175,5 +172,5 @@ async fn etcdctl_elect_campaigns_and_observes_the_leader() {
 
 #[test]
 fn again_with_a_later_etcdctl() {
-    served::again_with_a_later_etcdctl();
+    crate::support::rerun_with_etcdctl_3_5(module_path!());
 }

@@ -1,5 +1,4 @@
 //! The running engine on a disk that fails.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

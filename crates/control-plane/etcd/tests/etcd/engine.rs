@@ -1,5 +1,4 @@
 //! The engine on a real directory.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! An idle store does no work. This is a separate test binary because it inspects all threads of the process.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+//! An idle store does no work. The test has its own process because it inspects all threads of the process.
 
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use isopod_kv::{LeaseGrantRequest, PutRequest, WatchCreateRequest};
 
 #[tokio::test]
 async fn an_idle_store_neither_writes_nor_wakes_up() {
+    isopod_testkit::own_process!();
     let dir = tempfile::tempdir().unwrap();
     let auto_compaction = AutoCompaction::Periodic(Duration::from_secs(3600));
     let engine = open(Config { auto_compaction, ..Config::new(dir.path()) }).unwrap();

@@ -1,34 +1,29 @@
 //! Kills a member process repeatedly while clients write.
-//!
-//! Without arguments this binary is the test; as `kill member DIR` it is the member. It has no test harness, so that it
-//! can run itself as the process under test.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use isopod_etcd::{Config, Listeners, open, serve};
 use isopod_kv::{PutRequest, RangeRequest, Store, grpc};
+use isopod_testkit::CurrentTest;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 const KILLS: u64 = 20;
 const WRITERS: usize = 16;
 
-fn main() {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    match args.iter().position(|arg| arg == "member") {
-        Some(at) => runtime.block_on(member(Path::new(&args[at + 1]))),
-        None if args.iter().any(|arg| arg == "--list") => println!("kill: test"),
-        None => {
-            runtime.block_on(test());
-            println!("test kill ... ok");
-        }
+/// Precedes the address in the output of the member.
+const LISTENING: &str = "listening on ";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_member_loses_no_acknowledged_write() {
+    match CurrentTest::get().child_arguments() {
+        Some(arguments) => member(Path::new(&arguments[0])).await,
+        None => kill_repeatedly().await,
     }
 }
 
@@ -44,7 +39,7 @@ async fn member(dir: &Path) {
         ..Config::new(dir)
     };
     let engine = open(config).unwrap();
-    println!("{address}");
+    println!("{LISTENING}{address}");
     let listeners = Listeners { client: vec![listener], metrics: Vec::new() };
     serve(engine, listeners, None, CancellationToken::new()).await.unwrap();
 }
@@ -56,16 +51,12 @@ struct Member {
 
 impl Member {
     fn start(dir: &Path) -> Member {
-        let mut process = Command::new(std::env::current_exe().unwrap())
-            .arg("member")
-            .arg(dir)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut line = String::new();
-        BufReader::new(process.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert!(!line.is_empty(), "the member did not start: its error is above");
-        let store = grpc::connect(&[format!("http://{}", line.trim())], None).unwrap();
+        let mut command = CurrentTest::get().command(&[dir.to_str().unwrap()]);
+        let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let address = lines.find_map(|line| Some(line.split_once(LISTENING)?.1.to_owned()));
+        let address = address.expect("the member did not start: its error is above");
+        let store = grpc::connect(&[format!("http://{address}")], None).unwrap();
         Member { process, store }
     }
 }
@@ -85,7 +76,7 @@ struct Progress {
     tried: [AtomicU64; WRITERS],
 }
 
-async fn test() {
+async fn kill_repeatedly() {
     let dir = tempfile::tempdir().unwrap();
     let progress = Arc::new(Progress::default());
     let mut revision = 0;

@@ -1,11 +1,9 @@
 //! Peer communication over mutual TLS.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod served;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::{Certificates, http_get};
 use futures::StreamExt;
 use isopod_etcd::member::Change;
 use isopod_etcd::{
@@ -14,7 +12,6 @@ use isopod_etcd::{
 use isopod_kv::{PutRequest, RangeRequest, WatchCreateRequest, grpc};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use served::{Certificates, http_get};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -179,6 +176,7 @@ fn figure(metrics: &str, name: &str) -> Option<f64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_export_the_metrics_that_dashboards_use() {
+    isopod_testkit::own_process!();
     let dir = tempfile::tempdir().unwrap();
     let shutdown = CancellationToken::new();
     let mut listeners = Vec::new();

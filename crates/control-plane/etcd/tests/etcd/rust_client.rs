@@ -1,16 +1,13 @@
 //! Compatibility with the `etcd-client` crate, the most common Rust client.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod served;
 
 use std::time::Duration;
 
+use crate::support::TestServer;
 use etcd_client::{
     AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, DeleteOptions, EventType, GetOptions,
     LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, Permission, ProclaimOptions, PutOptions,
     ResignOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
-use served::TestServer;
 
 async fn connect(served: &TestServer, options: ConnectOptions) -> Client {
     let options = options.with_require_leader(true);

@@ -1,19 +1,16 @@
 //! Snapshot compatibility with etcd's tools, in both directions.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod served;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::support::TestServer;
 use isopod_etcd::snapshot::{self, RestoreOptions, SnapshotError, hash_kv, restore, status, verify};
 use isopod_etcd::{Config, Engine, open, serve_peers};
 use isopod_kv::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest,
     RangeRequest, RangeResponse, Store, WatchCreateRequest, grpc,
 };
-use served::TestServer;
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what a start takes.
@@ -331,5 +328,5 @@ async fn a_damaged_snapshot_is_refused() {
 
 #[test]
 fn again_with_a_later_etcdctl() {
-    served::again_with_a_later_etcdctl();
+    crate::support::rerun_with_etcdctl_3_5(module_path!());
 }

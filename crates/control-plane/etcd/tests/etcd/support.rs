@@ -1,5 +1,4 @@
 //! A running server for tests with real clients.
-#![allow(dead_code, reason = "each test uses some of it")]
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -115,15 +114,17 @@ impl TestServer {
     }
 }
 
-/// Runs all other tests of a file again with the etcdctl of a later Debian, which `scripts/install-deps` unpacks. For a
-/// test of this name.
-pub(crate) fn again_with_a_later_etcdctl() {
+/// Runs the other tests of a module again with the etcdctl of a later Debian, which `scripts/install-deps` unpacks. The
+/// calling test must be named `again_with_a_later_etcdctl`.
+pub(crate) fn rerun_with_etcdctl_3_5(module_path: &str) {
+    let (_binary, module) = module_path.split_once("::").unwrap();
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/tools/etcd-3.5/usr/bin");
     let tools = tools.canonicalize().expect("`scripts/install-deps test` has been run");
     let path = std::env::join_paths(
         std::iter::once(tools).chain(std::env::split_paths(&std::env::var_os("PATH").unwrap())),
     );
     let output = Command::new(std::env::current_exe().unwrap())
+        .arg(format!("{module}::"))
         .args(["--skip", "again_with_a_later_etcdctl"])
         .env("PATH", path.unwrap())
         .output()

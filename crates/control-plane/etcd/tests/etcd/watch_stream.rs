@@ -1,5 +1,4 @@
 //! The Watch service as a stream of messages: several watches on it, identifiers, cancellation, progress.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! Integration tests of the DNS server against a fake API server.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use isopod_client::Informers;
 use isopod_dns::{Clients, Config};
 use isopod_testkit::fake_api::FakeApi;

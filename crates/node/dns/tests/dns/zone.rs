@@ -1,7 +1,5 @@
 //! Tests of the zone's responses for each form of name.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use expect_test::{Expect, expect};
 use hickory_proto::rr::{Name, RecordType};
 use isopod_dns::zone::{Endpoint, Kind, Lookup, Port, Service, Settings, Zone};

@@ -1,7 +1,5 @@
 //! Integration tests of the controller against a fake API server.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use isopod_client::Informers;
 use isopod_ingress::{Config, Neighbours};
 use isopod_pki::{Identity, Leaf};

@@ -2,29 +2,17 @@
 //! relisting. The runtime never finishes collecting container stats.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a test")]
 
-#[path = "fake/admission.rs"]
 mod admission;
-#[path = "fake/cleanup.rs"]
 mod cleanup;
-#[path = "fake/confinement.rs"]
 mod confinement;
-#[path = "fake/connections.rs"]
 mod connections;
-#[path = "fake/credentials.rs"]
 mod credentials;
-#[path = "fake/devices.rs"]
 mod devices;
-#[path = "fake/logind.rs"]
 mod logind;
-#[path = "fake/probes.rs"]
 mod probes;
-#[path = "fake/runtime.rs"]
 mod runtime;
-#[path = "fake/stale_view.rs"]
 mod stale_view;
-#[path = "fake/static_pods.rs"]
 mod static_pods;
-#[path = "fake/status.rs"]
 mod status;
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The kubelet on the real API server and the built-in runtime, with containers that really run.
 //!
-//! Needs root. The binary is its own shim, so it has a `main` instead of the test harness; arguments pick
-//! tests by name.
+//! Needs root. The binary is its own shim, so it has a `main` instead of the test harness. The selected tests
+//! run one after the other on one node.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a test")]
 
 mod claims;
@@ -26,6 +26,7 @@ use csi::{csi_driver_in_a_pod, csi_volumes};
 use csi_options::csi_options;
 use csi_recovery::csi_recovery;
 use hanging::file_server_that_hangs;
+use isopod_testkit::harness::Selection;
 use k8s_openapi::api::core::v1::{Event, Node};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
@@ -94,14 +95,14 @@ fn main() -> ExitCode {
     if args.first().is_some_and(|a| a == csi::DRIVER) {
         isopod_testkit::csi::Driver::from_arguments(&args[1..]).unwrap().run().unwrap();
     }
+    let selected = Selection::parse(args).apply(TESTS);
+    if selected.is_empty() {
+        return ExitCode::SUCCESS;
+    }
     rustls::crypto::ring::default_provider().install_default().unwrap();
-    let filters: Vec<String> = args.into_iter().filter(|a| !a.starts_with('-')).collect();
     tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap().block_on(async {
         let mut cluster = Cluster::start().await;
-        for (name, test) in TESTS {
-            if !filters.is_empty() && !filters.iter().any(|f| name.contains(f.as_str())) {
-                continue;
-            }
+        for (name, test) in selected {
             let began = Instant::now();
             test(&mut cluster).await;
             println!("test {name} ... ok ({} ms)", began.elapsed().as_millis());

@@ -6,7 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 
-mod paper;
+mod simulated_kernel;
 
 use isopod_controller_manager_core::network_policy_peers::{View, reconcile};
 use isopod_controller_manager_core::plan::{Step, Write};
@@ -14,8 +14,8 @@ use isopod_netpolicy_core::{Pod, Ruleset};
 use isopod_proxy_core::input::Family;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use paper::{Kernel, Packet};
 use serde_json::{Value, json};
+use simulated_kernel::{Kernel, Packet};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

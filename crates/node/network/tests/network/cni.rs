@@ -1,7 +1,5 @@
 //! Tests with the CNI plugins of Debian's containernetworking-plugins. Needs root and `scripts/install-deps`.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use isopod_cri::v1::Protocol;
 use isopod_cri::{HostPort, PodNetwork, PodNetworkRequest};
 use isopod_network::cni::{Cni, Config};

@@ -1,13 +1,9 @@
 //! Tests with nodes on two networks, joined by a router that has no pod routes. Needs root.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
-mod nodes;
-
+use crate::nodes::{LIMIT, Node, carries_much, connect};
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, ProbeResult};
-use nodes::{LIMIT, Node, carries_much, connect};
 
 #[test]
 fn pods_reach_each_other_across_a_router_through_vxlan() {

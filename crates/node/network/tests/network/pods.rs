@@ -1,7 +1,5 @@
 //! The pod network with real links and packets, each test in namespaces of its own. Needs root.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use isopod_cri::v1::Protocol;
 use isopod_cri::{HostPort, PodNetwork, PodNetworkRequest};
 use isopod_network::{Config, Network, purge};

@@ -1,7 +1,5 @@
 //! Routes between nodes, against a fake API, in a namespace of its own. Needs root.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use isopod_network::routes;
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, isolated, run};

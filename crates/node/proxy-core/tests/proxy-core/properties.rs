@@ -1,8 +1,6 @@
 //! Property tests: for any sequence of Service changes, the incremental transactions add up to the full ruleset, and
 //! the kernel would accept every command.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 use isopod_proxy_core::model::{Key, Value};
 use isopod_proxy_core::{Change, Ruleset, plan};

@@ -1,7 +1,4 @@
 //! Imports archives written by other tools: skopeo's OCI layout and docker archives, plain and gzipped.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::process::Command;
 
@@ -20,7 +17,7 @@ fn skopeo(from: &str, to: &str) {
 fn docker_oci_and_gzip_archives_import_with_shared_layers() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    std::fs::write(path("ours.tar"), support::docker_archive(support::IMAGE)).unwrap();
+    std::fs::write(path("ours.tar"), crate::support::docker_archive(crate::support::IMAGE)).unwrap();
     let ours = format!("docker-archive:{}", path("ours.tar"));
     skopeo(&ours, &format!("docker-archive:{}:example.com/a:1", path("docker.tar")));
     skopeo(&ours, &format!("oci-archive:{}:example.com/b:1", path("oci.tar")));
@@ -30,7 +27,7 @@ fn docker_oci_and_gzip_archives_import_with_shared_layers() {
         let options = ImportOptions { tag: tag.map(str::to_owned), pinned: false };
         store.import(path(name).as_ref(), &options).unwrap()
     };
-    assert_eq!(import("ours.tar", None), [support::IMAGE]);
+    assert_eq!(import("ours.tar", None), [crate::support::IMAGE]);
     assert_eq!(import("docker.tar", None), ["example.com/a:1"]);
     assert_eq!(import("docker.tar.gz", Some("example.com/c:2")), ["example.com/c:2"]);
     assert_eq!(import("oci.tar", None), ["example.com/b:1"]);
@@ -56,7 +53,7 @@ fn import_error(store: &ImageStore, content: &str) -> String {
 #[test]
 fn a_store_of_an_earlier_version_stays_usable() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
-    let (first, second, config) = support::image_parts();
+    let (first, second, config) = crate::support::image_parts();
     let digest = |bytes: &[u8]| format!("{:x}", Sha256::digest(bytes));
     let (id, below) = (digest(config.as_bytes()), format!("sha256:{}", digest(&first)));
     let top = format!("sha256:{}", digest(format!("{below} sha256:{}", digest(&second)).as_bytes()));
@@ -85,7 +82,7 @@ fn a_store_of_an_earlier_version_stays_usable() {
     }
     // Unpacked layers are reused by further images, and none is stored twice.
     let archive = dir.path().join("busybox.tar");
-    std::fs::write(&archive, support::docker_archive(support::IMAGE)).unwrap();
+    std::fs::write(&archive, crate::support::docker_archive(crate::support::IMAGE)).unwrap();
     store.import(&archive, &ImportOptions::default()).unwrap();
     let [image] = store.list().unwrap().try_into().unwrap();
     assert_eq!(image.tags.len(), 2);

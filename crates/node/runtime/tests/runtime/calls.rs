@@ -1,16 +1,13 @@
 //! Exercises every CRI method with a client generated from the published definitions.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::time::Duration;
 
+use crate::support::Node;
+use crate::support::registry::{Registry, manifest};
 use hyper_util::rt::TokioIo;
 use k8s_cri::v1::image_service_client::ImageServiceClient;
 use k8s_cri::v1::runtime_service_client::RuntimeServiceClient;
 use k8s_cri::v1::*;
-use support::Node;
-use support::registry::{Registry, manifest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tonic::Code;
@@ -121,7 +118,7 @@ impl Pod {
         let sandbox = runtime.run_pod_sandbox(request).await.unwrap().into_inner().pod_sandbox_id;
         let main = ContainerConfig {
             metadata: Some(ContainerMetadata { name: "main".into(), attempt: 0 }),
-            image: image(support::IMAGE),
+            image: image(crate::support::IMAGE),
             command: vec!["sleep".into()],
             args: vec!["1000".into()],
             envs: vec![KeyValue { key: "WHO".into(), value: "me".into() }],
@@ -304,7 +301,7 @@ impl Pod {
 
     async fn images(&mut self) {
         let registry = Registry::start().await;
-        let (first, second, config) = support::image_parts();
+        let (first, second, config) = crate::support::image_parts();
         [&first, &second, config.as_bytes()].into_iter().for_each(|blob| registry.blob(blob));
         registry.tag("1", &manifest(&config, &[("tar", &first), ("tar", &second)]));
         let name = format!("{}/team/busybox:1", registry.address);

@@ -1,16 +1,13 @@
 //! Checkpoints, with a fake criu that records its arguments. Needs root.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 
+use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use isopod_runtime::{Handlers, Snapshotter};
-use support::{Node, container};
 
 /// A fake CRIU, which fails if a marker file exists.
 const CRIU: &str = r#"#!/bin/sh
@@ -27,6 +24,8 @@ echo "$@" > "$images/asked.img"
 
 #[tokio::test(flavor = "multi_thread")]
 async fn running_container_is_checkpointed_to_an_archive() {
+    // A process that another test forks while the script below is open for writing would make it fail with ETXTBSY.
+    isopod_testkit::own_process!();
     for snapshotter in [Snapshotter::Overlayfs, Snapshotter::Native] {
         check(snapshotter).await;
     }

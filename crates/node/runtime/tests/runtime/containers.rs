@@ -1,11 +1,8 @@
 //! Runs real containers and cleans up after them. Needs root.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod support;
-
+use crate::support::{Node, container};
 use isopod_cri::v1::*;
 use isopod_cri::{Code, RuntimeService};
-use support::{Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_runs_to_exit_and_reports_status_and_logs() {

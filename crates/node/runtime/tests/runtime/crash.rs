@@ -1,7 +1,4 @@
 //! Kills the server at arbitrary points; the next one must recover everything and leak nothing.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -10,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::{Node, container};
 use isopod_cri::v1::*;
 use isopod_cri::{Error, PodNetwork, PodNetworkRequest, RuntimeService};
 use isopod_runtime::Runtime;
-use support::{Node, container};
 
 /// Tells the test below that it is the server to be killed, and which directory to use.
 const DIRECTORY: &str = "ISOPOD_TEST_CRASH_DIRECTORY";
@@ -21,9 +18,9 @@ const DIRECTORY: &str = "ISOPOD_TEST_CRASH_DIRECTORY";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_killed() {
     let Ok(dir) = std::env::var(DIRECTORY) else { return };
-    let runtime = Runtime::open(support::config(dir.as_ref())).await.unwrap();
+    let runtime = Runtime::open(crate::support::config(dir.as_ref())).await.unwrap();
     for round in 0.. {
-        let config = support::sandbox_in(dir.as_ref(), "/isopod-test-crash", &format!("pod{round}"));
+        let config = crate::support::sandbox_in(dir.as_ref(), "/isopod-test-crash", &format!("pod{round}"));
         let request = RunPodSandboxRequest { config: Some(config), runtime_handler: String::new() };
         let pod_sandbox_id = runtime.run_pod_sandbox(request).await.unwrap().pod_sandbox_id;
         let request = CreateContainerRequest {
@@ -93,7 +90,7 @@ async fn repeated_server_kills_lose_no_container_and_leak_nothing() {
     for round in 0..ROUNDS {
         let known = entries(&node, "sandboxes");
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "a_server_that_is_killed"])
+            .args(["--exact", "crash::a_server_that_is_killed"])
             .env(DIRECTORY, &dir)
             .stdout(Stdio::null())
             .stderr(Stdio::null())

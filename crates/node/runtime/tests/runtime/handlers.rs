@@ -1,19 +1,18 @@
 //! Pods whose RuntimeClass names another OCI runtime. Needs root, and Debian's runc below `target/tools`.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::os::unix::fs::PermissionsExt;
 
+use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use isopod_runtime::Handlers;
-use support::{Node, container};
 
 const RUNC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/tools/runc/usr/sbin/runc");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_are_created_by_the_pods_runtime_handler() {
+    // A process that another test forks while the script below is open for writing would make it fail with ETXTBSY.
+    isopod_testkit::own_process!();
     let directory = tempfile::tempdir().unwrap();
     let (program, asked) = (directory.path().join("crun"), directory.path().join("asked"));
     let script = format!("#!/bin/sh\necho \"$3\" >> {}\nexec {RUNC} \"$@\"\n", asked.display());

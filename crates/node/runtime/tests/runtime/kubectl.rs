@@ -1,12 +1,10 @@
 //! Runs the real kubectl against the streaming server over WebSocket and SPDY, with a stub for the API server endpoints
 //! it also needs (discovery, the pod).
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::process::Stdio;
 use std::sync::Arc;
 
+use crate::support::{Node, container};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -15,7 +13,6 @@ use hyper_util::rt::TokioIo;
 use isopod_cri::v1::*;
 use isopod_cri::{RuntimeService, StreamingDial};
 use serde_json::{Value, json};
-use support::{Node, container};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 

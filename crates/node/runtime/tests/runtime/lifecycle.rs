@@ -1,8 +1,6 @@
 //! Container lifecycle: server and shim crashes, memory, events, logs and other clients.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod support;
-
+use crate::support::{IMAGE, Node, container};
 use futures::StreamExt;
 use isopod_cri::v1::*;
 use isopod_cri::{ImageService, RuntimeService};
@@ -10,7 +8,6 @@ use isopod_runtime::Runtime;
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use support::{IMAGE, Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_survive_a_runtime_restart() {

@@ -1,12 +1,9 @@
 //! Mounts, host namespaces and devices.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod support;
-
+use crate::support::{Node, container};
 use isopod_cri::v1::*;
 use isopod_cri::{Code, RuntimeService};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use support::{Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn host_path_mounts_apply_with_their_options() {
@@ -128,8 +125,8 @@ async fn image_declared_volumes_are_seeded_for_each_container() {
     assert!(dir.exists());
     // An image that containers use cannot be removed, even through another handle to the store.
     let store = isopod_runtime::images::ImageStore::open(&node.config.root).unwrap();
-    let error = store.remove(support::IMAGE).unwrap_err().to_string();
-    assert_eq!(error, format!("image {:?} is used by a container", support::IMAGE));
+    let error = store.remove(crate::support::IMAGE).unwrap_err().to_string();
+    assert_eq!(error, format!("image {:?} is used by a container", crate::support::IMAGE));
     node.runtime.remove_container(RemoveContainerRequest { container_id: ids[0].clone() }).await.unwrap();
     assert!(!dir.exists());
 }

@@ -1,15 +1,12 @@
 //! `stop_all` kills the runtime's own shims and no other process, and keeps how containers have ended. Needs root.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::support::{Node, container};
 use isopod_runtime::{Pods, Runtime, kill_containers, shim_pids, stop_all};
-use support::{Node, container};
 
 /// A process that is not isopod's. Like a shim, it leads a process group.
 struct Bystander(Child);

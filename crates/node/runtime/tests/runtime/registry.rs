@@ -1,16 +1,13 @@
 //! Pulls from loopback registries that require credentials, drop connections or act as mirrors.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::sync::Arc;
 
+use crate::support::registry::{Challenges, Fault, Registry, gzip, index, manifest, sha};
+use crate::support::{Node, container};
 use isopod_cri::v1::*;
 use isopod_cri::{Code, Error, ImageService, Reference, RuntimeService};
 use isopod_pki::{Identity, Leaf};
 use isopod_runtime::images::{Credentials, Endpoint, Registries};
-use support::registry::{Challenges, Fault, Registry, gzip, index, manifest, sha};
-use support::{Node, container};
 
 /// The layers of the test's image, the first one compressed, and its configuration.
 struct Parts {
@@ -20,7 +17,7 @@ struct Parts {
 }
 
 fn parts() -> Parts {
-    let (first, second, config) = support::image_parts();
+    let (first, second, config) = crate::support::image_parts();
     Parts { first: gzip(&first), second, config }
 }
 
@@ -43,7 +40,7 @@ fn fill(registry: &Registry, parts: &Parts) {
 /// A node without the image that every test imports: it has the same layers.
 async fn node(registries: Registries) -> Node {
     let node = Node::with(registries).await;
-    remove(&node, support::IMAGE).await;
+    remove(&node, crate::support::IMAGE).await;
     node
 }
 

@@ -1,12 +1,9 @@
 //! Seccomp profiles in files on the node, in the formats that real tools write. Needs root.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod support;
-
+use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use serde_json::{Value, json};
-use support::{Node, container};
 
 /// What busybox's shell needs to start and to run a few applets.
 const SHELL: &str = "access arch_prctl brk clone close dup2 execve exit_group fcntl fstat getcwd getegid geteuid \

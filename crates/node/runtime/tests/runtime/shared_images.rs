@@ -1,18 +1,15 @@
 //! Runtimes that share an image store, and the images that are saved from it.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::registry::{Registry, manifest, sha};
+use crate::support::{IMAGE, Node, container};
 use isopod_cri::v1::*;
 use isopod_cri::{ImageService, RuntimeService};
 use isopod_runtime::images::{
     ClusterImages, ImageStore, PackOptions, SharedStores, check_saved, pack_binary,
 };
-use support::registry::{Registry, manifest, sha};
-use support::{IMAGE, Node, container};
 
 const APP: &str = "example.com/app:1";
 
@@ -152,7 +149,7 @@ async fn nodes_that_pull_at_once_download_a_layer_once() {
     let host = Host::new();
     let ((a, _), (b, _)) = (host.cluster("a").await, host.cluster("b").await);
     assert!(host.store.remove_shared(IMAGE, &[]).unwrap());
-    let (registry, (first, second, config)) = (Registry::start().await, support::image_parts());
+    let (registry, (first, second, config)) = (Registry::start().await, crate::support::image_parts());
     for blob in [&first, &second, config.as_bytes()] {
         registry.blob(blob);
     }

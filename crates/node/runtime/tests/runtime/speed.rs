@@ -1,13 +1,10 @@
 //! Prints the duration of each step of a pod start. Asserts no timings.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::time::Instant;
 
+use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
-use support::{Node, container};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn print_the_time_of_each_step() {

@@ -1,12 +1,9 @@
 //! Exec, attach and port-forward on real containers, over kubectl's protocol.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod support;
-
+use crate::support::{Node, container};
 use futures::{SinkExt, StreamExt};
 use isopod_cri::v1::*;
 use isopod_cri::{BoxedIo, RuntimeService, StreamingDial};
-use support::{Node, container};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;

@@ -1,16 +1,13 @@
 //! User namespaces: the pod's root user is unprivileged on the host, and file ownership looks unchanged. Needs root.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
+use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use isopod_runtime::{Runtime, Snapshotter};
-use support::{Node, container};
 
 const FIRST: u32 = 20 << 16;
 

@@ -1,17 +1,14 @@
 //! Exec and attach deliver the input that a client sent before it closed, however slowly the command reads.
 //!
 //! The clock is paused, so the command's delays cost no time and a session that hangs fails the test.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::{data, spdy, syn, websocket};
 use futures::{SinkExt, StreamExt};
 use isopod_streaming::spdy::Frame;
 use isopod_streaming::{Backend, BackendFuture, Command, PortStream, Session, StreamingServer, Streams};
-use support::{data, spdy, syn, websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

@@ -1,19 +1,16 @@
 //! Port-forward, with a scripted client and pod. The clock is paused, so timeouts cost no time and a hang fails the
 //! test.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::{Spdy, data, spdy, syn, websocket};
 use futures::{SinkExt, StreamExt};
 use isopod_streaming::spdy::{Frame, FrameWriter};
 use isopod_streaming::{
     Backend, BackendFuture, Command, Error, PortStream, Session, StreamingServer, Streams,
 };
-use support::{Spdy, data, spdy, syn, websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -244,7 +241,7 @@ async fn spdy_port_forward_works_through_a_websocket_tunnel() {
 
 /// What arrives on the channels after their ports, and how the WebSocket is closed.
 async fn channels(
-    mut ws: tokio_tungstenite::WebSocketStream<support::Connection>,
+    mut ws: tokio_tungstenite::WebSocketStream<crate::support::Connection>,
 ) -> (Vec<String>, CloseCode) {
     let mut texts = Vec::new();
     loop {

@@ -1,14 +1,11 @@
 //! Exec and attach from the HTTP request to the last byte, with a scripted client.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
 
 use std::sync::Arc;
 
+use crate::support::{Connection, WEBSOCKET, data, spdy, syn, upgrade, websocket};
 use futures::{SinkExt, StreamExt};
 use isopod_streaming::spdy::{Frame, FrameReader};
 use isopod_streaming::{Backend, BackendFuture, Command, PortStream, Session, StreamingServer, Streams};
-use support::{Connection, WEBSOCKET, data, spdy, syn, upgrade, websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;

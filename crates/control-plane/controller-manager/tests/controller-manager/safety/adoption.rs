@@ -3,9 +3,9 @@
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
+use super::{object, template, wait_for, wait_for_all};
 use crate::support::lag::Lag;
 use crate::support::{Cluster, list};
-use crate::{object, template, wait_for, wait_for_all};
 
 fn identities(objects: &[Value]) -> Vec<Value> {
     let identity = |meta: &Value| json!([meta["uid"], meta["labels"], meta["deletionTimestamp"]]);

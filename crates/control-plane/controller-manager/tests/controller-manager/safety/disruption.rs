@@ -3,8 +3,8 @@
 use kube::api::{EvictParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
+use super::{controller_ref, define_widgets, object, template, wait_for};
 use crate::support::Cluster;
-use crate::{controller_ref, define_widgets, object, template, wait_for};
 
 /// Creates ready pods `app-0`, `app-1`, … and the PDB `app` over them.
 async fn create_guarded(cluster: &Cluster, app: &str, owner: Value, count: usize) {

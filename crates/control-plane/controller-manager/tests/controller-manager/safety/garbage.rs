@@ -6,9 +6,9 @@ use isopod_controller_manager::Config;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
+use super::{controller_ref, define_widgets, get, object, patch, wait_for};
 use crate::support::Cluster;
 use crate::support::lag::Lag;
-use crate::{controller_ref, define_widgets, get, object, patch, wait_for};
 
 /// Enough failures for a collector that does not wait to finish its work first.
 const FAILED_LISTS: usize = 7;
@@ -25,7 +25,7 @@ fn wait_without_limit(config: &mut Config) {
 async fn create_pair(cluster: &Cluster, name: &str, finalizers: Value) {
     let owner = cluster.create("configmaps", object("v1", "ConfigMap", name, json!({}))).await;
     let rest = json!({"metadata": {"ownerReferences": [controller_ref(&owner)], "finalizers": finalizers},
-        "template": crate::template(name)});
+        "template": super::template(name)});
     cluster.create("podtemplates", object("v1", "PodTemplate", name, rest)).await;
 }
 

@@ -3,9 +3,9 @@
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
+use super::{controller_ref, get, object, patch, template, wait_for, wait_for_all};
 use crate::support::lag::Lag;
 use crate::support::{Cluster, list};
-use crate::{controller_ref, get, object, patch, template, wait_for, wait_for_all};
 
 fn job(mut spec: Value) -> Value {
     spec["template"] = template("job");

@@ -14,9 +14,9 @@ use kube::Api;
 use kube::api::{DynamicObject, Patch};
 use serde_json::{Value, json};
 
-use crate::serving_certificates::{OF_A, OF_B};
+use super::serving_certificates::{OF_A, OF_B};
+use super::{get, patch, wait_for};
 use crate::support::Cluster;
-use crate::{get, patch, wait_for};
 
 const SECRET: &str = "0123456789abcdef";
 const GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";

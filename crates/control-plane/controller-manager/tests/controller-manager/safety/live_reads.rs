@@ -6,9 +6,9 @@ use isopod_controller_manager::{SignerError, TokenSigner};
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
+use super::{controller_ref, get, object, template, wait_for};
 use crate::support::Cluster;
 use crate::support::lag::Lag;
-use crate::{controller_ref, get, object, template, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pvc_is_protected_by_a_pod_that_the_cache_lacks() {

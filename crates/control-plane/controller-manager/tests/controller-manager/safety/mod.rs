@@ -1,8 +1,4 @@
 //! Controllers neither delete nor restart what must stay, even when their caches are unsynced or stale.
-#![allow(clippy::unwrap_used, reason = "a test fails by it")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 mod adoption;
 mod disruption;
@@ -21,7 +17,7 @@ use kube::Api;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use support::{eventually, list};
+use crate::support::{eventually, list};
 
 /// An object in the default namespace; `rest` holds the fields other than type and name.
 fn object(api_version: &str, kind: &str, name: &str, mut rest: Value) -> Value {
@@ -70,7 +66,7 @@ async fn wait_for_all(api: &Api<DynamicObject>, test: impl Fn(&[Value]) -> bool)
 }
 
 /// Creates a CRD `Widget` with a scale subresource, and waits until it is served.
-async fn define_widgets(cluster: &support::Cluster) -> Api<DynamicObject> {
+async fn define_widgets(cluster: &crate::support::Cluster) -> Api<DynamicObject> {
     let version = json!({"name": "v1", "served": true, "storage": true,
         "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
         "subresources": {"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}}});

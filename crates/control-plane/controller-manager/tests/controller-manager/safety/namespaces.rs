@@ -3,8 +3,8 @@
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
+use super::{get, patch, wait_for};
 use crate::support::Cluster;
-use crate::{get, patch, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_network_policy_outlives_the_pods_of_a_deleted_namespace() {

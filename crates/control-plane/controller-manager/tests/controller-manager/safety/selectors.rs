@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use super::{object, patch, template, wait_for, wait_for_all};
 use crate::support::Cluster;
-use crate::{object, patch, template, wait_for, wait_for_all};
 
 async fn create_pod(cluster: &Cluster, name: &str, labels: Value) {
     let pod = json!({"metadata": {"labels": labels}, "spec": template("")["spec"]});

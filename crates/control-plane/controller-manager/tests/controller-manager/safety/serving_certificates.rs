@@ -11,8 +11,8 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kube::Api;
 use serde_json::{Value, json};
 
+use super::{get, wait_for};
 use crate::support::Cluster;
-use crate::{get, wait_for};
 
 pub(crate) const OF_A: &str = "\
 -----BEGIN CERTIFICATE REQUEST-----

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
+use super::{object, template, wait_for};
 use crate::support::Cluster;
-use crate::{object, template, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn daemonset_and_statefulset_report_status_when_pods_are_refused() {

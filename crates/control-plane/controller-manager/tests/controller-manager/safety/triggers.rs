@@ -3,8 +3,8 @@
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
+use super::{controller_ref, get, object, patch, wait_for, wait_for_all};
 use crate::support::Cluster;
-use crate::{controller_ref, get, object, patch, wait_for, wait_for_all};
 
 /// An object outside the default namespace.
 fn placed(mut object: Value, namespace: Option<&str>) -> Value {

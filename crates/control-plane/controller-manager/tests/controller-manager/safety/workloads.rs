@@ -3,8 +3,8 @@
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
+use super::{get, object, patch, template, wait_for, wait_for_all};
 use crate::support::{Cluster, list};
-use crate::{get, object, patch, template, wait_for, wait_for_all};
 
 fn workload(kind: &str, mut spec: Value) -> Value {
     spec["selector"] = json!({"matchLabels": {"app": "a"}});

@@ -13,7 +13,7 @@ use tower::BoxError;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A fault of the informers of one resource.
-pub struct Lag {
+pub(crate) struct Lag {
     plural: &'static str,
     /// How many LIST requests fail before one succeeds.
     failed_lists: usize,
@@ -26,12 +26,12 @@ pub struct Lag {
 
 impl Lag {
     /// The first `failed_lists` LIST requests fail; informers back off between them.
-    pub fn unsynced(plural: &'static str, failed_lists: usize) -> Arc<Self> {
+    pub(crate) fn unsynced(plural: &'static str, failed_lists: usize) -> Arc<Self> {
         Self::new(plural, failed_lists, false)
     }
 
     /// The cache keeps the result of its first LIST.
-    pub fn frozen(plural: &'static str) -> Arc<Self> {
+    pub(crate) fn frozen(plural: &'static str) -> Arc<Self> {
         Self::new(plural, 0, true)
     }
 
@@ -47,16 +47,16 @@ impl Lag {
     }
 
     /// Waits until an informer has listed the resource and asks for a watch.
-    pub async fn listed(&self) {
+    pub(crate) async fn listed(&self) {
         tokio::time::timeout(WAIT_MAX, self.watching.notified()).await.unwrap();
     }
 
     /// Waits until a LIST request has failed.
-    pub async fn failing(&self) {
+    pub(crate) async fn failing(&self) {
         tokio::time::timeout(WAIT_MAX, self.failed.notified()).await.unwrap();
     }
 
-    pub fn wrap(self: &Arc<Self>, client: Client) -> Client {
+    pub(crate) fn wrap(self: &Arc<Self>, client: Client) -> Client {
         let lag = self.clone();
         let service = tower::service_fn(move |request| {
             let (lag, client) = (lag.clone(), client.clone());

@@ -1,8 +1,7 @@
 //! An in-process control plane: the store, the API server with real authorization, and the control loops running under
 //! their usual service accounts.
-#![allow(dead_code, unreachable_pub, reason = "each test binary uses a part")]
 
-pub mod lag;
+pub(crate) mod lag;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -18,8 +17,8 @@ use kube::{Api, Client};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-pub struct Cluster {
-    pub client: Client,
+pub(crate) struct Cluster {
+    pub(crate) client: Client,
     server: Arc<ApiServer>,
     controllers: Controllers,
     _data: tempfile::TempDir,
@@ -68,7 +67,7 @@ impl Controllers {
 }
 
 impl Cluster {
-    pub async fn start(change: impl FnOnce(&mut Config)) -> Self {
+    pub(crate) async fn start(change: impl FnOnce(&mut Config)) -> Self {
         // Shown with `--nocapture` and by failures; the level keeps successful runs quiet.
         let _ = tracing_subscriber::fmt()
             .with_env_filter("warn,isopod_controller_manager=debug,isopod_client=debug")
@@ -88,14 +87,14 @@ impl Cluster {
         Self { client, server, controllers, _data: data }
     }
 
-    pub async fn end(self) {
+    pub(crate) async fn end(self) {
         self.controllers.stop.cancel();
         self.controllers.task.await.unwrap();
         self.server.stop();
     }
 
     /// Stops the control loops, runs `meanwhile`, and restarts them with fresh caches.
-    pub async fn restart_controllers(
+    pub(crate) async fn restart_controllers(
         &mut self,
         change: impl FnOnce(&mut Config),
         meanwhile: impl AsyncFnOnce(&Self),
@@ -107,21 +106,21 @@ impl Cluster {
     }
 
     /// Restarts the control loops with informers that suffer from `lag`.
-    pub async fn restart_with_lag(&mut self, lag: &Arc<lag::Lag>, change: impl FnOnce(&mut Config)) {
+    pub(crate) async fn restart_with_lag(&mut self, lag: &Arc<lag::Lag>, change: impl FnOnce(&mut Config)) {
         self.controllers.stop.cancel();
         (&mut self.controllers.task).await.unwrap();
         self.controllers = Controllers::start_with(&self.server, change, |client| lag.wrap(client));
     }
 
-    pub fn client_of(&self, name: &str, groups: &[&str]) -> Client {
+    pub(crate) fn client_of(&self, name: &str, groups: &[&str]) -> Client {
         self.server.in_process(user(name, groups))
     }
 
-    pub fn client_as(&self, user: UserInfo) -> Client {
+    pub(crate) fn client_as(&self, user: UserInfo) -> Client {
         self.server.in_process(user)
     }
 
-    pub fn api(
+    pub(crate) fn api(
         &self,
         api_version: &str,
         kind: &str,
@@ -138,7 +137,7 @@ impl Cluster {
     }
 
     /// Waits for the account that pods of the namespace run under.
-    pub async fn account(&self, namespace: &str) {
+    pub(crate) async fn account(&self, namespace: &str) {
         let accounts = self.api("v1", "ServiceAccount", "serviceaccounts", Some(namespace));
         eventually("default account", || async {
             if list(&accounts).await.is_empty() { Err("none yet".to_owned()) } else { Ok(()) }
@@ -146,7 +145,7 @@ impl Cluster {
         .await;
     }
 
-    pub async fn create(&self, plural: &str, object: Value) -> DynamicObject {
+    pub(crate) async fn create(&self, plural: &str, object: Value) -> DynamicObject {
         let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
         let (version, kind, namespace) = (text("/apiVersion"), text("/kind"), text("/metadata/namespace"));
         let api = self.api(version, kind, plural, Some(namespace).filter(|ns| !ns.is_empty()));
@@ -156,13 +155,16 @@ impl Cluster {
 }
 
 /// All objects, as JSON.
-pub async fn list(api: &Api<DynamicObject>) -> Vec<Value> {
+pub(crate) async fn list(api: &Api<DynamicObject>) -> Vec<Value> {
     let items = api.list(&ListParams::default()).await.unwrap().items;
     items.into_iter().map(|item| serde_json::to_value(item).unwrap()).collect()
 }
 
 /// Waits until a condition holds; fails with what was last seen after 20 seconds.
-pub async fn eventually<F: Future<Output = Result<(), String>>>(what: &str, mut check: impl FnMut() -> F) {
+pub(crate) async fn eventually<F: Future<Output = Result<(), String>>>(
+    what: &str,
+    mut check: impl FnMut() -> F,
+) {
     let mut last = String::new();
     let wait = async {
         loop {

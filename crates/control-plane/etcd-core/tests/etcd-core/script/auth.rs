@@ -7,7 +7,7 @@ use isopod_kv::{
     UserAddOptions, permission,
 };
 
-use crate::{Args, World, range, text};
+use super::{Args, World, range, text};
 
 impl World {
     /// `as USER command`, at the current auth revision; `as USER@3 command` at an older one; `as - command` without

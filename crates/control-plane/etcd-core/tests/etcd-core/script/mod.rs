@@ -2,7 +2,6 @@
 //!
 //! A block consists of command lines, `----`, and the expected output, and ends with an empty line. `UPDATE_EXPECT=1`
 //! regenerates the expected output.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod auth;
 

@@ -1,21 +1,18 @@
 //! Users and roles, with etcdctl as Debian ships it, with client certificates, and across a restart.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "auth/permissions.rs"]
 mod permissions;
-mod served;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use crate::support::{Certificates, TestServer};
 use isopod_etcd::{AuthToken, TokenOptions};
 use isopod_kv::grpc::{self, method, unary};
 use isopod_kv::{
     AuthenticateRequest, AuthenticateResponse, Code, Error, PutRequest, PutResponse, RangeRequest,
 };
-use served::{Certificates, TestServer};
 
 /// Runs lines of etcdctl; each is followed by what it prints.
 async fn transcript(served: &TestServer, lines: &str) -> String {
@@ -81,7 +78,7 @@ async fn etcdctl_auth_user_and_role_commands_give_the_expected_output() {
          user grant-role root root\n\
          auth enable",
     );
-    expect_test::expect_file!["auth_setup.txt"].assert_eq(&first.await);
+    expect_test::expect_file!["setup.txt"].assert_eq(&first.await);
     let enabled = transcript(
         &served,
         "put a/1 x\n\
@@ -119,7 +116,7 @@ async fn etcdctl_auth_user_and_role_commands_give_the_expected_output() {
          get shared\n\
          auth disable",
     );
-    expect_test::expect_file!["auth_enabled.txt"].assert_eq(&enabled.await);
+    expect_test::expect_file!["enabled.txt"].assert_eq(&enabled.await);
     let changed = served.etcdctl(&["user", "passwd", "app", "--interactive=false"], "new\n").await;
     assert_eq!(changed, "Password updated\n");
     served.stop().await;
@@ -296,5 +293,5 @@ async fn client_certificate_authenticates_its_user() {
 
 #[test]
 fn again_with_a_later_etcdctl() {
-    served::again_with_a_later_etcdctl();
+    crate::support::rerun_with_etcdctl_3_5(module_path!());
 }

@@ -14,8 +14,8 @@ use prost::Message;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-use crate::served::TestServer;
-use crate::{login, set_up};
+use super::{login, set_up};
+use crate::support::TestServer;
 
 /// The lease of the key `a/leased`, which the user may read and write.
 const OWN_LEASE: i64 = 1;

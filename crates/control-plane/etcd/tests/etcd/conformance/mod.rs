@@ -1,5 +1,4 @@
 //! One transcript on three stores: the engine in process, the engine behind gRPC, and Debian's etcd behind gRPC.
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod suite;
 
@@ -15,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 fn check(transcript: &str) {
-    expect_file!["./conformance.txt"].assert_eq(transcript);
+    expect_file!["transcript.txt"].assert_eq(transcript);
 }
 
 fn engine(dir: &tempfile::TempDir) -> Arc<Engine> {

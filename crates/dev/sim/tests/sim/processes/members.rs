@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use isopod_kv::Store;
-use isopod_testkit::{Host, Lan, run_ok};
+use isopod_testkit::{CurrentTest, Host, Lan, run_ok};
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -44,6 +44,8 @@ pub(super) struct Members {
     pub(super) runs: Arc<[AtomicU64; 3]>,
     /// Connections to ask who leads.
     stores: Vec<Arc<dyn Store>>,
+    /// The test, which is a member in a child process.
+    test: CurrentTest,
     mounted: bool,
     directory: tempfile::TempDir,
     _lan: Lan,
@@ -63,8 +65,16 @@ impl Members {
             all.push(Member { host, directory: place, process: None });
         }
         let runs = Arc::new([const { AtomicU64::new(0) }; 3]);
-        let mut members =
-            Members { members: all, clients, runs, stores: Vec::new(), mounted: false, directory, _lan: lan };
+        let mut members = Members {
+            members: all,
+            clients,
+            runs,
+            stores: Vec::new(),
+            test: CurrentTest::get(),
+            mounted: false,
+            directory,
+            _lan: lan,
+        };
         let place = members.members[SMALL].directory.display().to_string();
         run_ok(Command::new("mount").args([
             "-t",
@@ -108,14 +118,10 @@ impl Members {
         ensure!(member.process.is_none(), "member {number} runs already");
         let client = format!("{}:{CLIENT_PORT}", member.host.address);
         let peer = format!("{}:{PEER_PORT}", member.host.address);
-        let program = std::env::current_exe().context("this program")?;
-        let mut command = member.host.command(&program.to_string_lossy());
-        command.arg("member").arg(member.directory.join("data")).args([
-            &format!("m{number}"),
-            &client,
-            &peer,
-        ]);
-        command.arg(peers.join(","));
+        let (data, name, peers) = (member.directory.join("data"), format!("m{number}"), peers.join(","));
+        let arguments: [&str; 5] = [data.to_str().unwrap(), &name, &client, &peer, &peers];
+        let mut command =
+            self.test.command_with(|program| member.host.command(&program.to_string_lossy()), &arguments);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // Counted before it answers anything, so that no two runs share a number.
         self.runs[number].fetch_add(1, Ordering::SeqCst);

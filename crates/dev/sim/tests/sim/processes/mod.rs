@@ -1,11 +1,6 @@
 //! Three member processes on separate hosts are killed, paused, partitioned and run out of disk space while clients
 //! write. The simulator's checkers verify the resulting history. Needs root (the hosts are network namespaces) and
 //! `nft`.
-//!
-//! Without arguments this binary is the test; as `processes member …` it is a member. It has no test harness, so that
-//! it can run itself as the process under test.
-
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod load;
 mod members;
@@ -14,6 +9,7 @@ use anyhow::{Result, ensure};
 use isopod_etcd::{Config, InitialCluster, Listeners, open_member, serve, serve_peers};
 use isopod_sim::check::check;
 use isopod_sim::history::History;
+use isopod_testkit::CurrentTest;
 use load::Load;
 use members::{Members, PartitionDirection};
 use std::time::Duration;
@@ -30,27 +26,15 @@ const NEARLY_FULL_BYTES: u64 = 16 << 20;
 const CLIENTS: u32 = 5;
 const WATCHERS: u32 = 2;
 
-fn main() -> std::process::ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    match args.iter().position(|arg| arg == "member") {
-        Some(at) => {
-            tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
-            tokio::runtime::Runtime::new().unwrap().block_on(member(&args[at + 1..]));
-        }
-        None if args.iter().any(|arg| arg == "--list") => println!("processes: test"),
-        None => match test() {
-            Ok(()) => println!("test processes ... ok"),
-            // Print only the message, last: it identifies where the failure occurred.
-            Err(error) => {
-                eprintln!("test processes ... FAILED\n{error:#}");
-                return std::process::ExitCode::FAILURE;
-            }
-        },
-    }
-    std::process::ExitCode::SUCCESS
+#[test]
+fn history_of_real_processes_under_faults_is_linearizable() -> Result<()> {
+    let Some(arguments) = CurrentTest::get().child_arguments() else { return run_and_check() };
+    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
+    tokio::runtime::Runtime::new()?.block_on(member(&arguments));
+    Ok(())
 }
 
-/// `member DIR NAME CLIENT PEER INITIAL_CLUSTER`
+/// Runs a member. The arguments are `DIR NAME CLIENT PEER INITIAL_CLUSTER`.
 async fn member(args: &[String]) {
     let [dir, name, client, peer, initial_cluster] = args else { panic!("five arguments") };
     let config = Config {
@@ -165,7 +149,7 @@ async fn torment(members: &mut Members, load: &Load) -> Result<()> {
     Ok(())
 }
 
-fn test() -> Result<()> {
+fn run_and_check() -> Result<()> {
     let mut members = Members::start()?;
     let history = run(&mut members).inspect_err(|_| eprintln!("{}", members.logs()))?;
     let answered = history.operations.iter().filter(|operation| operation.answer().is_some()).count();

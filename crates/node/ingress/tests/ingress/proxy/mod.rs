@@ -1,7 +1,5 @@
 //! Tests of the proxy over real sockets, with clients and backends that exchange raw bytes.
 
-#![allow(clippy::unwrap_used, reason = "a failed test panics")]
-
 mod abuse;
 mod annotations;
 mod direct;

@@ -9,7 +9,7 @@
 //! even if that is a volume; and it refuses devices outside `/dev`. Its container builder can neither skip nor replace
 //! that step, and repairing the mounts afterwards is too late for the host. So the first process of a container is
 //! set up by `create.rs` and `init.rs`, and libcontainer remains a library for spec types, hooks, rlimits and
-//! AppArmor. `tests/rootfs` gives the same specs to runc and compares.
+//! AppArmor. `tests/runtime/rootfs` gives the same specs to runc and compares.
 //!
 //! # Deliberate differences from runc
 //!

@@ -1,17 +1,14 @@
 //! Isolation of malicious containers and protection of container secrets. Needs root.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod process;
-#[path = "../support/mod.rs"]
-mod support;
 mod symlinks;
 
 use std::path::Path;
 
+use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use isopod_runtime::Runtime;
-use support::{Node, container};
 
 const SECRET: &str = "correct-horse-battery-staple";
 const SLEEP: &str = "exec sleep 1000";
@@ -237,6 +234,7 @@ async fn mount_source_replaced_after_its_check_is_refused() {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let staged: Vec<&str> = mounts
         .lines()
+        .filter(|l| l.contains(node.dir.path().to_str().unwrap()))
         .filter(|l| l.contains("/state/s/") && (l.contains("/m ") || l.contains("/m/")))
         .collect();
     assert!(staged.is_empty(), "{staged:#?}");

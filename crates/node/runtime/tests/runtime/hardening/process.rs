@@ -7,8 +7,8 @@ use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use nix::libc;
 
+use super::{SLEEP, security, try_start};
 use crate::support::{Node, container};
-use crate::{SLEEP, security, try_start};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_container_cannot_execute_the_runtime_binary() {

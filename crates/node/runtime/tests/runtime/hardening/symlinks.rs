@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use isopod_cri::v1::*;
 
+use super::{SLEEP, try_start};
 use crate::support::{Node, container};
-use crate::{SLEEP, try_start};
 
 /// Creates a container whose root filesystem has a symlink at `name`, as if its image had.
 async fn create_with_symlink(node: &Node, sandbox: &str, name: &str, target: &Path) -> (String, PathBuf) {

@@ -102,6 +102,6 @@ pub(crate) fn state(own_dir: &Path) -> Vec<String> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let mounts = table.lines().filter(is_ours).map(str::to_owned);
     // A container that has the host's devpts gets its terminal there.
-    let files = crate::observe::files(Path::new("/"), "dev").into_iter();
+    let files = super::observe::files(Path::new("/"), "dev").into_iter();
     mounts.chain(files.filter(|line| !line.starts_with("dev/pts/0 "))).collect()
 }

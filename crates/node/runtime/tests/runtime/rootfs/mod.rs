@@ -1,23 +1,20 @@
 //! The root filesystem of containers: mounts, devices and propagation, inside and on the host.
 //!
 //! Needs root, `unshare`, and Debian's runc below `target/tools`.
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod host;
 mod observe;
 mod runc;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+use crate::support::{Node, container};
 use host::Cgroups;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use observe::assert_same;
-use support::{Node, container};
 
 const SLEEP: &str = "exec sleep 1000";
 

@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use isopod_cri::v1::*;
 
-use crate::host::{self, Cgroups};
-use crate::observe::{self, assert_same};
-use crate::{Pod, SLEEP, privileged, security};
+use super::host::{self, Cgroups};
+use super::observe::{self, assert_same};
+use super::{Pod, SLEEP, privileged, security};
 
 const RUNC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/tools/runc/usr/sbin/runc");
 
@@ -126,9 +126,9 @@ fn propagation_and_read_only_volumes_match_runc() {
             Mount { readonly: true, recursive_read_only: true, ..pod.volume("volume", "/rro") },
         ];
         compare(&pod, with(mounts.clone())).await;
-        mounts.push(crate::from_host(pod.volume("volume", "/slave")));
+        mounts.push(super::from_host(pod.volume("volume", "/slave")));
         compare(&pod, with(mounts.clone())).await;
-        mounts.push(crate::bidirectional(pod.volume("volume", "/shared")));
+        mounts.push(super::bidirectional(pod.volume("volume", "/shared")));
         compare(&pod, with(mounts.clone())).await;
         compare(&pod, privileged(mounts)).await;
     });
@@ -148,7 +148,7 @@ fn devices_match_runc() {
         let pod = Pod::new().await;
         std::os::unix::fs::chown("/dev/gpu/card0", Some(7), Some(8)).unwrap();
         let mut config = with(Vec::new());
-        config.devices = ["/dev/xvda", "/disks/data/0"].map(crate::device).into();
+        config.devices = ["/dev/xvda", "/disks/data/0"].map(super::device).into();
         compare(&pod, config).await;
         // The devices that a privileged container gets exist already in the volume.
         compare(&pod, privileged(vec![pod.volume("/dev/gpu", "/dev/gpu")])).await;

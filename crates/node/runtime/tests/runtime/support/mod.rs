@@ -1,4 +1,3 @@
-#![allow(dead_code, reason = "each test file uses a part of it")]
 //! A runtime in a directory of its own, and images made of Debian's static busybox.
 
 pub(crate) mod registry;

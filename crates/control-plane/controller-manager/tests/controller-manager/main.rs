@@ -1,0 +1,12 @@
+//! Integration tests of the controllers, against an API server and a store in this process.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod local_volumes;
+mod metrics;
+mod nodes;
+mod policies;
+mod safety;
+mod storage;
+mod support;
+mod volumes;
+mod workloads;

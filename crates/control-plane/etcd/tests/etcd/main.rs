@@ -1,0 +1,18 @@
+//! Integration tests of the store: in process, behind gRPC with real clients, and as processes that are killed.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod auth;
+mod clients;
+mod cluster;
+mod commands;
+mod concurrency;
+mod conformance;
+mod disk_faults;
+mod engine;
+mod idle;
+mod kill;
+mod peers;
+mod rust_client;
+mod snapshot;
+mod support;
+mod watch_stream;

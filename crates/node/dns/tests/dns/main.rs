@@ -1,0 +1,5 @@
+//! Integration tests of the cluster DNS: its zone, and the running server.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod run;
+mod zone;

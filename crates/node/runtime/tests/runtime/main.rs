@@ -1,0 +1,22 @@
+//! Integration tests of the container runtime, with containers that really run. Needs root.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod archives;
+mod calls;
+mod checkpoint;
+mod containers;
+mod crash;
+mod handlers;
+mod hardening;
+mod kubectl;
+mod lifecycle;
+mod mounts;
+mod purge;
+mod registry;
+mod rootfs;
+mod seccomp;
+mod shared_images;
+mod speed;
+mod streaming;
+mod support;
+mod userns;

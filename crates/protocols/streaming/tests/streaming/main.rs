@@ -1,0 +1,7 @@
+//! Integration tests of exec, attach and port-forward sessions.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod close;
+mod port_forward;
+mod sessions;
+mod support;
