@@ -12,18 +12,18 @@ use crate::structural::{Additional, ListType, Structural};
 /// Finds duplicate list items at every depth.
 pub fn validate(at: &Path, value: &Value, schema: &Structural) -> ErrorList {
     let mut errors = ErrorList::new();
-    look(at, value, schema, &mut errors);
+    visit(at, value, schema, &mut errors);
     errors
 }
 
-fn look(at: &Path, value: &Value, schema: &Structural, errors: &mut ErrorList) {
+fn visit(at: &Path, value: &Value, schema: &Structural, errors: &mut ErrorList) {
     match value {
         Value::Object(map) => {
             for (name, inner) in map {
                 match (schema.properties.get(name.as_str()), &schema.additional) {
-                    (Some(property), _) => look(&at.child(name), inner, property, errors),
+                    (Some(property), _) => visit(&at.child(name), inner, property, errors),
                     (None, Some(Additional::Schema(property))) => {
-                        look(&at.key(name), inner, property, errors)
+                        visit(&at.key(name), inner, property, errors)
                     }
                     _ => {}
                 }
@@ -32,13 +32,13 @@ fn look(at: &Path, value: &Value, schema: &Structural, errors: &mut ErrorList) {
         Value::Array(items) => {
             match schema.list_type {
                 ListType::Atomic => {}
-                ListType::Set => {
-                    errors.extend(twice(items).map(|n| Error::duplicate(&at.index(n), items[n].clone())))
-                }
+                ListType::Set => errors.extend(
+                    first_duplicates(items).map(|n| Error::duplicate(&at.index(n), items[n].clone())),
+                ),
                 ListType::Map => keyed(at, items, schema, errors),
             }
             if let Some(schema) = &schema.items {
-                items.iter().enumerate().for_each(|(n, item)| look(&at.index(n), item, schema, errors));
+                items.iter().enumerate().for_each(|(n, item)| visit(&at.index(n), item, schema, errors));
             }
         }
         _ => {}
@@ -57,11 +57,13 @@ fn keyed(at: &Path, items: &[Value], schema: &Structural, errors: &mut ErrorList
         fields.collect::<Map>().into()
     };
     let keys: Vec<Value> = items.iter().map(key).collect();
-    errors.extend(twice(&keys).map(|number| Error::duplicate(&at.index(number), keys[number].clone())));
+    errors.extend(
+        first_duplicates(&keys).map(|number| Error::duplicate(&at.index(number), keys[number].clone())),
+    );
 }
 
 /// The index of each value's first duplicate. Later duplicates are not reported.
-fn twice(values: &[Value]) -> impl Iterator<Item = usize> + '_ {
+fn first_duplicates(values: &[Value]) -> impl Iterator<Item = usize> + '_ {
     let mut seen: HashMap<String, u32> = HashMap::new();
     values.iter().enumerate().filter_map(move |(number, value)| {
         let times = seen.entry(value.to_string()).or_default();

@@ -100,7 +100,7 @@ pub(crate) fn applied(
         config,
         schema: form.ownership(),
         versions: &write.ctx.conversions.with(form),
-        who: write.who(&api_version, true, &time),
+        who: write.manager_identity(&api_version, true, &time),
         force: write.options.force,
         owns: &|key| write.may_set(part, key),
     };
@@ -125,7 +125,12 @@ pub(crate) fn applied(
 }
 
 impl Write<'_> {
-    fn who<'a>(&'a self, api_version: &'a str, apply: bool, time: &'a Value) -> ManagerIdentity<'a> {
+    fn manager_identity<'a>(
+        &'a self,
+        api_version: &'a str,
+        apply: bool,
+        time: &'a Value,
+    ) -> ManagerIdentity<'a> {
         ManagerIdentity {
             manager: &self.manager.name,
             apply,
@@ -170,7 +175,7 @@ impl Write<'_> {
         }
         let resource = self.resource;
         let (api_version, time) = (resource.api_version(), timestamp(self.ctx.now));
-        let who = self.who(&api_version, false, &time);
+        let who = self.manager_identity(&api_version, false, &time);
         let owns = |key: &str| self.may_set(part, key);
         let versions = self.ctx.conversions.with(&resource.form);
         if resource.is_storage_version() {

@@ -60,9 +60,9 @@ pub(crate) fn file(parts: &http::request::Parts) -> Option<Response<Body>> {
     let Some(file) = isopod_console::file(path.strip_prefix('/')?) else {
         return Some(respond::text(404, "404 page not found\n"));
     };
-    let mut response = match says(&parts.headers, header::IF_NONE_MATCH, file.etag) {
+    let mut response = match header_has_token(&parts.headers, header::IF_NONE_MATCH, file.etag) {
         true => respond::with_body(304, file.media_type(), Body::empty()),
-        false if says(&parts.headers, header::ACCEPT_ENCODING, "gzip") => {
+        false if header_has_token(&parts.headers, header::ACCEPT_ENCODING, "gzip") => {
             let body = Body::full(Bytes::from_static(file.gzip));
             let mut response = respond::with_body(200, file.media_type(), body);
             response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -79,7 +79,7 @@ pub(crate) fn file(parts: &http::request::Parts) -> Option<Response<Body>> {
 }
 
 /// Whether a comma-separated header contains a token.
-fn says(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
+fn header_has_token(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
     let texts = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     // Ignore weights after a semicolon and the weak-ETag prefix before a quote.
     let mut words = texts.flat_map(|text| text.split(',')).map(|item| item.split(';').next().unwrap_or(item));
@@ -94,7 +94,7 @@ fn unpacked(gzip: &[u8]) -> Vec<u8> {
 }
 
 /// Whether this is a request for a console token.
-pub(crate) fn asks_token(info: &RequestInfo) -> bool {
+pub(crate) fn is_token_request(info: &RequestInfo) -> bool {
     info.path == TOKEN && info.verb == Verb::Post
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn token(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
 mod tests {
     use super::*;
 
-    fn ask(method: &str, uri: &str, headers: &[(&str, &str)]) -> Option<Response<Body>> {
+    fn fetch_file(method: &str, uri: &str, headers: &[(&str, &str)]) -> Option<Response<Body>> {
         let mut request = http::Request::builder().method(method).uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -144,8 +144,11 @@ mod tests {
     #[test]
     fn a_proxied_script_cannot_become_a_service_worker() {
         let script = "/api/v1/namespaces/a/pods/b/proxy/worker.js";
-        assert_eq!(ask("GET", script, &[("service-worker", "script")]).expect("refused").status(), 403);
-        assert!(ask("GET", script, &[]).is_none());
+        assert_eq!(
+            fetch_file("GET", script, &[("service-worker", "script")]).expect("refused").status(),
+            403
+        );
+        assert!(fetch_file("GET", script, &[]).is_none());
     }
 
     #[test]
@@ -153,20 +156,25 @@ mod tests {
         let header = |response: &Response<Body>, name: &str| {
             response.headers().get(name).map_or("", |value| value.to_str().unwrap_or("?")).to_owned()
         };
-        let page = ask("GET", "/console/", &[("accept-encoding", "deflate, gzip;q=1.0")]).expect("the page");
+        let page =
+            fetch_file("GET", "/console/", &[("accept-encoding", "deflate, gzip;q=1.0")]).expect("the page");
         assert_eq!((page.status().as_u16(), &*header(&page, "content-encoding")), (200, "gzip"));
         assert!(header(&page, "content-security-policy").contains("script-src 'self'"));
         let etag = header(&page, "etag");
-        let again = ask("GET", "/console/", &[("if-none-match", &format!("\"x\", W/{etag}"))]).expect("it");
+        let again =
+            fetch_file("GET", "/console/", &[("if-none-match", &format!("\"x\", W/{etag}"))]).expect("it");
         assert_eq!(again.status(), 304);
-        let plain = ask("GET", "/console/index.html", &[]).expect("the page");
+        let plain = fetch_file("GET", "/console/index.html", &[]).expect("the page");
         assert_eq!(header(&plain, "content-encoding"), "");
         let Body::Full(Some(text)) = plain.into_body() else { panic!("a body") };
         assert!(text.starts_with(b"<!doctype html>"));
-        assert_eq!(ask("GET", "/console/none.js", &[]).map(|r| r.status().as_u16()), Some(404));
-        assert_eq!(ask("GET", "/console", &[]).map(|r| header(&r, "location")).as_deref(), Some("console/"));
+        assert_eq!(fetch_file("GET", "/console/none.js", &[]).map(|r| r.status().as_u16()), Some(404));
+        assert_eq!(
+            fetch_file("GET", "/console", &[]).map(|r| header(&r, "location")).as_deref(),
+            Some("console/")
+        );
         for (method, other) in [("GET", "/consoles"), ("GET", "/api"), ("POST", "/console/token")] {
-            assert!(ask(method, other, &[]).is_none(), "{other}");
+            assert!(fetch_file(method, other, &[]).is_none(), "{other}");
         }
     }
 }

@@ -176,7 +176,7 @@ impl ApiServer {
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
         let manager = Manager::of(ctx, &options);
-        let wanted = respond::wanted(ctx, resource);
+        let wanted = respond::response_format(ctx, resource);
         let write = Write { name: "", wanted, ..self.write(ctx, resource, &options, &manager) };
         let created = write.create(object).await?;
         respond::object(ctx, resource, 201, ResponseObject::Written(created))
@@ -201,7 +201,7 @@ impl ApiServer {
             )));
         }
         let manager = Manager::of(ctx, &options);
-        let wanted = respond::wanted(ctx, resource);
+        let wanted = respond::response_format(ctx, resource);
         let write = Write { wanted, ..self.write(ctx, resource, &options, &manager) };
         write.check_named(name_of(&object))?;
         let mut change = |current: &Value| {
@@ -241,7 +241,7 @@ impl ApiServer {
         }
         let options = WriteOptions::parse(&ctx.query, "PatchOptions", apply)?;
         let manager = Manager { recorded: apply, ..Manager::of(ctx, &options) };
-        let wanted = respond::wanted(ctx, resource);
+        let wanted = respond::response_format(ctx, resource);
         let write = Write { wanted, ..self.write(ctx, resource, &options, &manager) };
         let updated = match &patch {
             Patch::Apply(document) => crate::apply::serve(&write, part, document).await?,

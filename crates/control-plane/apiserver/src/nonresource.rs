@@ -15,7 +15,7 @@ use crate::{console, discovery, health, metrics, openapi, tunnel, zpages};
 
 /// Serves a non-resource request.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
-    if console::asks_token(&ctx.info) && server.config.console {
+    if console::is_token_request(&ctx.info) && server.config.console {
         return console::token(server, ctx);
     }
     if ctx.info.path == tunnel::reverse::PATH && ctx.info.verb == Verb::Post {

@@ -66,7 +66,10 @@ impl ApiServer {
 
     /// Like `handle`, for a task that serves other requests too; that task only does simple gets and sends ready
     /// responses.
-    pub(crate) async fn handle_beside(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+    pub(crate) async fn handle_on_shared_task(
+        self: Arc<Self>,
+        request: Request<RequestBody>,
+    ) -> Response<Body> {
         let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
         let is_light = info.is_resource && info.verb == Verb::Get && info.subresource.is_empty();
         // An HTTP/1 connection has one request at a time.
@@ -340,7 +343,7 @@ impl ApiServer {
     /// Layer 3: authorization.
     async fn authorize(&self, ctx: &Ctx) -> Result<(), Status> {
         let attributes = attributes(ctx);
-        let decision = if console::asks_token(&ctx.info) {
+        let decision = if console::is_token_request(&ctx.info) {
             Decision::Allow("a certificate may be exchanged for a token that says the same".to_owned())
         } else {
             self.layers().authorize(&ctx.user, &attributes).await

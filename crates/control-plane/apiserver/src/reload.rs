@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 /// The minimum interval between checks of a file.
-pub(crate) const LOOK: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A file's modification time and size.
 type State = Option<(SystemTime, u64)>;
@@ -99,7 +99,7 @@ impl WatchedFile {
     pub(crate) fn changed(&self, now: Instant) -> Option<std::io::Result<Vec<u8>>> {
         // If another thread is checking, keep the current configuration.
         let mut looked = self.looked.try_lock()?;
-        if now.saturating_duration_since(looked.0) < LOOK {
+        if now.saturating_duration_since(looked.0) < CHECK_INTERVAL {
             return None;
         }
         looked.0 = now;

@@ -82,7 +82,7 @@ impl RuntimeConfig {
             if !is_registered(&version) {
                 return Err(Error::Version(version));
             }
-            let on = truth(&value).ok_or_else(|| Error::Value(key.clone(), value))?;
+            let on = parse_bool(&value).ok_or_else(|| Error::Value(key.clone(), value))?;
             match resource {
                 Some(resource) if resource.to_lowercase() != resource => {
                     return Err(Error::Resource(key.clone(), resource.to_owned()));
@@ -153,7 +153,7 @@ fn is_registered(api_version: &str) -> bool {
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does; a key without a value is true.
-fn truth(text: &str) -> Option<bool> {
+fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),

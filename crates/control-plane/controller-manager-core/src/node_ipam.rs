@@ -204,7 +204,7 @@ impl Allocator {
             return plan;
         }
         if !ranges(node).is_empty() {
-            self.give_back(node.uid());
+            self.release_reservation(node.uid());
             self.occupy(node);
             return plan;
         }
@@ -240,11 +240,11 @@ impl Allocator {
         reservation.is_due = true;
         reservation.may_be_written |= !(400..500).contains(&error.code);
         if !reservation.may_be_written {
-            self.give_back(uid);
+            self.release_reservation(uid);
         }
     }
 
-    fn give_back(&mut self, uid: &str) {
+    fn release_reservation(&mut self, uid: &str) {
         for range in self.under_way.remove(uid).unwrap_or_default().ranges {
             self.mark(range, false);
         }

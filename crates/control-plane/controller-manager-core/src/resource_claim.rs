@@ -56,7 +56,7 @@ fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> Resour
 }
 
 /// Records the generated claims in the pod's status.
-fn tell(pod: &Pod, names: &[(String, String)]) -> Action {
+fn record_claims_in_status(pod: &Pod, names: &[(String, String)]) -> Action {
     let made = names.iter().map(|(entry, claim)| json!({"name": entry, "resourceClaimName": claim}));
     // An apply removes the entries that it leaves out.
     let recorded = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
@@ -119,7 +119,7 @@ pub fn for_pod(pod: &Pod, found: &ClaimLookup<'_>) -> Plan {
             known.extend(made.filter_map(|(entry, answer)| Some((entry, name(answer.as_ref().ok()?)?))));
             let mut plan = Plan::nothing();
             if !known.is_empty() {
-                plan.push(tell(&pod, &known));
+                plan.push(record_claims_in_status(&pod, &known));
             }
             plan
         }));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     /// The plan and what follows when all its writes succeed.
-    fn told(mut plan: Plan) -> String {
+    fn describe_with_follow_up(mut plan: Plan) -> String {
         let mut text = describe(&plan);
         let answers = plan.actions().map(|action| match &action.write {
             crate::plan::Write::Create { body, .. } | crate::plan::Write::Update { body, .. } => {
@@ -295,7 +295,7 @@ mod tests {
     }
 
     fn check(plan: Plan, wanted: Expect) {
-        wanted.assert_eq(&told(plan));
+        wanted.assert_eq(&describe_with_follow_up(plan));
     }
 
     #[test]
@@ -368,10 +368,10 @@ mod tests {
         let done = |_: &str| Some(Arc::new(pod(json!({"status": {"phase": "Succeeded"}}))));
         let freed = "update resourceclaims/c/status\nthen\nupdate resourceclaims/c\n";
         check(for_claim(&used(json!({})), live), expect![""]);
-        assert_eq!(told(for_claim(&used(json!({})), done)), freed);
+        assert_eq!(describe_with_follow_up(for_claim(&used(json!({})), done)), freed);
         let unseen = for_claim(&used(json!({})), |_| None);
         assert!(unseen.actions().next().unwrap().guard.as_ref().is_some_and(|guard| guard.gone));
-        assert_eq!(told(unseen), freed);
+        assert_eq!(describe_with_follow_up(unseen), freed);
         let idle = used(json!({"metadata": {"deletionTimestamp": "2020-01-01T00:00:00Z"},
             "status": {"allocation": null, "reservedFor": null}}));
         check(

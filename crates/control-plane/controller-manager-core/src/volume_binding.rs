@@ -45,7 +45,12 @@ fn has(object: &impl Meta, annotation: &str) -> bool {
 }
 
 /// Reports why a binding waits.
-fn told<K: Object>(object: &K, warning: bool, reason: &'static str, message: impl Into<String>) -> Plan {
+fn event_plan<K: Object>(
+    object: &K,
+    warning: bool,
+    reason: &'static str,
+    message: impl Into<String>,
+) -> Plan {
     let mut plan = Plan::nothing();
     let about = reference(object);
     plan.note(if warning {
@@ -142,17 +147,20 @@ fn next_step(
             let text = "Two claims are bound to the same volume, this one is bound incorrectly";
             lose(claim, "ClaimMisbound", text)
         }
-        (true, false) => {
-            told(claim, true, "FailedBinding", format!("volume {name:?} already bound to a different claim."))
-        }
-        (false, false) if volume.deleting() => told(
+        (true, false) => event_plan(
+            claim,
+            true,
+            "FailedBinding",
+            format!("volume {name:?} already bound to a different claim."),
+        ),
+        (false, false) if volume.deleting() => event_plan(
             claim,
             true,
             "VolumeMismatch",
             format!("Cannot bind to requested volume {name:?}: the volume is marked for deletion {name:?}"),
         ),
         (false, _) => match mismatch(volume, claim) {
-            Some(why) if !completed => told(
+            Some(why) if !completed => event_plan(
                 claim,
                 true,
                 "VolumeMismatch",

@@ -44,7 +44,7 @@ impl Deletions {
         let weak = Arc::downgrade(&self.0);
         move || weak.upgrade().map(Self)
     }
-    pub(crate) fn tell(&self, resource: &Resource, namespace: &str) {
+    pub(crate) fn notify(&self, resource: &Resource, namespace: &str) {
         self.0.read().iter().for_each(|listener| listener(resource, namespace));
     }
 }

@@ -407,11 +407,11 @@ impl Observer for Ledger<'_> {
         }
     }
 
-    fn went_through(&self, write: &Write, made: &Value) {
+    fn write_succeeded(&self, write: &Write, made: &Value) {
         self.worker.own_writes.wrote(self.key, write, made);
     }
 
-    fn fell_through(&self, write: &Write) {
+    fn write_failed(&self, write: &Write) {
         if let Some(hook) = &self.worker.on_write {
             hook(write, false);
         }

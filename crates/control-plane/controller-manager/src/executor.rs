@@ -21,9 +21,9 @@ pub(crate) trait Observer: Sync {
     /// The plan is about to run.
     fn starting(&self, plan: &Plan);
     /// The action succeeded; `made` is the response.
-    fn went_through(&self, write: &Write, made: &Value);
+    fn write_succeeded(&self, write: &Write, made: &Value);
     /// The action failed or was not attempted, so the cache will not show it.
-    fn fell_through(&self, write: &Write);
+    fn write_failed(&self, write: &Write);
 }
 
 /// An observer that does nothing.
@@ -31,8 +31,8 @@ pub(crate) struct Unobserved;
 
 impl Observer for Unobserved {
     fn starting(&self, _: &Plan) {}
-    fn went_through(&self, _: &Write, _: &Value) {}
-    fn fell_through(&self, _: &Write) {}
+    fn write_succeeded(&self, _: &Write, _: &Value) {}
+    fn write_failed(&self, _: &Write) {}
 }
 
 /// How a plan ended.
@@ -102,9 +102,9 @@ impl Executor {
 
     fn skip(step: &Step, observer: &dyn Observer) {
         match step {
-            Step::One(action) | Step::Status(action) => observer.fell_through(&action.write),
+            Step::One(action) | Step::Status(action) => observer.write_failed(&action.write),
             Step::All(actions) | Step::SlowStart(actions) | Step::Regardless(actions) => {
-                actions.iter().for_each(|action| observer.fell_through(&action.write));
+                actions.iter().for_each(|action| observer.write_failed(&action.write));
             }
             Step::Note(_) => {}
         }
@@ -126,7 +126,7 @@ impl Executor {
                 while !rest.is_empty() {
                     let (now, later) = rest.split_at(size.min(rest.len()));
                     if !self.batch(now, outcome, observer).await {
-                        later.iter().for_each(|action| observer.fell_through(&action.write));
+                        later.iter().for_each(|action| observer.write_failed(&action.write));
                         return false;
                     }
                     rest = later;
@@ -144,12 +144,12 @@ impl Executor {
         for (action, result) in actions.iter().zip(results) {
             match &result {
                 Ok(value) => {
-                    observer.went_through(&action.write, value);
+                    observer.write_succeeded(&action.write, value);
                     let name = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
                     action.on_ok.iter().for_each(|event| self.record(event, name, ""));
                 }
                 Err(error) => {
-                    observer.fell_through(&action.write);
+                    observer.write_failed(&action.write);
                     if !action.tolerate.accepts(error) {
                         good = false;
                         debug!(%error, target = ?action.write.target(), "failed to write object");

@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// With fewer objects, a pass costs less than the write that triggered it.
 const OBJECTS_MIN: usize = 32;
 /// How much shorter the pause is while a workload waits for its next step: it is then about as long as the pass.
-const HURRY: u32 = 16;
+const URGENT_PAUSE_DIVISOR: u32 = 16;
 
 /// Pauses the keys of one loop.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ impl Pacing {
 
 fn pause(objects: usize, hurries: bool) -> Option<Duration> {
     let pause = (PAUSE_PER_OBJECT * u32::try_from(objects).unwrap_or(u32::MAX)).min(PAUSE_MAX);
-    (objects >= OBJECTS_MIN).then(|| if hurries { pause / HURRY } else { pause })
+    (objects >= OBJECTS_MIN).then(|| if hurries { pause / URGENT_PAUSE_DIVISOR } else { pause })
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Plan {
     /// # Errors
     /// The text names them, and how to stop them.
     pub fn check_stopped(&self) -> Result<(), Error> {
-        let remains = Vec::from_iter(running::remains(&self.cluster.datastore));
+        let remains = Vec::from_iter(running::leftovers(&self.cluster.datastore));
         if remains.is_empty() {
             return Ok(());
         }

@@ -26,7 +26,7 @@ fn component(command_line: &str) -> Option<&'static str> {
 }
 
 /// Describes the processes and interfaces that remain. `datastore` is the source's.
-pub(crate) fn remains(datastore: &Path) -> BTreeSet<String> {
+pub(crate) fn leftovers(datastore: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     // A cluster in a container, such as kind's, is another one.
     let namespace = fs::read_link("/proc/self/ns/pid").ok();

@@ -18,7 +18,7 @@ use tracing::info;
 
 use crate::error::{Context, Error, refused};
 use crate::group::{CLIENT_PORT, Group, RETRY, STARTUP_BACKOFF, client_tls, member_host};
-use crate::rejoin::{self, TELL};
+use crate::rejoin::{self, LOG_INTERVAL};
 use crate::server::Server;
 
 /// etcd's peer port.
@@ -143,7 +143,7 @@ impl Member {
                 self.engine.compared().await.context("initial etcd corruption check failed")?;
                 self.become_voter(&tls, shutdown).await?;
                 self.wait_for_quorum(shutdown).await?;
-                self.tell_peer_url(&url(server.address, PEER_PORT)).await
+                self.update_peer_url(&url(server.address, PEER_PORT)).await
             };
             tokio::select! {
                 biased;
@@ -172,7 +172,7 @@ impl Member {
             match self.engine.range(&RangeRequest::key("health")).await {
                 Ok(_) => return Ok(()),
                 // Without a leader, `rejoin::diagnose` logs the cause.
-                Err(error) if told.elapsed() > TELL && self.engine.leader() != 0 => {
+                Err(error) if told.elapsed() > LOG_INTERVAL && self.engine.leader() != 0 => {
                     told = tokio::time::Instant::now();
                     info!(%error, "waiting for etcd");
                 }
@@ -188,7 +188,7 @@ impl Member {
     }
 
     /// Updates this member's peer URL if it changed; a former single server has none.
-    async fn tell_peer_url(&self, peer_url: &str) -> Result<(), Error> {
+    async fn update_peer_url(&self, peer_url: &str) -> Result<(), Error> {
         let id = self.engine.member_id();
         let Some(mut own) = self.engine.members().into_iter().find(|member| member.id == id) else {
             return Err(rejoin::removed());

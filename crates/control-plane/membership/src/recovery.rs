@@ -44,7 +44,7 @@ impl Recovery {
     pub fn prepare<'a>(&'a self, known: &'a Joined) -> BoxFuture<'a, Result<Joined, Error>> {
         Box::pin(async move {
             if self.join.token.check_cluster(&self.data_dir, &known.settings.serving_ca).is_err() {
-                self.ask(known).await.context(format!(
+                self.fetch_settings(known).await.context(format!(
                     "--token names a CA that {} does not know: pass a valid token of this node's cluster or, to move \
                      the node to a different cluster with its volumes, run `isopod rejoin`",
                     self.data_dir.display()
@@ -55,7 +55,7 @@ impl Recovery {
                 return Ok(known.clone());
             }
             let (token, settings) =
-                self.ask(known).await.context("failed to replace the lost certificate")?;
+                self.fetch_settings(known).await.context("failed to replace the lost certificate")?;
             self.replace(known, &token, settings).await
         })
     }
@@ -113,7 +113,7 @@ impl Recovery {
     /// Returns whether the credentials had to be replaced.
     async fn attempt(&self) -> Result<bool, Error> {
         let known = self.stored()?;
-        let (token, settings) = self.ask(&known).await?;
+        let (token, settings) = self.fetch_settings(&known).await?;
         // The cause may have been a clock that has been set since.
         if self.is_accepted().await? {
             return Ok(false);
@@ -122,7 +122,7 @@ impl Recovery {
     }
 
     /// The token, and the current settings of its cluster if that is the node's.
-    async fn ask(&self, known: &Joined) -> Result<(Token, NodeSettings), Error> {
+    async fn fetch_settings(&self, known: &Joined) -> Result<(Token, NodeSettings), Error> {
         let server = &self.join.server;
         let asked = async {
             let token = self.join.token(Joiner::Node).await?;

@@ -22,9 +22,9 @@ const JOIN_MAX: Duration = Duration::from_secs(300);
 /// How long a joining server waits for a member that is down, which may only be restarting.
 const DOWN_MAX: Duration = Duration::from_secs(10);
 /// Interval at which a member without a leader asks its peers why.
-const ASK_PEERS: Duration = Duration::from_secs(1);
+const DIAGNOSE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between log messages while waiting.
-pub(crate) const TELL: Duration = Duration::from_secs(10);
+pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The error of a server whose member has been removed.
 pub(crate) fn removed() -> Error {
@@ -176,7 +176,7 @@ fn obstacle(cluster_id: u64, voters: usize, peers: &[Option<StatusResponse>]) ->
 pub(crate) async fn diagnose(engine: &Engine, tls: &TlsConfig) -> Error {
     let mut told = Instant::now();
     loop {
-        tokio::time::sleep(ASK_PEERS).await;
+        tokio::time::sleep(DIAGNOSE_INTERVAL).await;
         if engine.leader() != 0 {
             continue;
         }
@@ -193,7 +193,7 @@ pub(crate) async fn diagnose(engine: &Engine, tls: &TlsConfig) -> Error {
                     hosts[peer]
                 ));
             }
-            _ if told.elapsed() < TELL => continue,
+            _ if told.elapsed() < LOG_INTERVAL => continue,
             Obstacle::Isolated(peer) => warn!(
                 peer = hosts[peer],
                 "the cluster has quorum but does not reach this server: allow port 2380 between the servers, and \

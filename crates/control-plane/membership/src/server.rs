@@ -65,7 +65,7 @@ impl Server {
                 } else {
                     let bundle =
                         ask::bundle(join).await.context(format!("failed to join {}", join.server))?;
-                    agree(&self.settings, &bundle.settings)?;
+                    check_settings_match(&self.settings, &bundle.settings)?;
                     bundle.install(&pki)?;
                     join.token.accept(&self.data_dir);
                 }
@@ -76,7 +76,7 @@ impl Server {
 }
 
 /// Refuses settings that differ from the cluster's.
-fn agree(own: &Settings, cluster: &Settings) -> Result<(), Error> {
+fn check_settings_match(own: &Settings, cluster: &Settings) -> Result<(), Error> {
     for (flag, own, cluster) in [
         ("cluster-cidr", &own.cluster_cidr, &cluster.cluster_cidr),
         ("service-cluster-ip-range", &own.service_cidr, &cluster.service_cidr),
@@ -100,9 +100,9 @@ mod tests {
             service_cidr: "10.43.0.0/16".into(),
             cluster_domain: "cluster.local".into(),
         };
-        agree(&own, &own).expect("the same");
+        check_settings_match(&own, &own).expect("the same");
         let other = Settings { cluster_domain: "example.org".into(), ..own.clone() };
-        let error = agree(&own, &other).expect_err("another domain").to_string();
+        let error = check_settings_match(&own, &other).expect_err("another domain").to_string();
         assert_eq!(error, "--cluster-domain is cluster.local here and example.org in the cluster");
     }
 }

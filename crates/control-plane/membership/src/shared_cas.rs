@@ -136,7 +136,7 @@ impl Progress {
     }
 
     /// Whether a member has been told to restart since the latest step.
-    fn is_told_to_restart(&self, id: u64) -> bool {
+    fn has_restart_order(&self, id: u64) -> bool {
         let order = self.restart.as_ref().filter(|order| order.mod_revision > self.revision());
         order.is_some_and(|order| order.value == format!("{id:x}").as_bytes())
     }
@@ -218,7 +218,7 @@ impl Exchange {
                     self.write(&progress, PutRequest::new(self.receipt_key(self.member_id), text).into())
                         .await?;
                 }
-                if own == Some(receipt) && !receipt.in_use && progress.is_told_to_restart(self.member_id) {
+                if own == Some(receipt) && !receipt.in_use && progress.has_restart_order(self.member_id) {
                     restart();
                 }
                 self.clean_up(engine, step.mod_revision).await?;
@@ -392,9 +392,9 @@ mod tests {
         };
         assert_eq!(progress.not_received(), ["n3", "n4"]);
         assert_eq!(progress.not_restarted(), ["n2", "n3", "n4"]);
-        assert!(!progress.is_told_to_restart(2), "the order is for an earlier step");
+        assert!(!progress.has_restart_order(2), "the order is for an earlier step");
         progress.restart.as_mut().unwrap().mod_revision = 10;
-        assert!(progress.is_told_to_restart(2) && !progress.is_told_to_restart(3));
+        assert!(progress.has_restart_order(2) && !progress.has_restart_order(3));
         progress.step = None;
         assert!(progress.not_restarted().is_empty());
     }

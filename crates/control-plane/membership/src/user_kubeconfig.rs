@@ -102,7 +102,7 @@ impl LocalCluster {
     }
 
     /// Whether a kubeconfig's cluster entry trusts another cluster's CA; false if its CA file is missing.
-    fn is_another(&self, cluster: &Value) -> bool {
+    fn is_other_cluster(&self, cluster: &Value) -> bool {
         const DATA: &str = "certificate-authority-data";
         if let Some(file) = cluster["certificate-authority"].as_str() {
             let own = self.pki.as_ref().and_then(|pki| pki.join("serving-ca.crt").canonicalize().ok());
@@ -154,7 +154,7 @@ fn owner(path: &Path) -> Option<(u32, u32)> {
 }
 
 /// Gives a file that root has written to its owner.
-fn give(path: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
+fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
     match owner.filter(|(user, _)| *user != geteuid().as_raw()) {
         Some((user, group)) => std::os::unix::fs::chown(path, Some(user), Some(group))
             .context(format!("failed to change the owner of {}", path.display())),
@@ -167,7 +167,7 @@ fn create_directory(path: &Path) -> Result<(), Error> {
     let Some(directory) = path.parent().filter(|directory| !directory.exists()) else { return Ok(()) };
     let owner = owner(directory);
     std::fs::create_dir_all(directory).context(format!("failed to create {}", directory.display()))?;
-    give(directory, owner)
+    set_owner(directory, owner)
 }
 
 /// Keeps commands that run at the same time from losing each other's contexts. The lock is on the directory, because
@@ -185,7 +185,7 @@ fn write(path: &Path, config: Map) -> Result<(), Error> {
     let text = yaml::to_string(&Value::Object(config));
     isopod_pki::write_private(&path, text.as_bytes())
         .context(format!("failed to write {}", path.display()))?;
-    give(&path, owner)
+    set_owner(&path, owner)
 }
 
 fn named<'a>(config: &'a mut Map, list: &str) -> Result<&'a mut Vec<Value>, Error> {
@@ -227,7 +227,7 @@ fn remove(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
     let _lock = lock(path);
     let before = read(path)?;
     let mut clusters = before.get("clusters").and_then(Value::as_array).into_iter().flatten();
-    if clusters.any(|item| ours.owns(item) && ours.is_another(&item["cluster"])) {
+    if clusters.any(|item| ours.owns(item) && ours.is_other_cluster(&item["cluster"])) {
         return Ok(());
     }
     let mut after = before.clone();

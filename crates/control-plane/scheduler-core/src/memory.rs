@@ -79,7 +79,7 @@ impl Memory {
             rooms: CandidateCache::default(),
         }
     }
-    pub(crate) fn give_back(&mut self, kind: Kind) {
+    pub(crate) fn put_back(&mut self, kind: Kind) {
         self.0.push(kind);
     }
     /// Clears the cache after a change that affects all nodes.
@@ -116,7 +116,7 @@ impl Kind {
         self.scores.resize(nodes * self.width, 0);
     }
     /// The node-local result for the node at an index, from the cache if the node is unchanged.
-    pub(crate) fn judge(
+    pub(crate) fn cached_verdict(
         &mut self,
         at: usize,
         checks: &Checks<'_>,
@@ -124,12 +124,12 @@ impl Kind {
     ) -> Verdict {
         let generation = asking.cache.generation(at);
         if self.entries[at].generation != generation {
-            let verdict = self.look(at, &asking.cache.nodes()[at], checks, asking);
+            let verdict = self.compute_verdict(at, &asking.cache.nodes()[at], checks, asking);
             self.entries[at] = Entry { generation, verdict };
         }
         self.entries[at].verdict
     }
-    fn look(
+    fn compute_verdict(
         &mut self,
         at: usize,
         node: &NodeInfo,

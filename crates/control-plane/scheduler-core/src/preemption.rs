@@ -123,7 +123,7 @@ impl CandidateCache {
 }
 
 /// Why the pod may not preempt, if it may not.
-fn barred(cache: &Cache, pod: &PodInfo, unfit: &FitError) -> Option<PreemptionFailure> {
+fn ineligibility(cache: &Cache, pod: &PodInfo, unfit: &FitError) -> Option<PreemptionFailure> {
     let no = |why: &str| {
         Some(PreemptionFailure {
             text: format!("preemption: not eligible due to {why}."),
@@ -215,7 +215,7 @@ pub fn preemptions(
     let Some(candidates) = &profile.preemption else {
         return Err(PreemptionFailure { text: String::new(), keeps_nomination: false });
     };
-    if let Some(reason) = barred(cache, pod, unfit) {
+    if let Some(reason) = ineligibility(cache, pod, unfit) {
         return Err(reason);
     }
     let completed = profile.complete(pod, cache);
@@ -227,7 +227,7 @@ pub fn preemptions(
     let there = unfit.resolvable.iter().copied().filter(|at| *at < cache.nodes().len());
     let there: Vec<usize> = there.collect();
     let found = find(profile, candidates, cache, &mut kind.rooms, pod, &there, random);
-    memory.give_back(kind);
+    memory.put_back(kind);
     cache.memory = memory;
     found
 }

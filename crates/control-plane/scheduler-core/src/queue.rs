@@ -255,16 +255,16 @@ impl Queue {
     /// Holds a pod back, as a scheduling gate would, until it is [released](Queue::release) or changes.
     pub fn hold(&mut self, uid: &str) {
         let is_queued = |place: &SubQueue| !matches!(place, SubQueue::InFlight | SubQueue::Gated);
-        self.turn(uid, is_queued, SubQueue::Gated, Trigger::POD_ADD);
+        self.move_if(uid, is_queued, SubQueue::Gated, Trigger::POD_ADD);
     }
     /// Releases a held pod, unless it has scheduling gates of its own.
     pub fn release(&mut self, uid: &str) {
         if self.entries.get(uid).is_some_and(|entry| entry.info.gates.is_empty()) {
-            self.turn(uid, |place| *place == SubQueue::Gated, SubQueue::Active, Trigger::FORCE_ACTIVATE);
+            self.move_if(uid, |place| *place == SubQueue::Gated, SubQueue::Active, Trigger::FORCE_ACTIVATE);
         }
     }
     /// Moves a pod to another sub-queue if its current one matches `from`.
-    fn turn(&mut self, uid: &str, from: impl Fn(&SubQueue) -> bool, to: SubQueue, trigger: Trigger) {
+    fn move_if(&mut self, uid: &str, from: impl Fn(&SubQueue) -> bool, to: SubQueue, trigger: Trigger) {
         if self.entries.get(uid).is_some_and(|entry| from(&entry.place))
             && let Some(mut entry) = self.take_out(uid)
         {
@@ -287,7 +287,7 @@ impl Queue {
             .map(|(entry, uid)| (-i64::from(entry.info.priority), entry.order, uid))
             .collect();
         ready.sort_unstable();
-        ready.into_iter().filter_map(|(_, _, uid)| self.fly(uid)).collect()
+        ready.into_iter().filter_map(|(_, _, uid)| self.mark_in_flight(uid)).collect()
     }
     /// Removes a pod that was bound or deleted.
     pub fn remove(&mut self, uid: &str) {
@@ -300,9 +300,9 @@ impl Queue {
         if self.active.is_empty() {
             self.count_arrival(&SubQueue::Active, Trigger::POP_FROM_BACKOFF);
         }
-        self.fly(&uid)
+        self.mark_in_flight(&uid)
     }
-    fn fly(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+    fn mark_in_flight(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let mut entry = self.take_out(uid)?;
         entry.place = SubQueue::InFlight;
         entry.attempts += 1;

@@ -257,7 +257,7 @@ fn find(
     filtered(&feasible);
     let refused = search.refused;
     let offers = scored(profile, cache, Some(&kind), pod, &feasible, refused, watch);
-    memory.give_back(kind);
+    memory.put_back(kind);
     offers
 }
 
@@ -388,7 +388,7 @@ struct Search<'a, 'k> {
 
 impl Search<'_, '_> {
     fn fits(&mut self, at: usize, checks: &mut Checks<'_>) -> bool {
-        match self.kind.judge(at, checks, &self.asking) {
+        match self.kind.cached_verdict(at, checks, &self.asking) {
             Verdict::Unknown => false,
             Verdict::Refused(reason) => {
                 self.refused.remembered.push((at, reason));

@@ -95,7 +95,7 @@ impl State {
             match decision {
                 Decision::Bind { node, .. } => {
                     let node = std::mem::take(node);
-                    self.take_back(&pod.uid);
+                    self.forget_assumed(&pod.uid);
                     self.queue.refused(&pod.uid, vec![GangScheduling::NAME], now);
                     let had = pod.pod.status.as_ref().and_then(|status| status.nominated_node_name.as_ref());
                     let nominated = if room_is_made {

@@ -175,12 +175,12 @@ async fn lead(
     scheduler.follow(&attachments, State::attachment_changed);
     scheduler.follow(&volumes, State::volume_changed);
     scheduler.follow(&claims, State::claim_changed);
-    scheduler.tell_waiting(&volumes);
-    scheduler.tell_waiting(&claims);
+    scheduler.wake_bindings_on_change(&volumes);
+    scheduler.wake_bindings_on_change(&claims);
     scheduler.follow(&device_classes, State::device_class_changed);
     scheduler.follow(&slices, State::slice_changed);
     scheduler.follow(&device_claims, State::device_claim_changed);
-    scheduler.tell_waiting(&device_claims);
+    scheduler.wake_bindings_on_change(&device_claims);
     scheduler.follow(&nodes, State::node_changed);
     // PodGroups are not waited for, since the API server may not serve them. Only pods that name one are then blocked.
     if let Some(groups) = &pod_groups {
@@ -213,7 +213,10 @@ impl Scheduler {
     }
 
     /// Wakes the bindings that wait for a claim or volume whenever one changes.
-    fn tell_waiting<K: kube::Resource + Send + Sync + 'static>(self: &Arc<Self>, claims: &Informer<K>) {
+    fn wake_bindings_on_change<K: kube::Resource + Send + Sync + 'static>(
+        self: &Arc<Self>,
+        claims: &Informer<K>,
+    ) {
         let weak = Arc::downgrade(self);
         claims.on_change(move |_| {
             if let Some(scheduler) = weak.upgrade() {

@@ -108,7 +108,7 @@ pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     let outcome =
         make(request, keys.as_ref(), &aside).and_then(|()| exchange(request, &aside, keys.is_some()));
     if outcome.is_err() {
-        aside.remove_if_nothing_was_exchanged(data_dir);
+        aside.remove_unless_swapped(data_dir);
     }
     outcome?;
     let encryption_provider_config = match &keys {
@@ -192,7 +192,7 @@ impl StagingDirectory {
     }
 
     /// Cleans up after a failure, unless a swap has happened: then the directory may hold the old data.
-    fn remove_if_nothing_was_exchanged(&self, data_dir: &Path) {
+    fn remove_unless_swapped(&self, data_dir: &Path) {
         if !data_dir.join(UNFINISHED).exists() {
             // Report the original error, not this one.
             let _ = std::fs::remove_dir_all(&self.0);

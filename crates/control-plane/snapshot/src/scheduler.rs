@@ -29,7 +29,7 @@ pub const DEFAULT_EVERY: &str = "12h";
 /// The number of snapshots that a schedule keeps by default, as in k3s.
 pub const DEFAULT_KEEP: usize = 5;
 /// Maximum sleep before the clock is read again, since it may have been changed.
-const LOOK: Duration = Duration::from_secs(60);
+const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 isopod_metrics::metrics! {
     target = Etcd;
@@ -224,7 +224,7 @@ impl Scheduler {
                     tokio::select! {
                         () = shutdown.cancelled() => return,
                         () = self.changed.notified() => {}
-                        () = tokio::time::sleep(wait.min(LOOK)) => {}
+                        () = tokio::time::sleep(wait.min(SLEEP_MAX)) => {}
                     }
                 }
             }

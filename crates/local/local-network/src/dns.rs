@@ -87,7 +87,7 @@ impl Upstream {
             let Ok((query, from)) = udp::receive(&socket).await else { continue };
             let (upstream, socket) = (self.clone(), socket.clone());
             tokio::spawn(async move {
-                if let Ok(answer) = tokio::time::timeout(ANSWER_TIME_MAX, upstream.ask(&query)).await
+                if let Ok(answer) = tokio::time::timeout(ANSWER_TIME_MAX, upstream.query_udp(&query)).await
                     && let Some(answer) = answer.ok().or_else(|| server_failure(query))
                 {
                     let _ = socket.send_to(&answer, from.client).await;
@@ -97,7 +97,7 @@ impl Upstream {
         }
     }
 
-    async fn ask(&self, query: &[u8]) -> io::Result<Vec<u8>> {
+    async fn query_udp(&self, query: &[u8]) -> io::Result<Vec<u8>> {
         let server = self.host.connect_udp(self.address()).await?;
         server.send(query).await?;
         Ok(udp::receive(&server).await?.0)

@@ -229,7 +229,7 @@ async fn a_silent_server_is_probed_and_used_again_once_it_answers() {
     let name = Name::from_ascii("example.org.").unwrap();
     let ask = async || {
         let before = asked_second.load(Ordering::SeqCst);
-        forwarder.ask(None, &name, RecordType::A, false, false).await.unwrap();
+        forwarder.query_upstream(None, &name, RecordType::A, false, false).await.unwrap();
         asked_second.load(Ordering::SeqCst) > before
     };
     assert!(ask().await);

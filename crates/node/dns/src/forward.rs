@@ -102,7 +102,7 @@ impl Forwarder {
 
     /// Queries the `stub` servers, or else those of `resolv.conf`. `stream`: the client uses TCP and accepts responses of
     /// any length.
-    pub(crate) async fn ask(
+    pub(crate) async fn query_upstream(
         &self,
         stub: Option<&[SocketAddr]>,
         name: &Name,
@@ -111,11 +111,11 @@ impl Forwarder {
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
-        let forward = Box::pin(self.ask_and_cache(stub, name, wanted, dnssec, stream));
+        let forward = Box::pin(self.query_and_cache(stub, name, wanted, dnssec, stream));
         self.in_progress.run((question(name, wanted, dnssec), stream), forward).await
     }
 
-    async fn ask_and_cache(
+    async fn query_and_cache(
         &self,
         stub: Option<&[SocketAddr]>,
         name: &Name,
@@ -128,12 +128,12 @@ impl Forwarder {
         let uplinks = uplinks.filter(|servers| !servers.is_empty());
         let direct = uplinks.as_deref().filter(|_| resolved::is_single_label(name));
         let servers = stub.or(direct).unwrap_or(&default);
-        let mut answer = self.ask_servers(servers, name, wanted, dnssec, stream).await?;
+        let mut answer = self.query_servers(servers, name, wanted, dnssec, stream).await?;
         if let Some(uplinks) = &uplinks
             && direct.is_none()
             && resolved::is_for_host_only(name, &answer)
         {
-            answer = self.ask_servers(uplinks, name, wanted, dnssec, stream).await?;
+            answer = self.query_servers(uplinks, name, wanted, dnssec, stream).await?;
         }
         Ok(self.remember(name, wanted, dnssec, answer))
     }
@@ -152,7 +152,7 @@ impl Forwarder {
     }
 
     /// Asks the responsive servers first, and probes the silent ones.
-    async fn ask_servers(
+    async fn query_servers(
         &self,
         servers: &[SocketAddr],
         name: &Name,

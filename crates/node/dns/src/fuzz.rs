@@ -169,7 +169,7 @@ fn stream(data: &[u8]) {
         let send = async move { requests.write_all(input).await };
         let (connection, client) =
             (tokio::io::join(from_client, to_client), SocketAddr::from(([192, 0, 2, 7], 53)));
-        let serve = server::converse(connection, client, &RESOLVER, Stage::Dns.begin());
+        let serve = server::serve_connection(connection, client, &RESOLVER, Stage::Dns.begin());
         // The server may close the connection at any point.
         let _ = tokio::join!(send, serve, responses.read_to_end(&mut output));
     });

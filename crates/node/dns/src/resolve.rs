@@ -186,7 +186,8 @@ impl Resolver {
     pub(crate) async fn finish(&self, pending: PendingQuery, stream: bool) -> Message {
         let rules = self.rules.read().clone();
         let stub = rules.stub_servers(&pending.next);
-        match self.forwarder.ask(stub, &pending.next, pending.wanted, pending.dnssec, stream).await {
+        match self.forwarder.query_upstream(stub, &pending.next, pending.wanted, pending.dnssec, stream).await
+        {
             Ok(upstream) => pending.complete(upstream),
             Err(error) => {
                 tracing::debug!(name = %pending.next, error = %error, "failed to forward DNS query");

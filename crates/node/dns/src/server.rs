@@ -106,7 +106,7 @@ impl Sockets {
 }
 
 /// Disallowed clients get no response at all, since their source address may be spoofed.
-fn hears(clients: Option<&Clients>, client: SocketAddr) -> bool {
+fn is_client_allowed(clients: Option<&Clients>, client: SocketAddr) -> bool {
     clients.is_none_or(|clients| clients.allow(client.ip()))
 }
 
@@ -125,7 +125,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
                 continue;
             }
         };
-        if !hears(clients.as_deref(), client) {
+        if !is_client_allowed(clients.as_deref(), client) {
             continue;
         }
         let exchange = UDP.received(client, length);
@@ -158,14 +158,14 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Opti
     loop {
         let (accepted, in_flight) = Stage::Dns.take(|context| listener.poll_accept(context)).await;
         match accepted {
-            Ok((_, client)) if !hears(clients.as_deref(), client) => {}
+            Ok((_, client)) if !is_client_allowed(clients.as_deref(), client) => {}
             Ok((stream, client)) => {
                 let Some(permit) = limit.admit(client.ip()) else { continue };
                 let resolver = resolver.clone();
                 tokio::spawn(async move {
                     tokio::select! {
                         // On any error, the connection is simply closed.
-                        _ = converse(stream, client, &resolver, in_flight) => {}
+                        _ = serve_connection(stream, client, &resolver, in_flight) => {}
                         () = permit.evicted() => {}
                     }
                 });
@@ -179,7 +179,7 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Opti
 }
 
 /// A restart waits for the first query and for those that have begun, but not for an idle connection.
-pub(crate) async fn converse(
+pub(crate) async fn serve_connection(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     client: SocketAddr,
     resolver: &Resolver,

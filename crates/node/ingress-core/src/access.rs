@@ -201,7 +201,7 @@ fn external_auth(
         ));
     }
     for name in AUTH_TUNING {
-        annotations.excuse(name);
+        annotations.mark_harmless(name);
     }
     let parameter =
         parsed(annotations, "auth-signin-redirect-param", "a parameter name", |name| made_of(name, "-._"))?;

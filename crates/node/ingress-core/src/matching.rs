@@ -123,7 +123,7 @@ pub(crate) fn regex(text: &str) -> Result<Arc<Regex>, RuleError> {
 }
 
 /// Drops the cache entries of regular expressions that no table uses.
-pub(crate) fn tidy() {
+pub(crate) fn prune_regex_cache() {
     expressions().retain(|_, regex| regex.strong_count() > 0);
 }
 

@@ -106,7 +106,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// Keeps an unsupported annotation from denying access.
-    pub(crate) fn excuse(&mut self, name: &str) {
+    pub(crate) fn mark_harmless(&mut self, name: &str) {
         let entries = self.entries.iter_mut().filter(|entry| entry.is(PREFIX, name));
         entries.for_each(|entry| entry.state = State::Harmless);
     }

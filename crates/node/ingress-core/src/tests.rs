@@ -107,7 +107,7 @@ impl Objects {
 
 /// Where `METHOD host/path?query name=value…` goes, asked at port 80. The header `from` stands for the client's address.
 /// `ask` means that an auth service decides.
-fn went(table: &Table, request: &str) -> String {
+fn destination(table: &Table, request: &str) -> String {
     let mut words = request.split(' ');
     let method: Method = words.next().unwrap().parse().unwrap();
     let (host, path) = words.next().unwrap().split_once('/').unwrap();
@@ -146,7 +146,7 @@ fn went(table: &Table, request: &str) -> String {
 fn check(objects: &Objects, requests: &[(&str, &str)]) {
     let (table, _) = objects.evaluate();
     for (request, want) in requests {
-        assert_eq!(went(&table, request), *want, "{request}");
+        assert_eq!(destination(&table, request), *want, "{request}");
     }
 }
 

@@ -59,7 +59,7 @@ struct BackendBody {
 }
 
 impl BackendBody {
-    fn give_back(&mut self, context: &mut Context<'_>) {
+    fn return_to_pool(&mut self, context: &mut Context<'_>) {
         if let Some(stream) = self.connection.take().and_then(|connection| connection.into_free(context)) {
             self.server.keep(stream);
         }
@@ -77,7 +77,7 @@ impl BackendBody {
             Poll::Pending => {}
             Poll::Ready(Some(Err(_))) => self.connection = None,
             Poll::Ready(Some(Ok(_))) if !self.body.is_end_stream() => {}
-            Poll::Ready(_) => self.give_back(context),
+            Poll::Ready(_) => self.return_to_pool(context),
         }
         frame
     }
@@ -119,7 +119,7 @@ impl ResponseBody {
         if let Source::Http1(streamed) = &mut self.source
             && streamed.body.is_end_stream()
         {
-            streamed.give_back(context);
+            streamed.return_to_pool(context);
         }
     }
 

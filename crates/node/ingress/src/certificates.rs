@@ -89,7 +89,7 @@ impl Keys {
     }
 
     /// Forgets the keys of Secrets that are gone or no longer watched.
-    pub(crate) fn tidy(&self) {
+    pub(crate) fn prune(&self) {
         self.known.lock().retain(|(namespace, name), _| self.secret(namespace, name).is_some());
     }
 

@@ -40,8 +40,8 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 const WARN_AFTER: Duration = Duration::from_secs(2);
 /// The pause after a sync, as a multiple of its duration, and the longest pause. It batches changes that arrive in
 /// quick succession.
-const REST: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(1);
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Delay before retrying a port that could not be bound.
 const LISTEN_AGAIN: Duration = Duration::from_secs(1);
 /// Grace period for in-flight requests at shutdown.
@@ -92,7 +92,7 @@ fn run_as(
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let begun = Instant::now();
-            let next = match controller.look(wake.take()).await {
+            let next = match controller.sync_changes(wake.take()).await {
                 Ok(next) => {
                     backoff.reset();
                     next
@@ -109,7 +109,7 @@ fn run_as(
                     Some(pause)
                 }
             };
-            let rest = (begun.elapsed() * REST).min(REST_MAX);
+            let rest = (begun.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
             let due = async {
                 match next {
                     Some(next) => tokio::time::sleep(next).await,
@@ -165,17 +165,17 @@ struct Controller {
 
 impl Controller {
     /// Syncs what changed. Returns the delay until the next sync if nothing else changes.
-    async fn look(&mut self, changes: Changes) -> Result<Option<Duration>, kube::Error> {
+    async fn sync_changes(&mut self, changes: Changes) -> Result<Option<Duration>, kube::Error> {
         // Only a full sync stops an agent's watches of Secrets that are no longer named.
         let is_full = changes.all || (self.role == Role::Agent && self.looked.elapsed() >= RESYNC);
         let few = if is_full { None } else { self.change(&changes.ingresses) };
         let Some(statuses) = few else {
             self.served = None;
-            return self.look_at_all().await;
+            return self.sync_all().await;
         };
         self.write_all(statuses).await?;
         if self.looked.elapsed() >= RESYNC {
-            self.proxy.upstreams.tidy();
+            self.proxy.upstreams.close_idle();
             self.publish().await?;
         }
         Ok((!self.open.is_empty()).then_some(RESYNC))
@@ -216,7 +216,7 @@ impl Controller {
     }
 
     /// Runs a full sync.
-    async fn look_at_all(&mut self) -> Result<Option<Duration>, kube::Error> {
+    async fn sync_all(&mut self) -> Result<Option<Duration>, kube::Error> {
         let next = self.sources.follow_gateway_api().await?.then_some(INSTALL_POLL);
         if !self.sources.have_synced() {
             return Ok(next);
@@ -254,7 +254,7 @@ impl Controller {
         if let Some(reports) = &mut self.reports {
             reports.warn_all(warnings);
         }
-        self.proxy.upstreams.tidy();
+        self.proxy.upstreams.close_idle();
         self.write_all(statuses).await?;
         let next = match (all_listen, self.open.is_empty()) {
             (false, _) => Some(LISTEN_AGAIN),

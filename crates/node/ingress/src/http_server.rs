@@ -98,7 +98,7 @@ async fn serve_requests(
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-        () = falls_silent(&requests) => {
+        () = wait_until_idle(&requests) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -108,7 +108,7 @@ async fn serve_requests(
 
 /// Resolves when no request has arrived for a while. hyper enforces this only for HTTP/1, and only after it has
 /// detected the protocol.
-async fn falls_silent(requests: &AtomicU64) {
+async fn wait_until_idle(requests: &AtomicU64) {
     let mut before = 0;
     loop {
         tokio::time::sleep(HEAD_TIMEOUT).await;

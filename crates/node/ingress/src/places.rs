@@ -15,7 +15,7 @@ const HEAD_BYTES: usize = 4 * 1024;
 /// Memory overhead of a header field.
 const FIELD_BYTES: usize = 64;
 /// Permits for an HTTP/2 request body: a client may send a full flow control window that nobody reads.
-const UPLOAD_PLACES: usize = 4;
+const UPLOAD_PERMITS: usize = 4;
 
 /// Concurrency limits.
 #[derive(Debug, Clone, Copy)]
@@ -116,7 +116,7 @@ fn count<B: Body>(request: &Request<B>) -> usize {
     let bytes: usize = fields.map(|(name, value)| name.as_str().len() + value.len() + FIELD_BYTES).sum();
     let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
     let is_upload = request.version() == Version::HTTP_2 && !request.body().is_end_stream();
-    1 + (bytes + path) / HEAD_BYTES + if is_upload { UPLOAD_PLACES } else { 0 }
+    1 + (bytes + path) / HEAD_BYTES + if is_upload { UPLOAD_PERMITS } else { 0 }
 }
 
 #[cfg(test)]

@@ -229,7 +229,7 @@ impl Sources {
     pub(crate) fn follow_lookups<T>(&self, evaluate: impl FnOnce() -> T) -> Option<T> {
         let outcome =
             self.config_maps.keep_requested_by(|| self.secrets.keep_requested_by(|| Some(evaluate())));
-        self.keys().inspect(|keys| keys.tidy());
+        self.keys().inspect(|keys| keys.prune());
         outcome
     }
 

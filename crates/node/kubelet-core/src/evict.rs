@@ -84,7 +84,7 @@ fn binary(value: i64) -> String {
 }
 
 /// A container's request, as written in its spec.
-fn asked(container: &Container, name: &str) -> String {
+fn request_text(container: &Container, name: &str) -> String {
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
     let quantity = requests.and_then(|list| list.get(name)).and_then(|q| q.0.parse::<Quantity>().ok());
     quantity.unwrap_or(Quantity::ZERO).to_string()
@@ -100,7 +100,7 @@ pub fn message(r: Resource, threshold: i64, available: i64, c: &Candidate<'_>) -
         binary(available)
     );
     for (spec, used) in offenders(r, c) {
-        let (container, used, request) = (&spec.name, binary(used), asked(spec, name));
+        let (container, used, request) = (&spec.name, binary(used), request_text(spec, name));
         out.push_str(&format!(
             "Container {container} was using {used}, request is {request}, has larger consumption of {name}. "
         ));

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::memory::{ContainerMemory, Image};
 
 /// Retry delay after a failure that the pod's owner or the node's administrator may fix at any time.
-const SOON: SignedDuration = SignedDuration::from_secs(10);
+const SHORT_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
 /// Why an image is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,23 +96,23 @@ impl ContainerMemory {
                 self.pull.next(now, now);
                 self.pull.delay()
             }
-            _ => SOON,
+            _ => SHORT_RETRY,
         };
-        let (look_at, retry_at) = (after(now, SOON), after(now, pause));
+        let (look_at, retry_at) = (after(now, SHORT_RETRY), after(now, pause));
         self.image = Image::Failed(ImageFailure { fault, message, at: now, look_at, retry_at });
     }
 
     /// Records a check for the image.
-    pub(crate) fn looked(&mut self, now: Timestamp) {
+    pub(crate) fn record_image_check(&mut self, now: Timestamp) {
         if let Image::Failed(failure) = &mut self.image {
-            failure.look_at = after(now, SOON);
+            failure.look_at = after(now, SHORT_RETRY);
         }
     }
 
     /// Records that the container could not be started.
     pub fn launch_failed(&mut self, fault: LaunchFault, message: String, now: Timestamp) {
         // An instance that was created and has exited is also subject to the crash loop back-off.
-        self.error = Some(LaunchError { fault, message, retry_at: after(now, SOON) });
+        self.error = Some(LaunchError { fault, message, retry_at: after(now, SHORT_RETRY) });
     }
 }
 

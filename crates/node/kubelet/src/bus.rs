@@ -17,7 +17,7 @@ use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
 /// The reply timeout, as in other D-Bus clients.
-const ANSWER: Duration = Duration::from_secs(25);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(25);
 /// The message size limit. The expected messages have a few dozen bytes.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// The most file descriptors received in one read.
@@ -331,7 +331,7 @@ impl Bus {
                 self.fill().await?;
             }
         };
-        let line = tokio::time::timeout(ANSWER, line).await??;
+        let line = tokio::time::timeout(REPLY_TIMEOUT, line).await??;
         let text = String::from_utf8_lossy(&line);
         if text.split_whitespace().next() == Some(word) { Ok(()) } else { Err(bad(&format!("{text:?}"))) }
     }
@@ -378,7 +378,7 @@ impl Bus {
                 }
             }
         };
-        tokio::time::timeout(ANSWER, answer).await?
+        tokio::time::timeout(REPLY_TIMEOUT, answer).await?
     }
 
     /// Waits for the next signal.

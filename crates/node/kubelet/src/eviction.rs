@@ -118,7 +118,7 @@ async fn evict_one(kubelet: &Kubelet, limit: &Threshold, seen: &Observations, di
 
 /// Whether a pod may be evicted. Static pods are not, as upstream, because nothing would recreate them. A terminating
 /// pod still holds its resources, and eviction shortens its grace period.
-fn may_go(p: &PodShared) -> bool {
+fn is_evictable(p: &PodShared) -> bool {
     !p.is_static && !p.view().stopped && evict::evictable(&p.pod())
 }
 
@@ -158,7 +158,7 @@ type PodUsage = (Arc<Pod>, i64, Vec<(String, i64)>);
 async fn usage(kubelet: &Kubelet, signal: Signal, disks: Disks) -> Vec<PodUsage> {
     let stats = container_stats(kubelet).await;
     let mut out = Vec::new();
-    for p in kubelet.pods.list().into_iter().filter(|p| may_go(p)) {
+    for p in kubelet.pods.list().into_iter().filter(|p| is_evictable(p)) {
         let own = |s: &&v1::ContainerStats| {
             s.attributes.as_ref().and_then(|a| a.labels.get(labels::POD_UID)) == Some(&p.uid)
         };

@@ -103,19 +103,19 @@ mod tests {
         i32::from(port)
     }
 
-    async fn ask(message: &'static [u8], status: &'static str) -> Outcome {
+    async fn probe_outcome(message: &'static [u8], status: &'static str) -> Outcome {
         let port = serve(message, status).await;
         check("127.0.0.1", port, String::new(), Duration::from_secs(5)).await
     }
 
     #[tokio::test]
     async fn grpc_health_responses_map_to_probe_outcomes() {
-        assert_eq!(ask(&[0, 0, 0, 0, 2, 8, 1], "0").await, Outcome::Success(None));
-        let Outcome::Failure(text) = ask(&[0, 0, 0, 0, 2, 8, 2], "0").await else { panic!() };
+        assert_eq!(probe_outcome(&[0, 0, 0, 0, 2, 8, 1], "0").await, Outcome::Success(None));
+        let Outcome::Failure(text) = probe_outcome(&[0, 0, 0, 0, 2, 8, 2], "0").await else { panic!() };
         assert_eq!(text, "service unhealthy (responded with \"NOT_SERVING\")");
-        let Outcome::Failure(text) = ask(&[], "12").await else { panic!() };
+        let Outcome::Failure(text) = probe_outcome(&[], "12").await else { panic!() };
         assert!(text.contains("does not implement the grpc health protocol"), "{text}");
-        let Outcome::Failure(text) = ask(&[], "5").await else { panic!() };
+        let Outcome::Failure(text) = probe_outcome(&[], "5").await else { panic!() };
         assert_eq!(text, "error: health rpc probe failed: rpc error: code = NotFound desc = ");
     }
 }

@@ -204,7 +204,7 @@ mod tests {
             .unwrap()
     }
 
-    async fn ask(action: &HTTPGetAction) -> Result<HttpResponse, Failure> {
+    async fn get_local(action: &HTTPGetAction) -> Result<HttpResponse, Failure> {
         let limit = Duration::from_secs(5);
         get(action, &Container::default(), "127.0.0.1", "kube-probe/1.36", limit).await
     }
@@ -219,7 +219,7 @@ mod tests {
             locations.iter().map(|l| answer(&format!("302 Found\r\nLocation: {l}"), "")).collect();
         answers.push(answer("200 OK", "fine"));
         let (port, asked) = serve(answers).await;
-        let got = ask(&action(port, first, &[("Host", "web")])).await.unwrap();
+        let got = get_local(&action(port, first, &[("Host", "web")])).await.unwrap();
         assert_eq!((got.status, got.body.as_str()), (200, "fine"));
         asked.await.unwrap().iter().map(|a| a.split(' ').nth(1).unwrap().to_owned()).collect()
     }
@@ -236,8 +236,8 @@ mod tests {
     async fn custom_headers_override_defaults_and_survive_redirects() {
         let redirect = answer("307 There\r\nLocation: there", "");
         let (port, asked) = serve(vec![redirect, answer("204 None", ""), answer("200 OK", "")]).await;
-        ask(&action(port, "/", &[("x-own", ""), ("Host", "web"), ("Accept", "")])).await.unwrap();
-        ask(&action(port, "/a b", &[("User-Agent", "me"), ("Content-Length", "7")])).await.unwrap();
+        get_local(&action(port, "/", &[("x-own", ""), ("Host", "web"), ("Accept", "")])).await.unwrap();
+        get_local(&action(port, "/a b", &[("User-Agent", "me"), ("Content-Length", "7")])).await.unwrap();
         let got = asked.await.unwrap();
         assert_eq!(
             got,
@@ -252,7 +252,7 @@ mod tests {
     #[tokio::test]
     async fn redirect_to_another_host_is_not_followed() {
         let (port, _) = serve(vec![answer("302 Found\r\nLocation: http://pod.invalid/", "moved")]).await;
-        let got = ask(&action(port, "/", &[])).await;
+        let got = get_local(&action(port, "/", &[])).await;
         assert_eq!(got, Ok(HttpResponse { status: 302, body: "moved".into() }));
     }
 
@@ -261,8 +261,8 @@ mod tests {
         let (port, _) =
             serve(vec![answer("200 OK", &"x".repeat(1 << 20)), answer("200 OK", "x").replace(": 1", ": 2")])
                 .await;
-        assert_eq!(ask(&action(port, "/", &[])).await.unwrap().body.len(), 10 << 10);
-        assert!(matches!(ask(&action(port, "/", &[])).await, Err(Failure::Unclear(_))));
+        assert_eq!(get_local(&action(port, "/", &[])).await.unwrap().body.len(), 10 << 10);
+        assert!(matches!(get_local(&action(port, "/", &[])).await, Err(Failure::Unclear(_))));
     }
 
     fn server_config(version: &'static rustls::SupportedProtocolVersion) -> rustls::ServerConfig {
@@ -299,7 +299,10 @@ mod tests {
             let server = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
             let _ = server.serve_connection(stream, echo).await;
         });
-        assert_eq!(ask(&action).await, Ok(HttpResponse { status: 200, body: "https://web/a?b".into() }));
+        assert_eq!(
+            get_local(&action).await,
+            Ok(HttpResponse { status: 200, body: "https://web/a?b".into() })
+        );
     }
 
     #[tokio::test]
@@ -318,7 +321,7 @@ mod tests {
                 stream.write_all(answer("200 OK", "").as_bytes()).await.unwrap();
                 stream.shutdown().await.unwrap();
             };
-            let (got, ()) = tokio::join!(ask(&action), server);
+            let (got, ()) = tokio::join!(get_local(&action), server);
             assert_eq!(got.unwrap().status, 200);
         }
     }
@@ -329,7 +332,7 @@ mod tests {
         let action = HTTPGetAction { scheme: Some("HTTPS".into()), ..action(port, "/", &[]) };
         let text =
             format!("Get \"https://127.0.0.1:{port}/\": http: server gave HTTP response to HTTPS client");
-        assert_eq!(ask(&action).await, Err(Failure::Plain(text)));
+        assert_eq!(get_local(&action).await, Err(Failure::Plain(text)));
     }
 
     #[tokio::test]
@@ -340,9 +343,9 @@ mod tests {
         let text = format!(
             "Get \"http://127.0.0.1:{port}/x\": dial tcp 127.0.0.1:{port}: connect: connection refused"
         );
-        assert_eq!(ask(&action(port, "/x", &[])).await, Err(Failure::Unanswered(text)));
+        assert_eq!(get_local(&action(port, "/x", &[])).await, Err(Failure::Unanswered(text)));
         let named: HTTPGetAction = isopod_api::object::typed(&isopod_api::json!({"port": "web"})).unwrap();
-        let missing = ask(&named).await.unwrap_err();
+        let missing = get_local(&named).await.unwrap_err();
         assert!(
             matches!(&missing, Failure::Unclear(text) if text.contains("\"web\" not found")),
             "{missing}"

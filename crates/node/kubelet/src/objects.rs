@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 /// How long a reader waits for the API server's first response.
-const FIRST_ANSWER: Duration = Duration::from_secs(10);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A kind that pods refer to: ConfigMap or Secret.
 pub(crate) trait Referable:
@@ -95,7 +95,7 @@ impl<K: Referable> Objects<K> {
         let mut state = self.refer(uid, namespace, name);
         let kind = K::kind(&()).to_lowercase();
         let known = state.wait_for(|s| !matches!(s, State::Unknown));
-        let found = match tokio::time::timeout(FIRST_ANSWER, known).await {
+        let found = match tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, known).await {
             Ok(Ok(state)) => state.clone(),
             _ => State::Failed(format!("{kind} {namespace}/{name}: no response from the API server")),
         };

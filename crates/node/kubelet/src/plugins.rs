@@ -47,7 +47,7 @@ enum HandshakeError {
 }
 
 /// The timeouts of `GetInfo` and `NotifyRegistrationStatus`.
-const ANSWER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const HANDSHAKE_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 /// Initial and maximum delay before a failed registration is retried.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(120));
 /// Sockets deeper than this are not looked for; drivers put theirs at the top.
@@ -116,7 +116,7 @@ pub(crate) async fn follow(directory: PathBuf, registrars: Registrars) {
                     }
                     None => {
                         let (socket, state) = watch::channel(Some(identity));
-                        tasks.spawn(attend(path.clone(), state, registrars.clone()));
+                        tasks.spawn(track_socket(path.clone(), state, registrars.clone()));
                         known.insert(path, socket);
                     }
                 }
@@ -162,7 +162,11 @@ fn sockets(directory: &Path, changes: &DirWatch, depth: usize, found: &mut HashM
 type ActiveRegistration = Option<(Arc<dyn Registrar>, Plugin)>;
 
 /// Registers and deregisters the successive plugins at one socket path.
-async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, registrars: Arc<Registrars>) {
+async fn track_socket(
+    path: PathBuf,
+    mut state: watch::Receiver<Option<Identity>>,
+    registrars: Arc<Registrars>,
+) {
     while state.borrow_and_update().is_some() {
         let mut taken: ActiveRegistration = None;
         let left = tokio::select! {
@@ -183,20 +187,21 @@ async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, reg
 /// Registers a plugin, retrying until that succeeds. Never returns.
 async fn take(path: &Path, registrars: &Registrars, taken: &mut ActiveRegistration) {
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-    while let Err(error) = introduce(path, registrars, taken).await {
+    while let Err(error) = handshake(path, registrars, taken).await {
         tracing::warn!(socket = %path.display(), %error, "failed to register plugin");
         tokio::time::sleep(backoff.next_delay()).await;
     }
     std::future::pending::<()>().await;
 }
 
-async fn introduce(
+async fn handshake(
     path: &Path,
     registrars: &Registrars,
     taken: &mut ActiveRegistration,
 ) -> Result<(), HandshakeError> {
     let socket = Socket::new(path);
-    let info = socket.call::<_, PluginInfo>(registration::GET_INFO, &InfoRequest {}, ANSWER.0).await;
+    let info =
+        socket.call::<_, PluginInfo>(registration::GET_INFO, &InfoRequest {}, HANDSHAKE_TIMEOUTS.0).await;
     let info = info.map_err(HandshakeError::GetInfo)?;
     let result = match registrars.get(info.r#type.as_str()) {
         None => Err(HandshakeError::NoHandler { kind: info.r#type, socket: path.to_owned() }),
@@ -214,8 +219,11 @@ async fn introduce(
     };
     let error = result.as_ref().err().map(|error| format!("RegisterPlugin error -- {error}"));
     let status = RegistrationStatus { plugin_registered: error.is_none(), error: error.unwrap_or_default() };
-    let told =
-        socket.call::<_, registration::RegistrationStatusResponse>(registration::NOTIFY, &status, ANSWER.1);
+    let told = socket.call::<_, registration::RegistrationStatusResponse>(
+        registration::NOTIFY,
+        &status,
+        HANDSHAKE_TIMEOUTS.1,
+    );
     // A plugin may wait for the notification before it serves, so a lost one is retried.
     let told = told.await.map(drop).map_err(HandshakeError::Notify);
     result.and(told)
@@ -255,7 +263,7 @@ mod tests {
             answer(if call == registration::NOTIFY { "/unknown".into() } else { call }, message)
         };
         let _plugin = serve_plugin(&path, Arc::new(failing)).unwrap();
-        let result = introduce(&path, &BTreeMap::from([("CSIPlugin", handler)]), &mut None).await;
+        let result = handshake(&path, &BTreeMap::from([("CSIPlugin", handler)]), &mut None).await;
         assert!(matches!(result, Err(HandshakeError::Notify(_))), "{result:?}");
     }
 

@@ -26,7 +26,7 @@ async fn within<T>(limit: Option<Duration>, call: BoxFuture<'_, Result<T, Error>
     result.unwrap_or_else(|_| Err(Error::deadline_exceeded("context deadline exceeded")))
 }
 
-fn usual<R>(timeout: Duration, _: &R) -> Option<Duration> {
+fn default_timeout<R>(timeout: Duration, _: &R) -> Option<Duration> {
     Some(timeout)
 }
 
@@ -83,40 +83,40 @@ forward! {
     stop_container(StopContainerRequest) -> StopContainerResponse, of_stop;
     exec_sync(ExecSyncRequest) -> ExecSyncResponse, of_command;
     checkpoint_container(CheckpointContainerRequest) -> CheckpointContainerResponse, of_checkpoint;
-    version(VersionRequest) -> VersionResponse, usual;
-    stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse, usual;
-    remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse, usual;
-    pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse, usual;
-    list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse, usual;
+    version(VersionRequest) -> VersionResponse, default_timeout;
+    stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse, default_timeout;
+    remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse, default_timeout;
+    pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse, default_timeout;
+    list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse, default_timeout;
     create_container(CreateContainerRequest) -> CreateContainerResponse, unlimited;
-    start_container(StartContainerRequest) -> StartContainerResponse, usual;
-    remove_container(RemoveContainerRequest) -> RemoveContainerResponse, usual;
-    list_containers(ListContainersRequest) -> ListContainersResponse, usual;
-    container_status(ContainerStatusRequest) -> ContainerStatusResponse, usual;
-    update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse, usual;
-    reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse, usual;
-    exec(ExecRequest) -> ExecResponse, usual;
-    attach(AttachRequest) -> AttachResponse, usual;
-    port_forward(PortForwardRequest) -> PortForwardResponse, usual;
-    container_stats(ContainerStatsRequest) -> ContainerStatsResponse, usual;
-    list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse, usual;
-    pod_sandbox_stats(PodSandboxStatsRequest) -> PodSandboxStatsResponse, usual;
-    list_pod_sandbox_stats(ListPodSandboxStatsRequest) -> ListPodSandboxStatsResponse, usual;
-    update_runtime_config(UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse, usual;
-    status(StatusRequest) -> StatusResponse, usual;
-    list_metric_descriptors(ListMetricDescriptorsRequest) -> ListMetricDescriptorsResponse, usual;
-    list_pod_sandbox_metrics(ListPodSandboxMetricsRequest) -> ListPodSandboxMetricsResponse, usual;
-    runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse, usual;
-    update_pod_sandbox_resources(UpdatePodSandboxResourcesRequest) -> UpdatePodSandboxResourcesResponse, usual;
+    start_container(StartContainerRequest) -> StartContainerResponse, default_timeout;
+    remove_container(RemoveContainerRequest) -> RemoveContainerResponse, default_timeout;
+    list_containers(ListContainersRequest) -> ListContainersResponse, default_timeout;
+    container_status(ContainerStatusRequest) -> ContainerStatusResponse, default_timeout;
+    update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse, default_timeout;
+    reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse, default_timeout;
+    exec(ExecRequest) -> ExecResponse, default_timeout;
+    attach(AttachRequest) -> AttachResponse, default_timeout;
+    port_forward(PortForwardRequest) -> PortForwardResponse, default_timeout;
+    container_stats(ContainerStatsRequest) -> ContainerStatsResponse, default_timeout;
+    list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse, default_timeout;
+    pod_sandbox_stats(PodSandboxStatsRequest) -> PodSandboxStatsResponse, default_timeout;
+    list_pod_sandbox_stats(ListPodSandboxStatsRequest) -> ListPodSandboxStatsResponse, default_timeout;
+    update_runtime_config(UpdateRuntimeConfigRequest) -> UpdateRuntimeConfigResponse, default_timeout;
+    status(StatusRequest) -> StatusResponse, default_timeout;
+    list_metric_descriptors(ListMetricDescriptorsRequest) -> ListMetricDescriptorsResponse, default_timeout;
+    list_pod_sandbox_metrics(ListPodSandboxMetricsRequest) -> ListPodSandboxMetricsResponse, default_timeout;
+    runtime_config(RuntimeConfigRequest) -> RuntimeConfigResponse, default_timeout;
+    update_pod_sandbox_resources(UpdatePodSandboxResourcesRequest) -> UpdatePodSandboxResourcesResponse, default_timeout;
 }
 
 forward! {
     ImageService {}
     pull_image(PullImageRequest) -> PullImageResponse, unlimited;
-    list_images(ListImagesRequest) -> ListImagesResponse, usual;
-    image_status(ImageStatusRequest) -> ImageStatusResponse, usual;
-    remove_image(RemoveImageRequest) -> RemoveImageResponse, usual;
-    image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse, usual;
+    list_images(ListImagesRequest) -> ListImagesResponse, default_timeout;
+    image_status(ImageStatusRequest) -> ImageStatusResponse, default_timeout;
+    remove_image(RemoveImageRequest) -> RemoveImageResponse, default_timeout;
+    image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse, default_timeout;
 }
 
 #[cfg(test)]

@@ -36,14 +36,14 @@ struct State {
 }
 
 impl State {
-    fn tell(&self) {
+    fn update_metrics(&self) {
         let seconds = |at: Option<Timestamp>| at.map_or(0.0, |at| at.as_duration().as_secs_f64());
         metrics::SHUTDOWN_START.set(seconds(self.start_time));
         metrics::SHUTDOWN_END.set(seconds(self.end_time));
     }
 
     fn save(&self, kubelet: &Kubelet) {
-        self.tell();
+        self.update_metrics();
         let text = serde_json::to_vec(self).unwrap_or_default();
         if let Err(error) = isopod_pki::write_private(&kubelet.config.data_dir.join(STATE), &text) {
             tracing::warn!(%error, "failed to record node shutdown time");
@@ -57,7 +57,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
         return;
     }
     let state = std::fs::read(kubelet.config.data_dir.join(STATE)).unwrap_or_default();
-    serde_json::from_slice::<State>(&state).unwrap_or_default().tell();
+    serde_json::from_slice::<State>(&state).unwrap_or_default().update_metrics();
     loop {
         let mut connected = false;
         let Err(error) = follow(&kubelet, &changed, &mut connected).await;
@@ -134,5 +134,5 @@ async fn end_group(kubelet: &Kubelet, period: Period, pods: &[Arc<PodShared>]) {
     }
     // The next group may include the API server itself.
     let rest = until.saturating_duration_since(Instant::now()).min(REPORT);
-    kubelet.pods.wait_told(pods, rest).await;
+    kubelet.pods.wait_reported(pods, rest).await;
 }

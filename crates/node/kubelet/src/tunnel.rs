@@ -27,7 +27,7 @@ const PROTOCOL: &str = "isopod-node-tunnel";
 /// The header in which the API server reports the address that it sees for this node.
 const SEEN_FROM: &str = "isopod-seen-from";
 /// How often to check again whether a tunnel is needed, because networks change.
-const ASK_AGAIN: Duration = Duration::from_secs(5 * 60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Concurrent connections through a tunnel. hyper's default of 200 is less than the streams that one user may hold.
 const STREAMS_MAX: u32 = 4096;
 /// Initial and maximum retry delay.
@@ -122,7 +122,7 @@ async fn open(
         }
         StatusCode::NO_CONTENT => {
             tell(Reached::Directly);
-            return Ok(ASK_AGAIN);
+            return Ok(RECHECK_INTERVAL);
         }
         other => return Err(Error::Refused(other)),
     }

@@ -31,7 +31,7 @@ impl Side {
 }
 
 /// The epoll events of a socket, edge-triggered: readable, urgent data and EOF. Errors and hangups are always reported.
-const NEWS: EpollFlags =
+const SOCKET_EVENTS: EpollFlags =
     EpollFlags::EPOLLIN.union(EpollFlags::EPOLLPRI).union(EpollFlags::EPOLLRDHUP).union(EpollFlags::EPOLLET);
 
 /// A socket and its epoll registration.
@@ -50,7 +50,7 @@ impl End {
     /// Registers for read events and, with `writes`, for writability. An edge that was already reported is re-armed
     /// only with `again`. Most sockets need a single `epoll_ctl`.
     fn watch(&mut self, events: &Epoll, event: u64, writes: bool, again: bool) -> nix::Result<()> {
-        let mut wanted = NEWS;
+        let mut wanted = SOCKET_EVENTS;
         wanted.set(EpollFlags::EPOLLOUT, writes);
         let mut event = EpollEvent::new(wanted, event);
         match self.watched {
@@ -137,8 +137,8 @@ impl Connection {
         if self.attempt.is_some() {
             return self.server.watch(events, event | 1, true, false);
         }
-        self.client.watch(events, event, self.down.writes(), self.up.asks_again())?;
-        self.server.watch(events, event | 1, self.up.writes(), self.down.asks_again())
+        self.client.watch(events, event, self.down.writes(), self.up.take_needs_rearm())?;
+        self.server.watch(events, event | 1, self.up.writes(), self.down.take_needs_rearm())
     }
 
     /// Handles the result of a connect, and returns the attempt if it succeeded. On an error, try the next endpoint.
@@ -200,7 +200,7 @@ impl Connection {
         if events.contains(EpollFlags::EPOLLERR) && !out.reads() && !back.writes() {
             return Err(Errno::ECONNRESET);
         }
-        out.hear(events);
+        out.record_events(events);
         if out.reads() {
             out.pump(here, there, Some(event), pipes)?;
         }
@@ -212,8 +212,8 @@ impl Connection {
             // Closing the sockets sends the remaining FINs.
             return Ok(true);
         }
-        self.up.tell(&self.server.stream);
-        self.down.tell(&self.client.stream);
+        self.up.forward_eof(&self.server.stream);
+        self.down.forward_eof(&self.client.stream);
         Ok(false)
     }
 

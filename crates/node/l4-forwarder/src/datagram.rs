@@ -20,7 +20,7 @@ pub(super) struct Peer {
 }
 
 /// Makes a wildcard socket report the destination address of each datagram.
-pub(super) fn tell_asked(socket: &impl AsFd, at: SocketAddr) -> nix::Result<()> {
+pub(super) fn enable_packet_info(socket: &impl AsFd, at: SocketAddr) -> nix::Result<()> {
     match at.ip() {
         ip if !ip.is_unspecified() => Ok(()),
         IpAddr::V4(_) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true),

@@ -226,7 +226,7 @@ impl ListenerGuard {
         let Some(listening_port) = self.shared.listening_port(self.number) else { return };
         let old = std::mem::replace(&mut *listening_port.policy.write(), policy.clone());
         if old.audience() != policy.audience() {
-            sockets::hear(&*listening_port, &policy);
+            sockets::filter_sources(&*listening_port, &policy);
         }
     }
 }

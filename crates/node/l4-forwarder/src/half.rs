@@ -66,14 +66,14 @@ impl Half {
     }
 
     /// Records the sender's epoll events.
-    pub(super) fn hear(&mut self, events: EpollFlags) {
+    pub(super) fn record_events(&mut self, events: EpollFlags) {
         let last = EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
         self.goes_on |= events.intersects(last | EpollFlags::EPOLLPRI);
         self.more |= self.goes_on || events.contains(EpollFlags::EPOLLIN);
     }
 
     /// Whether epoll must be re-armed, because data that it reported may still be unread.
-    pub(super) fn asks_again(&mut self) -> bool {
+    pub(super) fn take_needs_rearm(&mut self) -> bool {
         self.reads() && std::mem::take(&mut self.more)
     }
 
@@ -221,7 +221,7 @@ impl Half {
     }
 
     /// Passes EOF on to the receiver once all data has been sent.
-    pub(super) fn tell(&mut self, to: &TcpStream) {
+    pub(super) fn forward_eof(&mut self, to: &TcpStream) {
         if self.is_over() && !self.told {
             // If the receiver is gone, the other direction notices.
             let _ = to.shutdown(Shutdown::Write);

@@ -76,6 +76,6 @@ impl Lane {
 }
 
 /// The thread to which one with `open` connections should hand a client, if any.
-pub(super) fn idler(lanes: &[Lane], open: usize) -> Option<&Lane> {
+pub(super) fn less_loaded(lanes: &[Lane], open: usize) -> Option<&Lane> {
     lanes.iter().min_by_key(|lane| lane.open()).filter(|lane| open >= lane.open() + MORE)
 }

@@ -75,7 +75,7 @@ pub(super) fn serve(
     let name = format!("{} {at} in {namespace}", protocol.word());
     let (socket, kept) = isopod_handover::open(owner, &name, at, || bound(at, protocol, policy))?;
     if kept.is_inherited() {
-        hear(&socket, policy);
+        filter_sources(&socket, policy);
     }
     let socket = if protocol == Protocol::Udp {
         Socket::Udp(socket.into())
@@ -88,7 +88,7 @@ pub(super) fn serve(
 fn bound(at: SocketAddr, protocol: Protocol, policy: &Policy) -> io::Result<OwnedFd> {
     let socket = if protocol == Protocol::Udp {
         let socket = open(at, SockType::Datagram, SockProtocol::Udp)?;
-        datagram::tell_asked(&socket, at)?;
+        datagram::enable_packet_info(&socket, at)?;
         socket
     } else {
         let socket = open_for_connections(at, protocol)?;
@@ -102,7 +102,7 @@ fn bound(at: SocketAddr, protocol: Protocol, policy: &Policy) -> io::Result<Owne
         setsockopt(&socket, sockopt::IpFreebind, &true)?;
     }
     if *policy.audience() != AllowedSources::All {
-        hear(&socket, policy);
+        filter_sources(&socket, policy);
     }
     bind(socket.as_raw_fd(), &SockaddrStorage::from(at))?;
     if protocol != Protocol::Udp {
@@ -112,7 +112,7 @@ fn bound(at: SocketAddr, protocol: Protocol, policy: &Policy) -> io::Result<Owne
 }
 
 /// Makes the kernel drop sources that the policy does not allow. If that fails, such clients are closed after accept.
-pub(super) fn hear(socket: &impl std::os::fd::AsFd, policy: &Policy) {
+pub(super) fn filter_sources(socket: &impl std::os::fd::AsFd, policy: &Policy) {
     if let Err(error) = filter::attach(socket, policy.audience()) {
         tracing::debug!(%error, "failed to attach source filter, checking source addresses after accept");
     }

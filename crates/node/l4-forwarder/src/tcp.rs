@@ -27,7 +27,7 @@ const EVENTS_MAX: usize = 128;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many timeouts an endpoint gets if there is no other.
-const PATIENCE: u32 = 5;
+const LAST_ENDPOINT_TIMEOUTS: u32 = 5;
 
 /// Runs until the forwarder ends.
 pub(super) fn run(shared: &Shared, thread: usize) {
@@ -92,7 +92,7 @@ impl Worker<'_> {
             Ok(accepted) => accepted,
             Err(error) => {
                 if matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EMFILE | Errno::ENFILE)) {
-                    self.turn_away(listener);
+                    self.accept_and_close(listener);
                 }
                 return;
             }
@@ -109,7 +109,7 @@ impl Worker<'_> {
         let open = self.connections.len();
         // Publish the current count first, or a stale one might select this thread itself.
         self.lane.has(open);
-        match lane::idler(self.shared.lanes(), open) {
+        match lane::less_loaded(self.shared.lanes(), open) {
             Some(other) => other.hand(client),
             None => self.begin(client),
         }
@@ -117,7 +117,7 @@ impl Worker<'_> {
 
     /// Out of descriptors, a pending connection would wake this thread forever. Accept it using the spare descriptor,
     /// and close it.
-    fn turn_away(&mut self, listener: &TcpListener) {
+    fn accept_and_close(&mut self, listener: &TcpListener) {
         drop(self.spare.take());
         if let Ok((client, _)) = listener.accept() {
             reset(&client);
@@ -152,7 +152,7 @@ impl Worker<'_> {
             endpoint,
             said: self.pipes.last(said).into(),
             due: Instant::now() + ANSWER_TIMEOUT,
-            patience: PATIENCE,
+            patience: LAST_ENDPOINT_TIMEOUTS,
             candidates,
         });
         let due = attempt.as_ref().map(|attempt| attempt.due);

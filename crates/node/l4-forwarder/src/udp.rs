@@ -92,9 +92,9 @@ pub(super) fn run(shared: &Shared) {
             match event.data() {
                 STOP => return,
                 listening_port if listening_port & LISTENER_BIT != 0 => {
-                    worker.questions(listening_port, &mut buffer)
+                    worker.receive_from_clients(listening_port, &mut buffer)
                 }
-                flow => worker.answers(Key::from_bits(flow), &mut buffer),
+                flow => worker.forward_replies(Key::from_bits(flow), &mut buffer),
             }
         }
         worker.sweep();
@@ -111,20 +111,20 @@ struct Worker<'a> {
 
 impl Worker<'_> {
     /// Receives clients' datagrams on a listener.
-    fn questions(&mut self, event: u64, buffer: &mut [u8]) {
+    fn receive_from_clients(&mut self, event: u64, buffer: &mut [u8]) {
         let Some(listening_port) = self.shared.listening_port(event) else { return };
         let Socket::Udp(socket) = &listening_port.socket else { return };
         let Some(_in_flight) = Stage::Forwarding.admit() else { return self.shared.unwatch(&listening_port) };
         for _ in 0..BATCH {
             match datagram::receive(socket, buffer) {
-                Ok((length, peer)) => self.question(event, &listening_port, peer, &buffer[..length]),
+                Ok((length, peer)) => self.forward_datagram(event, &listening_port, peer, &buffer[..length]),
                 // No more datagrams, or an ICMP error for a reply whose client is gone.
                 Err(_) => return,
             }
         }
     }
 
-    fn question(&mut self, event: u64, listening_port: &ListeningPort, peer: Peer, data: &[u8]) {
+    fn forward_datagram(&mut self, event: u64, listening_port: &ListeningPort, peer: Peer, data: &[u8]) {
         let policy = Shared::policy(listening_port);
         if let Some(key) = self.by_peer.get(&(event, peer)).copied() {
             if let Some(flow) = self.flows.get_mut(key)
@@ -195,7 +195,7 @@ impl Worker<'_> {
     }
 
     /// Forwards an endpoint's replies.
-    fn answers(&mut self, key: Key, buffer: &mut [u8]) {
+    fn forward_replies(&mut self, key: Key, buffer: &mut [u8]) {
         for _ in 0..BATCH {
             let Some(flow) = self.flows.get_mut(key) else { return };
             let length = match flow.server.recv(buffer) {

@@ -124,7 +124,7 @@ impl Policy {
     }
 
     /// Whether two policies allow the same traffic.
-    pub(crate) fn says(&self, other: &Self) -> bool {
+    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         (&self.pods, &self.ingress, &self.egress) == (&other.pods, &other.ingress, &other.egress)
     }
 

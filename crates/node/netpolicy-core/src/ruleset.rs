@@ -81,7 +81,8 @@ impl Ruleset {
                 };
                 let mut policy = Policy::new(&key.0, policy, number);
                 if let Some(known) = self.policies.get(&key) {
-                    policy.version = if known.says(&policy) { known.version } else { next(&mut self.number) };
+                    policy.version =
+                        if known.is_equivalent(&policy) { known.version } else { next(&mut self.number) };
                 }
                 self.policies.insert(key, policy);
             }

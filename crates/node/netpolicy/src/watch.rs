@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Minimum interval between syncs. Changes in between are batched into one transaction.
-const REST: Duration = Duration::from_millis(5);
+const SYNC_INTERVAL_MIN: Duration = Duration::from_millis(5);
 
 /// Backoff after a failed sync.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ fn key(key: &ObjectKey) -> Key {
 
 impl Follower<'_> {
     /// Updates the ruleset with the changed objects.
-    fn take_in(&mut self, dirty: &DirtyKeys) {
+    fn apply_changes(&mut self, dirty: &DirtyKeys) {
         for name in &dirty.policies {
             self.rules.set_policy(key(name), self.policies.store().get(name).as_deref());
         }
@@ -196,7 +196,7 @@ pub(crate) async fn run(
             dirty.policies.extend(policies.iter().map(|policy| ObjectKey::of(&**policy)));
             dirty.pods.insert(pod.clone());
         }
-        follower.take_in(&dirty);
+        follower.apply_changes(&dirty);
         let pods = follower.peers.as_ref().map(|peers| peers.pods.store());
         let mut next = checked + CHECK_PERIOD;
         match enforcer.sync(&mut follower.rules, pods.as_ref(), recorder).await {
@@ -214,7 +214,7 @@ pub(crate) async fn run(
         let mut is_suspect = false;
         tokio::select! {
             () = deletions.changed() => is_suspect = true,
-            () = shared.wake.notified() => tokio::time::sleep(REST).await,
+            () = shared.wake.notified() => tokio::time::sleep(SYNC_INTERVAL_MIN).await,
             () = tokio::time::sleep_until(next) => {}
         }
         if is_suspect || checked.elapsed() >= CHECK_PERIOD {

@@ -137,7 +137,7 @@ impl PodNetwork for Network {
         if let (Some(ruleless), Some(recorder)) = (&self.ruleless, &self.config.recorder)
             && !lease.is_probe()
         {
-            ruleless.tell(&lease, &ips, recorder);
+            ruleless.emit_events(&lease, &ips, recorder);
         }
         Ok(ips)
     }

@@ -131,7 +131,7 @@ pub fn changes() -> Result<watch::Receiver<()>, Error> {
         let _handle = handle;
         while let Some((message, _)) = messages.next().await {
             // Returning when the receiver is gone would make the connection log a warning.
-            if matters(&message.payload) {
+            if is_relevant_change(&message.payload) {
                 sender.send_replace(());
             }
         }
@@ -139,7 +139,7 @@ pub fn changes() -> Result<watch::Receiver<()>, Error> {
     Ok(receiver)
 }
 
-fn matters(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
+fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
     match change {
         // Notifications were lost.
         NetlinkPayload::Overrun(_) => true,

@@ -43,7 +43,7 @@ pub(crate) struct End {
 }
 
 /// Creates or updates the overlay and returns the index of its link. `nodes` are the addresses of all other nodes.
-pub(crate) async fn bring(
+pub(crate) async fn ensure(
     handle: &Handle,
     end: &End,
     ways: &PeerRoutes,

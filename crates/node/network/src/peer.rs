@@ -60,7 +60,7 @@ impl Peer {
     }
 
     /// The node without those CIDRs that cannot be its pod CIDRs.
-    pub(crate) fn believed(&self, cluster: &[IpNet], own: &[IpNet]) -> Self {
+    pub(crate) fn with_valid_cidrs(&self, cluster: &[IpNet], own: &[IpNet]) -> Self {
         let is_believed = |range: &IpNet| is_of_pods(*range, cluster, own);
         Self {
             ranges: self.ranges.iter().copied().filter(is_believed).collect(),
@@ -147,7 +147,7 @@ pub(crate) mod tests {
         ] {
             let net = |texts: &[&str]| peer(texts, &[]).ranges;
             let told = peer(told, &["192.0.2.7"]);
-            let found = told.believed(&net(cluster), &net(own));
+            let found = told.with_valid_cidrs(&net(cluster), &net(own));
             assert_eq!(
                 (&found.ranges[..], &found.addresses),
                 (&told.ranges[..believed], &told.addresses),
@@ -187,7 +187,7 @@ pub(crate) mod tests {
     fn duplicate_wireguard_key_belongs_to_the_oldest_node() {
         let node = |number: u8, second: i64| {
             let mut node = peer(&[], &[&format!("192.0.2.{number}")]);
-            node.created = jiff_time(second);
+            node.created = time_at(second);
             let text = format!(r#"{{"publicKey":"{}","endpoint":"192.0.2.1:1"}}"#, Key([7; 32]));
             node.wireguard = serde_json::from_str(&text).unwrap();
             node
@@ -200,7 +200,7 @@ pub(crate) mod tests {
         assert_eq!(has(&others), [false; 3]);
     }
 
-    fn jiff_time(second: i64) -> Option<Time> {
+    fn time_at(second: i64) -> Option<Time> {
         serde_json::from_value(serde_json::json!(format!("2026-01-01T00:00:{second:02}Z"))).ok()
     }
 }

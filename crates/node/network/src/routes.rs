@@ -37,8 +37,8 @@ const RESYNC: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_millis(50);
 
 /// Backoff between checks whether WireGuard has completed a handshake with a node.
-const LOOK_MIN: Duration = Duration::from_millis(100);
-const LOOK_MAX: Duration = Duration::from_secs(5);
+const HANDSHAKE_POLL_MIN: Duration = Duration::from_millis(100);
+const HANDSHAKE_POLL_MAX: Duration = Duration::from_secs(5);
 
 /// Configuration of the routes to other nodes.
 pub struct Config {
@@ -88,7 +88,7 @@ pub fn run(
                     }
                 }
                 Some((change, _)) = changes.next() => {
-                    if !matters(&change.payload) { continue; }
+                    if !is_relevant_change(&change.payload) { continue; }
                     due = due.min(Instant::now() + SETTLE);
                 }
                 event = watch.next() => {
@@ -120,7 +120,7 @@ async fn changed(wireguard: &mut Option<Wireguard>) {
 }
 
 /// Whether a link or address change may affect the routes to nodes. Pod links change all the time and do not.
-fn matters(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
+fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
     let NetlinkPayload::InnerMessage(change) = change else { return false };
     match change {
         RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) => {
@@ -156,7 +156,7 @@ impl RouteSyncer {
             wireguard,
             unreached: BTreeSet::new(),
             look: Instant::now(),
-            backoff: Backoff::new(LOOK_MIN, LOOK_MAX),
+            backoff: Backoff::new(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX),
             guard: None,
             netfilter: Netlink::default(),
         }
@@ -191,7 +191,7 @@ impl RouteSyncer {
         let (own, cluster) = (&self.config.node_name, &self.config.cluster_cidrs);
         let mut peers = Vec::new();
         for (node, peer) in nodes.iter().filter(|(name, _)| *name != own) {
-            let believed = peer.believed(cluster, own_ranges);
+            let believed = peer.with_valid_cidrs(cluster, own_ranges);
             if believed != *peer {
                 tracing::warn!(node, pod_cidrs = ?peer.ranges, ?cluster, "not routing invalid pod CIDRs of node");
             }
@@ -258,7 +258,7 @@ impl RouteSyncer {
             };
             let all: BTreeSet<IpAddr> =
                 peers.iter().flat_map(|peer| peer.addresses.iter().copied()).collect();
-            let brought = overlay::bring(&handle, &end, &ways, &all).await;
+            let brought = overlay::ensure(&handle, &end, &ways, &all).await;
             // Also after a failure, or the table's replacement would count as its loss and cause another sync.
             self.guard.insert(OwnTables::new(overlay::TABLE)).record(&mut self.netfilter).await;
             through(&mut ways.tunnels.keys().copied(), brought?);
@@ -298,7 +298,7 @@ impl RouteSyncer {
             wireguard.remove(handle).await?;
             return Ok(None);
         }
-        wireguard.bring(handle, &ways.remotes, gateways, ways.sealed_mtu).await.map(Some)
+        wireguard.ensure(handle, &ways.remotes, gateways, ways.sealed_mtu).await.map(Some)
     }
 }
 

@@ -66,7 +66,7 @@ impl UserspaceFallback {
     }
 
     /// Emits Events on a pod about network features that are unavailable to it.
-    pub(crate) fn tell(&self, lease: &Lease, ips: &[IpAddr], recorder: &EventRecorder) {
+    pub(crate) fn emit_events(&self, lease: &Lease, ips: &[IpAddr], recorder: &EventRecorder) {
         let ips: Vec<String> = ips.iter().map(ToString::to_string).collect();
         let message = format!(
             "this node cannot use nftables, so what the pod sends to machines outside of the cluster keeps its address {}, \

@@ -63,7 +63,7 @@ impl Network {
     pub(crate) async fn end_stale_udp(&self) {
         let node = match links::own_addresses(&self.handle).await {
             Ok(node) => node,
-            Err(error) => return self.tell_untracked(&error.report()),
+            Err(error) => return self.warn_conntrack_failure(&error.report()),
         };
         let ports = Ports { leases: self.addresses().leases().clone(), ranges: self.pod_cidrs(), node };
         let ipv6 = self.config.cluster_cidrs.iter().any(|net| net.addr().is_ipv6());
@@ -74,11 +74,11 @@ impl Network {
         match ended.await {
             Ok(0) => {}
             Ok(count) => tracing::debug!(count, "deleted stale UDP conntrack entries of host ports"),
-            Err(error) => self.tell_untracked(&error.to_string()),
+            Err(error) => self.warn_conntrack_failure(&error.to_string()),
         }
     }
 
-    fn tell_untracked(&self, error: &str) {
+    fn warn_conntrack_failure(&self, error: &str) {
         if !self.untracked_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 error,

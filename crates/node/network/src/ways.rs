@@ -199,7 +199,7 @@ mod tests {
     use crate::wireguard::{UnreachableNode, WireguardAnnotation};
 
     /// Each CIDR with its route; `eth0` is 2, a point-to-point link 3.
-    fn ways(own: &Peer, other: &Peer) -> (Vec<String>, u32) {
+    fn routes_and_mtu(own: &Peer, other: &Peer) -> (Vec<String>, u32) {
         let route = |to: &str, via: Option<&str>, link| HostRoute {
             to: to.parse().unwrap(),
             via: via.map(|via| via.parse().unwrap()),
@@ -254,7 +254,7 @@ mod tests {
             (&["2001:db9::7"], ["10.42.1.0/24 not", "fd42:0:0:1::/64 not"], u32::MAX),
         ] {
             assert_eq!(
-                ways(&own, &peer(&pods, addresses)),
+                routes_and_mtu(&own, &peer(&pods, addresses)),
                 (wanted.map(str::to_owned).to_vec(), mtu),
                 "{addresses:?}"
             );
@@ -273,7 +273,7 @@ mod tests {
     }
 
     /// How one node reaches the others, by node number. `open` are those with a WireGuard handshake.
-    fn all_ways(own: &Peer, others: &[&Peer], open: &[u8]) -> Vec<String> {
+    fn routes_by_node(own: &Peer, others: &[&Peer], open: &[u8]) -> Vec<String> {
         let route = |to: &str, via: Option<&str>| HostRoute {
             to: to.parse().unwrap(),
             via: via.map(|via| via.parse().unwrap()),
@@ -310,13 +310,13 @@ mod tests {
     fn wireguard_is_used_only_if_both_nodes_support_it_and_it_connects() {
         let (one, two) = (sealed(1, "192.0.2.1", None), sealed(2, "198.51.100.2", None));
         let key = "key 2 at 198.51.100.2:8473 for 2";
-        assert_eq!(all_ways(&one, &[&two], &[]), ["2 in VXLAN to 198.51.100.2", key]);
-        assert_eq!(all_ways(&one, &[&two], &[2]), ["2 sealed", key]);
+        assert_eq!(routes_by_node(&one, &[&two], &[]), ["2 in VXLAN to 198.51.100.2", key]);
+        assert_eq!(routes_by_node(&one, &[&two], &[2]), ["2 sealed", key]);
         assert_eq!(
-            all_ways(&one, &[&peer(&["10.42.2.0/24"], &["198.51.100.2"])], &[]),
+            routes_by_node(&one, &[&peer(&["10.42.2.0/24"], &["198.51.100.2"])], &[]),
             ["2 in VXLAN to 198.51.100.2"]
         );
-        assert_eq!(all_ways(&one, &[&sealed(2, "192.0.2.2", None)], &[2]), ["2 by 192.0.2.2"]);
+        assert_eq!(routes_by_node(&one, &[&sealed(2, "192.0.2.2", None)], &[2]), ["2 by 192.0.2.2"]);
     }
 
     /// Two networks behind NAT use the same CIDR as each other and as the server.
@@ -332,7 +332,7 @@ mod tests {
         let all = [&server, &near, &far, &home, &other_home, &its_neighbour];
         let ways = |own: &Peer, open: &[u8]| {
             let others: Vec<&Peer> = all.iter().copied().filter(|other| other.end != own.end).collect();
-            all_ways(own, &others, open)
+            routes_by_node(own, &others, open)
         };
         assert_eq!(
             ways(&server, &[4, 5, 6]),
@@ -385,21 +385,21 @@ mod tests {
         // If the first server is not ready, another becomes the hub; without servers there is none.
         let mut second = sealed(7, "198.51.100.7", None);
         (second.is_server, second.is_ready) = (true, true);
-        let hub = |first: &Peer, second: &Peer| all_ways(&home, &[first, second], &[1, 7]).pop();
+        let hub = |first: &Peer, second: &Peer| routes_by_node(&home, &[first, second], &[1, 7]).pop();
         assert_eq!(hub(&server, &second).as_deref(), Some("key 1 at 192.168.1.1:1001 for 1 7"));
         server.is_ready = false;
         assert_eq!(hub(&server, &second).as_deref(), Some("key 7 at 198.51.100.7:1007 for 1 7"));
         second.is_ready = false;
         assert_eq!(hub(&server, &second).as_deref(), Some("key 1 at 192.168.1.1:1001 for 1 7"));
-        assert_eq!(all_ways(&home, &[&far], &[3]), ["3 in VXLAN to 198.51.100.3"]);
+        assert_eq!(routes_by_node(&home, &[&far], &[3]), ["3 in VXLAN to 198.51.100.3"]);
     }
 
     #[test]
     fn peer_with_a_forged_overlay_endpoint_gets_no_routes() {
         let told = peer(&["fd00::a2a:100:0:0:0/64", "10.42.1.0/24"], &["198.51.100.7"]);
         let (cluster, own) = (peer(&["10.42.0.0/16"], &[]), peer(&["10.42.0.0/24"], &["192.0.2.1"]));
-        assert_eq!(ways(&own, &told).0.len(), 2);
-        assert_eq!(ways(&own, &told.believed(&cluster.ranges, &own.ranges)).0, [""; 0]);
+        assert_eq!(routes_and_mtu(&own, &told).0.len(), 2);
+        assert_eq!(routes_and_mtu(&own, &told.with_valid_cidrs(&cluster.ranges, &own.ranges)).0, [""; 0]);
     }
 
     #[test]

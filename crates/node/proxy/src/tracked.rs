@@ -6,7 +6,11 @@ use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
 use isopod_proxy_core::Flows;
 
 /// Deletes stale conntrack entries. `ipv6` says whether any Service has IPv6 addresses.
-pub(crate) async fn end_astray(netlink: &mut Netlink, flows: Flows, ipv6: bool) -> Result<(), NetlinkError> {
+pub(crate) async fn delete_stale_flows(
+    netlink: &mut Netlink,
+    flows: Flows,
+    ipv6: bool,
+) -> Result<(), NetlinkError> {
     if flows.is_empty() {
         return Ok(());
     }

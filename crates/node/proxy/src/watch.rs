@@ -40,7 +40,7 @@ const SETTLE: Duration = Duration::from_millis(1);
 
 /// The next transaction is delayed by this multiple of the last one's duration, at most [`PERIOD_MAX`], which bounds
 /// CPU use under a stream of changes.
-const REST: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 const PERIOD_MAX: Duration = Duration::from_millis(50);
 
 /// Backoff after a failed sync.
@@ -306,7 +306,7 @@ async fn dns_change(dns: &mut Option<watch::Receiver<Vec<SocketAddr>>>) -> Vec<S
 
 /// The interval from the start of a transaction that lasted `took` to the start of the next.
 fn sync_period(least: Duration, took: Duration) -> Duration {
-    least.max((took * REST).min(PERIOD_MAX))
+    least.max((took * PAUSE_FACTOR).min(PERIOD_MAX))
 }
 
 fn check_due(config: &Config, checked: Instant) -> Option<Instant> {

@@ -162,7 +162,11 @@ mod tests {
         (dir, machine)
     }
 
-    fn asks(kind: Option<ProfileType>, name: &str, privileged: bool) -> LinuxContainerSecurityContext {
+    fn security_context(
+        kind: Option<ProfileType>,
+        name: &str,
+        privileged: bool,
+    ) -> LinuxContainerSecurityContext {
         let apparmor =
             kind.map(|kind| SecurityProfile { profile_type: kind as i32, localhost_ref: name.to_owned() });
         LinuxContainerSecurityContext { apparmor, privileged, ..Default::default() }
@@ -177,17 +181,17 @@ mod tests {
         let (_dir, on) = machine("Y\n", Some(WORKS));
         let (_other, off) = machine("N\n", Some(WORKS));
         let cases = [
-            (asks(None, "", false), Ok(Some(DEFAULT)), Ok(None)),
-            (asks(Some(RuntimeDefault), "", false), Ok(Some(DEFAULT)), Ok(None)),
-            (asks(None, "", true), Ok(None), Ok(None)),
-            (asks(Some(Unconfined), "", false), Ok(None), Ok(None)),
+            (security_context(None, "", false), Ok(Some(DEFAULT)), Ok(None)),
+            (security_context(Some(RuntimeDefault), "", false), Ok(Some(DEFAULT)), Ok(None)),
+            (security_context(None, "", true), Ok(None), Ok(None)),
+            (security_context(Some(Unconfined), "", false), Ok(None), Ok(None)),
             (
-                asks(Some(Localhost), "my profile", true),
+                security_context(Some(Localhost), "my profile", true),
                 Ok(Some("my profile")),
                 Err("apparmor is not supported"),
             ),
             (
-                asks(Some(Localhost), "localhost/none", false),
+                security_context(Some(Localhost), "localhost/none", false),
                 Err("apparmor profile not found none"),
                 Err("apparmor is not supported"),
             ),
@@ -214,7 +218,7 @@ mod tests {
     fn deprecated_profile_field_applies_only_without_the_new_field() {
         let (_dir, on) = machine("Y\n", Some(WORKS));
         let profile = |kind, name: &str| {
-            let mut security = asks(kind, "", false);
+            let mut security = security_context(kind, "", false);
             name.clone_into(&mut security.apparmor_profile);
             on.profile(&security)
         };
@@ -229,15 +233,16 @@ mod tests {
     #[test]
     fn missing_parser_refuses_only_an_explicit_runtime_default_profile() {
         let (_dir, machine) = machine("Y\n", None);
-        assert!(matches!(machine.profile(&asks(None, "", false)), Ok(None)));
-        let refused = machine.profile(&asks(Some(ProfileType::RuntimeDefault), "", false)).unwrap_err();
+        assert!(matches!(machine.profile(&security_context(None, "", false)), Ok(None)));
+        let refused =
+            machine.profile(&security_context(Some(ProfileType::RuntimeDefault), "", false)).unwrap_err();
         assert!(refused.to_string().contains("package apparmor"), "{refused}");
     }
 
     #[test]
     fn parser_failure_includes_its_stderr() {
         let (_dir, machine) = machine("Y\n", Some("echo 'syntax error, line 3' >&2; exit 1"));
-        let refused = machine.profile(&asks(None, "", false)).unwrap_err();
+        let refused = machine.profile(&security_context(None, "", false)).unwrap_err();
         assert!(refused.to_string().ends_with("syntax error, line 3"), "{refused}");
     }
 }

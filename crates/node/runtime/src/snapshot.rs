@@ -268,7 +268,7 @@ pub(crate) fn make_dir_inside(root: &Path, path: &str, users: Option<&Users>) ->
                 match nix::sys::stat::mkdirat(&parent, part, Mode::from_bits_truncate(0o755)) {
                     Ok(()) => {
                         if let Some(users) = users {
-                            give(&parent, Path::new(part), &users.mapping).what(what)?;
+                            chown_to_pod_root(&parent, Path::new(part), &users.mapping).what(what)?;
                         }
                         dir.push(part);
                     }
@@ -284,7 +284,7 @@ pub(crate) fn make_dir_inside(root: &Path, path: &str, users: Option<&Users>) ->
 }
 
 /// Makes the pod's root user the owner of a new directory. No container runs yet that could replace it.
-fn give(parent: &OwnedFd, name: &Path, mapping: &Mapping) -> nix::Result<()> {
+fn chown_to_pod_root(parent: &OwnedFd, name: &Path, mapping: &Mapping) -> nix::Result<()> {
     let (uid, gid) = (Uid::from_raw(mapping.uids.first), Gid::from_raw(mapping.gids.first));
     fchownat(parent, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)
 }

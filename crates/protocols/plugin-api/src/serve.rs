@@ -52,11 +52,11 @@ pub async fn serve(listener: UnixListener, handler: UnaryHandler) -> Result<(), 
         if clients.len() >= CLIENTS_MAX {
             clients.join_next().await;
         }
-        clients.spawn(attend(stream, handler.clone()));
+        clients.spawn(serve_client(stream, handler.clone()));
     }
 }
 
-async fn attend(stream: UnixStream, handler: UnaryHandler) {
+async fn serve_client(stream: UnixStream, handler: UnaryHandler) {
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let handler = handler.clone();
         async move {
@@ -93,7 +93,7 @@ mod tests {
                 Box::pin(async { Ok(Vec::new()) })
             });
             let (mut client, server) = UnixStream::pair().unwrap();
-            tokio::spawn(attend(server, handler));
+            tokio::spawn(serve_client(server, handler));
             client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
             let headers = [
                 (":method", "POST"),

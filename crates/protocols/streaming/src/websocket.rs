@@ -64,7 +64,7 @@ pub(crate) async fn open<S: Socket>(io: S) -> WebSocketStream<S> {
 }
 
 /// The Close frame. Clients treat one without a status as a failure.
-fn goodbye() -> Message {
+fn close_frame() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
 }
 
@@ -127,7 +127,7 @@ pub(crate) async fn write_messages<S: Socket>(
             return;
         }
     }
-    let _ = sink.send(goodbye()).await;
+    let _ = sink.send(close_frame()).await;
     let _ = sink.close().await;
 }
 
@@ -271,7 +271,7 @@ pub(crate) async fn tunnel<S: Socket>(io: S) -> DuplexStream {
                 return discard(from_inside).await;
             }
         }
-        let _ = sink.send(goodbye()).await;
+        let _ = sink.send(close_frame()).await;
         let _ = sink.close().await;
     });
     theirs

@@ -176,7 +176,7 @@ impl Selector {
 mod tests {
     use super::*;
 
-    fn said(expression: &str) -> Result<bool, Box<dyn std::error::Error>> {
+    fn evaluate_selector(expression: &str) -> Result<bool, Box<dyn std::error::Error>> {
         let attributes = [
             ("model", Attribute::String("a100")),
             ("memory", Attribute::Int(80)),
@@ -209,7 +209,7 @@ mod tests {
             ),
             ("!device.allowMultipleAllocations", true),
         ] {
-            assert_eq!(said(expression).expect(expression), wanted, "{expression}");
+            assert_eq!(evaluate_selector(expression).expect(expression), wanted, "{expression}");
         }
     }
 
@@ -221,7 +221,7 @@ mod tests {
             ("device.nothing", "compilation failed: ERROR: <input>:1:7: undefined field 'nothing'"),
             ("device.attributes['gpu.example.com'].model", "could not be converted to bool"),
         ] {
-            let said = said(expression).expect_err(expression).to_string();
+            let said = evaluate_selector(expression).expect_err(expression).to_string();
             assert!(said.contains(why), "{expression}: {said}");
         }
         assert!(crate::Environment::new().compile("cel.bind(a, 1, a == 1)", &[]).is_err());

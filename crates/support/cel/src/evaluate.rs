@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::charge::{self, CHECK, LIST, MAP, STRUCT, TRAVERSAL};
-use crate::library::{answer, asked};
+use crate::library::{complete_check, decision_value};
 use crate::plan::{ARGS_MAX, Attribute, Call, Constant, Fold, Node, Plan, Root, Set, Step, StepKey};
 use crate::value::{Fault, ITEM, Key, List, Map, Object, Outcome, Text, Value, equal, shown};
 use crate::variables::Variables;
@@ -69,7 +69,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             }
             Node::Within(within) => self.within(&within.0, &within.1),
             Node::Otherwise(both, unwraps) => self.otherwise(both, *unwraps),
-            Node::Ask(both) => self.ask(both),
+            Node::Ask(both) => self.check_authorization(both),
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
             Node::Object(made) => self.made(&made.0, &made.1),
@@ -311,12 +311,12 @@ impl<'p, 'v> Evaluator<'p, 'v> {
     }
 
     #[inline(never)]
-    fn ask(&mut self, both: &'p [Node; 2]) -> Outcome<'v> {
+    fn check_authorization(&mut self, both: &'p [Node; 2]) -> Outcome<'v> {
         let (of, verb) = (self.node(&both[0])?, self.node(&both[1])?);
         self.work.charge(CHECK)?;
-        let check = asked(&of, &verb)?;
+        let check = complete_check(&of, &verb)?;
         match self.variables.authorized(&check) {
-            Some(decision) => Ok(answer(decision)),
+            Some(decision) => Ok(decision_value(decision)),
             None => Err(crate::error::EvaluationError::NeedsAuthorization(check.into()).into()),
         }
     }

@@ -25,16 +25,16 @@ impl Variables for FixedVariables {
     }
 }
 
-fn given() -> FixedVariables {
+fn sample_variables() -> FixedVariables {
     FixedVariables(HashMap::from([("x", json!({"a": [1, 2, 3], "b": {"c": "d"}, "n": null}))]))
 }
 
 /// The result of an expression as text, or its error message.
-fn said(source: &str) -> Result<String, String> {
+fn evaluate_to_text(source: &str) -> Result<String, String> {
     let environment =
         Environment::new().variable("x", Type::Dyn).variable("authorizer", Type::authorizer()).patches();
     let program = environment.compile(source, &[]).map_err(|error| error.to_string())?;
-    let given = given();
+    let given = sample_variables();
     let value =
         program.evaluate(&given, &mut Budget::new(limits::PER_CALL)).map_err(|error| error.to_string())?;
     Ok(format!("{value:?}"))
@@ -46,7 +46,7 @@ fn expressions_evaluate_as_upstream() {
     for line in include_str!("cases/expressions.txt").lines().filter(|line| !line.starts_with('#')) {
         let (kind, rest) = line.split_once(' ').expect("a kind comes first");
         let (why, source) = if kind == "no" { rest.split_once(" <- ").expect("why not") } else { ("", rest) };
-        let said = said(&source.replace('↵', "\n"));
+        let said = evaluate_to_text(&source.replace('↵', "\n"));
         let fits = match (kind, &said) {
             ("yes", Ok(said)) => said == "true",
             ("is", Ok(_)) => true,
@@ -108,10 +108,10 @@ fn deeply_nested_expressions_do_not_overflow_the_stack() {
     let all: Vec<String> = [20, 200, 5_000, 20_000].into_iter().flat_map(deep).collect();
     let run = move || {
         for source in &all {
-            let _ = said(source);
+            let _ = evaluate_to_text(source);
         }
     };
-    let chain = |count: usize| said(&format!("true{}", " == true".repeat(count)));
+    let chain = |count: usize| evaluate_to_text(&format!("true{}", " == true".repeat(count)));
     assert_eq!(chain(249), Ok("true".to_owned()));
     assert!(chain(250).is_err_and(|why| why.contains("ERROR: <input>:-1:0: max recursion depth exceeded")));
     std::thread::Builder::new()
@@ -128,7 +128,7 @@ fn evaluation_stops_when_its_cost_budget_is_exceeded() {
     let run = |source: &str, limit: u64| {
         let program = environment.compile(source, &[]).expect(source);
         let mut budget = Budget::new(limit);
-        let given = given();
+        let given = sample_variables();
         let result = program.evaluate(&given, &mut budget).map(|value| format!("{value:?}"));
         (result, budget.left())
     };
@@ -149,7 +149,7 @@ fn evaluation_stops_when_its_cost_budget_is_exceeded() {
 #[test]
 fn the_caller_answers_authorization_checks() {
     let check = "authorizer.group('apps').resource('deployments').namespace('a').check('get')";
-    assert_eq!(said(&format!("{check}.allowed()")), Ok("true".to_owned()));
+    assert_eq!(evaluate_to_text(&format!("{check}.allowed()")), Ok("true".to_owned()));
     let environment = Environment::new().variable("authorizer", Type::authorizer());
     let source = "authorizer.serviceAccount('a', 'b').path('/healthz').check('post').allowed()";
     let program = environment.compile(source, &[Type::Bool]).expect(source);
@@ -158,7 +158,9 @@ fn the_caller_answers_authorization_checks() {
         what: CheckTarget::Path("/healthz".to_owned()),
         verb: "post".to_owned(),
     };
-    let result = program.evaluate(&given(), &mut Budget::new(limits::PER_CALL)).map(|value| value.as_bool());
+    let result = program
+        .evaluate(&sample_variables(), &mut Budget::new(limits::PER_CALL))
+        .map(|value| value.as_bool());
     assert_eq!(result, Err(EvaluationError::NeedsAuthorization(wanted.into())));
 }
 
@@ -167,7 +169,7 @@ fn object_and_json_patch_literals_convert_to_json() {
     let value = |source: &str| {
         let environment = Environment::new().variable("x", Type::Dyn).patches();
         let program = environment.compile(source, &[]).expect(source);
-        let given = given();
+        let given = sample_variables();
         let value = program.evaluate(&given, &mut Budget::new(limits::PER_CALL)).expect(source);
         (value.to_json(), value.check_names())
     };
@@ -201,10 +203,10 @@ fn type_errors_are_refused_at_compile_time() {
 }
 
 /// Evaluates an expression within a shared budget.
-fn gives(source: &str, budget: &mut Budget) -> Result<String, EvaluationError> {
+fn evaluate_within(source: &str, budget: &mut Budget) -> Result<String, EvaluationError> {
     let environment = Environment::new().variable("x", Type::Dyn);
     let program = environment.compile(source, &[]).expect(source);
-    let given = given();
+    let given = sample_variables();
     program.evaluate(&given, budget).map(|value| format!("{value:?}"))
 }
 
@@ -219,31 +221,40 @@ fn building_too_deeply_nested_values_exceeds_the_budget() {
         chained("optional.of(optional.of(a))", 110),
         chained("{'a': 1}.transformMap(k, v, [a])", 110),
     ] {
-        let result = gives(&format!("{made}.all(b, b == b)"), &mut Budget::new(limits::PER_CALL));
+        let result = evaluate_within(&format!("{made}.all(b, b == b)"), &mut Budget::new(limits::PER_CALL));
         assert_eq!(result, Err(EvaluationError::OverBudget), "{made}");
     }
     let allowed = format!("{}.all(b, b == b)", chained(&nested(95), 2));
-    assert_eq!(gives(&allowed, &mut Budget::new(limits::PER_CALL)), Ok("true".to_owned()));
+    assert_eq!(evaluate_within(&allowed, &mut Budget::new(limits::PER_CALL)), Ok("true".to_owned()));
 }
 
 #[test]
 fn evaluations_of_one_budget_share_a_memory_limit() {
     let mut budget = Budget::new(limits::PER_OBJECT);
     let doubled = |times: usize| format!("[[0]]{}.size() == 1", ".map(a, a + a)".repeat(times));
-    assert_eq!(gives(&doubled(24), &mut budget), Err(EvaluationError::OverBudget));
+    assert_eq!(evaluate_within(&doubled(24), &mut budget), Err(EvaluationError::OverBudget));
     assert!(budget.left() > limits::PER_CALL, "not for its cost");
-    assert_eq!(gives("[x.a].size() == 1", &mut budget), Err(EvaluationError::OverBudget));
-    assert_eq!(gives("[x.a].size() == 1", &mut budget.within(100)), Err(EvaluationError::OverBudget));
+    assert_eq!(evaluate_within("[x.a].size() == 1", &mut budget), Err(EvaluationError::OverBudget));
+    assert_eq!(
+        evaluate_within("[x.a].size() == 1", &mut budget.within(100)),
+        Err(EvaluationError::OverBudget)
+    );
     let mut budget = Budget::new(limits::PER_OBJECT);
     for _ in 0..5 {
         // The longest list that the cost limit allows.
-        assert_eq!(gives("lists.range(70000).map(i, i).size()", &mut budget), Ok("70000".to_owned()));
+        assert_eq!(
+            evaluate_within("lists.range(70000).map(i, i).size()", &mut budget),
+            Ok("70000".to_owned())
+        );
     }
     let mut budget = Budget::new(limits::PER_OBJECT);
-    let several = (0..100).map(|_| gives(&doubled(14), &mut budget)).collect::<Result<Vec<_>, _>>();
+    let several = (0..100).map(|_| evaluate_within(&doubled(14), &mut budget)).collect::<Result<Vec<_>, _>>();
     assert_eq!(several, Err(EvaluationError::OverBudget));
     let text = format!("['aaaaaaaa']{}.size() == 1", ".map(a, a + a)".repeat(24));
-    assert_eq!(gives(&text, &mut Budget::new(limits::PER_OBJECT)), Err(EvaluationError::OverBudget));
+    assert_eq!(
+        evaluate_within(&text, &mut Budget::new(limits::PER_OBJECT)),
+        Err(EvaluationError::OverBudget)
+    );
 }
 
 /// Short expressions can build exponentially large lists by repeating the same list.
@@ -251,11 +262,14 @@ fn evaluations_of_one_budget_share_a_memory_limit() {
 fn traversal_of_exponentially_large_lists_is_aborted() {
     let doubled = format!("[[]]{}", ".map(a, [a, a])".repeat(60));
     for source in [format!("dyn({doubled}).indexOf(1) > 0"), format!("'%s'.format([{doubled}]) == ''")] {
-        assert_eq!(gives(&source, &mut Budget::new(limits::PER_CALL)), Err(EvaluationError::OverBudget));
+        assert_eq!(
+            evaluate_within(&source, &mut Budget::new(limits::PER_CALL)),
+            Err(EvaluationError::OverBudget)
+        );
     }
     let environment = Environment::new().variable("x", Type::Dyn);
     let program = environment.compile(&doubled, &[]).expect("an expression");
-    let given = given();
+    let given = sample_variables();
     let value = program.evaluate(&given, &mut Budget::new(limits::PER_CALL)).expect("a value");
     assert_eq!(value.to_json(), None);
 }
@@ -295,12 +309,15 @@ fn optional_macro_costs_match_upstream() {
     ] {
         let program = environment.compile(source, &[]).expect(source);
         let mut budget = Budget::new(limits::PER_CALL);
-        let given = given();
+        let given = sample_variables();
         let value = program.evaluate(&given, &mut budget).map(|value| format!("{value:?}"));
         assert_eq!((value, limits::PER_CALL - budget.left()), (Ok(wanted.to_owned()), cost), "{source}");
     }
     let chained = format!("optional.of(1){}", ".optMap(i, i)".repeat(40));
-    assert_eq!(gives(&chained, &mut Budget::new(limits::PER_CALL)), Err(EvaluationError::OverBudget));
-    let fault = said("y.optMap(i, i).optMap(i, i)").expect_err("no such variable");
+    assert_eq!(
+        evaluate_within(&chained, &mut Budget::new(limits::PER_CALL)),
+        Err(EvaluationError::OverBudget)
+    );
+    let fault = evaluate_to_text("y.optMap(i, i).optMap(i, i)").expect_err("no such variable");
     assert_eq!(fault.matches("undeclared reference to 'y'").count(), 4);
 }

@@ -264,7 +264,7 @@ async fn write_events(client: kube::Client, source: Source, mut events: mpsc::Re
                 }
                 None => open = false,
             },
-            Some(landed) = writer.flights.next() => writer.land(landed),
+            Some(landed) = writer.flights.next() => writer.finish_write(landed),
             () = tokio::time::sleep(early), if may_take && !early.is_zero() => {}
         }
     }
@@ -301,7 +301,7 @@ impl Writer {
         }));
     }
 
-    fn land(&mut self, landed: CompletedWrite) {
+    fn finish_write(&mut self, landed: CompletedWrite) {
         let mut next = self.behind.remove(&landed.name).flatten();
         if let Some(successor) = landed.successor {
             if let Some(next) = &mut next {
@@ -323,7 +323,7 @@ async fn send(
 ) -> Result<(), kube::Error> {
     let namespace = event.metadata.namespace.as_deref().unwrap_or("default");
     let events = Request::new(Event::url_path(&(), Some(namespace)));
-    persistently(|| async {
+    with_retries(|| async {
         let request = request(&events).map_err(kube::Error::BuildRequest)?;
         client.request_text(request).await.map(drop)
     })
@@ -365,7 +365,7 @@ async fn update(client: &kube::Client, mut event: Event) -> Option<Event> {
 }
 
 /// Retries while the API server is unreachable or overloaded; other errors are final.
-async fn persistently<T, F>(mut call: impl FnMut() -> F) -> Result<T, kube::Error>
+async fn with_retries<T, F>(mut call: impl FnMut() -> F) -> Result<T, kube::Error>
 where
     F: Future<Output = Result<T, kube::Error>>,
 {

@@ -31,13 +31,13 @@ use crate::request_metrics::{Measurement, host};
 use crate::{recovery, user_agent};
 
 /// The interval between health checks of the current server.
-const ASK: Duration = Duration::from_secs(5);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout of a health check.
-const ANSWER: Duration = Duration::from_secs(5);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Consecutive failed health checks that trigger a failover. One failure may be a load spike.
 const FAILURES_MAX: u32 = 2;
 /// The interval between health checks after a failure.
-const DOUBT: Duration = Duration::from_millis(500);
+const HEALTH_RETRY: Duration = Duration::from_millis(500);
 /// Needs no credentials, and returns `ok` only if the server is serving requests.
 const HEALTH: &str = "/readyz";
 
@@ -199,7 +199,7 @@ impl Servers {
     pub async fn watch(&self, shutdown: CancellationToken) {
         let mut failures = 0;
         loop {
-            let pause = if failures == 0 { ASK } else { DOUBT };
+            let pause = if failures == 0 { HEALTH_INTERVAL } else { HEALTH_RETRY };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = self.0.doubt.notified(), if failures == 0 => {}
@@ -213,7 +213,7 @@ impl Servers {
                 () = tokio::time::sleep(pause) => {}
             }
             let server = self.0.state.read().current.clone();
-            if is_well(&server.client).await {
+            if is_healthy(&server.client).await {
                 failures = 0;
                 continue;
             }
@@ -235,7 +235,7 @@ impl Servers {
         for url in urls {
             let lost = CancellationToken::new();
             let Ok(server) = connect(&config, &url, lost.clone()) else { continue };
-            if !is_well(&server.client).await {
+            if !is_healthy(&server.client).await {
                 continue;
             }
             let mut state = self.0.state.write();
@@ -251,9 +251,9 @@ impl Servers {
     }
 }
 
-async fn is_well(client: &kube::Client) -> bool {
+async fn is_healthy(client: &kube::Client) -> bool {
     let Ok(request) = Request::get(HEALTH).body(Body::empty()) else { return false };
-    let answer = tokio::time::timeout(ANSWER, client.send(request)).await;
+    let answer = tokio::time::timeout(HEALTH_TIMEOUT, client.send(request)).await;
     matches!(answer, Ok(Ok(response)) if response.status().is_success())
 }
 
@@ -334,7 +334,7 @@ mod tests {
         (url.parse().expect("a URL"), well)
     }
 
-    async fn ask(client: &kube::Client, path: &str) -> Response<Body> {
+    async fn send_get(client: &kube::Client, path: &str) -> Response<Body> {
         let request = Request::get(path).body(Body::empty()).expect("a request");
         client.send(request).await.expect("an answer")
     }
@@ -347,9 +347,9 @@ mod tests {
         let servers = Servers::new(config).expect("servers");
         servers.set_urls(vec![first, second]);
         let client = servers.client();
-        let name = async || ask(&client, "/").await.into_body().collect_bytes().await.expect("a name");
+        let name = async || send_get(&client, "/").await.into_body().collect_bytes().await.expect("a name");
         assert_eq!(name().await, "first");
-        let mut watch = ask(&client, "/watch").await.into_body();
+        let mut watch = send_get(&client, "/watch").await.into_body();
         assert!(watch.frame().await.expect("a frame").is_ok());
         let shutdown = CancellationToken::new();
         let watching = tokio::spawn({

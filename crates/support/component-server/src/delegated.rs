@@ -22,7 +22,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::recent::Recent;
 
 /// How long the API server's client CA is cached.
-const CA_REMEMBERED: Duration = Duration::from_secs(60);
+const CA_CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// How long decisions are cached; zero disables caching.
 #[derive(Debug, Clone, Copy)]
@@ -126,7 +126,7 @@ impl Delegated {
             .and_then(|mut data| data.remove("client-ca-file"))
             .ok_or(AuthenticationError::NoAuthority)?;
         let trust = Arc::new(ClientTrust::new(&pem)?);
-        self.servers_trust.put((), Arc::clone(&trust), now, CA_REMEMBERED);
+        self.servers_trust.put((), Arc::clone(&trust), now, CA_CACHE_TTL);
         Ok(trust)
     }
 

@@ -18,7 +18,7 @@ struct Entry<V> {
 
 impl<V> Entry<V> {
     /// Setting the clock back does not extend an entry's lifetime.
-    fn is_good(&self, now: Timestamp) -> bool {
+    fn is_fresh(&self, now: Timestamp) -> bool {
         Duration::try_from(now.duration_since(self.since)).is_ok_and(|age| age < self.life)
     }
 }
@@ -32,13 +32,13 @@ impl<K: Eq + Hash, V: Clone> Recent<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K, now: Timestamp) -> Option<V> {
-        self.0.lock().get(key).filter(|entry| entry.is_good(now)).map(|entry| entry.value.clone())
+        self.0.lock().get(key).filter(|entry| entry.is_fresh(now)).map(|entry| entry.value.clone())
     }
 
     pub(crate) fn put(&self, key: K, value: V, now: Timestamp, life: Duration) {
         let mut map = self.0.lock();
         if map.len() >= ENTRIES_MAX {
-            map.retain(|_, entry| entry.is_good(now));
+            map.retain(|_, entry| entry.is_fresh(now));
         }
         if map.len() < ENTRIES_MAX {
             map.insert(key, Entry { value, since: now, life });

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const HELD_BYTES_MAX: usize = 64 << 10;
 
 /// The initial capacity of the buffer. It is freed once it is written, since most connections are idle.
-const HELD_BYTES_USUAL: usize = 4 << 10;
+const INITIAL_CAPACITY_BYTES: usize = 4 << 10;
 
 /// Padding before the data to write. TLS copies the data to offset five of a page, and AMD CPUs copy 30× slower when
 /// the source is just before that offset in its own page, as the start of a large allocation is.
@@ -72,7 +72,7 @@ impl<S: AsyncWrite + Unpin> BufferedStream<S> {
     }
 
     /// Stops buffering when the connection ends. After an upgrade, the new owner writes directly.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn stop_buffering(&self) {
         let mut outgoing = self.0.lock();
         if std::mem::take(&mut outgoing.holds) {
             // Write what is possible without blocking. The next use of the stream writes the rest and reports any
@@ -149,7 +149,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
             }
         }
         if outgoing.held.is_empty() {
-            outgoing.held.reserve(HELD_BYTES_USUAL.max(SKEW_BYTES + length));
+            outgoing.held.reserve(INITIAL_CAPACITY_BYTES.max(SKEW_BYTES + length));
             outgoing.held.resize(SKEW_BYTES, 0);
             outgoing.written = SKEW_BYTES;
         }
@@ -203,7 +203,7 @@ mod tests {
         for piece in [&b"two"[..], &long, b"three"] {
             held.write_all(piece).await.unwrap();
         }
-        held.let_go();
+        held.stop_buffering();
         drop(held);
         let mut rest = Vec::new();
         other.read_to_end(&mut rest).await.unwrap();
@@ -233,7 +233,7 @@ mod tests {
             owned.write_all(&[asked, b'!']).await.unwrap();
         });
         tokio::task::yield_now().await;
-        held.let_go();
+        held.stop_buffering();
         let mut read = [0; 8];
         other.read_exact(&mut read[..6]).await.unwrap();
         other.write_all(b"?").await.unwrap();

@@ -177,7 +177,7 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Connection<C, S, T> {
 
 impl<C, S: AsyncWrite + Unpin, T> Drop for Connection<C, S, T> {
     fn drop(&mut self) {
-        self.stream.let_go();
+        self.stream.stop_buffering();
     }
 }
 
@@ -192,7 +192,7 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Future for Connection<C, S,
         let is_over = || end.is_some_and(|end| Instant::now() >= end);
         if let Poll::Ready(ended) = this.take_turns(is_over) {
             // The stream's new owner may already have been notified.
-            this.stream.let_go();
+            this.stream.stop_buffering();
             return Poll::Ready(ended);
         }
         this.stream.write_out(&this.own.1);

@@ -69,7 +69,7 @@ fn a_secret_volume_a_pipe_and_a_device_are_read() {
 mod as_root {
     use super::*;
 
-    fn give(tree: &Tree, names: &[&str]) {
+    fn chown_to_other(tree: &Tree, names: &[&str]) {
         names.iter().for_each(|name| lchown(tree.path(name), Some(OTHER), Some(OTHER)).unwrap());
     }
 
@@ -83,7 +83,7 @@ mod as_root {
             ("tmp/d/a", 0o644),
         ]);
         symlink("own", tree.path("tmp/link")).unwrap();
-        give(&tree, &["tmp/a", "tmp/d", "tmp/link"]);
+        chown_to_other(&tree, &["tmp/a", "tmp/d", "tmp/link"]);
         assert_eq!(tree.named("tmp/own"), "ok");
         assert_eq!(tree.named("tmp/a"), "chown -h 0 tmp/a");
         assert_eq!(tree.named("tmp/d/a"), "chown -h 0 tmp/d");
@@ -94,7 +94,7 @@ mod as_root {
     fn another_users_file_is_trusted_only_if_the_administrator_named_it() {
         let tree = Tree::new(&[("home/", 0o775), ("home/a", 0o664), ("addons/", 0o755), ("addons/a", 0o644)]);
         symlink("../home/a", tree.path("addons/link")).unwrap();
-        give(&tree, &["home", "home/a", "addons/a"]);
+        chown_to_other(&tree, &["home", "home/a", "addons/a"]);
         assert_eq!([tree.named("home/a"), tree.verdict("home", "home/a")], ["ok", "ok"], "with umask 002");
         assert_eq!(tree.verdict("addons", "addons/link"), "ok");
         assert_eq!(tree.verdict("addons", "addons/a"), "chown -h 0 addons/a");
@@ -113,7 +113,7 @@ mod as_root {
         use nix::mount::{MsFlags, mount};
         let tree =
             Tree::new(&[("host", 0o644), ("open", 0o666), ("d/", 0o755), ("d/a", 0o644), ("d/b", 0o644)]);
-        give(&tree, &["host"]);
+        chown_to_other(&tree, &["host"]);
         let mount =
             |from: &Path, to: &Path, flags| mount(Some(from), to, None::<&str>, flags, None::<&str>).unwrap();
         // The namespace ends with the thread.

@@ -55,7 +55,7 @@ impl Walk {
 
     /// Checks the file that was opened at the end of the path.
     pub(crate) fn confirm(&self, opened: &Metadata) -> io::Result<()> {
-        if self.has_left { Ok(()) } else { self.judge(&self.at, opened) }
+        if self.has_left { Ok(()) } else { self.check_component(&self.at, opened) }
     }
 
     fn follow(&mut self, path: &Path, origin: Origin) -> io::Result<()> {
@@ -80,7 +80,7 @@ impl Walk {
         {
             self.owners.push(metadata.uid());
         }
-        self.judge(&path, &metadata)?;
+        self.check_component(&path, &metadata)?;
         if !metadata.is_symlink() {
             self.at = path;
             return Ok(());
@@ -94,7 +94,7 @@ impl Walk {
         }
     }
 
-    fn judge(&self, path: &Path, metadata: &Metadata) -> io::Result<()> {
+    fn check_component(&self, path: &Path, metadata: &Metadata) -> io::Result<()> {
         let (owner, mode) = (metadata.uid(), metadata.mode() & 0o7777);
         let is_sticky = metadata.is_dir() && mode & STICKY != 0;
         let has_mode = !metadata.is_symlink() && !metadata.file_type().is_char_device();

@@ -78,7 +78,7 @@ impl Review<'_> {
         [labels, annotations]: [MetaRule; 2],
     ) -> Result<Vec<Value>, ConversionError> {
         let error = |cause| ConversionError { subject: self.subject(), cause: Box::new(cause) };
-        let converted = self.answered(answer).map_err(|why| error(Cause::Response(why)))?;
+        let converted = self.converted_objects(answer).map_err(|why| error(Cause::Response(why)))?;
         if converted.len() != self.objects.len() {
             return Err(error(Cause::Count { found: converted.len(), expected: self.objects.len() }));
         }
@@ -100,7 +100,7 @@ impl Review<'_> {
     }
 
     /// The objects of a successful response.
-    fn answered(&self, mut answer: Value) -> Result<Vec<Value>, ResponseError> {
+    fn converted_objects(&self, mut answer: Value) -> Result<Vec<Value>, ResponseError> {
         if self.version == ReviewVersion::V1 {
             let wanted = object::api_version(GROUP, self.version.name());
             let found = (text(&answer, "apiVersion"), text(&answer, "kind"));

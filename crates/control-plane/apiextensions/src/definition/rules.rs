@@ -21,7 +21,7 @@ const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// Validates the rules of a schema as far as possible without compiling them.
-pub(super) fn written(schema: &Value, at: &Path, errors: &mut ErrorList) {
+pub(super) fn validate_uncompiled(schema: &Value, at: &Path, errors: &mut ErrorList) {
     let has_break = |text: &str| text.contains(['\n', '\r']);
     for (number, rule) in list(schema, "x-kubernetes-validations").iter().enumerate() {
         let at = at.child("x-kubernetes-validations").index(number);
@@ -65,7 +65,7 @@ pub(super) fn written(schema: &Value, at: &Path, errors: &mut ErrorList) {
 /// skipped.
 pub(super) fn validate(source: &Value, schema: &Structural, at: &Path, faults: &[Error]) -> ErrorList {
     let mut checker = Checker { faults, total: 0, dearest: Vec::new(), errors: ErrorList::new() };
-    checker.look(
+    checker.visit(
         &SchemaNode { source, schema, most: Some(1), uncorrelatable: None, is_root: true },
         None,
         at,
@@ -114,7 +114,7 @@ struct Checker<'e> {
 impl Checker<'_> {
     /// Checks the subschemas of a schema, then its own rules. `declared` is its CEL type, if an enclosing rule needed
     /// one.
-    fn look(&mut self, place: &SchemaNode<'_>, declared: Option<&Declared>, at: &Path) {
+    fn visit(&mut self, place: &SchemaNode<'_>, declared: Option<&Declared>, at: &Path) {
         let SchemaNode { source, schema, .. } = place;
         let rules = list(source, "x-kubernetes-validations");
         let made;
@@ -126,12 +126,12 @@ impl Checker<'_> {
             declared => declared,
         };
         let element = declared.and_then(Declared::element);
-        let most = place.most.zip(times(source)).map(|(most, times)| most.saturating_mul(times));
+        let most = place.most.zip(max_children(source)).map(|(most, times)| most.saturating_mul(times));
         if let Some(Additional::Schema(values)) = &schema.additional
             && let Some(source) = source.get("additionalProperties")
         {
             let below = SchemaNode { source, schema: values, most, is_root: false, ..*place };
-            self.look(&below, element, &at.child("additionalProperties"));
+            self.visit(&below, element, &at.child("additionalProperties"));
         }
         for (name, property) in schema.properties.iter() {
             let Some(source) = source.get("properties").and_then(|properties| properties.get(name)) else {
@@ -139,14 +139,14 @@ impl Checker<'_> {
             };
             let declared = declared.and_then(|declared| below(declared, name, property));
             let below = SchemaNode { source, schema: property, most, is_root: false, ..*place };
-            self.look(&below, declared.as_ref(), &at.child("properties").key(name));
+            self.visit(&below, declared.as_ref(), &at.child("properties").key(name));
         }
         if let (Some(items), Some(source_of_items)) = (&schema.items, source.get("items")) {
             let is_keyed = text(source, "x-kubernetes-list-type") == "map";
             let uncorrelatable = place.uncorrelatable.or((!is_keyed).then_some(at));
             let below =
                 SchemaNode { source: source_of_items, schema: items, most, uncorrelatable, is_root: false };
-            self.look(&below, element, &at.child("items"));
+            self.visit(&below, element, &at.child("items"));
         }
         if rules.is_empty() || self.has_faults(at) {
             return;
@@ -215,7 +215,7 @@ impl Checker<'_> {
 }
 
 /// The maximum number of children of a schema's value; `None` if it is unbounded.
-fn times(schema: &Value) -> Option<u64> {
+fn max_children(schema: &Value) -> Option<u64> {
     let max = |key: &str| schema.get(key).and_then(Value::as_i64).map(|max| u64::try_from(max).unwrap_or(0));
     match text(schema, "type") {
         "object" if part(schema, "additionalProperties").is_some() => max("maxProperties"),

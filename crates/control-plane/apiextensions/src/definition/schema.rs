@@ -68,7 +68,7 @@ pub(super) fn validate(validation: &Value, has_status: bool, at: &Path, meta: Me
     errors.append(&mut structural);
     let before = errors.len();
     let rules = Rules { no_defaults: None, inside_meta: false, is_root: true };
-    rules.look(schema, &at, &mut errors);
+    rules.visit(schema, &at, &mut errors);
     if let Some(compiled) = compiled.filter(|_| is_structural) {
         let expressions = rules::validate(schema, &compiled, &at, &errors[before..]);
         errors.extend(expressions);
@@ -86,13 +86,13 @@ struct Rules {
 }
 
 impl Rules {
-    fn look(&self, schema: &Value, at: &Path, errors: &mut ErrorList) {
+    fn visit(&self, schema: &Value, at: &Path, errors: &mut ErrorList) {
         if !schema.is_object() {
             return;
         }
         self.keywords(schema, at, errors);
         list_and_map(schema, at, errors);
-        rules::written(schema, at, errors);
+        rules::validate_uncompiled(schema, at, errors);
         let inner = Rules { is_root: false, ..self.clone() };
         let properties = schema.get("properties").and_then(Value::as_object);
         if let Some(additional) = part(schema, "additionalProperties") {
@@ -106,7 +106,7 @@ impl Rules {
                 below.no_defaults =
                     Some("inside additionalProperties applying to object metadata".to_owned());
             }
-            below.look(additional, &at.child("additionalProperties"), errors);
+            below.visit(additional, &at.child("additionalProperties"), errors);
         }
         let embedded = schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true));
         for (name, property) in properties.into_iter().flatten() {
@@ -117,16 +117,16 @@ impl Rules {
                     below.no_defaults = Some(format!("in top-level {name}"));
                 }
             }
-            below.look(property, &at.child("properties").key(name), errors);
+            below.visit(property, &at.child("properties").key(name), errors);
         }
         for key in ["items", "not"] {
             if let Some(schema) = schema.get(key) {
-                inner.look(schema, &at.child(key), errors);
+                inner.visit(schema, &at.child(key), errors);
             }
         }
         for key in ["allOf", "oneOf", "anyOf"] {
             for (number, schema) in list(schema, key).iter().enumerate() {
-                inner.look(schema, &at.child(key).index(number), errors);
+                inner.visit(schema, &at.child(key).index(number), errors);
             }
         }
     }

@@ -10,7 +10,7 @@ fn definition(schema: Value) -> Value {
         "status": {"storedVersions": ["v1"]}})
 }
 
-fn told(definition: &Value, old: Option<&Value>) -> Vec<String> {
+fn error_messages(definition: &Value, old: Option<&Value>) -> Vec<String> {
     validate(definition, old, |_| Vec::new()).iter().map(ToString::to_string).collect()
 }
 
@@ -18,7 +18,7 @@ fn told(definition: &Value, old: Option<&Value>) -> Vec<String> {
 fn of_property(property: Value) -> Vec<String> {
     let schema = json!({"type": "object", "properties": {"a": property}});
     let at = "spec.validation.openAPIV3Schema.properties[a]";
-    told(&definition(schema), None).iter().map(|error| error.replace(at, "@")).collect()
+    error_messages(&definition(schema), None).iter().map(|error| error.replace(at, "@")).collect()
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn fields_in_any_of_must_also_be_declared_outside_it() {
     let at = "spec.validation.openAPIV3Schema";
     let want =
         format!("{at}.properties[c]: Required value: because it is defined in {at}.anyOf[1].properties[c]");
-    assert_eq!(told(&definition(schema), None), [want]);
+    assert_eq!(error_messages(&definition(schema), None), [want]);
 }
 
 #[test]
@@ -94,17 +94,17 @@ fn established_scope_is_immutable_and_stored_versions_must_remain() {
     let old = definition(json!({"type": "object"}));
     let mut new = old.clone();
     new["spec"]["scope"] = "Namespaced".into();
-    assert_eq!(told(&new, Some(&old)), Vec::<String>::new());
+    assert_eq!(error_messages(&new, Some(&old)), Vec::<String>::new());
     let mut established = old.clone();
     established["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
     assert_eq!(
-        told(&new, Some(&established)),
+        error_messages(&new, Some(&established)),
         ["spec.scope: Invalid value: \"Namespaced\": field is immutable"]
     );
     let mut renamed = old.clone();
     renamed["spec"]["versions"][0]["name"] = "v2".into();
     renamed["status"]["storedVersions"] = json!(["v1", "v2"]);
-    let errors = told(&renamed, Some(&old));
+    let errors = error_messages(&renamed, Some(&old));
     assert!(
         errors[0].starts_with("status.storedVersions[0]: Invalid value: \"v1\": missing from spec.versions;")
     );
@@ -116,12 +116,12 @@ fn k8s_io_groups_need_the_api_approved_annotation() {
     definition["spec"]["group"] = "x.k8s.io".into();
     definition["metadata"]["name"] = "widgets.x.k8s.io".into();
     assert!(
-        told(&definition, None)[0]
+        error_messages(&definition, None)[0]
             .starts_with("metadata.annotations[api-approved.kubernetes.io]: Required value")
     );
     for (said, is_fine) in [("unapproved, a test", true), ("https://example.com/1", true), ("yes", false)] {
         definition["metadata"]["annotations"] = json!({APPROVED: said});
-        assert_eq!(told(&definition, None).is_empty(), is_fine, "{said}");
+        assert_eq!(error_messages(&definition, None).is_empty(), is_fine, "{said}");
     }
 }
 
@@ -206,17 +206,17 @@ fn existing_schema_errors_are_tolerated_when_a_version_is_added() {
     let faulty = json!({"type": "object", "properties": {"a": {"type": "array", "items": {"type": "integer",
         "x-kubernetes-validations": [{"rule": "self >= oldSelf"}, {"rule": "nothing"}]}}}});
     let old = definition(faulty);
-    assert_eq!(told(&old, None).len(), 2);
+    assert_eq!(error_messages(&old, None).len(), 2);
     let mut new = old.clone();
     let mut version = json!({"name": "v2", "served": true, "storage": false, "schema": {"openAPIV3Schema": {"type": "object"}}});
     new["spec"]["versions"].as_array_mut().expect("versions").push(version.clone());
-    assert_eq!(told(&new, None).len(), 2);
-    assert_eq!(told(&new, Some(&old)), Vec::<String>::new());
-    assert_eq!(told(&old, Some(&new)), Vec::<String>::new());
+    assert_eq!(error_messages(&new, None).len(), 2);
+    assert_eq!(error_messages(&new, Some(&old)), Vec::<String>::new());
+    assert_eq!(error_messages(&old, Some(&new)), Vec::<String>::new());
     version["schema"]["openAPIV3Schema"]["properties"] = json!({"b": {"type": "array"}});
     new["spec"]["versions"][1] = version;
     assert_eq!(
-        told(&new, Some(&old)),
+        error_messages(&new, Some(&old)),
         ["spec.versions[1].schema.openAPIV3Schema.properties[b].items: Required value: must be specified"]
     );
 }
@@ -253,6 +253,6 @@ fn selectable_field_paths_are_validated() {
         definition["spec"]["versions"][0]["selectableFields"] = json!([{"jsonPath": path}]);
         let want =
             want.map(|want| format!("spec.selectableFields[0].jsonPath: Invalid value: {path:?}: {want}"));
-        assert_eq!(told(&definition, None), Vec::from_iter(want));
+        assert_eq!(error_messages(&definition, None), Vec::from_iter(want));
     }
 }

@@ -10,7 +10,7 @@ use crate::structural::{Additional, Structural, Type};
 use super::schema::Resource;
 use super::{OLD_SELF, Rule, Rules, SELF};
 
-const SPENT: &str =
+const BUDGET_EXHAUSTED: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// No further rule can be evaluated. The reason is already among the errors.
@@ -56,7 +56,7 @@ pub(super) struct Change<'v> {
 
 impl<'v> Change<'v> {
     /// Whether a rule's input is unchanged, so that it cannot find a new error.
-    fn spares(self, rule: &Rule) -> bool {
+    fn can_skip(self, rule: &Rule) -> bool {
         let status = rule.reads_status || self.around.is_some();
         !rule.uses_old && self.here.or(self.around).is_some_and(|pair| pair.is_same(status))
     }
@@ -118,7 +118,7 @@ impl Rules {
         let change = Change { here: old.map(|old| Pair { new, old, schema, is_whole: true }), around: None };
         let mut run = Run::new();
         // The reason for stopping is among the errors.
-        let _ = run.look(self, &Path::root(), schema, new, old, change, true);
+        let _ = run.visit(self, &Path::root(), schema, new, old, change, true);
         warnings.extend(run.ratcheted.iter().map(ToString::to_string));
         run.errors
     }
@@ -142,14 +142,14 @@ impl Rules {
     ) -> (ErrorList, u64) {
         let mut run = Run::new();
         // The reason for stopping is among the errors.
-        let _ = run.look(self, at, schema, new, old, change, is_root);
+        let _ = run.visit(self, at, schema, new, old, change, is_root);
         (run.errors, limits::PER_OBJECT - run.budget.left())
     }
 }
 
 impl Run {
     #[allow(clippy::too_many_arguments, reason = "a place in a schema, in an object and in its former self")]
-    fn look(
+    fn visit(
         &mut self,
         rules: &Rules,
         at: &Path,
@@ -166,7 +166,7 @@ impl Run {
         if !rules.own.is_empty() {
             let whole = Resource(schema);
             let seen: &dyn Schema = if is_root { &whole } else { schema };
-            self.own(&rules.own, at, (schema, seen), new, old, change)?;
+            self.evaluate_rules(&rules.own, at, (schema, seen), new, old, change)?;
         }
         match new {
             Value::Array(items) => {
@@ -177,7 +177,7 @@ impl Run {
                 for (number, item) in items.iter().enumerate() {
                     let before = old.and_then(|old| same_item(schema, item, old));
                     let change = change.below(schema_of_items, item, before);
-                    self.look(rules, &at.index(number), schema_of_items, item, before, change, false)?;
+                    self.visit(rules, &at.index(number), schema_of_items, item, before, change, false)?;
                 }
             }
             Value::Object(map) => {
@@ -187,7 +187,7 @@ impl Run {
                     for (key, value) in map {
                         let before = old.and_then(|old| old.get(key));
                         let change = change.field(key, values, value, before);
-                        self.look(rules, &at.key(key), values, value, before, change, false)?;
+                        self.visit(rules, &at.key(key), values, value, before, change, false)?;
                     }
                 }
                 for (name, rules) in &rules.properties {
@@ -196,7 +196,7 @@ impl Run {
                     };
                     let before = old.and_then(|old| old.get(&**name));
                     let change = change.field(name, property, value, before);
-                    self.look(rules, &at.child(name), property, value, before, change, false)?;
+                    self.visit(rules, &at.child(name), property, value, before, change, false)?;
                 }
             }
             _ => {}
@@ -204,7 +204,7 @@ impl Run {
         Ok(())
     }
 
-    fn own(
+    fn evaluate_rules(
         &mut self,
         rules: &[Rule],
         at: &Path,
@@ -215,7 +215,7 @@ impl Run {
     ) -> Result<(), Stop> {
         let ty = schema.ty.map_or("", Type::name);
         if self.budget.left() == 0 {
-            self.errors.push(Error::invalid(at, ty, SPENT));
+            self.errors.push(Error::invalid(at, ty, BUDGET_EXHAUSTED));
             return Err(Stop);
         }
         let given = CelValue::described(new, seen).and_then(|this| {
@@ -238,13 +238,13 @@ impl Run {
                 Ok(Some(true)) => continue,
                 Ok(_) => {}
                 Err(error) => {
-                    if error == EvaluationError::OverBudget || !change.spares(rule) {
+                    if error == EvaluationError::OverBudget || !change.can_skip(rule) {
                         self.failed(rule, at, ty, &error)?;
                     }
                     continue;
                 }
             }
-            let is_ratcheted = change.spares(rule);
+            let is_ratcheted = change.can_skip(rule);
             let at = rule.field.as_ref().map_or_else(|| at.clone(), |field| at.child(field));
             let message = match (&rule.compiled.message, &given) {
                 (Some(Ok(program)), Ok((this, old))) => {
@@ -281,7 +281,7 @@ impl Run {
         let written = if rule.message.is_empty() { &rule.written } else { &rule.message };
         let is_over = *error == EvaluationError::OverBudget;
         let why = if is_over && self.budget.left() == 0 {
-            SPENT.to_owned()
+            BUDGET_EXHAUSTED.to_owned()
         } else if is_over {
             format!(
                 "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {written}"

@@ -3,7 +3,7 @@
 use super::*;
 use isopod_api::json;
 
-fn told(schema: Value, value: Value, old: Option<Value>) -> Vec<String> {
+fn error_messages(schema: Value, value: Value, old: Option<Value>) -> Vec<String> {
     let schema = Structural::new(&json!({"type": "object", "properties": {"a": schema}}));
     let wrapped = |value: Value| json!({"a": value});
     let (value, old) = (wrapped(value), old.map(wrapped));
@@ -81,7 +81,7 @@ fn validation_error_messages_match_upstream() {
             "a: Unsupported value: \"z\": supported values: \"x\", \"y\"",
         ),
     ] {
-        assert_eq!(told(schema, value, None), [want]);
+        assert_eq!(error_messages(schema, value, None), [want]);
     }
 }
 
@@ -99,7 +99,7 @@ fn values_matching_the_schema_are_accepted() {
         (json!({"type": "string", "format": "made-up"}), json!("x")),
         (json!({"type": "object", "additionalProperties": {"type": "integer"}}), json!({"x": 1})),
     ] {
-        assert_eq!(told(schema, value, None), Vec::<String>::new());
+        assert_eq!(error_messages(schema, value, None), Vec::<String>::new());
     }
 }
 
@@ -107,15 +107,15 @@ fn values_matching_the_schema_are_accepted() {
 fn one_of_and_not_violations_are_reported() {
     let one_of = json!({"type": "object", "properties": {"b": {"type": "integer"}, "c": {"type": "integer"}},
         "oneOf": [{"required": ["b"]}, {"required": ["c"]}]});
-    assert_eq!(told(one_of.clone(), json!({"b": 1}), None), Vec::<String>::new());
+    assert_eq!(error_messages(one_of.clone(), json!({"b": 1}), None), Vec::<String>::new());
     assert_eq!(
-        told(one_of.clone(), json!({"b": 1, "c": 1}), None),
+        error_messages(one_of.clone(), json!({"b": 1, "c": 1}), None),
         [
             "<nil>: Invalid value: \"\": \"a\" must validate one and only one schema (oneOf). Found 2 valid alternatives"
         ]
     );
     assert_eq!(
-        told(one_of, json!({}), None),
+        error_messages(one_of, json!({}), None),
         [
             "<nil>: Invalid value: \"\": \"a\" must validate one and only one schema (oneOf). Found none valid",
             "a.b: Required value"
@@ -123,7 +123,7 @@ fn one_of_and_not_violations_are_reported() {
     );
     let not = json!({"type": "string", "not": {"enum": ["x"]}});
     assert_eq!(
-        told(not, json!("x"), None),
+        error_messages(not, json!("x"), None),
         ["<nil>: Invalid value: \"\": \"a\" must not validate the schema (not)"]
     );
 }
@@ -135,8 +135,8 @@ fn ratcheting_accepts_unchanged_invalid_values() {
             {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}}}}});
     let old = json!({"b": "bad", "c": "x", "d": [{"k": "1", "v": "bad"}]});
     let new = json!({"b": "bad", "c": "y", "d": [{"k": "0", "v": 1}, {"k": "1", "v": "bad"}]});
-    assert_eq!(told(schema.clone(), new.clone(), Some(old)), Vec::<String>::new());
-    assert_eq!(told(schema, new, None).len(), 2);
+    assert_eq!(error_messages(schema.clone(), new.clone(), Some(old)), Vec::<String>::new());
+    assert_eq!(error_messages(schema, new, None).len(), 2);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn large_integers_are_exact() {
         (json!({"type": "integer", "multipleOf": 2}), json!(odd)),
         (json!({"type": "integer"}), json!(1e30)),
     ] {
-        assert_eq!(told(schema, value, None).len(), 1);
+        assert_eq!(error_messages(schema, value, None).len(), 1);
     }
 }
 
@@ -162,17 +162,24 @@ fn ratcheting_does_not_change_which_branches_match() {
     ] {
         let mut schema = json!({"type": "object", "properties": {"type": {"type": "string"}, "size": {"type": "integer"}}});
         schema[key] = branches;
-        assert_eq!(told(schema, json!({"type": "A", "size": 2}), Some(old.clone())).len(), count, "{key}");
+        assert_eq!(
+            error_messages(schema, json!({"type": "A", "size": 2}), Some(old.clone())).len(),
+            count,
+            "{key}"
+        );
     }
 }
 
 #[test]
 fn ratcheting_sees_into_atomic_maps_and_ignores_the_order_of_keyed_items() {
     let atomic = json!({"type": "object", "x-kubernetes-map-type": "atomic", "additionalProperties": {"type": "integer"}});
-    assert_eq!(told(atomic, json!({"b": "bad", "c": 2}), Some(json!({"b": "bad", "c": 1}))), [""; 0]);
+    assert_eq!(
+        error_messages(atomic, json!({"b": "bad", "c": 2}), Some(json!({"b": "bad", "c": 1}))),
+        [""; 0]
+    );
     let keyed = json!({"type": "array", "maxItems": 1, "x-kubernetes-list-type": "map",
         "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "properties": {"k": {"type": "integer"}}}});
     let old = json!([{"k": 1}, {"k": 2}]);
-    assert_eq!(told(keyed.clone(), json!([{"k": 2}, {"k": 1}]), Some(old.clone())), [""; 0]);
-    assert_eq!(told(keyed, json!([{"k": 2}, {"k": 3}]), Some(old)).len(), 1);
+    assert_eq!(error_messages(keyed.clone(), json!([{"k": 2}, {"k": 1}]), Some(old.clone())), [""; 0]);
+    assert_eq!(error_messages(keyed, json!([{"k": 2}, {"k": 3}]), Some(old)).len(), 1);
 }

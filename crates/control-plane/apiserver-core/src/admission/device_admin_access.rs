@@ -26,7 +26,7 @@ pub static DEVICE_ADMIN_ACCESS: Plugin = Plugin {
                     | (Operation::Update, "resourceclaims", "status")
             )
     },
-    needs: |request| match wanted(request) {
+    needs: |request| match admin_access_path(request) {
         Some(_) => vec![Query::get("", "namespaces", "", request.namespace)],
         None => Vec::new(),
     },
@@ -35,7 +35,7 @@ pub static DEVICE_ADMIN_ACCESS: Plugin = Plugin {
 };
 
 /// The path at which the object newly requests or is granted admin access.
-fn wanted(request: &Request<'_>) -> Option<Path> {
+fn admin_access_path(request: &Request<'_>) -> Option<Path> {
     let first =
         |object: &Value, pointer: &str, has: fn(&Value) -> bool| list(object, pointer).iter().position(has);
     let (path, at) = if request.operation == Operation::Update {
@@ -57,7 +57,7 @@ fn wanted(request: &Request<'_>) -> Option<Path> {
 }
 
 fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
-    let Some(path) = wanted(request) else { return Ok(()) };
+    let Some(path) = admin_access_path(request) else { return Ok(()) };
     let fault = match view.one("namespaces") {
         Some(namespace) if namespace["metadata"]["labels"][LABEL] == "true" => return Ok(()),
         Some(_) => {
@@ -86,7 +86,7 @@ mod tests {
         Change { group: GROUP, ..change }.stored("namespaces", vec![namespace]).verdict(&DEVICE_ADMIN_ACCESS)
     }
 
-    const WHY: &str = "adminAccess: Forbidden: admin access to devices requires the \
+    const FORBIDDEN_MESSAGE: &str = "adminAccess: Forbidden: admin access to devices requires the \
         `resource.kubernetes.io/admin-access: true` label on the containing namespace";
 
     #[test]
@@ -105,12 +105,14 @@ mod tests {
         for label in ["", "True", "false"] {
             assert_eq!(
                 verdict(claim(true.into()), label),
-                format!("ResourceClaim.resource.k8s.io \"c\" is invalid: spec.devices.requests[1].{WHY}")
+                format!(
+                    "ResourceClaim.resource.k8s.io \"c\" is invalid: spec.devices.requests[1].{FORBIDDEN_MESSAGE}"
+                )
             );
             assert_eq!(
                 verdict(template(true.into()), label),
                 format!(
-                    "ResourceClaimTemplate.resource.k8s.io \"t\" is invalid: spec.devices.requests[1].{WHY}"
+                    "ResourceClaimTemplate.resource.k8s.io \"t\" is invalid: spec.devices.requests[1].{FORBIDDEN_MESSAGE}"
                 )
             );
             assert_eq!(verdict(claim(false.into()), label), "ok");
@@ -129,7 +131,10 @@ mod tests {
         let change =
             |old, new| Change { subresource: "status", ..Change::update("resourceclaims", old, new) };
         let told = verdict(change(json!({}), claim(true)), "");
-        assert!(told.ends_with(&format!(": status.allocation.devices.results[0].{WHY}")), "{told}");
+        assert!(
+            told.ends_with(&format!(": status.allocation.devices.results[0].{FORBIDDEN_MESSAGE}")),
+            "{told}"
+        );
         assert_eq!(verdict(change(json!({}), claim(true)), "true"), "ok");
         assert_eq!(verdict(change(json!({}), claim(false)), ""), "ok");
         // Access that was granted while the label was set is kept.

@@ -9,7 +9,7 @@ use isopod_api::{Map, Value};
 
 const REFERENCE: &str = "#/definitions/";
 /// The name prefix of built-in models. Extension API servers have their own copies of some of them.
-const OURS: &str = "io.k8s.";
+const BUILT_IN_PREFIX: &str = "io.k8s.";
 
 /// Extracts the paths and models of a group version from a document. `None` if it has none.
 pub fn part(document: &Value, group: &str, version: &str) -> Option<Value> {
@@ -35,7 +35,7 @@ pub fn part(document: &Value, group: &str, version: &str) -> Option<Value> {
         open.extend(more.into_iter().filter(|name| wanted.insert(name.clone())));
         definitions.insert(name, definition.clone());
     }
-    let new_name = |name: &str| name.starts_with(OURS).then(|| format!("extension.{name}"));
+    let new_name = |name: &str| name.starts_with(BUILT_IN_PREFIX).then(|| format!("extension.{name}"));
     refer(&mut paths, &new_name);
     let renamed = definitions.into_iter().map(|(name, mut definition)| {
         refer(&mut definition, &new_name);

@@ -11,7 +11,7 @@
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
 
-use super::inert::{is_there, pod_spec};
+use super::inert::{is_field_set, pod_spec};
 use super::shared::{at, list_at, str_at};
 
 macro_rules! gates {
@@ -176,13 +176,13 @@ pub fn drop_disabled(
     let mut drop = |gate: Gate, root: &str, field: &str, holds: &str, default: &str| {
         let part = if root.is_empty() { Some(&*new) } else { at(new, root) };
         let marked = |part: &Value| {
-            is_there(part, field) && (holds.is_empty() || is_there(part, &format!("{field}.{holds}")))
+            is_field_set(part, field) && (holds.is_empty() || is_field_set(part, &format!("{field}.{holds}")))
         };
         if gates.has(gate) || !part.is_some_and(marked) {
             return;
         }
         let stored = old.and_then(|old| if root.is_empty() { Some(old) } else { at(old, root) });
-        if stored.is_some_and(|stored| is_there(stored, field)) {
+        if stored.is_some_and(|stored| is_field_set(stored, field)) {
             return;
         }
         let place = if root.is_empty() { field.to_owned() } else { format!("{root}.{field}") };
@@ -243,7 +243,7 @@ pub fn faults((group, kind): (&str, &str), new: &Value, old: Option<&Value>, gat
     let policy = "securityContext.seLinuxChangePolicy";
     if !gates.has(Gate::SELinuxMount)
         && str_at(spec, policy) == "MountOption"
-        && !stored.is_some_and(|stored| is_there(stored, policy))
+        && !stored.is_some_and(|stored| is_field_set(stored, policy))
     {
         let place = path.child("securityContext").child("seLinuxChangePolicy");
         errors.push(Error::not_supported(&place, "MountOption", &["Recursive"]));
@@ -307,7 +307,7 @@ mod tests {
     }
 
     /// Builds an object with a value at a path of the table.
-    fn holding(field: &str, value: Value) -> Value {
+    fn object_with_field(field: &str, value: Value) -> Value {
         let (name, rest) = field.split_once('.').unwrap_or((field, ""));
         let lists = [
             "attributes",
@@ -321,7 +321,7 @@ mod tests {
             "volumeMounts",
             "volumes",
         ];
-        let inner = if rest.is_empty() { value } else { holding(rest, value) };
+        let inner = if rest.is_empty() { value } else { object_with_field(rest, value) };
         match name {
             "*" => json!({"any": inner, "kept": {"string": "x"}}),
             _ if lists.contains(&name) && !rest.is_empty() && !rest.starts_with('*') => {
@@ -339,12 +339,12 @@ mod tests {
         let others = FIELDS.iter().map(|l| (l.group, l.kind, l.field.to_owned(), l.holds, l.gate));
         for (group, kind, field, holds, gate) in others.chain(pods) {
             let value = if holds.is_empty() { json!("v") } else { json!({holds: "v"}) };
-            let with = holding(&field, value);
+            let with = object_with_field(&field, value);
             let mut new = with.clone();
             let warnings = drop_disabled((group, kind), &mut new, None, Gates::NONE);
             let told = [format!("{field}: dropped, since the feature gate {} is off", gate.name())];
             assert_eq!(warnings, told[usize::from(group == SCHEDULING)..]);
-            assert!(!is_there(&new, &field) && new["kept"] == 1, "{field}: {new}");
+            assert!(!is_field_set(&new, &field) && new["kept"] == 1, "{field}: {new}");
             for (old, gates) in [(Some(&with), Gates::NONE), (None, Gates::NONE.with(gate, true))] {
                 let mut new = with.clone();
                 assert_eq!(drop_disabled((group, kind), &mut new, old, gates), [""; 0]);

@@ -50,8 +50,8 @@ pub fn warnings((group, kind): (&str, &str), new: &Value, old: Option<&Value>, g
     let gangs = Some(&GANGS).filter(|_| !gates.has(Gate::GangScheduling));
     let own = KINDS.iter().chain(gangs).filter(|line| (line.0, line.1) == (group, kind));
     let warnings: Vec<String> = own
-        .filter(|line| line.2.is_empty() || is_there(new, line.2))
-        .map(|line| told(line.2, line.3))
+        .filter(|line| line.2.is_empty() || is_field_set(new, line.2))
+        .map(|line| field_warning(line.2, line.3))
         .collect();
     if !warnings.is_empty() && old.is_some_and(|old| same_content(new, old)) {
         return Vec::new();
@@ -59,21 +59,21 @@ pub fn warnings((group, kind): (&str, &str), new: &Value, old: Option<&Value>, g
     warnings
 }
 
-fn told(field: &str, why: &str) -> String {
+fn field_warning(field: &str, why: &str) -> String {
     if field.is_empty() { why.to_owned() } else { format!("{field}: {why}") }
 }
 
 /// Whether a field is set. Paths are as in `kubectl explain`, and `*` matches every key of a map.
-pub(super) fn is_there(object: &Value, field: &str) -> bool {
+pub(super) fn is_field_set(object: &Value, field: &str) -> bool {
     let (name, rest) = field.split_once('.').unwrap_or((field, ""));
     if name == "*" {
-        return object.as_object().is_some_and(|map| map.values().any(|value| is_there(value, rest)));
+        return object.as_object().is_some_and(|map| map.values().any(|value| is_field_set(value, rest)));
     }
     match object.get(name) {
         None | Some(Value::Null) => false,
         Some(Value::Array(list)) if rest.is_empty() => !list.is_empty(),
-        Some(Value::Array(list)) => list.iter().any(|item| is_there(item, rest)),
-        Some(value) if !rest.is_empty() => is_there(value, rest),
+        Some(Value::Array(list)) => list.iter().any(|item| is_field_set(item, rest)),
+        Some(value) if !rest.is_empty() => is_field_set(value, rest),
         Some(Value::Object(map)) => !map.is_empty(),
         Some(_) => true,
     }

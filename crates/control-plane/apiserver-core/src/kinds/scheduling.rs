@@ -45,7 +45,7 @@ const PRIORITY_CLASS: Strategy = Strategy {
     // Nothing that could count as a spec can change.
     prepare_for_create: |class, _| class["metadata"]["generation"] = 1.into(),
     validate: |class, _| check(class, |class| rules(&class)),
-    validate_update: |new, old, _| check_update(new, old, |new, old| stays(&new, &old)),
+    validate_update: |new, old, _| check_update(new, old, |new, old| priority_class_update(&new, &old)),
     columns: &[
         NAME,
         Column::integer("Value", "Priority of pods of the class."),
@@ -202,7 +202,7 @@ fn rules(class: &Cursor<'_>) {
 }
 
 /// Pods store the priority value, so it is immutable.
-fn stays(new: &Cursor<'_>, old: &Cursor<'_>) {
+fn priority_class_update(new: &Cursor<'_>, old: &Cursor<'_>) {
     if new.field("value").int().unwrap_or(0) != old.field("value").int().unwrap_or(0) {
         new.field("value").forbidden("may not be changed in an update.");
     }
@@ -259,7 +259,9 @@ mod tests {
             ]
         );
         assert_eq!(
-            texts(&check_update(&class("a", 5), &class("a", 6), |new, old| stays(&new, &old))),
+            texts(&check_update(&class("a", 5), &class("a", 6), |new, old| priority_class_update(
+                &new, &old
+            ))),
             ["value: Forbidden: may not be changed in an update."]
         );
     }

@@ -120,7 +120,7 @@ impl Apply<'_> {
         // Values are compared as written: null takes a field from its owner, and so does another spelling of the same
         // quantity.
         self.resolve(&mut managers, &base, &object)?;
-        let mut object = normal(object, schema);
+        let mut object = normalized(object, schema);
         let changed = live.is_null() || object != base;
         if let Some(own) = managers.0.iter_mut().find(|managed| managed.is(&who))
             && (changed || own.time.is_empty())
@@ -144,7 +144,7 @@ impl Apply<'_> {
             let Some(compared) = changes.within(&other.api_version) else { return false };
             let disputed = other.fields.intersection(&compared.modified.union(&compared.added));
             if !disputed.is_empty() && !self.force {
-                let manager = shown(other);
+                let manager = describe_manager(other);
                 conflicts.extend(
                     disputed.paths().into_iter().map(|path| Conflict { manager: manager.clone(), path }),
                 );
@@ -203,7 +203,7 @@ fn pruned(
 }
 
 /// The canonical form, for comparison. Schema violations are reported by the caller, which decodes the configuration.
-fn normal(object: Value, schema: &Schema) -> Value {
+fn normalized(object: Value, schema: &Schema) -> Value {
     match codec::normalize(object.clone(), schema, FieldValidation::Ignore) {
         Ok(decoded) => {
             let mut value = decoded.value;
@@ -218,7 +218,7 @@ fn normal(object: Value, schema: &Schema) -> Value {
     }
 }
 
-fn shown(manager: &ManagerEntry) -> String {
+fn describe_manager(manager: &ManagerEntry) -> String {
     let mut text = format!("{:?}", manager.manager);
     if !manager.subresource.is_empty() {
         text = format!("{text} with subresource {:?}", manager.subresource);
@@ -262,7 +262,7 @@ mod tests {
     use super::super::versions::tests_support::BuiltIn;
     use super::*;
 
-    fn who(manager: &str) -> ManagerIdentity<'_> {
+    fn applier(manager: &str) -> ManagerIdentity<'_> {
         ManagerIdentity {
             manager,
             apply: true,
@@ -275,7 +275,7 @@ mod tests {
     fn apply(live: &Value, config: &Value, manager: &str, force: bool) -> Result<Applied, Vec<Conflict>> {
         let versions = &BuiltIn("Deployment");
         let schema = versions.schema("apps/v1").unwrap();
-        Apply { config, schema, versions, who: who(manager), force, owns: &|_| true }.over(live)
+        Apply { config, schema, versions, who: applier(manager), force, owns: &|_| true }.over(live)
     }
 
     fn deployment(replicas: Option<i64>, containers: &[(&str, &str)], labels: Value) -> Value {
@@ -368,7 +368,7 @@ mod tests {
         let old = apply(&Value::Null, &both, "one", false).unwrap().object;
         let mut live = old.clone();
         live["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap()[1]["image"] = "2".into();
-        let updater = ManagerIdentity { apply: false, ..who("kubectl-set") };
+        let updater = ManagerIdentity { apply: false, ..applier("kubectl-set") };
         super::super::record_update(&mut live, &old, &BuiltIn("Deployment"), &updater, |_| true);
         let less = deployment(None, &[("a", "1")], json!({"x": "1"}));
         let live = apply(&live, &less, "one", false).unwrap().object;
@@ -382,7 +382,7 @@ mod tests {
         let mut live = first.clone();
         live["metadata"]["annotations"] = json!({key: first.to_string()});
         let versions = &BuiltIn("Deployment");
-        let client = ManagerIdentity { apply: false, ..who("kubectl-client-side-apply") };
+        let client = ManagerIdentity { apply: false, ..applier("kubectl-client-side-apply") };
         super::super::record_update(&mut live, &json!({"metadata": {}}), versions, &client, |_| true);
         let next = deployment(Some(4), &[("a", "1")], json!({"x": "1"}));
         let conflict = "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using apps/v1: .spec.replicas";
@@ -402,7 +402,7 @@ mod tests {
         let apply = |live: &Value, manager: &str, config: &Value| {
             let api_version = config["apiVersion"].as_str().unwrap();
             let live = versions.convert(live, api_version).unwrap_or_default();
-            let who = ManagerIdentity { api_version, ..who(manager) };
+            let who = ManagerIdentity { api_version, ..applier(manager) };
             let schema = versions.schema(api_version).unwrap();
             Apply { config, schema, versions, who, force: false, owns: &|_| true }.over(&live)
         };

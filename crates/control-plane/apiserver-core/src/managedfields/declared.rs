@@ -18,7 +18,7 @@ pub fn undeclared(config: &Value, root: Node<'_>) -> Vec<String> {
 
 /// The expected type of a value that does not match its own; null matches all. A scalar in place of a number is left to
 /// decoding, which accepts quoted numbers and rejects other values.
-fn wrong(value: &Value, ty: Ty) -> Option<String> {
+fn type_mismatch(value: &Value, ty: Ty) -> Option<String> {
     let may_be_quoted = matches!(ty, Ty::Bool | Ty::Int32 | Ty::Int64 | Ty::Double);
     if may_be_quoted && !value.is_object() && !value.is_array() {
         return None;
@@ -75,7 +75,7 @@ fn walk(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, fau
     if node.element().is_some_and(|element| element.ty() == node.ty()) {
         return;
     }
-    if let Some(wrong) = wrong(value, node.ty()) {
+    if let Some(wrong) = type_mismatch(value, node.ty()) {
         faults.push(format!("{path}: {wrong}"));
         return;
     }

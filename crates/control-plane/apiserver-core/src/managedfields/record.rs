@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use isopod_api::json;
 
-    fn who<'a>(manager: &'a str, api_version: &'a str, time: &'a str) -> ManagerIdentity<'a> {
+    fn updater<'a>(manager: &'a str, api_version: &'a str, time: &'a str) -> ManagerIdentity<'a> {
         ManagerIdentity { manager, apply: false, api_version, subresource: "", time }
     }
 
@@ -121,34 +121,34 @@ mod tests {
         let versions = BuiltIn("ConfigMap");
         let all = |_: &str| true;
         let mut a = json!({"metadata": {"name": "n"}, "data": {"x": "1", "y": "1"}});
-        record_update(&mut a, &json!({"metadata": {}}), &versions, &who("first", "v1", "1"), all);
+        record_update(&mut a, &json!({"metadata": {}}), &versions, &updater("first", "v1", "1"), all);
         a["metadata"]["uid"] = "u".into();
         let mut b = a.clone();
         b["data"] = json!({"x": "2"});
-        record_update(&mut b, &a, &versions, &who("second", "v1", "2"), all);
+        record_update(&mut b, &a, &versions, &updater("second", "v1", "2"), all);
         let want = [("first", json!({"f:data": {}})), ("second", json!({"f:data": {"f:x": {}}}))];
         assert_eq!(fields(&b), want.map(|(name, fields)| (name.to_owned(), fields)));
         // Removing a field does not give ownership of anything.
         let mut c = b.clone();
         child_mut(&mut c, "data").remove("x");
-        record_update(&mut c, &b, &versions, &who("third", "v1", "3"), all);
+        record_update(&mut c, &b, &versions, &updater("third", "v1", "3"), all);
         assert_eq!(fields(&c), [("first".to_owned(), json!({"f:data": {}}))]);
         // A reset clears the entries, and no manager is tracked afterwards.
         for reset in [json!([]), json!([{}])] {
             let mut d = c.clone();
             d["metadata"]["managedFields"] = reset;
             d["data"] = json!({"z": "1"});
-            record_update(&mut d, &c, &versions, &who("fourth", "v1", "4"), all);
+            record_update(&mut d, &c, &versions, &updater("fourth", "v1", "4"), all);
             assert!(fields(&d).is_empty());
             let mut e = d.clone();
             e["data"] = json!({"z": "2"});
-            record_update(&mut e, &d, &versions, &who("fifth", "v1", "5"), all);
+            record_update(&mut e, &d, &versions, &updater("fifth", "v1", "5"), all);
             assert!(fields(&e).is_empty());
         }
         // Malformed entries count as none.
         let mut f = b.clone();
         f["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Update"}]);
-        record_update(&mut f, &b, &versions, &who("fourth", "v1", "4"), all);
+        record_update(&mut f, &b, &versions, &updater("fourth", "v1", "4"), all);
         assert_eq!(fields(&f), fields(&b));
     }
 
@@ -158,12 +158,12 @@ mod tests {
         let all = |_: &str| true;
         let time = "2026-01-02T03:04:05Z";
         let mut core = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m", "reason": "r"});
-        record_update(&mut core, &json!({"metadata": {}}), &versions, &who("old", "v1", time), all);
+        record_update(&mut core, &json!({"metadata": {}}), &versions, &updater("old", "v1", time), all);
         core["metadata"]["uid"] = "u".into();
         let before = versions.convert(&core, "events.k8s.io/v1").unwrap();
         let mut after = before.clone();
         after["note"] = "n".into();
-        record_update(&mut after, &before, &versions, &who("new", "events.k8s.io/v1", time), all);
+        record_update(&mut after, &before, &versions, &updater("new", "events.k8s.io/v1", time), all);
         let want = [("new", json!({"f:note": {}})), ("old", json!({"f:reason": {}}))];
         assert_eq!(fields(&after), want.map(|(name, fields)| (name.to_owned(), fields)));
     }

@@ -5,11 +5,11 @@
 use isopod_api::{Map, Text, Value};
 
 /// The key that marks a path with children as a member of the set. A path without children is always a member.
-const ITSELF: &str = ".";
+const SELF_KEY: &str = ".";
 
 /// A set of paths. An element is `f:NAME`, `k:{KEYS}`, `v:VALUE` or `i:INDEX`, as in `FieldsV1`.
 ///
-/// [`ITSELF`] is ignored at the top level, where it remains when a subtree of another set is taken.
+/// [`SELF_KEY`] is ignored at the top level, where it remains when a subtree of another set is taken.
 #[derive(Clone, Debug, Default)]
 pub struct FieldSet(Map);
 
@@ -24,7 +24,7 @@ pub(super) struct Entry {
 impl Entry {
     fn of(node: &Value) -> Entry {
         let below = node.as_object().cloned().unwrap_or_default();
-        Entry { member: below.is_empty() || below.contains_key(ITSELF), below: FieldSet(below) }
+        Entry { member: below.is_empty() || below.contains_key(SELF_KEY), below: FieldSet(below) }
     }
 
     /// `None` if there is no path in it.
@@ -34,9 +34,9 @@ impl Entry {
         }
         let mut node = self.below.0;
         if !self.member {
-            node.remove(ITSELF);
-        } else if !node.contains_key(ITSELF) {
-            node.insert(ITSELF, Map::new().into());
+            node.remove(SELF_KEY);
+        } else if !node.contains_key(SELF_KEY) {
+            node.insert(SELF_KEY, Map::new().into());
         }
         Some(node.into())
     }
@@ -75,13 +75,13 @@ impl FieldSet {
     /// Reads `fieldsV1`; `None` if it is malformed.
     pub fn from_fields_v1(value: &Value) -> Option<FieldSet> {
         let set = Entry::of(value).below;
-        Some(if is_canonical(value)? { set } else { set.written_anew() })
+        Some(if is_canonical(value)? { set } else { set.rebuilt() })
     }
 
-    fn written_anew(&self) -> FieldSet {
+    fn rebuilt(&self) -> FieldSet {
         let mut out = FieldSet::default();
         for (element, entry) in self.entries() {
-            out.insert(element.clone(), entry.member, entry.below.written_anew());
+            out.insert(element.clone(), entry.member, entry.below.rebuilt());
         }
         out
     }
@@ -97,7 +97,7 @@ impl FieldSet {
     }
 
     fn nodes(&self) -> impl Iterator<Item = (&Text, &Value)> {
-        self.0.iter().filter(|(element, _)| *element != ITSELF)
+        self.0.iter().filter(|(element, _)| *element != SELF_KEY)
     }
 
     fn entries(&self) -> impl Iterator<Item = (&Text, Entry)> {

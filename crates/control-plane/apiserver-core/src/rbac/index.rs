@@ -307,7 +307,7 @@ mod tests {
         index
     }
 
-    fn ask(index: &RbacIndex, user: &str, groups: &[&str], verb: &str, namespace: &str) -> String {
+    fn decision(index: &RbacIndex, user: &str, groups: &[&str], verb: &str, namespace: &str) -> String {
         let user = UserInfo {
             name: user.into(),
             groups: groups.iter().map(|g| (*g).into()).collect(),
@@ -325,21 +325,23 @@ mod tests {
     fn bindings_authorize_only_their_subjects_within_their_scope() {
         let mut index = index();
         let jane = "RBAC: allowed by RoleBinding \"read/a\" of ClusterRole \"reader\" to User \"jane\"";
-        assert_eq!(ask(&index, "jane", &[], "get", "a"), jane);
-        assert_eq!(ask(&index, "jane", &[], "get", "b"), "no ");
-        assert_eq!(ask(&index, "jane", &[], "get", ""), "no ");
+        assert_eq!(decision(&index, "jane", &[], "get", "a"), jane);
+        assert_eq!(decision(&index, "jane", &[], "get", "b"), "no ");
+        assert_eq!(decision(&index, "jane", &[], "get", ""), "no ");
         let bot =
             "RBAC: allowed by RoleBinding \"read/a\" of ClusterRole \"reader\" to ServiceAccount \"bot/a\"";
-        assert_eq!(ask(&index, "system:serviceaccount:a:bot", &[], "get", "a"), bot);
-        assert_eq!(ask(&index, "system:serviceaccount:b:bot", &[], "get", "a"), "no ");
-        assert!(ask(&index, "jane", &["devs"], "update", "a").contains("Role \"writer\" to Group \"devs\""));
-        assert!(ask(&index, "jane", &["ops"], "get", "").contains("ClusterRoleBinding \"all\""));
+        assert_eq!(decision(&index, "system:serviceaccount:a:bot", &[], "get", "a"), bot);
+        assert_eq!(decision(&index, "system:serviceaccount:b:bot", &[], "get", "a"), "no ");
+        assert!(
+            decision(&index, "jane", &["devs"], "update", "a").contains("Role \"writer\" to Group \"devs\"")
+        );
+        assert!(decision(&index, "jane", &["ops"], "get", "").contains("ClusterRoleBinding \"all\""));
         assert_eq!(
-            ask(&index, "max", &[], "get", "a"),
+            decision(&index, "max", &[], "get", "a"),
             "no clusterrole.rbac.authorization.k8s.io \"gone\" not found"
         );
         index.set_role_binding("a", "read", None);
-        assert_eq!(ask(&index, "jane", &[], "get", "a"), "no ");
+        assert_eq!(decision(&index, "jane", &[], "get", "a"), "no ");
     }
 
     #[test]

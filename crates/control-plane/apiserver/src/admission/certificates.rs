@@ -96,7 +96,7 @@ impl SignerRight {
     }
 
     /// The signer on which the request needs the permission, if it needs one.
-    fn asked<'r>(&self, request: &'r AdmissionRequest<'_>) -> Option<&'r str> {
+    fn signer_to_authorize<'r>(&self, request: &'r AdmissionRequest<'_>) -> Option<&'r str> {
         match self.verb {
             SignerVerb::Attest => {
                 let name = signer(request.object);
@@ -129,7 +129,7 @@ impl Admission for SignerRight {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        let Some(name) = self.asked(request) else { return Ok(()) };
+        let Some(name) = self.signer_to_authorize(request) else { return Ok(()) };
         let domain = name.split_once('/').map_or(String::new(), |(domain, _)| format!("{domain}/*"));
         for asked in [name, &domain] {
             let attributes = Attributes {

@@ -25,7 +25,13 @@ impl Escalation {
         Self { rbac: authorization.rbac.clone(), layers }
     }
 
-    async fn may(&self, request: &AdmissionRequest<'_>, verb: &str, resource: &str, name: &str) -> bool {
+    async fn is_authorized(
+        &self,
+        request: &AdmissionRequest<'_>,
+        verb: &str,
+        resource: &str,
+        name: &str,
+    ) -> bool {
         let attributes = Attributes {
             verb: verb.into(),
             group: GROUP.to_owned(),
@@ -52,7 +58,8 @@ impl Escalation {
     async fn role(&self, request: &AdmissionRequest<'_>) -> Result<(), Status> {
         let name = name_of(request);
         // As for any verb, the name comes from the URL, so a POST has none.
-        if self.may(request, "escalate", request.resource, &request.versions.ctx().info.name).await {
+        if self.is_authorized(request, "escalate", request.resource, &request.versions.ctx().info.name).await
+        {
             return Ok(());
         }
         let refused = |why: &str| Status::forbidden(GROUP, request.resource, &name, why);
@@ -72,7 +79,7 @@ impl Escalation {
         let text = |field: &str| reference[field].as_str().unwrap_or("");
         let (kind, role) = (text("kind"), text("name"));
         let resource = if kind == "ClusterRole" { "clusterroles" } else { "roles" };
-        if self.may(request, "bind", resource, role).await {
+        if self.is_authorized(request, "bind", resource, role).await {
             return Ok(());
         }
         let rules = self.rbac.rules_of_ref(request.namespace, kind, role).await?;

@@ -13,7 +13,7 @@ use super::policies::{
 };
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
 
-const OWN: [&str; 2] = ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"];
+const POLICY_RESOURCES: [&str; 2] = ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"];
 
 /// Evaluates MutatingAdmissionPolicies.
 pub(super) struct MutatingPolicy {
@@ -40,14 +40,14 @@ struct Invocation<'h> {
 impl MutatingPolicy {
     pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
         Self {
-            source: Source::new(objects, OWN, Policy::new),
+            source: Source::new(objects, POLICY_RESOURCES, Policy::new),
             schemas: Schemas::default(),
             objects: Arc::clone(objects),
             layers: AuthzChecks::layers(authorizers),
         }
     }
 
-    async fn ask<'a>(
+    async fn apply_policy<'a>(
         &self,
         hook: &Hook<Policy>,
         request: &mut AdmissionRequest<'a>,
@@ -153,7 +153,7 @@ impl Admission for MutatingPolicy {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         operation != Operation::Delete && is_open_to_policies(group, resource)
-            || is_written(operation, group, resource, subresource, OWN)
+            || is_written(operation, group, resource, subresource, POLICY_RESOURCES)
     }
 
     async fn admit(
@@ -175,7 +175,7 @@ impl Admission for MutatingPolicy {
         let mut state =
             MutationState { refusals, subjects, authz_checks: AuthzChecks::new(&self.layers, request.user) };
         for hook in hooks.iter() {
-            self.ask(hook, request, &mut state).await?;
+            self.apply_policy(hook, request, &mut state).await?;
         }
         request.reinvocation.policies.leave(request.change.object);
         state.refusals.tell(&request.change)
@@ -189,6 +189,6 @@ impl Admission for MutatingPolicy {
         if is_open_to_policies(request.group, request.resource) {
             return Ok(());
         }
-        policies::confirm(request, OWN[0], &self.layers, &*self.objects).await
+        policies::confirm(request, POLICY_RESOURCES[0], &self.layers, &*self.objects).await
     }
 }

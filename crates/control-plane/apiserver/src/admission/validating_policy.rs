@@ -15,7 +15,7 @@ use crate::layers::{
 };
 use crate::metrics::admission::{forget_binding, observe_policy};
 
-const OWN: [&str; 2] = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
+const POLICY_RESOURCES: [&str; 2] = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
 
 /// Evaluates ValidatingAdmissionPolicies.
 pub(super) struct ValidatingPolicy {
@@ -33,11 +33,11 @@ struct ValidationState<'a, 'r> {
 
 impl ValidatingPolicy {
     pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let source = Source::new(objects, OWN, Policy::new).on_unbound(forget_binding);
+        let source = Source::new(objects, POLICY_RESOURCES, Policy::new).on_unbound(forget_binding);
         Self { source, objects: Arc::clone(objects), layers: AuthzChecks::layers(authorizers) }
     }
 
-    async fn ask<'a>(
+    async fn evaluate_policy<'a>(
         &self,
         hook: &Hook<Policy>,
         request: &AdmissionRequest<'a>,
@@ -55,7 +55,7 @@ impl ValidatingPolicy {
         for binding in &hook.bindings {
             match hook.params_of(binding, request, &*self.objects).await {
                 Ok(params) if params.is_empty() => {}
-                Ok(params) => self.judge(hook, binding, &target, &params, request, state).await?,
+                Ok(params) => self.evaluate_binding(hook, binding, &target, &params, request, state).await?,
                 Err(why) => {
                     state.verdict.unusable(name, Some(&binding.name), policy.failure, &why.to_string())
                 }
@@ -64,7 +64,7 @@ impl ValidatingPolicy {
         Ok(())
     }
 
-    async fn judge<'a>(
+    async fn evaluate_binding<'a>(
         &self,
         hook: &Hook<Policy>,
         binding: &Binding,
@@ -94,7 +94,8 @@ impl Admission for ValidatingPolicy {
     }
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
-        is_open_to_policies(group, resource) || is_written(operation, group, resource, subresource, OWN)
+        is_open_to_policies(group, resource)
+            || is_written(operation, group, resource, subresource, POLICY_RESOURCES)
     }
 
     fn runs_in(&self, phase: AdmissionPhase) -> bool {
@@ -107,7 +108,7 @@ impl Admission for ValidatingPolicy {
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
         if !is_open_to_policies(request.group, request.resource) {
-            return policies::confirm(request, OWN[0], &self.layers, &*self.objects).await;
+            return policies::confirm(request, POLICY_RESOURCES[0], &self.layers, &*self.objects).await;
         }
         let hooks = self.source.hooks().await?;
         if hooks.is_empty() {
@@ -117,7 +118,7 @@ impl Admission for ValidatingPolicy {
         let mut state =
             ValidationState { verdict, subjects, authz_checks: AuthzChecks::new(&self.layers, request.user) };
         for hook in hooks.iter() {
-            self.ask(hook, request, &mut state).await?;
+            self.evaluate_policy(hook, request, &mut state).await?;
         }
         state.verdict.tell(&mut request.change)
     }

@@ -41,24 +41,24 @@ const DISCOVERY_BYTES_MAX: usize = 2 << 20;
 pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
     let mut backoff = Backoff::new(RETRY_MIN, INTERVAL);
     loop {
-        let place = aggregator.place(&remote.to).await;
+        let place = aggregator.service_endpoints(&remote.to).await;
         let outcome = match &place {
-            Ok(place) => look(&aggregator, &remote, place).await,
+            Ok(place) => probe(&aggregator, &remote, place).await,
             Err(error) => Err(Available::failed(error.to_string())),
         };
         let (available, well) = match outcome {
             Ok(entry) => {
-                learn(&aggregator, &remote, entry);
+                update_discovery(&aggregator, &remote, entry);
                 (Available::passed(), true)
             }
             Err(why) => {
-                learn(&aggregator, &remote, None);
+                update_discovery(&aggregator, &remote, None);
                 (why, false)
             }
         };
-        note(&remote, &available);
-        if !says(&aggregator, &remote, &available) {
-            aggregator.tell(&remote.name, &remote.spec, &available).await;
+        record_outage(&remote, &available);
+        if !has_condition(&aggregator, &remote, &available) {
+            aggregator.write_availability(&remote.name, &remote.spec, &available).await;
         }
         if well {
             backoff.reset();
@@ -84,7 +84,7 @@ pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
 }
 
 /// Records the result of a check for the metrics.
-fn note(remote: &Remote, available: &Available) {
+fn record_outage(remote: &Remote, available: &Available) {
     let mut outages = remote.outages.lock();
     if !available.status && outages.is_unavailable != Some(true) {
         *outages.by_reason.entry(available.reason).or_default() += 1;
@@ -92,7 +92,7 @@ fn note(remote: &Remote, available: &Available) {
     outages.is_unavailable = Some(!available.status);
 }
 
-fn learn(aggregator: &Aggregator, remote: &Remote, entry: Option<Value>) {
+fn update_discovery(aggregator: &Aggregator, remote: &Remote, entry: Option<Value>) {
     let changed = remote.learn(|learned| {
         learned.stale = entry.is_none();
         if let Some(entry) = entry {
@@ -105,7 +105,7 @@ fn learn(aggregator: &Aggregator, remote: &Remote, entry: Option<Value>) {
 }
 
 /// Whether the status of an APIService already has this condition.
-fn says(aggregator: &Aggregator, remote: &Remote, available: &Available) -> bool {
+fn has_condition(aggregator: &Aggregator, remote: &Remote, available: &Available) -> bool {
     let Ok(stored) = aggregator.registry.stored(GROUP, PLURAL) else { return false };
     let Some(service) = stored.cache.get(&remote.name).map(|entry| entry.object()) else { return false };
     let mut wanted = service.clone();
@@ -114,7 +114,7 @@ fn says(aggregator: &Aggregator, remote: &Remote, available: &Available) -> bool
 }
 
 /// The server's discovery entry, if it can be parsed, or why the server is unavailable.
-async fn look(
+async fn probe(
     aggregator: &Aggregator,
     remote: &Remote,
     place: &ServiceEndpoints,

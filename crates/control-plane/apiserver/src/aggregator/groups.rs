@@ -45,7 +45,8 @@ impl Aggregator {
                 priorities: priorities(group, version),
             })
             .collect();
-        let others = remotes.iter().filter(|remote| !remote.group.is_empty() && remote.is_in_charge());
+        let others =
+            remotes.iter().filter(|remote| !remote.group.is_empty() && remote.serves_group_version());
         all.extend(others.map(|remote| Ranked {
             group: remote.group.clone().into(),
             version: remote.version.clone().into(),

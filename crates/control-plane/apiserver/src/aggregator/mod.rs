@@ -231,7 +231,7 @@ impl Aggregator {
             self.forget(name);
             let mut conditions = service["status"]["conditions"].as_array().into_iter().flatten();
             if !conditions.any(|condition| condition["reason"] == "Local") {
-                self.tell(name, &service["spec"], &Available::local()).await;
+                self.write_availability(name, &service["spec"], &Available::local()).await;
             }
             return;
         };
@@ -273,7 +273,7 @@ impl Aggregator {
     }
 
     /// Writes the Available condition of an APIService, unless it is unchanged or the spec has changed.
-    async fn tell(&self, name: &str, spec: &Value, available: &Available) {
+    async fn write_availability(&self, name: &str, spec: &Value, available: &Available) {
         let now = timestamp(self.clock.now());
         let mut change = |mut service: Value| {
             let before = service["status"].clone();
@@ -291,5 +291,5 @@ impl Aggregator {
 /// The extension API server for a group version; `None` if it is served locally.
 fn find<'r>(remotes: &'r [Arc<Remote>], group: &str, version: &str) -> Option<&'r Arc<Remote>> {
     let mut remotes = remotes.iter().filter(|remote| remote.version == version && remote.group == group);
-    remotes.find(|remote| remote.is_in_charge())
+    remotes.find(|remote| remote.serves_group_version())
 }

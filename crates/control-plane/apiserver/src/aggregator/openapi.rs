@@ -39,7 +39,7 @@ pub(super) async fn refresh(aggregator: &Aggregator, remote: &Remote) {
     if known.read.is_some_and(|read| read.elapsed() < REFRESH) {
         return;
     }
-    let Ok(place) = aggregator.place(&remote.to).await else { return };
+    let Ok(place) = aggregator.service_endpoints(&remote.to).await else { return };
     let addresses = aggregator.addresses(remote, &place).await.unwrap_or_default();
     let Some(address) = addresses.choose(&mut rand::rng()).copied() else { return };
     let json = "application/json";
@@ -70,14 +70,14 @@ pub(super) async fn refresh(aggregator: &Aggregator, remote: &Remote) {
     remote.learn(|learned| learned.documents = documents);
 }
 
-fn place(remote: &Remote) -> String {
+fn group_version_path(remote: &Remote) -> String {
     format!("apis/{}/{}", remote.group, remote.version)
 }
 
 /// The URL of a server's v3 document, from its index.
 fn url(index: &[u8], remote: &Remote) -> Option<String> {
     let index: Value = serde_json::from_slice(index).ok()?;
-    let place = place(remote);
+    let place = group_version_path(remote);
     let url = index["paths"][&place]["serverRelativeURL"].as_str()?;
     let own = format!("/openapi/v3/{place}");
     // The URL must be one that is proxied to this server.
@@ -89,8 +89,10 @@ impl Aggregator {
     /// The entries of extension API servers in the OpenAPI v3 index: path and URL.
     pub(crate) fn openapi_v3(&self) -> Vec<(String, String)> {
         let remotes = self.remotes.load();
-        let remotes = remotes.iter().filter(|remote| remote.is_in_charge());
-        remotes.filter_map(|remote| Some((place(remote), remote.learned().documents.v3?))).collect()
+        let remotes = remotes.iter().filter(|remote| remote.serves_group_version());
+        remotes
+            .filter_map(|remote| Some((group_version_path(remote), remote.learned().documents.v3?)))
+            .collect()
     }
 
     /// The parts that extension API servers add to OpenAPI v2, with their ETags.

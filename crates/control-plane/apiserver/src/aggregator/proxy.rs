@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     if !server.aggregator.is_available(remote) {
         return failed(503, "service unavailable");
     }
-    let addresses = match server.aggregator.place(&remote.to).await {
+    let addresses = match server.aggregator.service_endpoints(&remote.to).await {
         Ok(place) => server.aggregator.addresses(remote, &place).await,
         Err(error) => Err(error),
     };

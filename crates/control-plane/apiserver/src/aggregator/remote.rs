@@ -158,7 +158,7 @@ impl Remote {
 
     /// Whether this server serves the group version. The built-in resource metrics API serves `metrics.k8s.io` whenever
     /// metrics-server has no current discovery.
-    pub(super) fn is_in_charge(&self) -> bool {
+    pub(super) fn serves_group_version(&self) -> bool {
         if (&*self.group, &*self.version) != (usage::GROUP, usage::VERSION) {
             return true;
         }
@@ -285,7 +285,7 @@ impl Aggregator {
     }
 
     /// Looks up a Service and its EndpointSlices.
-    pub(super) async fn place(&self, to: &Reference) -> Result<ServiceEndpoints, ResolveError> {
+    pub(super) async fn service_endpoints(&self, to: &Reference) -> Result<ServiceEndpoints, ResolveError> {
         let services = self.snapshot("", "services").await?;
         let slices = self.snapshot("discovery.k8s.io", "endpointslices").await?;
         let service = services.objects.get(&format!("{}/{}", to.namespace, to.name));

@@ -24,7 +24,7 @@ const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum bytes per write.
 const WRITE_BYTES: usize = 256 * 1024;
 /// How long the writer sleeps after draining the queue, so that events are batched instead of written per request.
-const REST: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// How long a flush waits for the writer.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timestamp format in the names of rotated files.
@@ -161,7 +161,7 @@ fn run(mut sink: Sink, events: &Receiver<Message>, waiting: &AtomicUsize) {
         }
         if is_all {
             #[allow(clippy::disallowed_methods, reason = "the thread is the log's own")]
-            std::thread::sleep(REST);
+            std::thread::sleep(BATCH_DELAY);
         }
     }
 }

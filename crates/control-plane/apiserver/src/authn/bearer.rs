@@ -50,7 +50,7 @@ impl BearerTokens {
         token: &str,
         audiences: &[String],
     ) -> Result<Option<Accepted>, AuthenticationError> {
-        let here = self.identify_here(token, audiences).await;
+        let here = self.identify_locally(token, audiences).await;
         let Some(webhook) = self.webhook.as_ref().filter(|_| !matches!(here, Ok(Some(_)))) else {
             return here;
         };
@@ -61,7 +61,7 @@ impl BearerTokens {
         }
     }
 
-    async fn identify_here(
+    async fn identify_locally(
         &self,
         token: &str,
         audiences: &[String],
@@ -78,23 +78,23 @@ impl BearerTokens {
             None => None,
         };
         if let Some(user) = found {
-            return Ok(Some(Accepted::new(user, self.ours(audiences))));
+            return Ok(Some(Accepted::new(user, self.own_audiences(audiences))));
         }
         if self.bootstrap
             && let Some(user) = bootstrap_token::authenticate(token, objects, now).await?
         {
-            return Ok(Some(Accepted::new(user, self.ours(audiences))));
+            return Ok(Some(Accepted::new(user, self.own_audiences(audiences))));
         }
         if let Some(issuers) = &self.issuers
             && let Some(user) = issuers.authenticate(token, now).await?
         {
-            return Ok(Some(Accepted::new(user, self.ours(audiences))));
+            return Ok(Some(Accepted::new(user, self.own_audiences(audiences))));
         }
         Ok(None)
     }
 
     /// The subset of `audiences` that are the API server's, for tokens that are valid only there.
-    fn ours(&self, audiences: &[String]) -> Vec<String> {
+    fn own_audiences(&self, audiences: &[String]) -> Vec<String> {
         audiences.iter().filter(|audience| self.audiences().contains(audience)).cloned().collect()
     }
 }

@@ -9,7 +9,7 @@ use http::HeaderName;
 use http::header::{HOST, ORIGIN, USER_AGENT};
 
 /// Whether this is a cross-origin request from a browser.
-pub(super) fn asks(parts: &http::request::Parts) -> bool {
+pub(super) fn is_cross_origin(parts: &http::request::Parts) -> bool {
     let text =
         |name: HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let is_browser =
@@ -36,7 +36,7 @@ pub(super) fn asks(parts: &http::request::Parts) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::asks;
+    use super::is_cross_origin;
     use crate::authn::tests_support::parts;
 
     #[test]
@@ -64,10 +64,10 @@ mod tests {
             ),
             (&[("host", "a"), ("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "no-cors")], false),
         ] {
-            assert_eq!(asks(&parts(headers)), foreign, "{headers:?}");
+            assert_eq!(is_cross_origin(&parts(headers)), foreign, "{headers:?}");
         }
         let mut second = parts(&[browser, ("origin", "https://a:6443")]);
         second.uri = "https://a:6443/api".parse().expect("an address");
-        assert!(!asks(&second), "HTTP/2");
+        assert!(!is_cross_origin(&second), "HTTP/2");
     }
 }

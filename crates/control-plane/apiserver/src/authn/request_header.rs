@@ -45,7 +45,7 @@ impl Default for IdentityHeaders {
 
 impl IdentityHeaders {
     /// Whether a header is one of these.
-    pub(crate) fn have(&self, header: &HeaderName) -> bool {
+    pub(crate) fn includes(&self, header: &HeaderName) -> bool {
         let header = header.as_str();
         let mut names = [&self.username, &self.uid, &self.group].into_iter().flatten();
         let begins = |prefix: &String| {

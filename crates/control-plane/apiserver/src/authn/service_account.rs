@@ -20,7 +20,7 @@ const NOT_BEFORE_LEEWAY_SECONDS: i64 = 60;
 /// How long a token stays valid after its bound object's `deletionTimestamp`, to allow a graceful shutdown.
 const DELETION_GRACE_SECONDS: i64 = 60;
 /// The size of the cache of verified signatures, which is cleared when full.
-const REMEMBERED_MAX: usize = 4096;
+const CACHE_ENTRIES_MAX: usize = 4096;
 
 /// The keys and names of the cluster's token issuer.
 pub struct ServiceAccountTokens {
@@ -245,7 +245,7 @@ impl ServiceAccountTokens {
                 return Err(refused("bad signature"));
             }
             let mut good = self.good.lock();
-            if good.len() >= REMEMBERED_MAX {
+            if good.len() >= CACHE_ENTRIES_MAX {
                 good.clear();
             }
             good.insert(digest);
@@ -478,7 +478,7 @@ mod tests {
         let none = encode("{\"alg\":\"none\"}");
         let mac = encode("{\"alg\":\"HS256\"}");
         let critical = encode("{\"alg\":\"ES256\",\"crit\":[\"x\"]}");
-        let foreign = super::tests::tokens(&isopod_pki_key()).issue(&spec(), "id", now).expect("token");
+        let foreign = super::tests::tokens(&signing_key_pem()).issue(&spec(), "id", now).expect("token");
         let cases = [
             format!("{}.{claims}.{}", parts[0], parts[2]),
             format!("{none}.{}.", parts[1]),
@@ -497,7 +497,7 @@ mod tests {
         }
     }
 
-    fn isopod_pki_key() -> String {
+    fn signing_key_pem() -> String {
         pki().0.service_account_key_pem
     }
 

@@ -21,9 +21,9 @@ use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCerti
 use crate::metrics::CERTIFICATE_EXPIRATION;
 
 /// How long a verified chain is cached; this bounds how late its expiry is noticed.
-const REMEMBERED_SECONDS: i64 = 60;
+const CACHE_TTL_SECONDS: i64 = 60;
 /// Maximum number of cached chains; beyond it the cache is cleared. Each connection may have its own.
-const REMEMBERED_MAX: usize = 2 * crate::limits::CONNECTIONS_MAX;
+const CACHE_ENTRIES_MAX: usize = 2 * crate::limits::CONNECTIONS_MAX;
 
 /// Verifies certificate chains against one CA bundle and caches the results.
 pub(super) struct Verifier {
@@ -77,10 +77,10 @@ impl Verifier {
         self.trust.verify(chain, seconds).map_err(|error| AuthenticationError(format!("x509: {error}")))?;
         let subject = Arc::new(subject_of(chain)?);
         let mut verified = self.verified.lock();
-        if verified.len() >= REMEMBERED_MAX {
+        if verified.len() >= CACHE_ENTRIES_MAX {
             verified.clear();
         }
-        verified.insert(digest, (subject.clone(), (now + REMEMBERED_SECONDS).min(subject.expiry), bundle));
+        verified.insert(digest, (subject.clone(), (now + CACHE_TTL_SECONDS).min(subject.expiry), bundle));
         Ok(subject)
     }
 }
@@ -144,7 +144,7 @@ impl Authenticator for ClientCertificate {
         if peer.0.is_empty() {
             return Ok(None);
         }
-        if foreign_page::asks(parts) {
+        if foreign_page::is_cross_origin(parts) {
             return Err(AuthenticationError("x509: a browser asks for a page of another origin".into()));
         }
         let subject = self.0.verify(&peer.0)?;

@@ -172,7 +172,7 @@ mod tests {
     use isopod_api::json;
 
     use super::*;
-    use crate::reload::LOOK;
+    use crate::reload::CHECK_INTERVAL;
 
     /// A configuration with these authorizers, whose webhooks are described by `kubeconfig`.
     fn text(authorizers: Value) -> String {
@@ -264,7 +264,7 @@ mod tests {
         let mut now = Instant::now();
         let mut after = |content: &str| {
             std::fs::write(&file, content).expect("written");
-            now += LOOK;
+            now += CHECK_INTERVAL;
             configuration.refresh(now);
             format!("{configuration:?}")
         };

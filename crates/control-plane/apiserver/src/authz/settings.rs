@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::conditions::Condition;
 use super::configured::{Entry, Error, Kind};
 use super::webhook::Webhook;
-use crate::webhook::{ResponseCache, Reviewer, told};
+use crate::webhook::{ResponseCache, Reviewer, error_chain};
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// Versions of SubjectAccessReview that can be sent.
@@ -240,7 +240,7 @@ fn reviewer(given: &Connection, timeout: Duration, path: &Path, faults: &mut Err
         "KubeConfigFile" => match Reviewer::new(file, timeout) {
             Ok(reviewer) => return Some(reviewer),
             Err(error) => {
-                let why = told(&error);
+                let why = error_chain(&error);
                 Fault::invalid(&at, given.kube_config_file.as_str(), format!("error loading file: {why}"))
             }
         },

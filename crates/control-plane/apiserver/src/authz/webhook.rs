@@ -63,7 +63,11 @@ impl Webhook {
         Decision::Failed { reason, denies: self.denies_by_failure }
     }
 
-    async fn ask(&self, objects: &dyn Objects, spec: &Value) -> Result<SubjectAccessReviewStatus, Failure> {
+    async fn send_review(
+        &self,
+        objects: &dyn Objects,
+        spec: &Value,
+    ) -> Result<SubjectAccessReviewStatus, Failure> {
         let mut spec = spec.clone();
         // In v1beta1, the list of groups is named `group`.
         if self.version == "v1beta1"
@@ -116,7 +120,7 @@ impl Webhook {
         if let Some(decision) = self.known.get(asked, Instant::now()) {
             return decision;
         }
-        let status = match self.ask(objects, &spec).await {
+        let status = match self.send_review(objects, &spec).await {
             Ok(status) => status,
             Err(failure) => {
                 if !self.denies_by_failure {

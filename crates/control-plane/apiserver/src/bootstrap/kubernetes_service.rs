@@ -85,7 +85,7 @@ fn gains_a_family(stored: &Value, configured: &Value) -> bool {
 pub(super) async fn keep(tools: Tools) {
     let mut lease = 0;
     loop {
-        if let Err(error) = sign_of_life(&tools, &mut lease).await {
+        if let Err(error) = renew_lease(&tools, &mut lease).await {
             tracing::warn!(%error, "failed to reconcile endpoints of the kubernetes Service");
             lease = 0;
         }
@@ -121,7 +121,7 @@ fn key_prefix(tools: &Tools) -> String {
     format!("/{}/masterleases/", tools.config.storage_prefix)
 }
 
-async fn sign_of_life(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
+async fn renew_lease(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
     let store = store(tools);
     let prefix = key_prefix(tools);
     let failed = |e: isopod_kv::Error| store_error(&e);
@@ -187,7 +187,7 @@ async fn reconcile(tools: &Tools, ips: &BTreeSet<String>) -> Result<(), Status> 
         "metadata": {"name": NAME, "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}},
         "subsets": subsets,
     });
-    bring(&*tools.objects, "", "endpoints", endpoints, &["subsets"]).await?;
+    create_or_reconcile(&*tools.objects, "", "endpoints", endpoints, &["subsets"]).await?;
     let family = if tools.config.advertise_address.is_ipv6() { "IPv6" } else { "IPv4" };
     let listed: Vec<Value> =
         ips.iter().map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}})).collect();
@@ -195,11 +195,12 @@ async fn reconcile(tools: &Tools, ips: &BTreeSet<String>) -> Result<(), Status> 
         "metadata": {"name": NAME, "labels": {"kubernetes.io/service-name": NAME}},
         "addressType": family, "endpoints": listed, "ports": [port],
     });
-    bring(&*tools.objects, "discovery.k8s.io", "endpointslices", slice, &["endpoints", "ports"]).await
+    create_or_reconcile(&*tools.objects, "discovery.k8s.io", "endpointslices", slice, &["endpoints", "ports"])
+        .await
 }
 
 /// Creates an object, or reconciles the named fields of the existing one.
-async fn bring(
+async fn create_or_reconcile(
     objects: &dyn Objects,
     group: &str,
     resource: &str,

@@ -116,7 +116,7 @@ impl Cache {
             resource = self.spec.resource,
             "conversion webhook or KMS plugin fell behind, resetting watch cache"
         );
-        state.start_anew();
+        state.reset();
         self.settled.notify_waiters();
     }
 
@@ -146,7 +146,7 @@ impl Cache {
                     // The error goes to the next request and not to the log, since webhooks may quote their input.
                     let resource = &self.spec.resource;
                     tracing::warn!(resource, "conversion webhook or KMS plugin failed, closing watches");
-                    state.start_anew();
+                    state.reset();
                 }
             }
             self.settled.notify_waiters();

@@ -29,14 +29,14 @@ pub struct Template {
 }
 
 /// An initial capacity that fits most objects. A template lives only as long as its write.
-const BYTES_USUAL: usize = 4096;
+const INITIAL_CAPACITY_BYTES: usize = 4096;
 
 const REVISION_KEY: &[u8] = b"\"resourceVersion\":\"";
 
 impl Template {
     /// Serializes an object in the order kind, apiVersion, metadata, everything else.
     pub fn new(object: &Value) -> Template {
-        let mut out = Vec::with_capacity(BYTES_USUAL);
+        let mut out = Vec::with_capacity(INITIAL_CAPACITY_BYTES);
         let text = |key: &str| object[key].as_str().unwrap_or_default();
         out.extend_from_slice(b"{\"kind\":");
         write_text(&mut out, text("kind"));

@@ -114,7 +114,7 @@ impl Feed {
 
     /// The store's revision at this moment.
     pub async fn current(&self) -> Result<i64, isopod_kv::Error> {
-        self.newest.ask().await
+        self.newest.fetch_revision().await
     }
 
     /// Waits until every change up to `revision` has reached its cache; false if that takes too long.

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Maximum concurrent fetches. With only one, a caller that just missed it would wait almost two round trips.
-const QUESTIONS_MAX: usize = 2;
+const FETCHES_MAX: usize = 2;
 
 /// A fetch that several callers share.
 type SharedFetch = Shared<BoxFuture<'static, Result<i64, Error>>>;
@@ -32,19 +32,19 @@ impl RevisionFetcher {
     /// `key` is any key that the server may read.
     pub(super) fn new(store: Arc<dyn Store>, key: String) -> RevisionFetcher {
         let request = RangeRequest { count_only: true, ..RangeRequest::key(key) };
-        let turns = Semaphore::new(QUESTIONS_MAX);
+        let turns = Semaphore::new(FETCHES_MAX);
         RevisionFetcher(Arc::new(Inner { store, request, next: Mutex::default(), turns }))
     }
 
     /// Returns a revision that includes every write acknowledged before this call.
-    pub(super) async fn ask(&self) -> Result<i64, Error> {
-        let question = || ask(Arc::clone(&self.0)).boxed().shared();
+    pub(super) async fn fetch_revision(&self) -> Result<i64, Error> {
+        let question = || fetch_revision(Arc::clone(&self.0)).boxed().shared();
         let next = self.0.next.lock().get_or_insert_with(question).clone();
         next.await
     }
 }
 
-async fn ask(inner: Arc<Inner>) -> Result<i64, Error> {
+async fn fetch_revision(inner: Arc<Inner>) -> Result<i64, Error> {
     let _turn = inner.turns.acquire().await;
     // Later callers must not join this fetch.
     inner.next.lock().take();

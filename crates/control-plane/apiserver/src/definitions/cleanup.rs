@@ -20,8 +20,8 @@ use crate::registry::Registry;
 use crate::registry::writer::Writer;
 
 /// The delay before rechecking the remaining objects: without a change event, and after one.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
-const LOOK_SOON: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+const RECHECK_AFTER_CHANGE: Duration = Duration::from_millis(50);
 /// How long objects may remain before the CRD's condition says so, as in upstream.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
@@ -50,7 +50,7 @@ pub(super) async fn run(
         while let Err(error) = cleanup.empty().await {
             tracing::warn!(%error, name, "failed to delete the custom resources of a deleted CRD");
             cleanup.report("InstanceDeletionFailed", &error.to_string()).await;
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
         ("InstanceDeletionCompleted", "removed all instances")
     } else {
@@ -58,7 +58,7 @@ pub(super) async fn run(
     };
     while let Err(error) = cleanup.write(true, reason, message).await {
         tracing::warn!(%error, name, "failed to remove CustomResourceDefinition finalizer");
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RECHECK_INTERVAL).await;
     }
 }
 
@@ -108,8 +108,8 @@ impl Cleanup<'_> {
                 self.report("InstanceDeletionCheck", message).await;
             }
             // The next change may delete the last object.
-            tokio::time::sleep(LOOK_SOON).await;
-            let _ = tokio::time::timeout(LOOK_AGAIN, progress.changed()).await;
+            tokio::time::sleep(RECHECK_AFTER_CHANGE).await;
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, progress.changed()).await;
         }
     }
 

@@ -18,7 +18,7 @@ use crate::respond;
 use crate::server::ApiServer;
 
 /// The version of `apidiscovery.k8s.io` that a client prefers to plain JSON.
-pub(super) fn wanted(accept: &str) -> Option<&'static str> {
+pub(super) fn accepted_version(accept: &str) -> Option<&'static str> {
     for range in crate::negotiate::ranges(accept) {
         let aggregated =
             range.param("g") == "apidiscovery.k8s.io" && range.param("as") == "APIGroupDiscoveryList";

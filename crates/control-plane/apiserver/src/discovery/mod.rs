@@ -19,7 +19,7 @@ pub(crate) fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> Ha
     match segments {
         [] | [""] => Ok(respond::json_value(200, &legacy::root(server))),
         [prefix @ ("api" | "apis")] => {
-            if let Some(wanted) = aggregated::wanted(ctx.header(http::header::ACCEPT)) {
+            if let Some(wanted) = aggregated::accepted_version(ctx.header(http::header::ACCEPT)) {
                 return Ok(aggregated::serve(server, ctx, prefix, wanted));
             }
             let value = if *prefix == "api" { legacy::api(server) } else { legacy::apis(server) };

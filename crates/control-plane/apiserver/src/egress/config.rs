@@ -111,7 +111,7 @@ impl Egress {
                 let why = "each of cluster, controlplane and etcd can stand there once";
                 return Err(Error::Field(place("name"), why.to_owned()));
             }
-            let way = way(selection.connection)
+            let way = dial_mode(selection.connection)
                 .map_err(|(field, why)| Error::Field(place(&format!("connection.{field}")), why))?;
             match (name.as_str(), way) {
                 (_, DialMode::Direct) => {}
@@ -127,7 +127,7 @@ impl Egress {
     }
 }
 
-fn way(connection: Connection) -> Result<DialMode, Fault> {
+fn dial_mode(connection: Connection) -> Result<DialMode, Fault> {
     match (connection.proxy_protocol.as_str(), connection.transport) {
         ("Direct", None) => Ok(DialMode::Direct),
         ("Direct", Some(_)) => fault("transport", "Transport config should be absent for direct connect"),

@@ -98,7 +98,7 @@ pub(crate) async fn keep(
         }
         let followed = async {
             ensure(&flow, &*objects).await?;
-            tell_dangling(&*objects, &*clock).await
+            update_dangling_conditions(&*objects, &*clock).await
         };
         match followed.await {
             Ok(()) => done = (levels, schemas),
@@ -111,7 +111,7 @@ pub(crate) async fn keep(
 }
 
 /// Sets the Dangling condition of each FlowSchema.
-async fn tell_dangling(objects: &dyn Objects, clock: &dyn Clock) -> Result<(), Status> {
+async fn update_dangling_conditions(objects: &dyn Objects, clock: &dyn Clock) -> Result<(), Status> {
     let levels = objects.list(GROUP, LEVELS, "").await?;
     let schemas = objects.list(GROUP, SCHEMAS, "").await?;
     for schema in &schemas {

@@ -27,7 +27,7 @@ pub(super) static NON_RESOURCE: LazyLock<RequestMetrics> = LazyLock::new(Request
 const PATHS: [&str; 7] = ["/api", "/apis", "/flagz", "/healthz", "/livez", "/readyz", "/statusz"];
 
 /// A request whose client gives up later than this has failed. It is the strictest latency objective of the API.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const LATENCY_OBJECTIVE: Duration = Duration::from_secs(1);
 
 const TOO_MANY_REQUESTS: u16 = 429;
 const GATEWAY_TIMEOUT: u16 = 504;
@@ -192,7 +192,7 @@ impl Drop for Observation {
         if state.code.is_none() && !self.is_long_running {
             // The client has gone. Unless that counts, a server that hangs would seem to have no errors.
             state.termination = Some(GATEWAY_TIMEOUT);
-            state.code = (took > PATIENCE_MIN).then_some(GATEWAY_TIMEOUT);
+            state.code = (took > LATENCY_OBJECTIVE).then_some(GATEWAY_TIMEOUT);
         }
         state.update(|counts| {
             if let Some(code) = state.termination {

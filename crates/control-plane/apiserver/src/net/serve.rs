@@ -173,7 +173,7 @@ impl ApiServer {
                     body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
                 });
                 let hsts = server.config.strict_transport_security.clone();
-                let mut response = server.handle_beside(request).await;
+                let mut response = server.handle_on_shared_task(request).await;
                 drop(in_flight);
                 if let Some(directives) = hsts {
                     response

@@ -55,7 +55,7 @@ fn group_versions(server: &ApiServer) -> Vec<(Name, Name)> {
     served.groups().iter().flat_map::<Vec<_>, _>(versions).collect()
 }
 
-fn place(group: &str, version: &str) -> String {
+fn group_version_path(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
@@ -67,7 +67,7 @@ fn fingerprint(server: &ApiServer, only: Option<(&str, &str)>) -> String {
 fn index(server: &ApiServer) -> Value {
     let mut paths = Map::new();
     for (group, version) in group_versions(server) {
-        let place = place(&group, &version);
+        let place = group_version_path(&group, &version);
         let definitions = fingerprint(server, Some((&group, &version)));
         let url = format!("/openapi/v3/{place}?hash={}", hash(&place, &definitions));
         paths.insert(place, json!({"serverRelativeURL": url}));
@@ -77,7 +77,7 @@ fn index(server: &ApiServer) -> Value {
 
 async fn v3(server: &Arc<ApiServer>, ctx: &Ctx, rest: &[&str]) -> HandlerResult {
     let wanted = rest.join("/");
-    let found = group_versions(server).into_iter().find(|(g, v)| place(g, v) == wanted);
+    let found = group_versions(server).into_iter().find(|(g, v)| group_version_path(g, v) == wanted);
     let Some((group, version)) = found else { return Err(Status::no_such_resource()) };
     let asked = ctx.query.get("hash");
     let etag = hash(&wanted, &fingerprint(server, Some((&group, &version))));
@@ -92,12 +92,13 @@ async fn v3(server: &Arc<ApiServer>, ctx: &Ctx, rest: &[&str]) -> HandlerResult 
     if let Some(unchanged) = unchanged(ctx, &etag) {
         return Ok(unchanged);
     }
-    let parts = made(server, move |documents, served| documents.of_group(served, &group, &version)).await?;
+    let parts =
+        build_parts(server, move |documents, served| documents.of_group(served, &group, &version)).await?;
     Ok(document(ctx, "application/json", Format::V3, &parts, &etag))
 }
 
 /// Builds the parts of a document on a blocking thread.
-async fn made(
+async fn build_parts(
     server: &Arc<ApiServer>,
     of: impl FnOnce(&Documents, &Served) -> Vec<Arc<Part>> + Send + 'static,
 ) -> Result<Vec<Arc<Part>>, Status> {
@@ -119,7 +120,7 @@ async fn v2(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
         return Ok(unchanged);
     }
     let format = if proto { Format::V2Proto } else { Format::V2 };
-    let parts = made(server, move |documents, served| documents.of_all(served, format)).await?;
+    let parts = build_parts(server, move |documents, served| documents.of_all(served, format)).await?;
     let kind =
         if proto { "application/com.github.proto-openapi.spec.v2.v1.0+protobuf" } else { "application/json" };
     Ok(document(ctx, kind, format, &parts, &etag))

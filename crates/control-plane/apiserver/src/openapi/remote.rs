@@ -11,7 +11,7 @@ use isopod_apiserver_core::apiservices::openapi::add;
 
 use super::packed::Packer;
 use super::parts::{Format, Part};
-use super::{V2_PROTO, V2_PROTO_OLD, custom, document, hash, made, unchanged};
+use super::{V2_PROTO, V2_PROTO_OLD, build_parts, custom, document, hash, unchanged};
 use crate::aggregator::proxy;
 use crate::body::Body;
 use crate::context::Ctx;
@@ -65,7 +65,7 @@ async fn v2(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> Handl
     if let Some(unchanged) = unchanged(ctx, &etag) {
         return Ok(unchanged);
     }
-    let parts = made(server, move |documents, served| {
+    let parts = build_parts(server, move |documents, served| {
         let mut all = json!({"paths": {}, "definitions": {}});
         added.iter().for_each(|(_, part)| add(&mut all, Value::clone(part)));
         let none = Map::new();

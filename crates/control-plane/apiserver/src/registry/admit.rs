@@ -35,7 +35,7 @@ impl Write<'_> {
             // An object that is scaled for the first time may have no replica count.
             let before = scale_of(self.resource, old).unwrap_or_default();
             let sent = scale.clone();
-            self.ask(operation, phase, &mut scale, &before, rollbacks).await?;
+            self.run_admission(operation, phase, &mut scale, &before, rollbacks).await?;
             if scale != sent {
                 *object = rescaled(self.resource, object, &scale, self.name)?;
             }
@@ -43,7 +43,7 @@ impl Write<'_> {
         }
         let managed =
             (phase == AdmissionPhase::Mutating).then(|| object["metadata"]["managedFields"].clone());
-        self.ask(operation, phase, object, old, rollbacks).await?;
+        self.run_admission(operation, phase, object, old, rollbacks).await?;
         if let Some(before) = &managed {
             self.repair_managed_fields(object, before);
         }
@@ -97,7 +97,7 @@ impl Write<'_> {
         result
     }
 
-    async fn ask(
+    async fn run_admission(
         &self,
         operation: Operation,
         phase: AdmissionPhase,
@@ -131,7 +131,7 @@ impl Write<'_> {
                 user: &self.ctx.user,
                 group: stored.group(),
                 resource: &stored.plural,
-                asked: versions.asked(),
+                asked: versions.requested_target(),
                 particulars: &versions,
                 subresource: self.subresource,
                 namespace: self.namespace,

@@ -102,13 +102,13 @@ impl Conversion {
             .text("desired-api-version", desired)
             .text("UID", &uid);
         span.integer("object-count", objects.len().try_into().unwrap_or(i64::MAX));
-        let answer = span.scope(pin!(self.ask(&review.request()))).await;
+        let answer = span.scope(pin!(self.call_webhook(&review.request()))).await;
         let failed = |why: &dyn std::fmt::Display| Status::failure(500, Reason::Unknown, why.to_string());
         let answer = answer.map_err(|why| failed(&review.failed(&why.to_string())))?;
         review.converted(answer, META_RULES).map_err(|why| failed(&why))
     }
 
-    async fn ask(&self, review: &Value) -> Result<Value, Failure> {
+    async fn call_webhook(&self, review: &Value) -> Result<Value, Failure> {
         let endpoint = self.endpoint.as_ref().map_err(|error| Failure::new(error.to_string()))?;
         let objects = self.objects.upgrade().ok_or_else(|| Failure::new("the server is stopping"))?;
         let body = review.to_json();

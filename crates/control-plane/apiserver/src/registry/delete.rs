@@ -23,7 +23,7 @@ use crate::limits;
 use crate::options::ListOptions;
 
 /// The warning for deleting a Job without a propagation policy. The text is upstream's, since client tests compare it.
-const PODS_STAY: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background \
+const ORPHANED_PODS_WARNING: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background \
     to remove them or set propagationPolicy=Orphan to suppress this warning";
 
 /// How a delete ended.
@@ -40,7 +40,7 @@ impl Write<'_> {
     pub async fn delete(&self, options: &DeleteOptions) -> Result<Deleted, Status> {
         let stored = &self.resource.stored;
         if options.propagation.is_none() && (stored.group(), stored.kind()) == ("batch", "Job") {
-            self.ctx.warn(PODS_STAY);
+            self.ctx.warn(ORPHANED_PODS_WARNING);
         }
         if options.ignore_read_error
             && let Some(deleted) = self.delete_undecodable(options).await?

@@ -27,7 +27,7 @@ pub struct Versions<'a> {
 
 impl std::fmt::Debug for Versions<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Versions({:?})", self.asked())
+        write!(f, "Versions({:?})", self.requested_target())
     }
 }
 
@@ -38,7 +38,7 @@ impl Versions<'_> {
     }
 
     /// The resource and version that the client requested.
-    pub(super) fn asked(&self) -> Target<'_> {
+    pub(super) fn requested_target(&self) -> Target<'_> {
         target(self.resource, self.subresource)
     }
 

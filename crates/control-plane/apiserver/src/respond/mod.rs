@@ -175,7 +175,7 @@ fn is_copied(ctx: &Ctx, accept: &Accept, resource: &Resource, media: Media) -> b
 }
 
 /// The form in which [`object`] will need an object that is written.
-pub(crate) fn wanted(ctx: &Ctx, resource: &Resource) -> ResponseFormat {
+pub(crate) fn response_format(ctx: &Ctx, resource: &Resource) -> ResponseFormat {
     let copied = accept_of(ctx, resource).is_ok_and(|accept| is_copied(ctx, &accept, resource, Media::Json));
     if copied { ResponseFormat::Json } else { ResponseFormat::Value }
 }

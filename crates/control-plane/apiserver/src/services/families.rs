@@ -20,7 +20,7 @@ fn texts(value: &Value) -> Vec<String> {
 
 /// Whether a Service keeps its IP families: a `PreferDualStack` Service keeps them when the cluster gains or loses a
 /// family, until an update requests others.
-fn stays(service: &Value, old: &Value) -> bool {
+fn keeps_families(service: &Value, old: &Value) -> bool {
     let (new, old) = (&service["spec"], &old["spec"]);
     let prefers = |spec: &Value| spec["ipFamilyPolicy"] == "PreferDualStack";
     prefers(new)
@@ -34,7 +34,7 @@ pub(crate) fn settle(
     old: Option<&Value>,
     cluster: &[&'static str],
 ) -> Result<(), ErrorList> {
-    if old.is_some_and(|old| stays(service, old)) {
+    if old.is_some_and(|old| keeps_families(service, old)) {
         return Ok(());
     }
     let spec = &service["spec"];

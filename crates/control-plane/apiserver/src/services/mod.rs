@@ -107,7 +107,7 @@ impl Hook for Allocator {
         let keeps = new.map(node_ports).unwrap_or_default();
         let gone: Vec<u16> = node_ports(old).difference(&keeps).copied().collect();
         if !gone.is_empty() {
-            self.give_back(&gone).await;
+            self.release_ports(&gone).await;
         }
     }
 }
@@ -247,7 +247,7 @@ impl Allocator {
             return take(&mut self.read_node_ports().await?.0).map(drop);
         }
         let taken = self.change_node_ports(take).await?;
-        rollbacks.0.push(self.give_back_later(taken));
+        rollbacks.0.push(self.release_ports_later(taken));
         Ok(())
     }
 
@@ -256,15 +256,15 @@ impl Allocator {
         Rollback(Box::new(move || Box::pin(async move { allocator.release(&ip, &namespace, &name).await })))
     }
 
-    fn give_back_later(&self, ports: Vec<u16>) -> Rollback {
+    fn release_ports_later(&self, ports: Vec<u16>) -> Rollback {
         let allocator = self.clone();
-        Rollback(Box::new(move || Box::pin(async move { allocator.give_back(&ports).await })))
+        Rollback(Box::new(move || Box::pin(async move { allocator.release_ports(&ports).await })))
     }
 
-    async fn give_back(&self, ports: &[u16]) {
+    async fn release_ports(&self, ports: &[u16]) {
         let done = self
             .change_node_ports(|bitmap| {
-                ports.iter().for_each(|p| bitmap.give_back(*p));
+                ports.iter().for_each(|p| bitmap.release(*p));
                 Ok(())
             })
             .await;

@@ -114,7 +114,7 @@ impl Bitmap {
     }
 
     /// Releases a port.
-    pub(crate) fn give_back(&mut self, port: u16) {
+    pub(crate) fn release(&mut self, port: u16) {
         if let Some(at) = self.index(port) {
             self.taken[at] = false;
         }

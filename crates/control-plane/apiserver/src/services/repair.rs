@@ -32,7 +32,7 @@ pub(crate) struct LeakCounts {
 }
 
 /// Counts the allocations that are still unused, and returns those that have reached the limit.
-fn ripe<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) -> Vec<K> {
+fn confirmed_leaks<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) -> Vec<K> {
     suspects.retain(|key, _| unused.contains(key));
     for key in unused {
         *suspects.entry(key).or_default() += 1;
@@ -44,7 +44,7 @@ fn ripe<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) ->
 pub(crate) async fn run(allocator: Allocator, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
     let mut suspects = LeakCounts::default();
     loop {
-        if let Err(error) = look(&allocator, &mut suspects, clock.now()).await {
+        if let Err(error) = repair_once(&allocator, &mut suspects, clock.now()).await {
             tracing::warn!(%error, "failed to repair Service IP and node port allocations");
         }
         tokio::select! {
@@ -193,7 +193,11 @@ fn port_findings<'s>(
     findings
 }
 
-async fn look(allocator: &Allocator, suspects: &mut LeakCounts, now: jiff::Timestamp) -> Result<(), Status> {
+async fn repair_once(
+    allocator: &Allocator,
+    suspects: &mut LeakCounts,
+    now: jiff::Timestamp,
+) -> Result<(), Status> {
     let services = allocator.objects.list("", "services", "").await?;
     let addresses = allocator.objects.list(GROUP, "ipaddresses", "").await?;
     let mut ranges = allocator.config.service_cidrs.clone();
@@ -218,16 +222,17 @@ async fn look(allocator: &Allocator, suspects: &mut LeakCounts, now: jiff::Times
         .filter(|ip| !used.contains(*ip))
         .map(str::to_owned)
         .collect();
-    for ip in ripe(&mut suspects.addresses, unused) {
+    for ip in confirmed_leaks(&mut suspects.addresses, unused) {
         allocator.objects.delete(GROUP, "ipaddresses", "", &ip).await?;
     }
     let used: BTreeSet<u16> = services.iter().flat_map(node_ports).collect();
     let taken = allocator.read_node_ports().await?.0.ports();
-    let ripe_ports = ripe(&mut suspects.ports, taken.iter().filter(|p| !used.contains(p)).copied().collect());
+    let ripe_ports =
+        confirmed_leaks(&mut suspects.ports, taken.iter().filter(|p| !used.contains(p)).copied().collect());
     let missing: Vec<u16> = used.into_iter().filter(|p| !taken.contains(p)).collect();
     if !ripe_ports.is_empty() || !missing.is_empty() {
         let changed = allocator.change_node_ports(|bitmap| {
-            ripe_ports.iter().for_each(|p| bitmap.give_back(*p));
+            ripe_ports.iter().for_each(|p| bitmap.release(*p));
             for port in &missing {
                 // One outside the range stays with its Service; there is nothing to reserve.
                 let _ = bitmap.take(*port);
@@ -286,8 +291,8 @@ mod tests {
     fn allocations_are_released_after_three_unused_passes() {
         let mut suspects = BTreeMap::new();
         let set = |keys: &[u16]| keys.iter().copied().collect::<BTreeSet<_>>();
-        assert!(ripe(&mut suspects, set(&[1, 2])).is_empty());
-        assert!(ripe(&mut suspects, set(&[1])).is_empty());
-        assert_eq!(ripe(&mut suspects, set(&[1, 2])), [1]);
+        assert!(confirmed_leaks(&mut suspects, set(&[1, 2])).is_empty());
+        assert!(confirmed_leaks(&mut suspects, set(&[1])).is_empty());
+        assert_eq!(confirmed_leaks(&mut suspects, set(&[1, 2])), [1]);
     }
 }

@@ -238,7 +238,7 @@ async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Han
     })?;
     let status = answer.status();
     let body = answer.into_body();
-    if status == StatusCode::OK && websocket_log::wanted(&ctx.parts.headers) {
+    if status == StatusCode::OK && websocket_log::is_requested(&ctx.parts.headers) {
         let client = ctx.parts.extensions.get::<OnUpgrade>().cloned();
         let client = client.ok_or_else(|| Status::bad_request("this connection cannot be upgraded"))?;
         let shutdown = server.shutdown().clone();

@@ -127,7 +127,7 @@ pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
 pub(crate) fn forwarded_headers(headers: &HeaderMap, identity: &IdentityHeaders, upgrade: bool) -> HeaderMap {
     let mut out = HeaderMap::with_capacity(headers.len());
     for (name, value) in headers {
-        if HOP_BY_HOP.contains(&name.as_str()) || is_identity(name) || identity.have(name) {
+        if HOP_BY_HOP.contains(&name.as_str()) || is_identity(name) || identity.includes(name) {
             continue;
         }
         if *name == header::SEC_WEBSOCKET_PROTOCOL {

@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum response size. 500 containers have about 300 kB of metrics.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Maximum idle connections; each uses about 50 kB here and on its node.
-const KEPT_MAX: usize = 200;
+const IDLE_CONNECTIONS_MAX: usize = 200;
 
 /// A failure to read from a kubelet.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +104,7 @@ impl Scraper {
     fn keep(&self, node: &str, connection: Connection) {
         let mut kept = self.0.lock();
         kept.retain(|_, connection| !connection.sender.is_closed());
-        if kept.len() < KEPT_MAX {
+        if kept.len() < IDLE_CONNECTIONS_MAX {
             kept.insert(node.to_owned(), connection);
         }
     }

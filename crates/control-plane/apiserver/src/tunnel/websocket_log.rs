@@ -54,7 +54,7 @@ fn protocol(headers: &HeaderMap) -> Result<(Form, Option<&'static str>), Status>
 }
 
 /// Whether a request asks for WebSocket.
-pub(super) fn wanted(headers: &HeaderMap) -> bool {
+pub(super) fn is_requested(headers: &HeaderMap) -> bool {
     let upgrade = headers.get(header::UPGRADE).and_then(|v| v.to_str().ok());
     super::wants_upgrade(headers) && upgrade.is_some_and(|v| v.eq_ignore_ascii_case("websocket"))
 }

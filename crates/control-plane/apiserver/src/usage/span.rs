@@ -32,7 +32,7 @@ struct Span {
 }
 
 impl Span {
-    fn is_of_use(&self) -> bool {
+    fn has_recent_sample(&self) -> bool {
         self.last.as_ref().is_some_and(|(taken, _)| taken.elapsed() <= SPAN_MAX)
     }
 }
@@ -45,7 +45,7 @@ impl Spans {
     /// Forgets what is too old, so that nodes that are gone take no memory.
     pub(super) fn sweep(&self) {
         self.0.lock().retain(|_, span| {
-            span.try_lock().is_ok_and(|span| span.is_of_use()) || Arc::strong_count(span) > 1
+            span.try_lock().is_ok_and(|span| span.has_recent_sample()) || Arc::strong_count(span) > 1
         });
     }
 

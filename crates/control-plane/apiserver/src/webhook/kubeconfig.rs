@@ -219,7 +219,7 @@ impl Endpoint {
 mod tests {
     use super::*;
 
-    fn told(cluster: &str, user: &str) -> String {
+    fn load_outcome(cluster: &str, user: &str) -> String {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("webhook.kubeconfig");
         let text = format!(
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn webhook_kubeconfig_server_and_credentials_are_validated() {
         let good = "{server: 'https://hook.example/authenticate'}";
-        let shown = told(good, "{token: s3cret}");
+        let shown = load_outcome(good, "{token: s3cret}");
         assert!(shown.starts_with("hook.example:443/authenticate ") && !shown.contains("s3cret"), "{shown}");
         let name = |text: &str| format!("webhook.kubeconfig: {text}");
         for (cluster, user, want) in [
@@ -264,7 +264,7 @@ mod tests {
             (good, "{client-certificate-data: YQ==}", "client-key: the certificate needs its key"),
             (good, "{tokenFile: nowhere}", "tokenFile: nowhere: No such file or directory (os error 2)"),
         ] {
-            assert_eq!(told(cluster, user), name(want));
+            assert_eq!(load_outcome(cluster, user), name(want));
         }
     }
 

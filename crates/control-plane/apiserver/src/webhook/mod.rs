@@ -210,7 +210,7 @@ fn ca_bundle(config: &Value) -> Result<Option<Vec<u8>>, base64::DecodeError> {
 }
 
 /// An error with its causes, in one line.
-pub(crate) fn told(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

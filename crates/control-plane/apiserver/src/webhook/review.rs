@@ -68,7 +68,7 @@ impl Reviewer {
             let answer = self.endpoint.post(objects, body.clone(), deadline, ANSWER_BYTES_MAX).await;
             let answer = answer.and_then(|answer| status_of(review, answer));
             each(started.elapsed(), answer.as_ref().err());
-            self.tell(answer.as_ref().err());
+            self.log_health_change(answer.as_ref().err());
             let Err(failure) = answer else { return answer };
             // Jitter, so that retries are not synchronized.
             let wait = pause.mul_f64(rand::random_range(1.0..1.2));
@@ -81,7 +81,7 @@ impl Reviewer {
         }
     }
 
-    fn tell(&self, failure: Option<&Failure>) {
+    fn log_health_change(&self, failure: Option<&Failure>) {
         if self.fails.swap(failure.is_some(), Ordering::Relaxed) == failure.is_some() {
             return;
         }

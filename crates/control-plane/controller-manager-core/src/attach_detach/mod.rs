@@ -109,7 +109,7 @@ fn in_use(node: &Node) -> &[String] {
     node.status.as_ref().and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default()
 }
 
-fn tell(plan: &mut Plan, pods: &[Arc<Pod>], text: &str) {
+fn warn_pods(plan: &mut Plan, pods: &[Arc<Pod>], text: &str) {
     pods.iter().for_each(|pod| plan.note(Event::warning(reference(pod.as_ref()), FAILED, text)));
 }
 
@@ -183,7 +183,7 @@ impl Changes {
             let text = failed(error.message.as_deref().unwrap_or_default());
             let told = format!("{text} {:?}", error.time);
             if seen.told != told {
-                tell(&mut self.plan, pods, &text);
+                warn_pods(&mut self.plan, pods, &text);
                 seen.told = told;
             }
         } else {
@@ -196,7 +196,7 @@ impl Changes {
                         "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
                     ),
                 };
-                tell(&mut self.plan, pods, &failed(&why));
+                warn_pods(&mut self.plan, pods, &failed(&why));
                 since = now;
             }
             seen.attaching = Some(since);

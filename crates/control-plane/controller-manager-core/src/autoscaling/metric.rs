@@ -54,7 +54,7 @@ enum ResourceMetricError<'a> {
 
 type MetricResult = Result<MetricsResponse, MetricsError>;
 
-pub(super) fn judge(
+pub(super) fn propose_replicas(
     spec: &MetricSpec,
     answer: &MetricResult,
     of: ReplicaCalculator<'_>,

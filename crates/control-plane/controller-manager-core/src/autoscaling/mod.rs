@@ -208,7 +208,7 @@ impl Decision {
                         Ordering::Less => "All metrics below target".to_owned(),
                         Ordering::Equal => String::new(),
                     };
-                    (decision.hold_back(spec, from, wanted, memory, settings), reason, metrics)
+                    (decision.apply_behavior(spec, from, wanted, memory, settings), reason, metrics)
                 }
                 Err(error) => {
                     decision.warn("FailedComputeMetricsReplicas", error.to_string());
@@ -248,7 +248,7 @@ impl Decision {
         let (mut failed, mut first) = (0, None);
         for (index, metric) in metrics.iter().enumerate() {
             let missing = Err(MetricsError::NotQueried);
-            match metric::judge(metric, seen.answers.get(index).unwrap_or(&missing), of, running) {
+            match metric::propose_replicas(metric, seen.answers.get(index).unwrap_or(&missing), of, running) {
                 Ok(judged) => {
                     self.proposals
                         .push(Some(judged.replicas.cmp(&self.before.current_replicas.unwrap_or(0))));
@@ -306,7 +306,7 @@ impl Decision {
     }
 
     /// Applies the stabilization windows, scaling policies and replica range to a recommendation.
-    fn hold_back(
+    fn apply_behavior(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
         current: i32,

@@ -58,10 +58,10 @@ fn check(autoscaler: &HorizontalPodAutoscaler, scale: &Scale, seen: &ObservedMet
     let decision = Decision::new(autoscaler, scale, seen, &mut memory, &Settings::default(), now());
     let rescale = decision.rescale.as_ref().map(|change| format!("{} to {}\n", change.from, change.to));
     let plan = decision.conclude(None, &mut memory);
-    want.assert_eq(&(rescale.unwrap_or_default() + &told(&plan)));
+    want.assert_eq(&(rescale.unwrap_or_default() + &describe_with_status(&plan)));
 }
 
-fn told(plan: &Plan) -> String {
+fn describe_with_status(plan: &Plan) -> String {
     let mut out = describe(plan);
     for action in plan.actions() {
         let Write::Update { body, .. } = &action.write else { continue };
@@ -217,12 +217,16 @@ fn selector_and_scale_errors_are_reported_in_events_and_conditions() {
         AbleToScale False FailedGetScale: the HPA controller was unable to get the target's current scale: deployments.apps "web" not found
         null of 0 null
     "#]]
-    .assert_eq(&told(&plan));
+    .assert_eq(&describe_with_status(&plan));
     let mut memory = Memory::default();
     let refused =
         Decision::new(&one, &scale(3, "app=web"), &busy(3, 900), &mut memory, &Settings::default(), now());
     let plan = refused.conclude(Some("forbidden"), &mut memory);
-    assert!(told(&plan).contains("FailedRescale New size: 6; reason: cpu"), "{}", told(&plan));
+    assert!(
+        describe_with_status(&plan).contains("FailedRescale New size: 6; reason: cpu"),
+        "{}",
+        describe_with_status(&plan)
+    );
 }
 
 #[test]
@@ -259,7 +263,7 @@ fn custom_and_external_metrics_are_named_in_events_and_conditions() {
         let mut memory = Memory::default();
         let decision =
             Decision::new(&autoscaler, &scale(3, "app=web"), &seen, &mut memory, &Settings::default(), now());
-        let told = told(&decision.conclude(None, &mut memory));
+        let told = describe_with_status(&decision.conclude(None, &mut memory));
         told.lines().filter(|line| line.starts_with("event")).collect::<Vec<_>>().join("\n")
     };
     let value = |units: i64| Ok(MetricsResponse::Value(units * 1000));

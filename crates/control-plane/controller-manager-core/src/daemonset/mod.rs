@@ -122,7 +122,7 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
             by_node.entry(node.to_owned()).or_default().push(pod.clone());
         }
     }
-    by_node.values_mut().for_each(|pods| pods.sort_by(|a, b| seniority(a).cmp(&seniority(b))));
+    by_node.values_mut().for_each(|pods| pods.sort_by(|a, b| keep_order(a).cmp(&keep_order(b))));
     let tolerations = spec.template.spec.as_ref().map(tolerations).unwrap_or_default();
     let pass = Pass {
         set,
@@ -154,7 +154,7 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
 }
 
 /// Orders the pods of one node; the first is the one to keep and to report.
-fn seniority(pod: &Pod) -> (bool, Option<Timestamp>, &str) {
+fn keep_order(pod: &Pod) -> (bool, Option<Timestamp>, &str) {
     (pods::node(pod).is_empty(), pod.created(), pod.name())
 }
 
@@ -205,7 +205,7 @@ impl Pass<'_> {
             if should_run && present.is_empty() {
                 create.push(node.name.clone());
             } else if may_stay {
-                self.tidy(node, should_run, present, failures, plan, &mut create, &mut delete);
+                self.manage_node_pods(node, should_run, present, failures, plan, &mut create, &mut delete);
             } else {
                 delete.extend(present.iter().filter(|pod| !pod.deleting()).cloned());
             }
@@ -222,7 +222,7 @@ impl Pass<'_> {
     }
 
     #[allow(clippy::too_many_arguments, reason = "one step of manage, split off for length")]
-    fn tidy(
+    fn manage_node_pods(
         &self,
         node: &NodeSummary,
         should_run: bool,

@@ -76,14 +76,19 @@ impl Pass {
         let done = n(status.replicas) == n(status.updated_replicas)
             && current.as_ref().is_some_and(|c| c.reason.as_deref() == Some(NEW_SET_AVAILABLE));
         if !done {
-            self.judge(&mut status, current, deadline);
+            self.update_progressing(&mut status, current, deadline);
         }
         self.copy_failure(&mut status);
         self.check_again(&status, deadline);
         self.store(status);
     }
 
-    fn judge(&self, status: &mut DeploymentStatus, current: Option<DeploymentCondition>, deadline: i32) {
+    fn update_progressing(
+        &self,
+        status: &mut DeploymentStatus,
+        current: Option<DeploymentCondition>,
+        deadline: i32,
+    ) {
         let subject = match (self.new, &self.creation) {
             (Some(new), _) => format!("ReplicaSet \"{}\"", self.sets[new].now.name()),
             (None, Some(set)) => format!("ReplicaSet \"{}\"", set.name()),

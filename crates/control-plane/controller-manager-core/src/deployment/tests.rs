@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Simulates the ReplicaSet controller; returns whether anything changed.
-    fn obey(&mut self) -> bool {
+    fn sync_replica_sets(&mut self) -> bool {
         let mut moved = false;
         for set in self.sets.values_mut() {
             let wanted = set.spec.as_ref().unwrap().replicas.unwrap();
@@ -165,7 +165,7 @@ impl World {
             let plan = reconcile(&Arc::new(self.deployment.clone()), self.view(), self.now);
             let idle = plan.is_idle();
             self.apply(plan);
-            let moved = self.obey();
+            let moved = self.sync_replica_sets();
             if idle && !moved {
                 return;
             }
@@ -352,7 +352,7 @@ mod invariants {
                 for _ in 0..passes {
                     let plan = reconcile(&Arc::new(w.deployment.clone()), w.view(), w.now);
                     w.apply(plan);
-                    w.obey();
+                    w.sync_replica_sets();
                     let wanted = |set: &ReplicaSet| set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
                     let total: i32 = w.sets.values().map(wanted).sum();
                     prop_assert!(total <= replicas + surge, "{total} pods\n{}", w.log);

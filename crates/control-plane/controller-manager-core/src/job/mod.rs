@@ -169,7 +169,7 @@ pub fn reconcile(job: &Arc<Job>, view: View, backoff: &mut Backoff, now: Timesta
         return plan;
     }
     let mut pass = Pass::new(job, claimed.owned, view.released, view.settled, now);
-    pass.judge();
+    pass.evaluate_outcome();
     pass.observe(backoff);
     let (action, change) = if pass.is_failing() {
         (JobAction::Reconciling, manage::PodChange::Fail(pass.active.clone()))
@@ -304,7 +304,7 @@ impl Pass {
     }
 
     /// Whether the Job has failed or succeeded as a whole.
-    fn judge(&mut self) {
+    fn evaluate_outcome(&mut self) {
         if self.job.status.as_ref().is_none_or(|status| status.start_time.is_none()) && !self.is_suspended() {
             self.job.status.get_or_insert_default().start_time = Some(time(self.now));
         }

@@ -139,7 +139,7 @@ impl Monitor {
             if !is_ready {
                 let node = (sources.node)(&summary.name).filter(|node| node.uid() == summary.uid);
                 let Some(node) = node else { continue };
-                let (plan, ready) = self.look(&node, sources, now);
+                let (plan, ready) = self.check_node(&node, sources, now);
                 is_ready = ready == "True";
                 if !plan.is_idle() {
                     plans.push((summary.name.clone(), plan));
@@ -240,7 +240,7 @@ impl Monitor {
     }
 
     /// Checks one node's heartbeats and readiness. Returns the plan and the effective Ready status.
-    fn look(&mut self, node: &Arc<Node>, sources: &Sources<'_>, now: Timestamp) -> (Plan, String) {
+    fn check_node(&mut self, node: &Arc<Node>, sources: &Sources<'_>, now: Timestamp) -> (Plan, String) {
         let settings = self.settings;
         let health = self.nodes.get_mut(node.name()).expect("added before");
         // The object may be newer than its summary.

@@ -87,7 +87,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
         return if over { release(service, view.now) } else { Plan::nothing() };
     }
     let nodes: BTreeSet<IpAddr> = view.nodes.iter().flat_map(|node| node_addresses(node)).collect();
-    let ownership = ownership::judge(service, &|ip| nodes.contains(&ip));
+    let ownership = ownership::desired_ownership(service, &|ip| nodes.contains(&ip));
     if ownership == Ownership::Yielded {
         return yield_to_other(service, view);
     }
@@ -314,7 +314,7 @@ mod tests {
     }
 
     /// The addresses that a plan sets, and the reasons of its events.
-    fn told(service: &Service, view: &View) -> (Option<Vec<String>>, Vec<&'static str>) {
+    fn addresses_and_events(service: &Service, view: &View) -> (Option<Vec<String>>, Vec<&'static str>) {
         let plan = reconcile(service, view);
         let mut addresses = None;
         let mut reasons = Vec::new();
@@ -385,7 +385,7 @@ mod tests {
             ),
         ] {
             let wanted = wanted.map(|ips| ips.iter().map(ToString::to_string).collect());
-            assert_eq!(told(&service(change), view), (wanted, events), "{what}");
+            assert_eq!(addresses_and_events(&service(change), view), (wanted, events), "{what}");
         }
     }
 
@@ -400,7 +400,8 @@ mod tests {
         let slice = json!({"addressType": "IPv4", "endpoints": endpoints});
         let slices = vec![Arc::new(isopod_api::object::typed(&slice).unwrap())];
         let view = View { nodes: nodes(), slices, ..View::default() };
-        let (addresses, _) = told(&service(json!({"spec": {"externalTrafficPolicy": "Local"}})), &view);
+        let (addresses, _) =
+            addresses_and_events(&service(json!({"spec": {"externalTrafficPolicy": "Local"}})), &view);
         assert_eq!(addresses.unwrap(), ["10.0.0.1", "10.0.0.2"]);
     }
 
@@ -499,7 +500,7 @@ mod tests {
         ] {
             let name = other.name().to_owned();
             let view = View { nodes: nodes(), others: vec![other], ..View::default() };
-            let (addresses, events) = told(&service(json!({})), &view);
+            let (addresses, events) = addresses_and_events(&service(json!({})), &view);
             assert_eq!(addresses.unwrap().is_empty(), waits, "{what}");
             assert_eq!(events.contains(&"SyncLoadBalancerFailed"), waits, "{what}");
             let text = describe(&reconcile(&service(json!({})), &view));

@@ -57,7 +57,7 @@ pub(super) fn recorded(service: &Service) -> Option<Ownership> {
 }
 
 /// What the condition should say, given the addresses that the Service has now.
-pub(super) fn judge(service: &Service, is_node: &dyn Fn(IpAddr) -> bool) -> Ownership {
+pub(super) fn desired_ownership(service: &Service, is_node: &dyn Fn(IpAddr) -> bool) -> Ownership {
     let points = service.status.iter().flat_map(|status| &status.load_balancer);
     let points = points.flat_map(|balancer| balancer.ingress.iter().flatten());
     let Some(addresses) =

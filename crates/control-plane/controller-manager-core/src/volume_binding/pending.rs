@@ -9,7 +9,7 @@ use isopod_api::volumes::{
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use super::{IN_TREE, PROVISIONER, PROVISIONER_BETA, has, told, write};
+use super::{IN_TREE, PROVISIONER, PROVISIONER_BETA, event_plan, has, write};
 use crate::meta::{Meta, set_annotation};
 use crate::plan::{Action, Plan};
 use crate::pods;
@@ -67,11 +67,14 @@ pub(super) fn wait(claim: &PersistentVolumeClaim, classes: &[Arc<StorageClass>],
         (Some(class), _) => provision(claim, isopod_csi_translation::driver_of(&class.provisioner)),
         (None, "") => {
             let text = "no persistent volumes available for this claim and no storage class is set";
-            told(claim, false, "FailedBinding", text)
+            event_plan(claim, false, "FailedBinding", text)
         }
-        (None, name) => {
-            told(claim, true, "ProvisioningFailed", format!("storageclass.storage.k8s.io {name:?} not found"))
-        }
+        (None, name) => event_plan(
+            claim,
+            true,
+            "ProvisioningFailed",
+            format!("storageclass.storage.k8s.io {name:?} not found"),
+        ),
     }
 }
 
@@ -82,12 +85,12 @@ fn wait_for_pods(claim: &PersistentVolumeClaim, pods: &[Arc<Pod>]) -> Plan {
     let noun = match names.len() {
         0 => {
             let text = "waiting for first consumer to be created before binding";
-            return told(claim, false, "WaitForFirstConsumer", text);
+            return event_plan(claim, false, "WaitForFirstConsumer", text);
         }
         1 => "pod",
         _ => "pods",
     };
-    told(
+    event_plan(
         claim,
         false,
         "WaitForPodScheduled",
@@ -98,7 +101,7 @@ fn wait_for_pods(claim: &PersistentVolumeClaim, pods: &[Arc<Pod>]) -> Plan {
 fn provision(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     if provisioner.starts_with(IN_TREE) {
         let text = format!("no volume plugin matched name: {provisioner}");
-        return told(claim, true, "ProvisioningFailed", text);
+        return event_plan(claim, true, "ProvisioningFailed", text);
     }
     if claim.annotations().get(PROVISIONER).is_none_or(|asked| asked != provisioner) {
         let mut changed = claim.clone();
@@ -112,5 +115,5 @@ fn provision(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
          correctly registered."
     );
-    told(claim, false, "ExternalProvisioning", text)
+    event_plan(claim, false, "ExternalProvisioning", text)
 }

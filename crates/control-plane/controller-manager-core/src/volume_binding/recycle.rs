@@ -10,7 +10,7 @@ use isopod_api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
 use super::volume::{can_be_recycled, claim_is_gone, policy, set_phase, unbind};
-use super::{phase_of, told, write};
+use super::{event_plan, phase_of, write};
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, Event, Outcome, Plan, Tail};
 use crate::pods;
@@ -60,7 +60,7 @@ fn start(volume: &PersistentVolume, claim: &str, users: &[Arc<Pod>]) -> Plan {
     let running = users.iter().filter(|pod| !pods::is_terminal(pod));
     let names: Vec<String> = running.map(|pod| format!("{}/{}", pod.namespace(), pod.name())).collect();
     if !names.is_empty() {
-        return told(volume, false, FAILED, format!("Volume is used by pods: {}", names.join(",")));
+        return event_plan(volume, false, FAILED, format!("Volume is used by pods: {}", names.join(",")));
     }
     let failed = Event::warning(reference(volume), FAILED, "Recycle failed: ").tail(Tail::Error);
     let create = Action::create(&recycler(volume, claim)).err_event(failed);

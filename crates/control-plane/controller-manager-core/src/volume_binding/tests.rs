@@ -74,7 +74,7 @@ impl World {
         assert!((0..20).any(|_| !self.round()), "it comes to rest");
     }
     /// `claim=volume(phase of the claim, of the volume)`, for each claim.
-    fn shown(&self) -> String {
+    fn describe_bindings(&self) -> String {
         let of = |claim: &Arc<PersistentVolumeClaim>| {
             let name = claim.spec.as_ref().and_then(|s| s.volume_name.clone()).unwrap_or_default();
             let volume = self.volumes.iter().find(|v| v.name() == name);
@@ -107,7 +107,7 @@ fn pvcs_bind_to_statically_provisioned_pvs() {
         ..World::default()
     };
     world.settle();
-    assert_eq!(world.shown(), "a=v(Bound,Bound) b=kept(Bound,Bound) named=n(Bound,Bound)");
+    assert_eq!(world.describe_bindings(), "a=v(Bound,Bound) b=kept(Bound,Bound) named=n(Bound,Bound)");
     let bound = world.claims[0].status.clone().unwrap_or_default();
     assert_eq!(bound.capacity.unwrap()["storage"].0, "2Gi", "the claim has what the volume has");
 
@@ -119,7 +119,7 @@ fn pvcs_bind_to_statically_provisioned_pvs() {
     assert_eq!(world.told, ["FailedBinding"], "what others left is nobody's until people say so");
     world.volumes.remove(1);
     world.settle();
-    assert_eq!(world.shown(), "b=kept(Bound,Bound) named=n(Lost,) late=(Pending,)");
+    assert_eq!(world.describe_bindings(), "b=kept(Bound,Bound) named=n(Lost,) late=(Pending,)");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn two_claims_never_share_a_volume() {
     let mut different = held.clone();
     different.sort();
     different.dedup();
-    assert_eq!((held.len(), different.len()), (2, 2), "{}", world.shown());
+    assert_eq!((held.len(), different.len()), (2, 2), "{}", world.describe_bindings());
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn storage_class_selects_the_binding_mode_and_provisioner() {
     set_annotation(&mut made.metadata, PROVISIONED_BY, "example.com/disks");
     world.volumes.push(Arc::new(made));
     world.settle();
-    assert!(world.shown().starts_with("any=made(Bound,Bound)"), "{}", world.shown());
+    assert!(world.describe_bindings().starts_with("any=made(Bound,Bound)"), "{}", world.describe_bindings());
     world.claims.remove(0);
     world.settle();
     assert_eq!(phase_of(&world.volumes[0]), "Released", "its provisioner deletes it");
@@ -243,7 +243,7 @@ fn binding_prefers_a_fitting_pre_bound_pv_then_fewest_access_modes() {
         world.classes.push(class_named("default", "Immediate", true));
         world.claims.push(claim_of("c", json!({})));
         world.settle();
-        assert_eq!(world.shown(), format!("c={want}(Bound,Bound)"));
+        assert_eq!(world.describe_bindings(), format!("c={want}(Bound,Bound)"));
     }
 }
 
@@ -307,7 +307,7 @@ fn the_status_of_a_claim_follows_its_volume() {
     world.volumes.push(Arc::new(volume));
     assert!(claim(&world.claims[0], &world.volumes, &[], &[]).is_idle(), "the PV becomes Bound first");
     world.settle();
-    assert_eq!(world.shown(), "c=v(Bound,Bound)");
+    assert_eq!(world.describe_bindings(), "c=v(Bound,Bound)");
     assert!(status(&world)["currentVolumeAttributesClassName"].is_null());
 }
 
@@ -357,10 +357,10 @@ fn pvc_without_the_bind_completed_annotation_is_pending_again() {
         lost.status.get_or_insert_default().phase = Some(phase.into());
         let mut world = World { claims: vec![Arc::new(lost)], ..World::default() };
         world.settle();
-        assert_eq!(world.shown(), "c=v(Pending,)");
+        assert_eq!(world.describe_bindings(), "c=v(Pending,)");
         world.volumes.push(volume_of("v", json!({})));
         world.settle();
-        assert_eq!(world.shown(), "c=v(Bound,Bound)");
+        assert_eq!(world.describe_bindings(), "c=v(Bound,Bound)");
     }
 }
 
@@ -406,6 +406,6 @@ fn named_pv_must_match_its_pvc_only_until_binding_completes() {
         let mut world = World { claims, volumes: vec![volume_of("v", offered)], ..World::default() };
         world.settle();
         world.told.dedup();
-        assert_eq!(format!("{} {}", world.shown(), world.told.concat()), want);
+        assert_eq!(format!("{} {}", world.describe_bindings(), world.told.concat()), want);
     }
 }

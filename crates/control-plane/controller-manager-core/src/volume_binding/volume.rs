@@ -5,7 +5,9 @@
 
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 
-use super::{BY_CONTROLLER, IN_TREE, MIGRATED_TO, PROVISIONED_BY, hand_over, has, phase_of, told, write};
+use super::{
+    BY_CONTROLLER, IN_TREE, MIGRATED_TO, PROVISIONED_BY, event_plan, hand_over, has, phase_of, write,
+};
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, Event, Guard, Plan, Resource, Target};
 
@@ -76,7 +78,7 @@ fn check_volume_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -
     }
     let (pv, pvc, cause) = (volume.name(), claim.name(), "due to incompatible volumeMode.");
     let text = format!("Cannot bind PersistentVolume to requested PersistentVolumeClaim {pvc:?} {cause}");
-    let mut plan = told(volume, true, "VolumeMismatch", text);
+    let mut plan = event_plan(volume, true, "VolumeMismatch", text);
     let text = format!("Cannot bind PersistentVolume {pv:?} to requested PersistentVolumeClaim {cause}");
     plan.note(Event::warning(reference(claim), "VolumeMismatch", text));
     plan

@@ -97,7 +97,7 @@ impl HpaController {
         let mut memory = std::mem::take(&mut self.past.lock().entry(key.clone()).or_default().memory);
         let (decision, target) = match self.scale(&autoscaler, executor).await {
             Ok((target, scale)) => {
-                let (seen, query_times) = self.look(key, &autoscaler, &scale, executor).await;
+                let (seen, query_times) = self.gather_metrics(key, &autoscaler, &scale, executor).await;
                 let now = self.context.now();
                 let decision = Decision::new(&autoscaler, &scale, &seen, &mut memory, &self.settings, now);
                 let specs = autoscaler.spec.metrics.iter().flatten();
@@ -161,7 +161,7 @@ impl HpaController {
     }
 
     /// Gathers the pods, conflicting HPAs and metrics, if the pass needs them. Also returns how long each query took.
-    async fn look(
+    async fn gather_metrics(
         &self,
         key: &ObjectKey,
         autoscaler: &HorizontalPodAutoscaler,
@@ -174,12 +174,12 @@ impl HpaController {
         }
         let namespace = autoscaler.namespace();
         let pods = self.pods.select(namespace, &selector);
-        let rivals = self.rivals(key, &selector, &pods);
+        let rivals = self.conflicting_autoscalers(key, &selector, &pods);
         let (mut answers, mut query_times) = (Vec::new(), Vec::new());
         for metric in autoscaler.spec.metrics.iter().flatten() {
             let started = Instant::now();
             answers.push(match MetricsQuery::of(metric) {
-                Some(question) => self.ask(question, namespace, &selector, executor).await,
+                Some(question) => self.query_metrics(question, namespace, &selector, executor).await,
                 None => Err(MetricsError::UnknownSource),
             });
             query_times.push(started.elapsed());
@@ -188,7 +188,12 @@ impl HpaController {
     }
 
     /// Other HPAs that select any of the same pods.
-    fn rivals(&self, key: &ObjectKey, selector: &LabelSelector, pods: &[Arc<Pod>]) -> Vec<String> {
+    fn conflicting_autoscalers(
+        &self,
+        key: &ObjectKey,
+        selector: &LabelSelector,
+        pods: &[Arc<Pod>],
+    ) -> Vec<String> {
         let mut past = self.past.lock();
         past.entry(key.clone()).or_default().selector = Some(selector.clone());
         let others = past.iter().filter(|(other, _)| *other != key && other.namespace() == key.namespace());
@@ -201,7 +206,7 @@ impl HpaController {
         rivals
     }
 
-    async fn ask(
+    async fn query_metrics(
         &self,
         question: MetricsQuery<'_>,
         namespace: &str,

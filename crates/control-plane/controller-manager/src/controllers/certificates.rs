@@ -29,7 +29,7 @@ use crate::executor::{Executor, SyncResult, Unobserved};
 
 const ACCOUNT: &str = "certificate-controller";
 /// When to retry a CSR whose requester lacked the permission, which may be granted later.
-const RIGHT_RETRY: Duration = Duration::from_secs(60);
+const UNAUTHORIZED_RETRY: Duration = Duration::from_secs(60);
 /// Index of nodes by their IP addresses.
 const BY_ADDRESS: &str = "address";
 /// Index of the pending requests for a serving certificate, all under the empty value.
@@ -87,10 +87,10 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
             }
             if let Some(why) = node_in_use(&signer, &nodes, &request, &subject) {
                 info!(%key, node = subject.common_name, %why, "not approving CSR: delete the Node or approve manually");
-                return SyncResult { requeue_after: Some(RIGHT_RETRY), ..SyncResult::default() };
+                return SyncResult { requeue_after: Some(UNAUTHORIZED_RETRY), ..SyncResult::default() };
             }
             for how in &known {
-                match may(&executor, &request, how).await {
+                match is_authorized(&executor, &request, how).await {
                     Ok(true) => {
                         info!(%key, right = how.right, "approving a kubelet's client certificate");
                         let plan = update(&approved(&request, how.message, context.now()), "approval");
@@ -100,14 +100,14 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
                     Err(error) => return SyncResult::failed(error),
                 }
             }
-            SyncResult { requeue_after: Some(RIGHT_RETRY), ..SyncResult::default() }
+            SyncResult { requeue_after: Some(UNAUTHORIZED_RETRY), ..SyncResult::default() }
         }
         .boxed()
     }))
 }
 
 /// Whether the requester is authorized to have the CSR approved automatically.
-async fn may(
+async fn is_authorized(
     executor: &Executor,
     request: &CertificateSigningRequest,
     how: &ApprovableCsr,

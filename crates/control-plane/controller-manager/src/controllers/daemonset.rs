@@ -17,7 +17,7 @@ use crate::projection::NodeSummaries;
 use crate::selectors::{candidates, index_owners, wake_adopters};
 
 /// Whether a node changed in a way that affects daemon pods.
-fn matters(old: &Node, new: &Node) -> bool {
+fn is_relevant_change(old: &Node, new: &Node) -> bool {
     let spec = |node: &Node| node.spec.as_ref().map(|s| (s.taints.clone(), s.unschedulable));
     old.labels() != new.labels() || spec(old) != spec(new)
 }
@@ -40,7 +40,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let all = sets.store();
     control.on(&nodes, move |queue, change| {
         if let Change::Updated { old, new } = change
-            && !matters(old, new)
+            && !is_relevant_change(old, new)
         {
             return;
         }

@@ -30,7 +30,7 @@ use crate::selectors::Selectors;
 /// How often a `scale` subresource is read again, since no informer reports its changes.
 const SCALE_RESYNC: Duration = Duration::from_secs(30);
 
-fn matters(old: &Pod, new: &Pod) -> bool {
+fn is_relevant_change(old: &Pod, new: &Pod) -> bool {
     old.deleting() != new.deleting()
         || old.labels() != new.labels()
         || old.owners() != new.owners()
@@ -175,7 +175,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let (selectors, by_labels) = (Selectors::of(&budgets), PodsByLabels::of(context));
     control.on(&pods, move |queue, change| {
         if let Change::Updated { old, new } = change {
-            if !matters(old, new) {
+            if !is_relevant_change(old, new) {
                 return;
             }
             if old.labels() != new.labels() {

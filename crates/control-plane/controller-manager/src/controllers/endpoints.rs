@@ -31,7 +31,7 @@ fn selected_pods(pods: &PodsByLabels, service: &Service) -> Vec<Arc<Pod>> {
 }
 
 /// Whether a pod changed in a way that endpoints show.
-fn matters(old: &Pod, new: &Pod) -> bool {
+fn is_relevant_change(old: &Pod, new: &Pod) -> bool {
     let ips = |pod: &Pod| pod.status.as_ref().map(|status| (status.pod_ip.clone(), status.pod_ips.clone()));
     old.deleting() != new.deleting()
         || old.labels() != new.labels()
@@ -49,7 +49,7 @@ fn feed_pods(control: &mut ControlLoop, context: &Context) -> (Store<Service>, P
     control.of(&services);
     control.on(&context.informers.get::<Pod>(), move |queue, change| {
         if let Change::Updated { old, new } = change {
-            if !matters(old, new) {
+            if !is_relevant_change(old, new) {
                 return;
             }
             if old.labels() != new.labels() {

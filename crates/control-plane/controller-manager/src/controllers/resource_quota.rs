@@ -143,12 +143,12 @@ fn changes_usage<'a>(old: &'a Pod, new: &'a Pod) -> bool {
         let conditions = pod.status.as_ref()?.conditions.as_ref()?;
         conditions.iter().find(|condition| condition.type_ == "PodResizePending")?.reason.as_deref()
     }
-    fn asked(pod: &Pod) -> impl PartialEq {
+    fn quota_inputs(pod: &Pod) -> impl PartialEq {
         pod.spec
             .as_ref()
             .map(|s| (&s.containers, &s.init_containers, &s.resources, s.active_deadline_seconds))
     }
-    asked(old) != asked(new) || !actual(old).eq(actual(new)) || pending(old) != pending(new)
+    quota_inputs(old) != quota_inputs(new) || !actual(old).eq(actual(new)) || pending(old) != pending(new)
 }
 
 /// Why the objects of a resource could not be counted.
@@ -284,7 +284,7 @@ impl Sources {
         let (deletions, resource) = (self.context.deletions.downgrade(), served.resource.clone());
         informer.on_change(move |change| {
             if let (Change::Deleted(object), Some(deletions)) = (change, deletions()) {
-                deletions.tell(&resource, object.metadata.namespace.as_deref().unwrap_or_default());
+                deletions.notify(&resource, object.metadata.namespace.as_deref().unwrap_or_default());
             }
         });
         let _ = tokio::time::timeout(SYNC_TIMEOUT, informer.wait_synced()).await;

@@ -70,7 +70,7 @@ impl Engine {
             ));
         }
         let cost = self.config().bcrypt_cost;
-        slowly(move || bcrypt::hash(password, cost)).await?.map_err(|error| {
+        run_hashing(move || bcrypt::hash(password, cost)).await?.map_err(|error| {
             Error::other(Code::Internal, format!("etcdserver: cannot hash a password: {error}"))
         })
     }
@@ -115,7 +115,7 @@ impl Engine {
         };
         let password = password.to_owned();
         let cost = self.config().bcrypt_cost;
-        let right = slowly(move || match hash {
+        let right = run_hashing(move || match hash {
             Some(hash) => {
                 String::from_utf8(hash).is_ok_and(|hash| bcrypt::verify(password, &hash).unwrap_or(false))
             }
@@ -198,7 +198,7 @@ impl Engine {
 }
 
 /// Runs password hashing on a blocking thread, with limited concurrency.
-async fn slowly<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+async fn run_hashing<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     let _turn = HASHING.acquire().await.map_err(|_| Error::Stopped)?;
     tokio::task::spawn_blocking(work).await.map_err(|_| Error::Stopped)
 }

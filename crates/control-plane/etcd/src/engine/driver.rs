@@ -98,7 +98,7 @@ impl Driver {
         let live = driver.lock().live.clone();
         let _end = ExitGuard { driver, live: &live };
         let mut this = driver.lock();
-        this.tell_metrics();
+        this.update_metrics();
         this.publish();
         loop {
             let scrubbing = this.member.needs_scrub();
@@ -146,7 +146,7 @@ impl Driver {
             .deadline()
             .map(|due| if self.member.is_stalled() { due.max(now + RETRY) } else { due });
         self.looks = std::mem::take(&mut self.lent);
-        let look = self.looks.then_some(now + lone::PATIENCE);
+        let look = self.looks.then_some(now + lone::BLOCKING_TIME_MAX);
         due.into_iter().chain(self.next_tick).chain(look).min()
     }
 
@@ -275,7 +275,7 @@ impl Driver {
         crate::metrics::PENDING.set((self.live.queue.len() + self.waiters.len()) as i64);
     }
 
-    fn tell_metrics(&self) {
+    fn update_metrics(&self) {
         crate::metrics::HAS_LEADER.set(i64::from(self.member.leader() != 0));
         crate::metrics::IS_LEADER.set(i64::from(self.member.is_leader()));
         crate::metrics::LEADER_CHANGES.inc_by(u64::from(self.member.leader() != 0));

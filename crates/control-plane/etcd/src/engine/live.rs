@@ -52,7 +52,7 @@ impl RuntimeState {
     }
 
     /// Waits until a watcher may have new events, or the store stops.
-    pub(crate) async fn news(&self, watcher: &Watcher) {
+    pub(crate) async fn wait_for_events(&self, watcher: &Watcher) {
         tokio::select! {
             () = watcher.wait() => {}
             () = self.stopped.cancelled() => {}

@@ -7,7 +7,7 @@
 //!
 //! A thread blocked on the disk serves nobody. The member's lock ensures that only one blocks, and other threads steal
 //! its tasks; but it may have been the one polling the sockets, and no other takes over until it is woken. While the
-//! fast path is in use, the member's thread therefore checks every [`PATIENCE`] for a blocked writer and wakes another
+//! fast path is in use, the member's thread therefore checks every [`BLOCKING_TIME_MAX`] for a blocked writer and wakes another
 //! worker. Tokio's `block_in_place` wakes one every time, which would cost a third of the gain.
 
 use std::cell::Cell;
@@ -24,7 +24,7 @@ use super::{Engine, RuntimeState};
 const WRITE_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// How long a lent thread may block on the disk before another runtime thread is woken to take over its tasks.
-pub(super) const PATIENCE: Duration = Duration::from_millis(50);
+pub(super) const BLOCKING_TIME_MAX: Duration = Duration::from_millis(50);
 
 thread_local! {
     /// Whether this thread may block for one write.
@@ -81,7 +81,7 @@ impl Driver {
 
 /// Locks the driver for the member's own thread.
 pub(super) fn take_back<'a>(driver: &'a Mutex<Driver>, live: &RuntimeState) -> MutexGuard<'a, Driver> {
-    driver.try_lock_for(PATIENCE).unwrap_or_else(|| {
+    driver.try_lock_for(BLOCKING_TIME_MAX).unwrap_or_else(|| {
         if let Some(runtime) = live.lender.get() {
             // An empty task wakes another worker, which then polls the sockets.
             runtime.spawn(async {});

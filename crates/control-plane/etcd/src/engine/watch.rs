@@ -86,12 +86,12 @@ impl WatchState {
     /// Waits for changes. Returns true if a periodic progress notification is due.
     async fn wait(&self) -> bool {
         let Some(interval) = self.interval else {
-            self.live.news(&self.watcher).await;
+            self.live.wait_for_events(&self.watcher).await;
             return false;
         };
         tokio::select! {
             biased;
-            () = self.live.news(&self.watcher) => false,
+            () = self.live.wait_for_events(&self.watcher) => false,
             () = tokio::time::sleep_until(self.quiet_since + interval) => true,
         }
     }

@@ -38,7 +38,7 @@ pub fn peers(data: &[u8]) {
         if input.is_empty() {
             break;
         }
-        world.happen(&mut input, joins);
+        world.apply_next_event(&mut input, joins);
     }
     world.restart(joins);
 }
@@ -83,7 +83,7 @@ impl World {
         View { term: member.term(), last, last_term, commit: member.commit_index() }
     }
 
-    fn happen(&mut self, input: &mut Input<'_>, joins: bool) {
+    fn apply_next_event(&mut self, input: &mut Input<'_>, joins: bool) {
         let from = match input.byte() {
             odd @ 0xf0.. => u64::from(odd),
             from => [1, 3][usize::from(from % 2)],
@@ -91,7 +91,7 @@ impl World {
         self.tickets += 1;
         let ticket = self.tickets;
         let happening = match input.byte() % 24 {
-            0 => return self.hear(input.piece()),
+            0 => return self.receive_bytes(input.piece()),
             1 => return self.restart(joins),
             2 => return self.snapshot(input, from),
             3 => Happening::Propose { ticket, command: Command::from(Op::Put(PutRequest::new("k", "v"))) },
@@ -120,14 +120,14 @@ impl World {
             _ => {
                 let to = if input.chance(32) { input.number() } else { MEMBER };
                 let message = message(input, from, to, &self.view());
-                return self.hear(&encode(&message));
+                return self.receive_bytes(&encode(&message));
             }
         };
         self.step(vec![happening]);
     }
 
     /// Bytes arrive.
-    fn hear(&mut self, bytes: &[u8]) {
+    fn receive_bytes(&mut self, bytes: &[u8]) {
         let mut frames = Frames::default();
         frames.push(bytes);
         let mut inputs = Vec::new();

@@ -24,7 +24,7 @@ use crate::server::fuzzing::{Credentials, dispatch};
 use crate::storage::SimStorage;
 
 /// How long to wait for a response before the next request. Some responses depend on later requests.
-const PATIENCE: Duration = Duration::from_millis(20);
+const RESPONSE_WAIT: Duration = Duration::from_millis(20);
 /// Requests of one input.
 const REQUESTS_MAX: usize = 40;
 /// Bytes of an answer that are looked at.
@@ -113,7 +113,7 @@ pub fn requests(data: &[u8]) {
                     }
                 }
             });
-            if let Ok(Some(done)) = tokio::time::timeout(PATIENCE, waiting.join_next()).await {
+            if let Ok(Some(done)) = tokio::time::timeout(RESPONSE_WAIT, waiting.join_next()).await {
                 done.expect("a request does not panic");
             }
         }

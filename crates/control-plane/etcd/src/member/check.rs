@@ -23,7 +23,7 @@ impl Member {
         {
             return;
         }
-        self.hear(from);
+        self.record_contact(from);
         match body {
             Some(Body::Checksum(question)) => self.receive_checksum_question(from, question, out),
             Some(Body::Checked(answer)) => self.receive_checksum(from, *answer),
@@ -40,9 +40,11 @@ impl Member {
             }
             Some(Body::Propose(propose)) => self.receive_proposals(from, propose, out),
             Some(Body::Rejected(refused)) => self.receive_refusal(refused, out),
-            Some(Body::KeepAlive(question)) => self.receive_question(from, question, true, out),
-            Some(Body::TimeToLive(question)) => self.receive_question(from, question, false, out),
-            Some(Body::KeptAlive(answer) | Body::Remaining(answer)) => self.receive_answer(answer, out),
+            Some(Body::KeepAlive(question)) => self.receive_lease_request(from, question, true, out),
+            Some(Body::TimeToLive(question)) => self.receive_lease_request(from, question, false, out),
+            Some(Body::KeptAlive(answer) | Body::Remaining(answer)) => {
+                self.receive_lease_response(answer, out)
+            }
             None => {}
         }
     }
@@ -53,7 +55,7 @@ impl Member {
         if !listens || to != self.id || from == 0 || from == self.id {
             return;
         }
-        self.hear(from);
+        self.record_contact(from);
         let Some(Body::Raft(raft)) = body else { return };
         let Some(message) = raft.into_raft(from, to) else { return };
         // Drain Raft first, so that nothing comes between the message and its snapshot.
@@ -70,14 +72,14 @@ impl Member {
         }
     }
 
-    fn hear(&mut self, from: u64) {
+    fn record_contact(&mut self, from: u64) {
         if self.shared.membership.read().get(from).is_some() {
-            self.heard.hear(from, self.ticks);
+            self.heard.record_message(from, self.ticks);
         }
     }
 
     fn step_raft(&mut self, message: Message, out: &mut dyn FnMut(Output)) {
-        if !self.is_sound(&message) {
+        if !self.is_valid_message(&message) {
             tracing::warn!(
                 from = message.from,
                 kind = ?message.get_msg_type(),
@@ -99,7 +101,7 @@ impl Member {
     }
 
     /// Whether Raft can process a message without violating its invariants.
-    fn is_sound(&self, message: &Message) -> bool {
+    fn is_valid_message(&self, message: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
         let last = log.last_index();
         let kind = message.get_msg_type();

@@ -205,7 +205,7 @@ impl Member {
     }
 
     fn lead_own(&mut self, out: &mut dyn FnMut(Output)) {
-        self.answer_own_questions(out);
+        self.serve_own_lease_requests(out);
         let mut batch = Vec::new();
         for sequence in std::mem::take(&mut self.unsent) {
             let Some(pending) = self.pending.get(&sequence) else { continue };

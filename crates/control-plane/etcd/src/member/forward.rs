@@ -95,7 +95,7 @@ impl Member {
     }
 
     pub(super) fn forward(&mut self, leader: u64, out: &mut dyn FnMut(Output)) {
-        self.ask_leader(leader, out);
+        self.forward_lease_requests(leader, out);
         let mut number = self.next_sequence();
         let mut proposals = Vec::new();
         let mut bytes = 0;

@@ -26,7 +26,7 @@ mod succession;
 
 const TICK: Duration = Duration::from_millis(100);
 /// Far more than any election takes.
-const PATIENCE: usize = 200;
+const WAIT_TICKS_MAX: usize = 200;
 
 enum Packet {
     Message(Bytes),
@@ -199,7 +199,7 @@ impl Group {
     }
 
     fn until(&mut self, what: &str, holds: impl Fn(&Group) -> bool) {
-        for _ in 0..PATIENCE {
+        for _ in 0..WAIT_TICKS_MAX {
             if holds(self) {
                 return;
             }
@@ -235,7 +235,7 @@ impl Group {
         ticket
     }
 
-    fn ask(&mut self, id: u64, input: impl FnOnce(Ticket) -> Input) -> Result<Outcome, Error> {
+    fn request(&mut self, id: u64, input: impl FnOnce(Ticket) -> Input) -> Result<Outcome, Error> {
         let ticket = self.begin(id, input);
         self.deliver();
         self.until("an answer", |group| group.done.contains_key(&ticket));
@@ -244,7 +244,7 @@ impl Group {
 
     fn propose(&mut self, id: u64, op: Op) -> Result<Outcome, Error> {
         let command = Command::from(op);
-        self.ask(id, |ticket| Input::Propose { ticket, command })
+        self.request(id, |ticket| Input::Propose { ticket, command })
     }
 
     fn put(&mut self, id: u64, key: &str, value: &str) -> Result<Outcome, Error> {
@@ -252,7 +252,7 @@ impl Group {
     }
 
     fn change(&mut self, id: u64, change: Change) -> Result<Outcome, Error> {
-        self.ask(id, |ticket| Input::Change { ticket, change })
+        self.request(id, |ticket| Input::Change { ticket, change })
     }
 
     fn value(&self, id: u64, key: &str) -> Option<String> {
@@ -361,7 +361,7 @@ fn writes_time_out_without_quorum_and_resume_after_a_full_restart() {
     group.crash(leader);
     ids.iter().for_each(|id| group.start(*id));
     let leader = group.leader();
-    assert!(matches!(group.ask(leader, |ticket| Input::Read { ticket }), Ok(Outcome::Read)));
+    assert!(matches!(group.request(leader, |ticket| Input::Read { ticket }), Ok(Outcome::Read)));
     assert!(group.value(leader, "a").is_some());
     group.put(leader, "a", "3").unwrap();
     group.agree();
@@ -373,11 +373,11 @@ fn follower_reads_see_all_acknowledged_writes() {
     let (leader, follower) = (group.leader(), group.follower());
     for n in 0..20 {
         group.put(leader, "a", &n.to_string()).unwrap();
-        assert_eq!(group.ask(follower, |ticket| Input::Read { ticket }), Ok(Outcome::Read));
+        assert_eq!(group.request(follower, |ticket| Input::Read { ticket }), Ok(Outcome::Read));
         assert_eq!(group.value(follower, "a"), Some(n.to_string()));
     }
     let log = group.members[&leader].commit_index();
-    group.ask(follower, |ticket| Input::Read { ticket }).unwrap();
+    group.request(follower, |ticket| Input::Read { ticket }).unwrap();
     assert_eq!(group.members[&leader].commit_index(), log, "reads write nothing");
 }
 

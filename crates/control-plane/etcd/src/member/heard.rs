@@ -26,7 +26,7 @@ impl PeerActivity {
     }
 
     /// Records a message from a peer.
-    pub(super) fn hear(&mut self, peer: u64, now: u64) {
+    pub(super) fn record_message(&mut self, peer: u64, now: u64) {
         self.contact(peer, now).last = Some(now);
     }
 
@@ -74,12 +74,12 @@ mod tests {
         let mut heard = PeerActivity::new(10);
         assert!(!heard.is_stable(1, 0, 0));
         for now in [5, 15, 25] {
-            heard.hear(1, now);
+            heard.record_message(1, now);
         }
         assert!(heard.is_stable(1, 30, 25));
         assert!(!heard.is_stable(1, 30, 26));
         assert!(!heard.is_stable(1, 36, 0), "silent for too long");
-        heard.hear(1, 36);
+        heard.record_message(1, 36);
         assert!(heard.is_stable(1, 36, 0));
         assert!(!heard.is_stable(1, 37, 2), "the pause counts");
         heard.forget(1);
@@ -91,10 +91,10 @@ mod tests {
         let mut heard = PeerActivity::new(10);
         heard.connect(1, 0);
         assert!(!heard.is_stable(1, 5, 0));
-        heard.hear(1, 50);
+        heard.record_message(1, 50);
         assert!(heard.is_stable(1, 50, 50));
         heard.disconnect(1);
-        heard.hear(1, 100);
+        heard.record_message(1, 100);
         assert!(!heard.is_stable(1, 100, 1));
     }
 }

@@ -17,9 +17,9 @@ const EXPIRED_PER_BATCH: usize = 256;
 /// The delay before an internal proposal that had no effect is retried.
 const RETRY: Duration = Duration::from_secs(5);
 /// Ticks after which a lease request is retried: messages get lost, and a new leader does not respond immediately.
-const ASK_AGAIN_TICKS: u64 = 3;
+const RETRY_TICKS: u64 = 3;
 /// Limit on pending lease requests.
-const QUESTIONS_MAX: usize = 100_000;
+const REQUESTS_MAX: usize = 100_000;
 
 impl Member {
     pub(super) fn begin_to_lead(&mut self) {
@@ -50,11 +50,11 @@ impl Member {
         commands
     }
 
-    pub(super) fn ask(&mut self, question: LeaseRequest, out: &mut dyn FnMut(Output)) {
+    pub(super) fn accept_lease_request(&mut self, question: LeaseRequest, out: &mut dyn FnMut(Output)) {
         let refused = match &self.failed {
             Some(reason) => Some(unavailable_error(reason)),
             None if self.is_out() => Some(Error::Stopped),
-            None if self.questions.len() >= QUESTIONS_MAX => Some(Error::TooManyRequests),
+            None if self.questions.len() >= REQUESTS_MAX => Some(Error::TooManyRequests),
             None => None,
         };
         if let Some(error) = refused {
@@ -63,19 +63,19 @@ impl Member {
         let (sequence, deadline) = (self.next_sequence(), self.request_deadline());
         self.questions.insert(sequence, LeaseRequest { deadline, ..question });
         if self.is_leader() {
-            self.answer_own_questions(out);
+            self.serve_own_lease_requests(out);
         } else if self.leader() != 0 {
-            self.ask_leader(self.leader(), out);
+            self.forward_lease_requests(self.leader(), out);
         }
     }
 
     /// Marks all lease requests for resending after a leader change.
-    pub(super) fn ask_again(&mut self) {
+    pub(super) fn resend_lease_requests(&mut self) {
         self.questions.values_mut().for_each(|question| question.asked = None);
     }
 
-    pub(super) fn ask_leader(&mut self, leader: u64, out: &mut dyn FnMut(Output)) {
-        for (asked, renews) in self.due_questions(self.ticks) {
+    pub(super) fn forward_lease_requests(&mut self, leader: u64, out: &mut dyn FnMut(Output)) {
+        for (asked, renews) in self.due_lease_requests(self.ticks) {
             let body = if renews { Body::KeepAlive(asked) } else { Body::TimeToLive(asked) };
             out(Output::Send { to: leader, message: PeerMessage::new(self.id, leader, body) });
         }
@@ -88,19 +88,19 @@ impl Member {
     }
 
     /// Answers the lease requests of this leader's own clients in the same way as a peer's.
-    pub(super) fn answer_own_questions(&mut self, out: &mut dyn FnMut(Output)) {
+    pub(super) fn serve_own_lease_requests(&mut self, out: &mut dyn FnMut(Output)) {
         if !self.knows_leases() {
             return;
         }
         let (id, now) = (self.id, self.ticks);
-        for (asked, renews) in self.due_questions(now) {
-            self.receive_question(id, asked, renews, out);
+        for (asked, renews) in self.due_lease_requests(now) {
+            self.receive_lease_request(id, asked, renews, out);
         }
     }
 
     /// Returns the lease requests to send or resend, and whether each is a renewal. Marks them as sent.
-    fn due_questions(&mut self, now: u64) -> Vec<(PeerLeaseRequest, bool)> {
-        let due = |question: &LeaseRequest| question.asked.is_none_or(|asked| asked + ASK_AGAIN_TICKS <= now);
+    fn due_lease_requests(&mut self, now: u64) -> Vec<(PeerLeaseRequest, bool)> {
+        let due = |question: &LeaseRequest| question.asked.is_none_or(|asked| asked + RETRY_TICKS <= now);
         let due = self.questions.iter_mut().filter(|(_, question)| due(question));
         due.map(|(sequence, question)| {
             question.asked = Some(now);
@@ -133,7 +133,7 @@ impl Member {
     }
 
     /// Handles a peer's lease request. A member that is not the leader ignores it, and the peer retries.
-    pub(super) fn receive_question(
+    pub(super) fn receive_lease_request(
         &mut self,
         from: u64,
         question: PeerLeaseRequest,
@@ -156,7 +156,7 @@ impl Member {
         self.answer_as_leader(from, answer, renews, out);
     }
 
-    pub(super) fn receive_answer(&mut self, answer: PeerLeaseResponse, out: &mut dyn FnMut(Output)) {
+    pub(super) fn receive_lease_response(&mut self, answer: PeerLeaseResponse, out: &mut dyn FnMut(Output)) {
         let Some(question) = self.questions.remove(&answer.sequence) else { return };
         let PeerLeaseResponse { error, granted_s, remaining_s, .. } = answer;
         let result = match error.as_str() {

@@ -36,7 +36,7 @@ fn open(storage: &SimStorage) -> Result<Member, OpenError> {
     Member::open(Arc::new(storage.clone()), config, bootstrap, 1, Duration::ZERO)
 }
 
-fn say(member: &mut Member, message: RaftMessage) {
+fn deliver(member: &mut Member, message: RaftMessage) {
     let message = PeerMessage::new(1, 2, Body::Raft(Box::new(message)));
     let message = PeerMessage::decode(message.encode()).unwrap();
     member.step(Duration::from_secs(1), vec![Input::Message(message)], &mut |_| {});
@@ -90,13 +90,13 @@ fn overwritten_wal_tail_is_ignored_on_recovery() {
         let entries = entries.collect();
         RaftMessage { kind: APPEND, term, log_term, index, commit, entries, ..Default::default() }
     };
-    say(&mut member, append(2, (1, 1), 1, &[2, 2, 2]));
+    deliver(&mut member, append(2, (1, 1), 1, &[2, 2, 2]));
     // Another leader has never heard of those.
-    say(&mut member, append(4, (1, 1), 3, &[4, 4]));
+    deliver(&mut member, append(4, (1, 1), 3, &[4, 4]));
     assert_eq!((member.failure(), member.last_entry()), (None, (3, 4)));
     let producer = checkpoint::write(&member.storage, &member.shared, &mut Unthrottled).unwrap();
     member.checkpointed(producer.expect("not stopped"));
-    say(&mut member, append(4, (3, 4), 4, &[4]));
+    deliver(&mut member, append(4, (3, 4), 4, &[4]));
     drop(member);
     // The tail of term 2 is still in the log, where its last entry seems to follow the checkpoint.
     assert_eq!(open(&storage).unwrap().last_entry(), (4, 4));
@@ -147,7 +147,7 @@ fn entry_with_term_zero_is_dropped() {
     let storage = Arc::new(SimStorage::default());
     let mut member = Member::open(storage, config, bootstrap, 1, Duration::ZERO).unwrap();
     let entry = WireEntry { reconfiguration: false, term: 0, index: 1, data: Bytes::new() };
-    say(
+    deliver(
         &mut member,
         RaftMessage { kind: APPEND, term: 1, commit: 1, entries: vec![entry], ..Default::default() },
     );
@@ -197,11 +197,11 @@ fn entries_that_do_not_decode_do_not_enter_the_log() {
     };
     for rubbish in [&b"x"[..], &[7; 30], &[1; 30]] {
         for reconfiguration in [false, true] {
-            say(&mut member, append(Bytes::from_static(rubbish), reconfiguration));
+            deliver(&mut member, append(Bytes::from_static(rubbish), reconfiguration));
             assert_eq!((member.failure(), member.last_entry()), (None, (1, 1)));
         }
     }
-    say(&mut member, append(put(), false));
+    deliver(&mut member, append(put(), false));
     assert_eq!((member.failure(), member.last_entry()), (None, (2, 2)));
     drop(member);
     open(&storage).unwrap();
@@ -212,8 +212,8 @@ fn entries_that_do_not_decode_do_not_enter_the_log() {
 fn snapshot_with_term_zero_is_ignored() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
-    say(&mut member, RaftMessage { kind: HEARTBEAT, term: 2, ..Default::default() });
-    let received = arrive(&member, (4, 0), vec![1, 2, 3]).unwrap();
+    deliver(&mut member, RaftMessage { kind: HEARTBEAT, term: 2, ..Default::default() });
+    let received = receive_snapshot(&member, (4, 0), vec![1, 2, 3]).unwrap();
     member.step(Duration::from_secs(1), vec![Input::Snapshot(Box::new(received))], &mut |_| {});
     assert_eq!((member.failure(), member.commit_index()), (None, 1));
 }
@@ -225,7 +225,7 @@ fn vote_request_with_term_zero_is_ignored() {
     let bootstrap = Bootstrap::Join { cluster_id: CLUSTER, member_id: 2, members };
     let storage = Arc::new(SimStorage::default());
     let mut member = Member::open(storage, config, bootstrap, 1, Duration::ZERO).unwrap();
-    say(&mut member, RaftMessage { kind: REQUEST_VOTE, ..Default::default() });
+    deliver(&mut member, RaftMessage { kind: REQUEST_VOTE, ..Default::default() });
     assert_eq!((member.failure(), member.term()), (None, 0));
 }
 
@@ -234,14 +234,14 @@ fn vote_request_with_term_zero_is_ignored() {
 fn terms_and_indexes_that_would_overflow_are_refused() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
-    say(&mut member, RaftMessage { kind: HEARTBEAT, term: u64::MAX, ..Default::default() });
+    deliver(&mut member, RaftMessage { kind: HEARTBEAT, term: u64::MAX, ..Default::default() });
     assert_eq!(member.term(), 1);
-    say(&mut member, RaftMessage { kind: HEARTBEAT, term: 2, ..Default::default() });
-    let received = arrive(&member, (1 << 62, 2), vec![1, 2, 3]).unwrap();
+    deliver(&mut member, RaftMessage { kind: HEARTBEAT, term: 2, ..Default::default() });
+    let received = receive_snapshot(&member, (1 << 62, 2), vec![1, 2, 3]).unwrap();
     member.step(Duration::from_secs(1), vec![Input::Snapshot(Box::new(received))], &mut |_| {});
     assert_eq!(member.failure(), None);
-    assert!(arrive(&member, (u64::MAX, 2), vec![1, 2, 3]).is_err());
-    assert!(arrive(&member, (0, 2), vec![1, 2, 3]).is_err());
+    assert!(receive_snapshot(&member, (u64::MAX, 2), vec![1, 2, 3]).is_err());
+    assert!(receive_snapshot(&member, (0, 2), vec![1, 2, 3]).is_err());
     let storage = SimStorage::default();
     log(&storage, vec![info(2)], &[u64::MAX], &[]);
     assert!(open(&storage).is_err());
@@ -251,8 +251,8 @@ fn terms_and_indexes_that_would_overflow_are_refused() {
 fn snapshot_whose_members_differ_from_its_metadata_is_refused() {
     let storage = SimStorage::default();
     let member = open(&storage).unwrap();
-    assert!(arrive(&member, (4, 1), vec![1, 2, 3]).is_ok());
-    let error = arrive(&member, (4, 1), vec![1, 2]).unwrap_err().to_string();
+    assert!(receive_snapshot(&member, (4, 1), vec![1, 2, 3]).is_ok());
+    let error = receive_snapshot(&member, (4, 1), vec![1, 2]).unwrap_err().to_string();
     assert!(error.contains("does not match its metadata"), "{error}");
 }
 
@@ -263,7 +263,7 @@ fn snapshot_with_a_later_term_than_its_sender_is_ignored() {
     let storage = SimStorage::default();
     let mut member = open(&storage).unwrap();
     for (term, taken) in [(3, false), (2, true)] {
-        let snapshot = arrive(&member, (4, term), vec![1, 2, 3]).unwrap();
+        let snapshot = receive_snapshot(&member, (4, term), vec![1, 2, 3]).unwrap();
         let input = super::Input::Snapshot(Box::new(snapshot));
         member.step(std::time::Duration::ZERO, vec![input], &mut |_| {});
         assert_eq!(member.last_entry() == (4, term), taken, "term {term}");
@@ -271,7 +271,7 @@ fn snapshot_with_a_later_term_than_its_sender_is_ignored() {
 }
 
 /// A snapshot with three voters, announced with others.
-fn arrive(
+fn receive_snapshot(
     member: &Member,
     position: (u64, u64),
     voters: Vec<u64>,

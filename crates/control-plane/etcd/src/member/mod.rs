@@ -216,8 +216,12 @@ impl Member {
             Input::Propose { ticket, command } => self.accept_command(ticket, command, out),
             Input::Change { ticket, change } => self.accept_change(ticket, change, out),
             Input::Read { ticket } => self.accept_read(ticket, out),
-            Input::KeepAlive { ticket, lease } => self.ask(LeaseRequest::keep_alive(ticket, lease), out),
-            Input::TimeToLive { ticket, lease } => self.ask(LeaseRequest::time_to_live(ticket, lease), out),
+            Input::KeepAlive { ticket, lease } => {
+                self.accept_lease_request(LeaseRequest::keep_alive(ticket, lease), out)
+            }
+            Input::TimeToLive { ticket, lease } => {
+                self.accept_lease_request(LeaseRequest::time_to_live(ticket, lease), out)
+            }
             Input::MoveLeader { ticket, target } => self.move_leader(ticket, target, out),
             Input::HandOver { ticket } => self.hand_over(ticket, out),
         }
@@ -440,7 +444,7 @@ impl Member {
         }
         if now.0 != self.told.0 {
             self.leader_since = self.now;
-            self.ask_again();
+            self.resend_lease_requests();
         }
         let (led, leads) = (self.shared.is_leader(), self.is_leader());
         self.told = now;

@@ -135,7 +135,7 @@ impl Member {
 
     fn give_answer(&mut self, to: u64, answer: PeerLeaseResponse, renews: bool, out: &mut dyn FnMut(Output)) {
         if to == self.id {
-            return self.receive_answer(answer, out);
+            return self.receive_lease_response(answer, out);
         }
         let body = if renews { Body::KeptAlive(answer) } else { Body::Remaining(answer) };
         out(Output::Send { to, message: PeerMessage::new(self.id, to, body) });

@@ -37,18 +37,18 @@ impl Member {
                 self.send(std::mem::take(&mut messages), out);
             }
             self.unwritten = Some(UnpersistedReady { ready, messages });
-            self.write_and_go_on(out);
+            self.persist_and_advance(out);
         }
     }
 
     /// Retries a write that failed on a full disk.
     pub(super) fn retry_unwritten(&mut self, out: &mut dyn FnMut(Output)) {
         if self.unwritten.is_some() && self.failed.is_none() {
-            self.write_and_go_on(out);
+            self.persist_and_advance(out);
         }
     }
 
-    fn write_and_go_on(&mut self, out: &mut dyn FnMut(Output)) {
+    fn persist_and_advance(&mut self, out: &mut dyn FnMut(Output)) {
         let Some(UnpersistedReady { ready, messages }) = self.unwritten.take() else { return };
         match self.write(&ready) {
             Ok(()) => self.shared.set_disk_full(false),
@@ -59,7 +59,7 @@ impl Member {
             }
             Err(error) => return self.fail(error.to_string()),
         }
-        self.go_on(ready, messages, out);
+        self.advance_ready(ready, messages, out);
     }
 
     /// Persists the snapshot, entries, term and vote.
@@ -84,7 +84,7 @@ impl Member {
         self.wal.append(entries, noted.then_some(hard))
     }
 
-    fn go_on(&mut self, mut ready: Ready, mut messages: Vec<Message>, out: &mut dyn FnMut(Output)) {
+    fn advance_ready(&mut self, mut ready: Ready, mut messages: Vec<Message>, out: &mut dyn FnMut(Output)) {
         if !ready.snapshot().is_empty() {
             self.install_snapshot(out);
         }

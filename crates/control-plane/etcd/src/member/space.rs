@@ -60,7 +60,7 @@ impl Space {
     }
 
     /// Records a sample. Leaving the low state takes 25% more than `needed`, so that the alarm does not flap.
-    fn judge(&mut self, free: u64, needed: u64) {
+    fn record_sample(&mut self, free: u64, needed: u64) {
         self.free = free;
         self.low = free < if self.low { needed.saturating_add(needed / 4) } else { needed };
     }
@@ -107,7 +107,7 @@ impl Member {
 
     /// Samples the free space if that is due, and raises or clears this member's alarm.
     pub(super) fn watch_space(&mut self) {
-        if self.is_out() || self.unwritten.is_some() || self.is_checking() || !self.is_look_due() {
+        if self.is_out() || self.unwritten.is_some() || self.is_checking() || !self.is_sample_due() {
             return;
         }
         self.space.looked = Some(SpaceSample {
@@ -126,7 +126,7 @@ impl Member {
             }
         };
         let (needed, was_low) = (self.needed_bytes(), self.space.low);
-        self.space.judge(free, needed);
+        self.space.record_sample(free, needed);
         match (was_low, self.space.low) {
             (false, true) => {
                 self.space.low_since = self.wal.written_bytes();
@@ -138,7 +138,7 @@ impl Member {
         self.change_alarm();
     }
 
-    fn is_look_due(&self) -> bool {
+    fn is_sample_due(&self) -> bool {
         let Some(look) = self.space.looked else { return true };
         let grown =
             look.allocations != self.wal.allocations() || look.checkpoint != self.last_checkpoint.index;
@@ -208,13 +208,13 @@ mod tests {
     #[test]
     fn low_space_clears_only_25_percent_above_the_threshold() {
         let mut space = Space::default();
-        space.judge(100, 100);
+        space.record_sample(100, 100);
         assert!(!space.low);
-        space.judge(99, 100);
+        space.record_sample(99, 100);
         assert!(space.low);
-        space.judge(124, 100);
+        space.record_sample(124, 100);
         assert!(space.low);
-        space.judge(125, 100);
+        space.record_sample(125, 100);
         assert!(!space.low);
     }
 }

@@ -109,7 +109,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// Whether the peer's host reports that nothing listens at the address.
-    pub(super) fn is_nobody_there(&self) -> bool {
+    pub(super) fn is_connection_refused(&self) -> bool {
         matches!(self, Failure::Unreachable(error) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 }
@@ -175,7 +175,7 @@ pub fn discover(
     Box::pin(async move {
         let mut last = io::Error::other("no peer URLs to query");
         for url in urls {
-            let asked = tokio::time::timeout(DISCOVER_TIMEOUT, ask(url, tls.as_ref())).await;
+            let asked = tokio::time::timeout(DISCOVER_TIMEOUT, fetch_group_info(url, tls.as_ref())).await;
             match asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(info) => return Ok(info),
                 Err(error) => last = io::Error::new(error.kind(), format!("{url}: {error}")),
@@ -185,7 +185,7 @@ pub fn discover(
     })
 }
 
-async fn ask(url: &str, tls: Option<&Arc<rustls::ClientConfig>>) -> io::Result<GroupInfo> {
+async fn fetch_group_info(url: &str, tls: Option<&Arc<rustls::ClientConfig>>) -> io::Result<GroupInfo> {
     let mut sender = connect(url, tls).await?;
     let request = Request::builder()
         .uri(format!("http://peer{MEMBERS_PATH}"))

@@ -33,7 +33,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// last messages, which would restore it as the leader.
 const EXIT_REPORTS_MAX: u32 = 3;
 /// Limit on peers that are not in the local member list yet.
-const UNHEARD_OF_MAX: usize = 8;
+const UNKNOWN_PEERS_MAX: usize = 8;
 /// The delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 
@@ -162,7 +162,7 @@ impl Transport for Network {
     fn meet(&self, id: u64, urls: Vec<String>) {
         let mut peers = self.peers.lock();
         let unheard_of = peers.values().filter(|peer| peer.unheard_of).count();
-        if unheard_of < UNHEARD_OF_MAX && !peers.contains_key(&id) {
+        if unheard_of < UNKNOWN_PEERS_MAX && !peers.contains_key(&id) {
             tracing::info!(
                 peer = format!("{id:x}"),
                 ?urls,
@@ -222,7 +222,7 @@ impl Link {
                 Ok(stream) => {
                     tracing::debug!(peer = format!("{:x}", self.id), "connected to peer");
                     let since = Instant::now();
-                    self.talk(stream).await;
+                    self.send_until_closed(stream).await;
                     self.outbox.disconnect();
                     silent = false;
                     ended_left = EXIT_REPORTS_MAX;
@@ -232,7 +232,7 @@ impl Link {
                     if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { backoff.next_delay() }
                 }
                 Err(failure) => {
-                    if ended_left > 0 && failure.is_nobody_there() {
+                    if ended_left > 0 && failure.is_connection_refused() {
                         ended_left -= 1;
                         self.live.queue.push_input(Input::Ended { peer: self.id }, 0);
                     }
@@ -270,7 +270,7 @@ impl Link {
     }
 
     /// Sends messages until the connection closes or the peer's URLs change.
-    async fn talk(&mut self, stream: Box<dyn Stream>) {
+    async fn send_until_closed(&mut self, stream: Box<dyn Stream>) {
         let (mut reader, writer) = tokio::io::split(stream);
         self.outbox.connect(Box::pin(writer));
         self.live.queue.push_input(Input::Connected { peer: self.id }, 0);

@@ -52,14 +52,14 @@ impl Outbox {
         }
         let length = frame::append(message, &mut inner.waiting);
         self.metrics.sent(length);
-        inner.go_on(length)
+        inner.write_added(length)
     }
 
     /// Sends a liveness probe.
     pub(super) fn probe(&self) {
         let mut inner = self.inner.lock();
         inner.waiting.extend_from_slice(&frame::PROBE);
-        inner.go_on(frame::PROBE.len());
+        inner.write_added(frame::PROBE.len());
     }
 
     /// Switches to a new connection. Earlier messages are not sent on it.
@@ -85,7 +85,7 @@ impl Outbox {
 
 impl Inner {
     /// Writes the `added` bytes unless earlier ones are still queued. Returns false if the connection has failed.
-    fn go_on(&mut self, added: usize) -> bool {
+    fn write_added(&mut self, added: usize) -> bool {
         if self.waiting.len() == added {
             self.write();
         }

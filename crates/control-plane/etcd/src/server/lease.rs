@@ -76,7 +76,7 @@ pub(super) async fn keep_alive(call: Call) -> Response<Body> {
             }
         });
         match requires_leader {
-            true => while_led(member, answers).left_stream(),
+            true => until_leader_lost(member, answers).left_stream(),
             false => answers.right_stream(),
         }
     })
@@ -84,7 +84,7 @@ pub(super) async fn keep_alive(call: Call) -> Response<Body> {
 }
 
 /// Forwards responses until the leader is lost, and then ends with that error.
-fn while_led<T>(
+fn until_leader_lost<T>(
     engine: Arc<Engine>,
     answers: impl Stream<Item = Result<T, Status>> + Send,
 ) -> impl Stream<Item = Result<T, Status>> + Send {

@@ -299,12 +299,12 @@ impl Watch {
     /// Waits for changes. Returns true if the deadline passed without any.
     async fn wait(&self, deadline: Option<Instant>) -> bool {
         let Some(deadline) = deadline else {
-            self.common.engine.live().news(&self.watcher).await;
+            self.common.engine.live().wait_for_events(&self.watcher).await;
             return false;
         };
         tokio::select! {
             biased;
-            () = self.common.engine.live().news(&self.watcher) => false,
+            () = self.common.engine.live().wait_for_events(&self.watcher) => false,
             () = tokio::time::sleep_until(deadline) => true,
         }
     }

@@ -128,13 +128,13 @@ mod tests {
         KEYS[name].clone()
     }
 
-    fn still() -> Clock {
+    fn fixed_clock() -> Clock {
         Arc::new(|| 1_000_000)
     }
 
     fn jwt(method: Algorithm, public: Option<&str>, private: Option<&str>) -> Result<Jwt, TokenError> {
         let (public, private) = (public.map(pem), private.map(pem));
-        Jwt::new(method, public.as_deref(), private.as_deref(), Duration::from_secs(300), still())
+        Jwt::new(method, public.as_deref(), private.as_deref(), Duration::from_secs(300), fixed_clock())
     }
 
     fn claims() -> Claims {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prost::Message;
 use raft::eraftpb;
 
-use super::record::{ENTRY_DATA_OFFSET, RecordError, Tail, judge_tail};
+use super::record::{ENTRY_DATA_OFFSET, RecordError, Tail, classify_tail};
 use super::{
     HardState, Meta, PRELUDE_BYTES, Position, WAL_MAGIC, WAL_VERSION, check_prelude, kind, parse_record,
     parse_segment_name,
@@ -147,7 +147,7 @@ fn read_segment<E: Display>(
         let record = match parse_record(bytes, offset) {
             Ok(record) => record,
             Err(error) => {
-                let tail = judge_tail(bytes, offset);
+                let tail = classify_tail(bytes, offset);
                 if tail == Tail::Corrupt || (tail == Tail::Torn && !last) {
                     return Err(OpenError::corrupt(path, offset as u64, error));
                 }

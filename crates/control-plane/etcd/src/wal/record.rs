@@ -50,13 +50,13 @@ pub(crate) mod kind {
     /// Number of records; the last record of a checkpoint.
     pub(crate) const END: u8 = 18;
 
-    const OF_THE_LOG: [u8; 6] = [META, ENTRY, PROPOSAL, CONFIG, HARD_STATE, INSTALL];
+    const LOG_RECORDS: [u8; 6] = [META, ENTRY, PROPOSAL, CONFIG, HARD_STATE, INSTALL];
 
     /// The kind that a record's first byte says.
     pub(super) fn of(byte: u8) -> Option<u8> {
         match byte {
             CHECKPOINT | RECORDS | END => Some(byte),
-            _ => OF_THE_LOG.into_iter().find(|kind| byte == *kind || byte == *kind & !MARK),
+            _ => LOG_RECORDS.into_iter().find(|kind| byte == *kind || byte == *kind & !MARK),
         }
     }
 }
@@ -171,7 +171,7 @@ pub(crate) enum Tail {
 ///
 /// Multi-bit corruption in the header of the very last record can look like a torn write. A single WAL cannot
 /// distinguish the two.
-pub(crate) fn judge_tail(bytes: &[u8], offset: usize) -> Tail {
+pub(crate) fn classify_tail(bytes: &[u8], offset: usize) -> Tail {
     let tail = &bytes[offset..];
     let Some(last) = tail.iter().rposition(|byte| *byte != 0) else { return Tail::Empty };
     let written = offset + last + 1;
@@ -274,7 +274,7 @@ mod tests {
             let bad = *offsets.iter().rev().find(|offset| **offset <= byte).expect("within a record");
             assert!(parse_record(&bytes, bad).is_err(), "flip at {byte}");
             bytes.resize(bytes.len() + 1000, 0);
-            assert_eq!(judge_tail(&bytes, bad), Tail::Corrupt, "flip at {byte}");
+            assert_eq!(classify_tail(&bytes, bad), Tail::Corrupt, "flip at {byte}");
         }
     }
 
@@ -286,14 +286,14 @@ mod tests {
             if length == offsets[5] {
                 continue;
             }
-            assert_eq!(judge_tail(&bytes[..length], bad), Tail::Torn, "cut at {length}");
+            assert_eq!(classify_tail(&bytes[..length], bad), Tail::Torn, "cut at {length}");
         }
         let mut unwritten = bytes.clone();
         let sector = offsets[4].next_multiple_of(SECTOR_BYTES);
         let end = (sector + SECTOR_BYTES).min(bytes.len());
         unwritten[sector..end].fill(0);
-        assert_eq!(judge_tail(&unwritten, offsets[4]), Tail::Torn);
-        assert_eq!(judge_tail(&[bytes, vec![0; 600]].concat(), offsets[6]), Tail::Empty);
+        assert_eq!(classify_tail(&unwritten, offsets[4]), Tail::Torn);
+        assert_eq!(classify_tail(&[bytes, vec![0; 600]].concat(), offsets[6]), Tail::Empty);
     }
 
     /// Of a record that begins in the last bytes of a sector, that sector may be the one that was not written.
@@ -307,7 +307,7 @@ mod tests {
                 bytes[start..2 * SECTOR_BYTES].fill(0);
                 bytes.extend([0; 600]);
                 assert_eq!(
-                    judge_tail(&bytes, start),
+                    classify_tail(&bytes, start),
                     Tail::Torn,
                     "kind {kind}, {before} bytes before the sector"
                 );

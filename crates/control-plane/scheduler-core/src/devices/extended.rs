@@ -97,7 +97,7 @@ impl ExtendedRequests<'_> {
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
         for (resource, class) in &self.offered {
             if node.allocatable.get(resource) == 0 {
-                ask(self.pod, resource, class, &mut requests, &mut mappings);
+                add_requests(self.pod, resource, class, &mut requests, &mut mappings);
             }
         }
         if requests.is_empty() {
@@ -134,7 +134,7 @@ fn count(container: &Container, resource: &str) -> i64 {
 
 /// Adds the requests for one resource, per container. Init containers reuse the devices of later containers, and share
 /// any extra devices, since only one of them runs at a time.
-fn ask(
+fn add_requests(
     pod: &PodInfo,
     resource: &str,
     class: &DeviceClass,

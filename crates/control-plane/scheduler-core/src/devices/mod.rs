@@ -107,7 +107,7 @@ impl Devices {
             self.taken.count(allocation, true);
         }
         self.promised.observe(&claim, &mut self.taken);
-        if let Some(pod) = pod_of_special(&claim) {
+        if let Some(pod) = extended_claim_owner(&claim) {
             self.special.insert(pod.to_owned(), key(&claim));
         }
         let was = self.claims.insert(key(&claim), claim);
@@ -117,7 +117,9 @@ impl Devices {
     }
     /// Removes a claim.
     pub fn remove_claim(&mut self, claim: &ResourceClaim) {
-        if let Some(pod) = pod_of_special(claim).filter(|pod| self.special.get(*pod) == Some(&key(claim))) {
+        if let Some(pod) =
+            extended_claim_owner(claim).filter(|pod| self.special.get(*pod) == Some(&key(claim)))
+        {
             self.special.remove(pod);
         }
         self.promised.remove(claim, &mut self.taken);
@@ -323,7 +325,7 @@ impl Devices {
 }
 
 /// The UID of the owning pod, if the claim is for extended resources.
-fn pod_of_special(claim: &ResourceClaim) -> Option<&str> {
+fn extended_claim_owner(claim: &ResourceClaim) -> Option<&str> {
     claim.metadata.annotations.as_ref()?.get(EXTENDED).filter(|value| *value == "true")?;
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())

@@ -164,7 +164,7 @@ impl<'a> Subrequest<'a> {
                     let place = DeviceRef { pool: number, slice, device };
                     let has_room =
                         || capacity::request(place.object(), self.capacity, |_| Quantity::ZERO).is_some();
-                    if self.means(place, node, budget)? && has_room() {
+                    if self.matches_device(place, node, budget)? && has_room() {
                         out.push(place);
                     }
                 }
@@ -174,7 +174,7 @@ impl<'a> Subrequest<'a> {
     }
 
     /// Whether a device matches the request.
-    pub(super) fn means(
+    pub(super) fn matches_device(
         &self,
         place: DeviceRef<'_>,
         node: &NodeInfo,
@@ -193,7 +193,7 @@ impl<'a> Subrequest<'a> {
     }
 
     /// Whether the device has a taint that the request does not tolerate.
-    pub(super) fn is_kept_off(&self, device: &Device) -> bool {
+    pub(super) fn has_untolerated_taint(&self, device: &Device) -> bool {
         let tolerations = || self.tolerations.into_iter().flatten();
         device.taints.iter().flatten().any(|taint| {
             matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")

@@ -178,7 +178,7 @@ impl<'a> Search<'a, '_> {
                         spend(self.budget, 1)?;
                         continue;
                     }
-                    if !want.means(place, self.node, self.budget)? {
+                    if !want.matches_device(place, self.node, self.budget)? {
                         continue;
                     }
                     match self.try_device(claim, request, number, place, (pool, at, device + 1))? {
@@ -210,7 +210,7 @@ impl<'a> Search<'a, '_> {
         }
         let end = self.device(claim, request, number + 1, next)?;
         if !matches!(end, End::Found) {
-            self.give_back(claim);
+            self.release_last_device(claim);
         }
         Ok(end)
     }
@@ -229,7 +229,7 @@ impl<'a> Search<'a, '_> {
         let want = &self.claims[claim].wants[request][way];
         let (id, device) = (&place.slice.ids[place.device], place.object());
         let is_shared = device.allow_multiple_allocations == Some(true);
-        if self.is_in_use(claim, want, id) || want.is_kept_off(device) {
+        if self.is_in_use(claim, want, id) || want.has_untolerated_taint(device) {
             return Ok(false);
         }
         let used = |name: &str| {
@@ -274,7 +274,7 @@ impl<'a> Search<'a, '_> {
     }
 
     /// Releases the claim's last device.
-    fn give_back(&mut self, claim: usize) {
+    fn release_last_device(&mut self, claim: usize) {
         let Some(found) = self.claims[claim].found.pop() else { return };
         let id = &found.place.slice.ids[found.place.device];
         let asker = self.claims[claim].wants[found.request][found.alternative].asker;

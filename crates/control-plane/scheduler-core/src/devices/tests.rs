@@ -22,13 +22,13 @@ fn claim(name: &str, devices: Value) -> Value {
 }
 
 /// A claim with one request.
-fn asks(exactly: Value) -> Value {
+fn one_request(exactly: Value) -> Value {
     let mut request = json!({"deviceClassName": "class-a"});
     isopod_api::patch::merge_patch(&mut request, &exactly);
     json!({"requests": [{"name": "req-0", "exactly": request}]})
 }
 
-fn has(name: &str, device: &str, more: Value) -> Value {
+fn allocated_claim(name: &str, device: &str, more: Value) -> Value {
     let mut result = json!({"request": "req-0", "driver": "driver-a", "pool": "pool-1", "device": device});
     isopod_api::patch::merge_patch(&mut result, &more);
     let mut claim = claim(name, json!({}));
@@ -92,32 +92,32 @@ impl World {
 #[test]
 fn free_devices_are_allocated_by_count_mode_and_alternatives() {
     let two = || vec![slice("s", json!({"devices": [device("d1"), device("d2")]}))];
-    let one = asks(json!({}));
-    let count = |count: i64| asks(json!({"count": count}));
-    let all = asks(json!({"allocationMode": "All"}));
-    let admin = asks(json!({"adminAccess": true}));
+    let one = one_request(json!({}));
+    let count = |count: i64| one_request(json!({"count": count}));
+    let all = one_request(json!({"allocationMode": "All"}));
+    let admin = one_request(json!({"adminAccess": true}));
     let class_b = json!({"name": "b", "deviceClassName": "class-b"});
     let class_a = json!({"name": "a", "deviceClassName": "class-a", "count": 2});
     let first = json!({"requests": [{"name": "req-0", "firstAvailable": [class_b, class_a]}]});
     for (about, claims, taken, wanted) in [
         ("the first that is free", vec![&one], vec![], "req-0=d1"),
-        ("another than one in use", vec![&one], vec![has("x", "d1", json!({}))], "req-0=d2"),
+        ("another than one in use", vec![&one], vec![allocated_claim("x", "d1", json!({}))], "req-0=d2"),
         ("one for each claim", vec![&one, &one], vec![], "req-0=d1; req-0=d2"),
         ("not one for two", vec![&one, &one, &one], vec![], "nothing"),
         ("several", vec![&count(2)], vec![], "req-0=d1 req-0=d2"),
         ("too many", vec![&count(3)], vec![], "nothing"),
         ("all", vec![&all], vec![], "req-0=d1 req-0=d2"),
-        ("all, of which one is in use", vec![&all], vec![has("x", "d2", json!({}))], "nothing"),
+        ("all, of which one is in use", vec![&all], vec![allocated_claim("x", "d2", json!({}))], "nothing"),
         (
             "in use, but looked after only",
             vec![&one],
-            vec![has("x", "d1", json!({"adminAccess": true}))],
+            vec![allocated_claim("x", "d1", json!({"adminAccess": true}))],
             "req-0=d1",
         ),
         (
             "who looks after a device needs not have it",
             vec![&admin],
-            vec![has("x", "d1", json!({}))],
+            vec![allocated_claim("x", "d1", json!({}))],
             "req-0=d1",
         ),
         ("the next alternative", vec![&first], vec![], "req-0/a=d1 req-0/a=d2"),
@@ -168,11 +168,11 @@ fn only_complete_valid_pools_reachable_from_the_node_are_used() {
             "invalid resource pools were encountered",
         ),
     ] {
-        assert_eq!(world(slices, vec![]).allocate(&[claim("c", asks(json!({})))]), wanted, "{about}");
+        assert_eq!(world(slices, vec![]).allocate(&[claim("c", one_request(json!({})))]), wanted, "{about}");
     }
     let half = world(vec![with(json!({"pool": {"resourceSliceCount": 2}}))], vec![]);
     assert_eq!(
-        half.allocate(&[claim("c", asks(json!({"allocationMode": "All"})))]),
+        half.allocate(&[claim("c", one_request(json!({"allocationMode": "All"})))]),
         "claim default/c, request req-0: asks for all devices, but resource pool driver-a/pool-1 is currently being updated"
     );
 }
@@ -182,7 +182,7 @@ fn cel_selectors_and_attribute_constraints_restrict_allocation() {
     let of = |name: &str, numa: i64| json!({"name": name, "attributes": {"numa": {"int": numa}}});
     let slices = vec![slice("s", json!({"devices": [of("d1", 1), of("d2", 2), of("d3", 2), device("d4")]}))];
     let world = world(slices, vec![]);
-    let selects = |expression: &str| asks(json!({"selectors": [{"cel": {"expression": expression}}]}));
+    let selects = |expression: &str| one_request(json!({"selectors": [{"cel": {"expression": expression}}]}));
     let numa = "device.attributes['driver-a'].numa";
     assert_eq!(world.allocate(&[claim("c", selects(&format!("{numa} == 2")))]), "req-0=d2");
     assert_eq!(
@@ -195,14 +195,14 @@ fn cel_selectors_and_attribute_constraints_restrict_allocation() {
         "{told}"
     );
     let bound = |kind: &str, count: i64| {
-        let mut claim = asks(json!({"count": count}));
+        let mut claim = one_request(json!({"count": count}));
         claim["constraints"] = json!([{kind: "driver-a/numa"}]);
         claim
     };
     assert_eq!(world.allocate(&[claim("c", bound("matchAttribute", 2))]), "req-0=d2 req-0=d3");
     assert_eq!(world.allocate(&[claim("c", bound("distinctAttribute", 2))]), "req-0=d1 req-0=d2");
     assert_eq!(world.allocate(&[claim("c", bound("distinctAttribute", 3))]), "nothing");
-    let mut all = asks(json!({"allocationMode": "All"}));
+    let mut all = one_request(json!({"allocationMode": "All"}));
     all["constraints"] = json!([{"matchAttribute": "driver-a/numa"}]);
     assert_eq!(
         world.allocate(&[claim("c", all)]),
@@ -220,14 +220,14 @@ fn allocation_times_out_when_its_cost_budget_is_exhausted() {
     let dear =
         |n: u32| format!("[1, 2, 3, 4, 5, 6, 7].all(a, [1, 2, 3, 4, 5, 6, 7].all(b, a + b > 0)) && {n} < 0");
     let dear: Vec<Value> = (0..32).map(|n| json!({"cel": {"expression": dear(n)}})).collect();
-    let dear = [claim("c", asks(json!({"selectors": dear})))];
+    let dear = [claim("c", one_request(json!({"selectors": dear})))];
     assert_eq!(world.allocate_for(10_000, &dear), TIMED_OUT);
     // Cached results carry over to the next attempt.
     let mut attempts = (0..100).map(|_| world.allocate_for(10_000, &dear));
     assert_eq!(attempts.find(|told| told != TIMED_OUT).as_deref(), Some("nothing"));
 
     // Trying combinations costs budget too, even without expressions.
-    let many = asks(json!({"count": 5}));
+    let many = one_request(json!({"count": 5}));
     let mut hopeless = claim("c", many);
     hopeless["spec"]["devices"]["constraints"] = json!([{"matchAttribute": "driver-a/none"}]);
     assert_eq!(world.allocate_for(50, &[hopeless]), TIMED_OUT);
@@ -240,7 +240,7 @@ fn allocation_times_out_when_its_cost_budget_is_exhausted() {
         extended: None,
         budget: Budget::new(0).into(),
     };
-    let open = isopod_api::object::typed(&claim("c", asks(json!({})))).map(Arc::new).expect("a claim");
+    let open = isopod_api::object::typed(&claim("c", one_request(json!({})))).map(Arc::new).expect("a claim");
     let needs = DeviceRequirements { open: vec![&open], ..needs };
     assert_eq!(needs.on(&world.node).unwrap_err().to_string(), TIMED_OUT);
 }
@@ -249,9 +249,9 @@ fn allocation_times_out_when_its_cost_budget_is_exhausted() {
 fn tainted_device_is_allocated_only_with_a_toleration() {
     let tainted = json!({"name": "d1", "taints": [{"key": "broken", "effect": "NoSchedule"}]});
     let world = world(vec![slice("s", json!({"devices": [tainted]}))], vec![]);
-    assert_eq!(world.allocate(&[claim("c", asks(json!({})))]), "nothing");
+    assert_eq!(world.allocate(&[claim("c", one_request(json!({})))]), "nothing");
     let tolerates = json!({"tolerations": [{"key": "broken", "operator": "Exists"}]});
-    assert_eq!(world.allocate(&[claim("c", asks(tolerates))]), "req-0=d1");
+    assert_eq!(world.allocate(&[claim("c", one_request(tolerates))]), "req-0=d1");
 }
 
 #[test]
@@ -267,13 +267,13 @@ fn partitions_share_counters() {
             json!([{"name": "gpu", "counters": {"memory": {"value": "8Gi"}}}]);
         vec![parts, counters]
     };
-    let one = || asks(json!({}));
-    let count = asks(json!({"count": 2}));
+    let one = || one_request(json!({}));
+    let count = one_request(json!({"count": 2}));
     assert_eq!(world(slices(), vec![]).allocate(&[claim("c", one())]), "req-0=whole");
     assert_eq!(world(slices(), vec![]).allocate(&[claim("c", count)]), "req-0=half-1 req-0=half-2");
-    let half_taken = world(slices(), vec![has("x", "half-1", json!({}))]);
+    let half_taken = world(slices(), vec![allocated_claim("x", "half-1", json!({}))]);
     assert_eq!(half_taken.allocate(&[claim("c", one())]), "req-0=half-2");
-    let all_taken = world(slices(), vec![has("x", "whole", json!({}))]);
+    let all_taken = world(slices(), vec![allocated_claim("x", "whole", json!({}))]);
     assert_eq!(all_taken.allocate(&[claim("c", one())]), "nothing");
 }
 
@@ -282,12 +282,12 @@ fn claims_share_devices_that_allow_it() {
     let shared =
         json!({"name": "d1", "allowMultipleAllocations": true, "capacity": {"memory": {"value": "10Gi"}}});
     let slices = || vec![slice("s", json!({"devices": [shared]}))];
-    let part = |memory: &str| asks(json!({"capacity": {"requests": {"memory": memory}}}));
+    let part = |memory: &str| one_request(json!({"capacity": {"requests": {"memory": memory}}}));
     let fresh = world(slices(), vec![]);
     assert_eq!(fresh.allocate(&[claim("a", part("4Gi")), claim("b", part("6Gi"))]), "req-0=d1; req-0=d1");
     assert_eq!(fresh.allocate(&[claim("a", part("4Gi")), claim("b", part("7Gi"))]), "nothing");
     let taken = json!({"shareID": "u", "consumedCapacity": {"memory": "8Gi"}});
-    let used = world(slices(), vec![has("x", "d1", taken)]);
+    let used = world(slices(), vec![allocated_claim("x", "d1", taken)]);
     assert_eq!(used.allocate(&[claim("a", part("2Gi"))]), "req-0=d1");
     assert_eq!(used.allocate(&[claim("a", part("3Gi"))]), "nothing");
 }
@@ -302,7 +302,7 @@ fn pod(uid: &str, claims: Value) -> PodInfo {
 fn in_flight_allocation_holds_devices_until_observed_or_released() {
     let mut world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
     for name in ["a", "b"] {
-        let claim = claim(name, asks(json!({})));
+        let claim = claim(name, one_request(json!({})));
         world.devices.set_claim(Arc::new(isopod_api::object::typed(&claim).expect("a claim")));
     }
     let named = |name: &str| json!([{"name": "gpu", "resourceClaimName": name}]);
@@ -335,7 +335,7 @@ fn in_flight_allocation_holds_devices_until_observed_or_released() {
 /// One device, the unallocated claims `a` and `b` at version 1, and a pod for each name of a claim and of a group.
 fn competing<const N: usize>(pods: [(&str, Option<&str>); N]) -> (World, [PodInfo; N]) {
     let unallocated = |name: &str| {
-        let mut claim = claim(name, asks(json!({})));
+        let mut claim = claim(name, one_request(json!({})));
         claim["metadata"]["resourceVersion"] = json!("1");
         claim
     };
@@ -404,7 +404,7 @@ fn missing_resource_claim_is_reported() {
 #[test]
 fn allocation_result_has_devices_config_and_node_selector() {
     let world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
-    let mut devices = asks(json!({}));
+    let mut devices = one_request(json!({}));
     devices["config"] = json!([{"requests": ["req-0"], "opaque": {"driver": "driver-a", "parameters": {"from": "claim"}}},
         {"requests": ["other"], "opaque": {"driver": "driver-a", "parameters": {}}}]);
     let claim: ResourceClaim = isopod_api::object::typed(&claim("c", devices)).expect("a claim");
@@ -430,7 +430,7 @@ fn allocation_result_has_devices_config_and_node_selector() {
 }
 
 /// A pod whose containers ask for an extended resource: init containers first, of which those with a `+` are sidecars.
-fn asks_extended(resource: &str, init: &[&str], main: &[i64]) -> PodInfo {
+fn extended_resource_pod(resource: &str, init: &[&str], main: &[i64]) -> PodInfo {
     let container = |name: String, count: i64| {
         let requests = json!({"cpu": "1", resource: count.to_string(), "zzz.com/other": "0"});
         json!({"name": name, "resources": {"requests": requests}})
@@ -480,14 +480,14 @@ fn extended_resources_map_to_device_requests_per_container() {
         // A sidecar keeps what it has.
         (&["+1", "1"], &[1], "0=1 2=1 i0:0 c0:2 i1:2"),
     ] {
-        assert_eq!(told(&asks_extended("x.com/gpu", init, main)), wanted, "{init:?} {main:?}");
+        assert_eq!(told(&extended_resource_pod("x.com/gpu", init, main)), wanted, "{init:?} {main:?}");
     }
 }
 
 #[test]
 fn device_class_backs_an_extended_resource_without_a_device_plugin() {
     let mut world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
-    let pod = asks_extended("x.com/gpu", &[], &[1]);
+    let pod = extended_resource_pod("x.com/gpu", &[], &[1]);
     let fits = |world: &World, pod: &PodInfo| {
         let granted = world.devices.needs(pod).and_then(|needs| needs.on(&world.node));
         granted.map(|granted| {
@@ -506,7 +506,7 @@ fn device_class_backs_an_extended_resource_without_a_device_plugin() {
     assert_eq!(fits(&world, &pod).unwrap(), ["a"], "the first of the youngest");
     world.devices.remove_class("a");
     assert_eq!(fits(&world, &pod).unwrap(), ["b"]);
-    let by_class = asks_extended("deviceclass.resource.kubernetes.io/class-a", &[], &[1]);
+    let by_class = extended_resource_pod("deviceclass.resource.kubernetes.io/class-a", &[], &[1]);
     assert_eq!(fits(&world, &by_class).unwrap(), ["class-a"]);
 
     // Reserved devices stay in use when the claim is created, and a failed attempt is cleaned up first.

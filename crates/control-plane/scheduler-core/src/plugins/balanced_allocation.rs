@@ -1,6 +1,6 @@
 //! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod would make more evenly utilized.
 
-use super::resource_score::{Resource, ScoringArgsError, checked, usual};
+use super::resource_score::{Resource, ScoringArgsError, checked, default_resources};
 use crate::devices::Devices;
 use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
 use crate::{Cache, NodeInfo, PodInfo};
@@ -29,7 +29,7 @@ impl TryFrom<BalancedAllocationArgs> for BalancedAllocation {
 
 impl Default for BalancedAllocation {
     fn default() -> Self {
-        BalancedAllocation { resources: usual() }
+        BalancedAllocation { resources: default_resources() }
     }
 }
 

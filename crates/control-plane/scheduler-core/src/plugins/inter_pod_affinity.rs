@@ -73,7 +73,7 @@ impl<'a> Demands<'a> {
         self.together.is_empty() && self.apart.is_empty() && self.repelling.is_empty()
     }
     /// Whether the node satisfies the required affinity terms.
-    fn has_company(&self, node: &NodeInfo) -> bool {
+    fn satisfies_affinity(&self, node: &NodeInfo) -> bool {
         let mut all = true;
         for term in &self.together {
             let Some(pods) = term.pods_at(node) else { return false };
@@ -85,7 +85,7 @@ impl<'a> Demands<'a> {
 
 impl Check for Demands<'_> {
     fn node(&self, node: &NodeInfo) -> Result<(), Rejection> {
-        if !self.has_company(node) {
+        if !self.satisfies_affinity(node) {
             return Err(Rejection::unresolvable(NAME, "node(s) didn't match pod affinity rules"));
         }
         if self.apart.iter().any(|term| term.pods_at(node).is_some_and(|pods| pods > 0)) {

@@ -29,7 +29,7 @@ impl NodeResourcesFit {
 }
 
 /// The insufficient resources, as event messages. `given` are extended resources that the node need not have.
-fn lacking(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<String> {
+fn insufficient_resources(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<String> {
     let mut out = Vec::new();
     if node.pods.len() as i64 + 1 > node.pods_max {
         out.push("Too many pods".to_owned());
@@ -50,7 +50,7 @@ fn lacking(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<
 }
 
 /// Whether the pod requests more than the node's allocatable, so that preemption cannot help.
-fn hopeless(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> bool {
+fn exceeds_allocatable(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> bool {
     let (asked, have) = (&pod.requests, &node.allocatable);
     asked.milli_cpu > have.milli_cpu
         || asked.memory > have.memory
@@ -68,11 +68,15 @@ impl Plugin for NodeResourcesFit {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         Ok(Demand::each(|node| {
             let given = |name: &str| self.ignores(name) || cache.devices.gives(node, name);
-            let reasons = lacking(pod, node, given);
+            let reasons = insufficient_resources(pod, node, given);
             if reasons.is_empty() {
                 return Ok(());
             }
-            Err(Rejection::with_reasons(self.name(), Reasons::Some(reasons), hopeless(pod, node, given)))
+            Err(Rejection::with_reasons(
+                self.name(),
+                Reasons::Some(reasons),
+                exceeds_allocatable(pod, node, given),
+            ))
         }))
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
@@ -84,7 +88,7 @@ impl Plugin for NodeResourcesFit {
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => {
                 let given =
                     |name: &str| self.ignores(name) || name.contains('/') && node.allocatable.get(name) == 0;
-                lacking(pod, node, given).is_empty()
+                insufficient_resources(pod, node, given).is_empty()
             }
             ClusterEvent::PodRemoved(_) => true,
             ClusterEvent::ClassChanged => pod.requests.scalar.keys().any(|name| name.contains('/')),

@@ -100,7 +100,7 @@ pub(super) enum ScoringArgsError {
 }
 
 /// The default resources: CPU and memory with equal weights.
-pub(super) fn usual() -> Vec<Resource> {
+pub(super) fn default_resources() -> Vec<Resource> {
     ["cpu", "memory"].map(|name| Resource { name: name.into(), weight: 1 }).into()
 }
 
@@ -112,7 +112,7 @@ pub(super) fn checked(mut resources: Vec<Resource>) -> Result<Vec<Resource>, Sco
             return Err(ScoringArgsError::Weight(resource.name.clone()));
         }
     }
-    Ok(if resources.is_empty() { usual() } else { resources })
+    Ok(if resources.is_empty() { default_resources() } else { resources })
 }
 
 impl TryFrom<ScoringStrategyArgs> for Strategy {
@@ -133,7 +133,7 @@ impl TryFrom<ScoringStrategyArgs> for Strategy {
 
 impl Default for Strategy {
     fn default() -> Self {
-        Strategy { kind: Kind::default(), resources: usual(), shape: Vec::new() }
+        Strategy { kind: Kind::default(), resources: default_resources(), shape: Vec::new() }
     }
 }
 
@@ -203,7 +203,8 @@ mod tests {
     #[test]
     fn requested_to_capacity_ratio_rounds_the_mean_score() {
         let shape = vec![Point { utilization: 0, score: 0 }, Point { utilization: 100, score: 10 }];
-        let strategy = Strategy { kind: Kind::RequestedToCapacityRatio, resources: usual(), shape };
+        let strategy =
+            Strategy { kind: Kind::RequestedToCapacityRatio, resources: default_resources(), shape };
         let amounts = |milli_cpu, memory| Resources { milli_cpu, memory, ..Resources::default() };
         let node = NodeInfo {
             allocatable: amounts(100, 100),

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Taint;
 pub struct TaintToleration;
 
 /// The number of `PreferNoSchedule` taints that the pod does not tolerate.
-fn disliked(pod: &PodInfo, node: &NodeInfo) -> usize {
+fn untolerated_soft_taints(pod: &PodInfo, node: &NodeInfo) -> usize {
     let covered = |taint: &Taint| pod.tolerations.iter().any(|toleration| tolerates(toleration, taint));
     node.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !covered(t)).count()
 }
@@ -28,7 +28,7 @@ impl Plugin for TaintToleration {
         }))
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
-        Some(Box::new(|node| i64::try_from(disliked(pod, node)).unwrap_or(i64::MAX)))
+        Some(Box::new(|node| i64::try_from(untolerated_soft_taints(pod, node)).unwrap_or(i64::MAX)))
     }
     fn normalize(&self, scores: &mut [i64]) {
         normalize_to_max(scores, true);

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// The provisioner of StorageClasses with static PVs only.
-const NOBODY: &str = "kubernetes.io/no-provisioner";
+const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 #[derive(Debug)]
 struct Volume {
@@ -49,8 +49,8 @@ pub struct Storage {
 
 /// Why a node has no volume for a claim.
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
-const TOO_FAR: &str = "node(s) didn't match PersistentVolume's node affinity";
-const NO_ROOM: &str = "node(s) did not have enough free storage";
+const NODE_AFFINITY_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
+const NOT_ENOUGH_STORAGE: &str = "node(s) did not have enough free storage";
 
 /// Why a pod's PersistentVolumeClaims rule out all nodes. The messages match upstream's, and appear in events.
 #[derive(Debug, thiserror::Error)]
@@ -119,8 +119,8 @@ impl VolumeRequirements<'_> {
     pub fn on(&self, node: &NodeInfo) -> Result<Vec<VolumeAssignment>, Reasons> {
         match (self.bound.iter().all(|volume| volume.reaches(node)), self.assign(node)) {
             (true, assigned) => assigned.map_err(|reason| Reasons::One(reason.into())),
-            (false, Ok(_)) => Err(Reasons::One(TOO_FAR.into())),
-            (false, Err(reason)) => Err(Reasons::Some(vec![TOO_FAR.into(), reason.into()])),
+            (false, Ok(_)) => Err(Reasons::One(NODE_AFFINITY_CONFLICT.into())),
+            (false, Err(reason)) => Err(Reasons::Some(vec![NODE_AFFINITY_CONFLICT.into(), reason.into()])),
         }
     }
 
@@ -156,7 +156,7 @@ impl VolumeRequirements<'_> {
                 taken.push(volume);
                 out.push(VolumeAssignment::Volume(volume.clone(), (*claim).clone()));
             } else {
-                storage.can_be_made(claim, node)?;
+                storage.check_provisionable(claim, node)?;
                 out.push(VolumeAssignment::Made((*claim).clone()));
             }
         }
@@ -234,8 +234,12 @@ impl Storage {
     fn class(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<StorageClass>> {
         self.classes.get(class_of(claim)?)
     }
-    fn can_be_made(&self, claim: &PersistentVolumeClaim, node: &NodeInfo) -> Result<(), &'static str> {
-        let Some(class) = self.class(claim).filter(|class| class.provisioner != NOBODY) else {
+    fn check_provisionable(
+        &self,
+        claim: &PersistentVolumeClaim,
+        node: &NodeInfo,
+    ) -> Result<(), &'static str> {
+        let Some(class) = self.class(claim).filter(|class| class.provisioner != NO_PROVISIONER) else {
             return Err(NO_VOLUME);
         };
         let within = |term: &k8s_openapi::api::core::v1::TopologySelectorTerm| {
@@ -249,7 +253,11 @@ impl Storage {
             return Err(NO_VOLUME);
         }
         let name = class.metadata.name.as_deref().unwrap_or_default();
-        if self.csi.has_room(&class.provisioner, name, claim, node) { Ok(()) } else { Err(NO_ROOM) }
+        if self.csi.has_room(&class.provisioner, name, claim, node) {
+            Ok(())
+        } else {
+            Err(NOT_ENOUGH_STORAGE)
+        }
     }
 
     /// The objects of the claims that a pod mounts, as far as they exist.

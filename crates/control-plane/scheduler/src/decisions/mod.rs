@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// The plugins whose queueing hints wake the pod. In a cluster without nodes no plugin rejects it, so every plugin that
 /// waits for nodes is listed. None is listed if the pod is simply retried after its backoff.
-fn refusers(unfit: &FitError) -> Vec<&'static str> {
+fn rejecting_plugins(unfit: &FitError) -> Vec<&'static str> {
     if unfit.transient {
         return Vec::new();
     }
@@ -126,9 +126,9 @@ impl State {
         let is_held = found.is_ok();
         if is_held {
             // Another attempt before the evictions are done could choose a second set of victims.
-            self.preempting.insert(pod.uid.clone(), refusers(&unfit));
+            self.preempting.insert(pod.uid.clone(), rejecting_plugins(&unfit));
         } else {
-            self.queue.refused(&pod.uid, refusers(&unfit), now);
+            self.queue.refused(&pod.uid, rejecting_plugins(&unfit), now);
         }
         let deallocation = self.deallocation(pod);
         let cache = &mut self.cache;
@@ -221,7 +221,7 @@ impl State {
 
     /// The binding failed: the pod is taken off the node and tried again later, if it still exists.
     pub(crate) fn unassume(&mut self, uid: &str, now: Duration) {
-        if let Some(pod) = self.take_back(uid) {
+        if let Some(pod) = self.forget_assumed(uid) {
             self.queue.refused(uid, Vec::new(), now);
             self.wake(&ClusterEvent::PodRemoved(&pod), Trigger::ASSIGNED_POD_DELETE, now);
         }
@@ -230,7 +230,7 @@ impl State {
     }
 
     /// Removes an assumed pod from its node, and releases its volumes and devices.
-    pub(crate) fn take_back(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+    pub(crate) fn forget_assumed(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         // Also for a pod that was deleted meanwhile, which is no longer assumed.
         self.cache.storage.break_promises(uid);
         self.cache.devices.break_promises(uid);

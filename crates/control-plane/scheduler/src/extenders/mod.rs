@@ -73,7 +73,7 @@ impl Extender {
         let items: Vec<&Node> = items.iter().map(Arc::as_ref).collect();
         json!({"Pod": *pod.pod, "Nodes": {"metadata": {}, "items": items}, "NodeNames": null})
     }
-    async fn ask(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
+    async fn call(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
         self.connection.post(verb, arguments).await
     }
     async fn filter(
@@ -88,7 +88,7 @@ impl Extender {
         }
         let arguments = self.arguments(pod, &nodes, objects);
         let answer =
-            match self.ask(&self.config.filter_verb, &arguments).await.and_then(wire::FilterResult::new) {
+            match self.call(&self.config.filter_verb, &arguments).await.and_then(wire::FilterResult::new) {
                 Ok(answer) => answer,
                 Err(error) => return Err((nodes, error)),
             };
@@ -111,7 +111,7 @@ impl Extender {
             return;
         }
         let arguments = self.arguments(pod, nodes, objects);
-        let answer = self.ask(&self.config.prioritize_verb, &arguments).await;
+        let answer = self.call(&self.config.prioritize_verb, &arguments).await;
         let scores = match answer.and_then(parse::<Vec<Value>>) {
             Ok(scores) => scores,
             Err(error) => {
@@ -131,7 +131,7 @@ impl Extender {
         }
     }
     /// The preemption candidates that the extender accepts, with their victims.
-    async fn spare(
+    async fn process_preemption(
         &self,
         pod: &PodInfo,
         found: &[Preemption],
@@ -139,7 +139,7 @@ impl Extender {
         objects: &Store<Pod>,
     ) -> Result<Vec<Preemption>, CallError> {
         let arguments = wire::preemption_arguments(pod, found, self.config.node_cache_capable, objects);
-        let answer = self.ask(&self.config.preempt_verb, &arguments).await?;
+        let answer = self.call(&self.config.preempt_verb, &arguments).await?;
         let victims = field(&answer, "nodenametometavictims").cloned().unwrap_or_default();
         let victims: HashMap<String, Value> =
             if victims.is_null() { HashMap::new() } else { parse(victims)? };
@@ -170,7 +170,7 @@ impl Extender {
     async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), CallError> {
         let arguments =
             json!({"PodName": pod.name(), "PodNamespace": pod.namespace(), "PodUID": pod.uid, "Node": node});
-        let answer = self.ask(&self.config.bind_verb, &arguments).await?;
+        let answer = self.call(&self.config.bind_verb, &arguments).await?;
         wire::error_of(&answer).map(CallError::Reported).map_or(Ok(()), Err)
     }
 }
@@ -257,7 +257,7 @@ impl Scheduler {
         extenders.retain(|extender| !extender.config.preempt_verb.is_empty());
         for extender in extenders {
             let Some(candidates) = found.as_deref().ok().filter(|found| !found.is_empty()) else { break };
-            let answer = extender.spare(pod, candidates, &self.state, &self.pods).await;
+            let answer = extender.process_preemption(pod, candidates, &self.state, &self.pods).await;
             match answer {
                 Ok(left) => found = Ok(left),
                 Err(error) if extender.config.ignorable => {

@@ -100,7 +100,7 @@ impl<'a> Client<'a> {
             if let Some(token) = &next {
                 query.push(("continuation-token".into(), token.clone()));
             }
-            let page = self.ask(Method::GET, "", query, Bytes::new()).await?;
+            let page = self.request_text(Method::GET, "", query, Bytes::new()).await?;
             for object in xml::elements(&page, "Contents") {
                 let text = |name| xml::text(object, name).unwrap_or_default();
                 let key = text("Key");
@@ -135,7 +135,7 @@ impl<'a> Client<'a> {
         let size = source.metadata().await.map_err(unread)?.len();
         let first = piece(&mut source).await?;
         if first.len() as u64 == size {
-            self.ask(Method::PUT, key, Vec::new(), first).await?;
+            self.request_text(Method::PUT, key, Vec::new(), first).await?;
         } else {
             self.put_in_parts(key, first, &mut source, size).await?;
         }
@@ -152,13 +152,14 @@ impl<'a> Client<'a> {
         source: &mut tokio::fs::File,
         size: u64,
     ) -> Result<(), Error> {
-        let begun = self.ask(Method::POST, key, pairs(&[("uploads", "")]), Bytes::new()).await?;
+        let begun = self.request_text(Method::POST, key, pairs(&[("uploads", "")]), Bytes::new()).await?;
         let upload =
             xml::text(&begun, "UploadId").ok_or(Error::InvalidResponse("the response has no UploadId"))?;
         let stored = self.parts(key, &upload, first, source).await;
         let ended = match stored {
             Ok(list) => {
-                let ended = self.ask(Method::POST, key, pairs(&[("uploadId", &upload)]), list.into()).await;
+                let ended =
+                    self.request_text(Method::POST, key, pairs(&[("uploadId", &upload)]), list.into()).await;
                 // The response to an earlier attempt may have been lost, and an error may come with status 200.
                 match ended.and_then(|answer| refuse_error(&answer)) {
                     Err(_) if self.size(key).await.is_ok_and(|found| found == Some(size)) => Ok(()),
@@ -169,7 +170,8 @@ impl<'a> Client<'a> {
         };
         if ended.is_err() {
             // Abort the upload, since its parts are billed until then; report the original error.
-            let _ = self.ask(Method::DELETE, key, pairs(&[("uploadId", &upload)]), Bytes::new()).await;
+            let _ =
+                self.request_text(Method::DELETE, key, pairs(&[("uploadId", &upload)]), Bytes::new()).await;
         }
         ended
     }
@@ -220,7 +222,7 @@ impl<'a> Client<'a> {
     /// Deletes an object; a missing one is not an error.
     pub(crate) async fn delete(&self, file: &str) -> Result<(), Failure> {
         let key = self.location.key(file);
-        let deleted = self.ask(Method::DELETE, &key, Vec::new(), Bytes::new()).await;
+        let deleted = self.request_text(Method::DELETE, &key, Vec::new(), Bytes::new()).await;
         deleted.map(drop).map_err(failed(format!("delete {key}")))
     }
 
@@ -232,7 +234,13 @@ impl<'a> Client<'a> {
     }
 
     /// Sends a request and returns the response body as text.
-    async fn ask(&self, method: Method, key: &str, query: Pairs, body: Bytes) -> Result<String, Error> {
+    async fn request_text(
+        &self,
+        method: Method,
+        key: &str,
+        query: Pairs,
+        body: Bytes,
+    ) -> Result<String, Error> {
         read(self.send(Call { method, key, query, body }).await?).await
     }
 

@@ -58,7 +58,7 @@ mod tests {
     use crate::history::Operation;
     use crate::testing::*;
 
-    fn judged(keep_alive_s: u64, known_s: u64) -> Vec<Violation> {
+    fn lease_violations(keep_alive_s: u64, known_s: u64) -> Vec<Violation> {
         let at = |seconds: u64| (seconds * SECOND_NS, seconds * SECOND_NS + 1);
         let grant = Call::Grant(isopod_kv::LeaseGrantRequest { id: 7, ttl: 10 });
         let operations: Vec<Operation> = vec![
@@ -74,9 +74,9 @@ mod tests {
 
     #[test]
     fn a_lease_that_expires_before_its_ttl_is_detected() {
-        assert_eq!(judged(5, 15), []);
+        assert_eq!(lease_violations(5, 15), []);
         // A clock may be a tenth quicker.
-        assert_eq!(judged(5, 14), []);
-        assert!(matches!(judged(5, 13)[..], [Violation::Expired { lease: 7, revision: 3, .. }]));
+        assert_eq!(lease_violations(5, 14), []);
+        assert!(matches!(lease_violations(5, 13)[..], [Violation::Expired { lease: 7, revision: 3, .. }]));
     }
 }

@@ -16,7 +16,7 @@ const MS: u64 = 1_000_000;
 /// Time between faults, in nanoseconds, least and most.
 const BETWEEN_NS: (u64, u64) = (50 * MS, 1500 * MS);
 /// How long lying disks ignore syncs, in nanoseconds.
-const LIES_NS: u64 = 400 * MS;
+const IGNORED_SYNCS_NS: u64 = 400 * MS;
 /// Bytes that are left on a disk that gets full slowly, at most.
 const SPACE_LEFT_MAX: usize = 200 << 10;
 /// The maximum delay until peers notice that a process has exited, in nanoseconds.
@@ -36,7 +36,7 @@ impl World {
         match self.random.below(100) {
             0..16 => self.partition(),
             16..30 => self.network.join(),
-            30..40 => self.spoil_network(),
+            30..40 => self.degrade_network(),
             40..52 => {
                 if let Some(member) = self.any_running() {
                     // Power loss is as likely as a killed process.
@@ -58,7 +58,7 @@ impl World {
             // A false report, as when a middlebox refuses connections.
             87 => {
                 if let Some(peer) = self.any_running() {
-                    self.tell_ended(peer);
+                    self.report_exit(peer);
                 }
             }
             88..95 if self.options.sabotage != Some(Sabotage::LostVote) => self.begin_change(),
@@ -73,7 +73,7 @@ impl World {
         for machine in self.machines.values_mut() {
             machine.storage.set_fault(Some(Fault::SyncLies));
         }
-        self.queue.push(self.now + LIES_NS, ScheduledEvent::PowerCut);
+        self.queue.push(self.now + IGNORED_SYNCS_NS, ScheduledEvent::PowerCut);
     }
 
     pub(super) fn power_cut(&mut self) {
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    fn spoil_network(&mut self) {
+    fn degrade_network(&mut self) {
         self.network.loss_permille = self.random.pick(&[0, 0, 20, 100, 300]).unwrap_or_default();
         self.network.twice_permille = self.random.pick(&[0, 20, 200]).unwrap_or_default();
         self.network.slow_permille = self.random.pick(&[0, 50, 300]).unwrap_or_default();
@@ -159,7 +159,7 @@ impl World {
         if self.options.sabotage == Some(Sabotage::LostVote) {
             return self.lose_vote();
         }
-        if self.options.members < 3 || self.change.is_some() || !self.all_know_all() {
+        if self.options.members < 3 || self.change.is_some() || !self.is_membership_settled() {
             return;
         }
         let Some(member) = self.any_running() else { return };
@@ -184,7 +184,7 @@ impl World {
 
     /// Whether every member is running, healthy and has the same member list. Permanently losing one before all have
     /// applied a committed change can cost the cluster its quorum.
-    fn all_know_all(&self) -> bool {
+    fn is_membership_settled(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let members = self.members_of(leader);
         members.len() >= self.options.members
@@ -221,12 +221,12 @@ impl World {
         }
         self.detach(member);
         if !power {
-            self.tell_ended(member);
+            self.report_exit(member);
         }
     }
 
     /// Tells reachable peers that the process has exited, as a refused connection would.
-    fn tell_ended(&mut self, peer: u64) {
+    fn report_exit(&mut self, peer: u64) {
         for member in self.running() {
             if member != peer && self.network.passes(member, peer) && self.network.passes(peer, member) {
                 let after = self.random.below(ENDED_NS_MAX);

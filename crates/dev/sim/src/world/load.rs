@@ -16,7 +16,7 @@ const MS: u64 = 1_000_000;
 /// Time between an answer and the next request, in nanoseconds, least and most.
 const THINK_NS: (u64, u64) = (MS, 150 * MS);
 /// How long a client waits, in nanoseconds, least and most.
-const PATIENCE_NS: (u64, u64) = (1500 * MS, 5000 * MS);
+const CLIENT_TIMEOUT_NS: (u64, u64) = (1500 * MS, 5000 * MS);
 /// One-way delay between a client and a member, in nanoseconds, least and most.
 const DELAY_NS: (u64, u64) = (50_000, 800_000);
 /// Time between the end of a watch and the next try, in nanoseconds, least and most.
@@ -88,7 +88,7 @@ impl World {
         });
         let arrives = self.now + self.random.between(DELAY_NS.0, DELAY_NS.1);
         self.queue.push(arrives, ScheduledEvent::Request { client, number, member });
-        let patience = self.random.between(PATIENCE_NS.0, PATIENCE_NS.1);
+        let patience = self.random.between(CLIENT_TIMEOUT_NS.0, CLIENT_TIMEOUT_NS.1);
         self.queue.push(self.now + patience, ScheduledEvent::Timeout { client, number });
     }
 
@@ -260,14 +260,14 @@ impl World {
                         return;
                     }
                 }
-                Some(WatchMessage::Compacted(revision)) => return self.begin_anew(watcher, revision),
+                Some(WatchMessage::Compacted(revision)) => return self.restart_watch(watcher, revision),
                 None => return,
             }
         }
     }
 
     /// Ends a compacted watch, and starts a new one at the oldest available revision.
-    fn begin_anew(&mut self, watcher: usize, revision: i64) {
+    fn restart_watch(&mut self, watcher: usize, revision: i64) {
         let state = &mut self.watchers[watcher];
         let old = &self.history.watches[state.record];
         let watch = Watch { start_revision: revision, deliveries: Vec::new(), ..old.clone() };
@@ -296,13 +296,13 @@ fn answered(result: Result<CallResponse, Error>) -> Outcome {
         Err(Error::Other { code: isopod_kv::Code::DataLoss, message }) => {
             panic!("on an intact disk: {message}")
         }
-        Err(error) if happened_not(&error) => Outcome::Refused(error.to_string()),
+        Err(error) if had_no_effect(&error) => Outcome::Refused(error.to_string()),
         Err(_) => Outcome::Unknown,
     }
 }
 
 /// Whether an error says that the request has had no effect and never will.
-fn happened_not(error: &Error) -> bool {
+fn had_no_effect(error: &Error) -> bool {
     matches!(
         error,
         Error::LeaseNotFound

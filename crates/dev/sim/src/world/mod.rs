@@ -48,7 +48,7 @@ pub fn run(options: &Options) -> Report {
     let mut world = World::new(options.clone());
     world.live();
     world.settle();
-    world.judge()
+    world.run_checkers()
 }
 
 /// The simulated cluster, network and clients.
@@ -150,7 +150,7 @@ impl World {
             let Some((at, happening)) = self.queue.pop_until(end) else { return false };
             self.now = at;
             self.remember(&happening);
-            self.happen(happening);
+            self.handle_event(happening);
         }
         false
     }
@@ -166,7 +166,7 @@ impl World {
         self.last.push_back((self.now, fingerprint));
     }
 
-    fn happen(&mut self, happening: ScheduledEvent) {
+    fn handle_event(&mut self, happening: ScheduledEvent) {
         match happening {
             ScheduledEvent::Tick { member, run } => self.tick(member, run),
             ScheduledEvent::Work { member, run } => self.work(member, run),
@@ -325,7 +325,7 @@ impl World {
     fn output(&mut self, from: u64, output: Output, crashed: bool) {
         match output {
             Output::Send { to, message } => {
-                let message = self.perhaps_altered(to, message);
+                let message = self.maybe_alter_write(to, message);
                 for delay in self.network.delays(from, to, &mut self.random) {
                     let message = message.clone();
                     self.queue.push(self.now + delay, ScheduledEvent::Message { to, message });
@@ -359,7 +359,7 @@ impl World {
     }
 
     /// Alters one value on its way to a follower, for [`Sabotage::AlteredWrite`].
-    fn perhaps_altered(&mut self, to: u64, message: member::PeerMessage) -> member::PeerMessage {
+    fn maybe_alter_write(&mut self, to: u64, message: member::PeerMessage) -> member::PeerMessage {
         let wanted = self.options.sabotage == Some(Sabotage::AlteredWrite) && self.altered.is_none();
         if !wanted || self.settling || self.now < ALTERED_FROM_NS || self.leader() != Some(message.from()) {
             return message;

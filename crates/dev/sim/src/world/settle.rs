@@ -13,15 +13,15 @@ impl World {
         self.settled_from = self.now;
         self.heal();
         let end = self.now + World::settle_time().as_nanos() as u64;
-        let rested = self.run_until(end, |world| world.unrest().is_none());
+        let rested = self.run_until(end, |world| world.why_not_converged().is_none());
         if !rested && self.violations.is_empty() {
-            let reason = self.unrest().unwrap_or_else(|| "nothing happens any more".to_owned());
+            let reason = self.why_not_converged().unwrap_or_else(|| "nothing happens any more".to_owned());
             self.violations.push(Violation::Stuck(reason));
         }
     }
 
     /// Why the cluster has not converged.
-    fn unrest(&self) -> Option<String> {
+    fn why_not_converged(&self) -> Option<String> {
         if self.change.is_some() {
             return Some(format!("the change {:?} is not finished", self.change));
         }
@@ -54,7 +54,7 @@ impl World {
     }
 
     /// Runs all checkers.
-    pub(super) fn judge(mut self) -> Report {
+    pub(super) fn run_checkers(mut self) -> Report {
         if self.violations.is_empty() {
             self.compare_hashes();
             if self.options.only_clients {

@@ -31,7 +31,7 @@ use tracing::{info, warn};
 /// Where a server listens in its node.
 const API_PORT: u16 = 6443;
 /// How long `accept` may keep failing before that is logged.
-const ACCEPT_PATIENCE: Duration = Duration::from_secs(60);
+const ACCEPT_WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// The `main` of a cluster's supervisor, and of its [monitor].
 pub(crate) fn run(cluster: &ClusterDir, binary: &Path) -> Result<()> {
@@ -99,7 +99,7 @@ fn accept(listener: &UnixListener, nodes: &Arc<Nodes>) {
     };
     loop {
         // It fails while the process is out of file descriptors or threads.
-        if !crate::wait::until(ACCEPT_PATIENCE, || accept_one().is_ok()) {
+        if !crate::wait::until(ACCEPT_WARN_AFTER, || accept_one().is_ok()) {
             warn!("failed to accept connections on the control socket");
         }
     }

@@ -16,7 +16,7 @@ pub(super) fn names(parent: &Value, namespace: &str, kind: Kind, item: &Item<'_>
         && text(parent, "group").is_none_or(|group| group == GROUP)
 }
 
-fn both_false(reason: &'static str, text: &str) -> [Condition; 2] {
+fn rejected_conditions(reason: &'static str, text: &str) -> [Condition; 2] {
     ["Accepted", "Programmed"].map(|kind| Condition::no(kind, reason, text))
 }
 
@@ -36,7 +36,8 @@ pub(super) fn attach<'a>(
         gateway.add_listeners(Some(gateway.sets.len() - 1), world, lookup);
         return None;
     }
-    let conditions = both_false("NotAllowed", "the Gateway's allowedListeners excludes this ListenerSet");
+    let conditions =
+        rejected_conditions("NotAllowed", "the Gateway's allowedListeners excludes this ListenerSet");
     status(&set, &conditions, Value::Array(Vec::new()), now)
 }
 
@@ -50,10 +51,10 @@ fn status(set: &Item<'_>, conditions: &[Condition], listeners: Value, now: Times
 fn conditions(gateway: &Gateway<'_>, set: usize) -> [Condition; 2] {
     let listeners = || gateway.listeners_of(Some(set));
     if gateway.refused.is_some() {
-        return both_false("ParentNotAccepted", "the Gateway is not accepted");
+        return rejected_conditions("ParentNotAccepted", "the Gateway is not accepted");
     }
     if !listeners().any(|listener| listener.served) {
-        return both_false("ListenersNotValid", "no listener can be served");
+        return rejected_conditions("ListenersNotValid", "no listener can be served");
     }
     let accepted = if listeners().all(|listener| listener.served) {
         Condition::yes("Accepted", "Accepted", "the ListenerSet is attached")

@@ -104,7 +104,7 @@ impl<'a> Gateways<'a> {
         for (kind, routes) in routes_by_kind(world) {
             statuses.extend(oldest_first(routes).iter().filter_map(|route| attacher.attach(kind, route)));
         }
-        matching::tidy();
+        matching::prune_regex_cache();
 
         statuses.extend(policies.statuses(now));
         for gateway in &gateways {

@@ -143,7 +143,7 @@ pub(crate) fn change(
         problems.extend(ownership::lost_paths(new, table));
         report(new, &problems, world, &mut reports);
     }
-    matching::tidy();
+    matching::prune_regex_cache();
     Some(reports)
 }
 

@@ -24,7 +24,7 @@ impl Objects {
     pub(super) fn check(&self, requests: &[(&str, &str)]) {
         let table = self.outcome().table;
         for (request, want) in requests {
-            assert_eq!(went(&table, &format!("GET {request}")), *want, "{request}");
+            assert_eq!(destination(&table, &format!("GET {request}")), *want, "{request}");
         }
     }
 
@@ -138,7 +138,7 @@ fn source_ranges_and_basic_auth_combine_according_to_satisfy() {
         let mut objects = class();
         objects.ingress("web", &["Prefix a.com/ web"]).annotate(annotations);
         let outcome = objects.outcome();
-        let ask = |from| went(&outcome.table, &format!("GET a.com/ from={from}"));
+        let ask = |from| destination(&outcome.table, &format!("GET a.com/ from={from}"));
         assert_eq!(
             ["10.0.0.1", "10.9.0.1", "192.0.2.1", "unknown"].map(ask).join(" "),
             want,
@@ -161,7 +161,7 @@ fn source_ranges_and_external_auth_combine_according_to_satisfy() {
     ] {
         let mut objects = class();
         let table = objects.ingress("web", &["Prefix a.com/ web"]).annotate(annotations).outcome().table;
-        let ask = |from| went(&table, &format!("GET a.com/ from={from}"));
+        let ask = |from| destination(&table, &format!("GET a.com/ from={from}"));
         assert_eq!(["10.0.0.1", "192.0.2.1", "unknown"].map(ask).join(" "), want, "{annotations:?}");
     }
 }
@@ -271,7 +271,7 @@ fn incremental_update_adds_and_removes_access_restrictions() {
         let (old, new) = (old.world(), new.world());
         draft.change(Some(old.ingresses[1]), Some(new.ingresses[1]), &new, &FakeLookup).unwrap();
         assert_eq!(
-            ["GET a.com/admin", "GET a.com//admin"].map(|request| went(&draft.table(), request)),
+            ["GET a.com/admin", "GET a.com//admin"].map(|request| destination(&draft.table(), request)),
             [want; 2]
         );
     }

@@ -103,7 +103,7 @@ fn incremental_update_turns_regex_matching_on_and_off() {
     for (old, new, want) in [(&plain, &regex, "web"), (&regex, &plain, "404")] {
         let (old, new) = (old.world(), new.world());
         draft.change(Some(old.ingresses[0]), Some(new.ingresses[0]), &new, &FakeLookup).unwrap();
-        assert_eq!(went(&draft.table(), "GET a.com/v1"), want);
+        assert_eq!(destination(&draft.table(), "GET a.com/v1"), want);
     }
 }
 

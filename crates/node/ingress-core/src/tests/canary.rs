@@ -1,4 +1,4 @@
-//! Canary Ingresses. [`went`] draws 50 for their weights.
+//! Canary Ingresses. [`destination`] draws 50 for their weights.
 
 use super::*;
 
@@ -79,7 +79,7 @@ fn a_new_weight_needs_no_full_evaluation() {
         let (_, warnings) = draft.change(Some(old), Some(new), &world, &FakeLookup).unwrap();
         assert_eq!(warnings, step[1].outcome().warnings);
         assert_eq!(
-            ["GET a.com/", "GET a.com/api"].map(|request| went(&draft.table(), request)),
+            ["GET a.com/", "GET a.com/api"].map(|request| destination(&draft.table(), request)),
             [want, "api"]
         );
     }

@@ -67,7 +67,7 @@ fn incremental_ingress_update_equals_a_full_evaluation() {
         let table = draft.table();
         for request in ["a.com/", "a.com/x", "b.com/", "c.com/y", "d.com/all", "d.com/", "x.d.com/", "net/"] {
             let request = format!("GET {request}");
-            assert_eq!(went(&table, &request), went(&want.table, &request), "{at} {request}");
+            assert_eq!(destination(&table, &request), destination(&want.table, &request), "{at} {request}");
         }
         for host in ["a.com", "b.com", "c.com", "d.com", "net"] {
             let [got, want] = [&table, &want.table]
@@ -100,8 +100,8 @@ fn incremental_update_touches_only_the_changed_ingress() {
     assert_eq!(lookup.0.get(), 2, "its Service and its certificate");
     assert_eq!(after.copied(&before), 2, "the parts with the old host and the new one");
     assert_eq!(
-        ["GET new.com/", "GET h5000.com/", "GET h1.com/"].map(|request| went(&after, request)),
+        ["GET new.com/", "GET h5000.com/", "GET h1.com/"].map(|request| destination(&after, request)),
         ["s", "404", "s"]
     );
-    assert_eq!(went(&before, "GET h5000.com/"), "s", "who has the table before keeps it");
+    assert_eq!(destination(&before, "GET h5000.com/"), "s", "who has the table before keeps it");
 }

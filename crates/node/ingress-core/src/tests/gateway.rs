@@ -190,7 +190,7 @@ fn listener_sets_lose_conflicts_to_earlier_listeners() {
         assert_eq!(condition(&outcome, name, pointer, "Accepted"), wanted, "{name}{pointer}");
     }
     assert_eq!(
-        ["a.com", "b.com", "c.com"].map(|host| went(&outcome.table, &format!("GET {host}/"))),
+        ["a.com", "b.com", "c.com"].map(|host| destination(&outcome.table, &format!("GET {host}/"))),
         ["404", "web", "404"]
     );
 }

@@ -288,5 +288,8 @@ fn a_change_on_a_host_of_two_namespaces_needs_a_full_evaluation() {
     let (_, warnings) = draft.change(Some(guest), Some(guest), &world, &FakeLookup).unwrap();
     assert_eq!(warnings, objects.outcome().warnings, "a new status changes nothing");
     assert!(draft.change(Some(own), None, &world, &FakeLookup).is_some());
-    assert_eq!(["GET a.com/", "GET b.com/"].map(|request| went(&draft.table(), request)), ["web", "404"]);
+    assert_eq!(
+        ["GET a.com/", "GET b.com/"].map(|request| destination(&draft.table(), request)),
+        ["web", "404"]
+    );
 }

@@ -18,10 +18,10 @@ mod watch;
 
 use crate::places::ConnectionPermit;
 use crate::proxy::Proxy;
-use crate::proxy::errors::{BROKEN, ErrorResponse, NO_SERVER, TOO_LATE, UNREACHABLE};
+use crate::proxy::errors::{BACKEND_TIMED_OUT, BAD_RESPONSE, ErrorResponse, NO_SERVER, UNREACHABLE};
 use crate::proxy::timeouts::SILENCE_MAX;
 use crate::stream::Stream;
-use crate::upstream::server::{KEPT_TIME_MAX, Protocol, Server};
+use crate::upstream::server::{IDLE_TIME_MAX, Protocol, Server};
 use crate::upstream::stream::BackendStream;
 use answer::{ParsedResponse, ResponseHead};
 use body::Body;
@@ -185,18 +185,18 @@ impl Session<'_> {
                 break match (broke_off, tried.is_empty()) {
                     (0, true) => NO_SERVER,
                     (0, false) => UNREACHABLE,
-                    _ => BROKEN,
+                    _ => BAD_RESPONSE,
                 };
             };
-            match self.ask(&server, plain, &request.0).await {
+            match self.send_to_backend(&server, plain, &request.0).await {
                 Ok(answered) => {
-                    plain.tell(StatusCode::from_u16(answered.answer.status).unwrap_or_default());
+                    plain.record_response(StatusCode::from_u16(answered.answer.status).unwrap_or_default());
                     // Free the buffer, since the response may stream for a long time.
                     *request = Buffer::default();
                     return self.pass(answered, &server, plain.timeouts.read).await;
                 }
                 Err(AttemptError::ClientGone) => return Err(ClientGone),
-                Err(AttemptError::Late) => break TOO_LATE,
+                Err(AttemptError::Late) => break BACKEND_TIMED_OUT,
                 Err(AttemptError::Unsent) => tried.push(server.address),
                 Err(AttemptError::Broken { is_kept }) => {
                     broke_off += 1;
@@ -207,21 +207,21 @@ impl Session<'_> {
                 }
             }
         };
-        plain.tell(status);
+        plain.record_response(status);
         let is_last = plain.is_last || self.watch.ends_with_response();
         answer::own(status, text, plain.is_head, is_last, &mut request.0);
         self.write(&request.0).await
     }
 
     /// Sends a request to one backend and waits for the response head.
-    async fn ask(
+    async fn send_to_backend(
         &mut self,
         server: &Server,
         plain: &SimpleRequest,
         request: &[u8],
     ) -> Result<BackendResponse, AttemptError> {
         let (mut stream, is_kept) = loop {
-            let (mut stream, is_kept) = match server.take(KEPT_TIME_MAX) {
+            let (mut stream, is_kept) = match server.take(IDLE_TIME_MAX) {
                 Some(stream) => (stream, true),
                 None => (
                     server

@@ -42,7 +42,7 @@ pub(super) struct SimpleRequest {
 
 impl SimpleRequest {
     /// Records the response in the metrics and the access log.
-    pub(super) fn tell(&self, status: StatusCode) {
+    pub(super) fn record_response(&self, status: StatusCode) {
         metrics::count(status);
         if let Some(asked) = &self.asked {
             asked.log(status);
@@ -84,7 +84,7 @@ const HEADER_ROLES: [(&str, HeaderRole); 12] = [
     ("trailer", HeaderRole::Other),
 ];
 
-fn meaning(name: &str) -> Option<HeaderRole> {
+fn header_role(name: &str) -> Option<HeaderRole> {
     HEADER_ROLES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, meaning)| *meaning)
 }
 
@@ -156,7 +156,7 @@ fn plain(
     }
     let (mut host, mut is_last, mut has_cookie) = (None, false, false);
     for field in request.headers.iter() {
-        match meaning(field.name) {
+        match header_role(field.name) {
             None if !is_plain(field.name) => return None,
             None if is_reserved(field.name, client) => continue,
             None => {}

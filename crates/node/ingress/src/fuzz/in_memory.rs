@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// Longest input. Beyond it, hyper's size limits depend on how the input is split.
 pub(super) const INPUT_BYTES_MAX: usize = 32 * 1024;
 /// How long the client waits for more, on the paused clock.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(3);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// An Ingress for `a.com` with these annotations, and an HTTPRoute for `g.com`. Paths and headers select the backend.
@@ -112,7 +112,7 @@ impl Setup<'_> {
             http_server::serve(&proxy, Stream::new(Socket::Memory(pipe)), client, permit, &proxy.stop);
         let receive = async move {
             let mut output = Vec::new();
-            while let Ok(Ok(1..)) = timeout(CLIENT_PATIENCE, stream.read_buf(&mut output)).await {}
+            while let Ok(Ok(1..)) = timeout(CLIENT_TIMEOUT, stream.read_buf(&mut output)).await {}
             output
         };
         let (served, output) = tokio::join!(timeout(Duration::from_secs(3600), Box::pin(served)), receive);

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// The response to every request but the first.
 const NEXT: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nnext";
 /// How long the backend keeps an idle connection, on the paused clock.
-const BACKEND_PATIENCE: Duration = Duration::from_secs(1);
+const BACKEND_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Headers that each path writes by its own rules.
 const NOT_COMPARED: [&str; 6] =
     ["connection", "content-length", "date", "host", "trailer", "transfer-encoding"];
@@ -35,7 +35,7 @@ fn scripted(first: &[u8]) -> Backend {
         let first = first.clone();
         Box::pin(async move {
             let mut request = Vec::with_capacity(1024);
-            while let Ok(Ok(1..)) = timeout(BACKEND_PATIENCE, stream.read_buf(&mut request)).await {
+            while let Ok(Ok(1..)) = timeout(BACKEND_IDLE_TIMEOUT, stream.read_buf(&mut request)).await {
                 if request.ends_with(b"\r\n\r\n") {
                     request.clear();
                     let response = first.lock().take().unwrap_or_else(|| NEXT.to_vec());

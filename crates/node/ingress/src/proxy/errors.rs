@@ -25,14 +25,15 @@ pub(super) const NO_RULE: ErrorResponse =
 pub(super) const BAD_RULE: ErrorResponse =
     (StatusCode::INTERNAL_SERVER_ERROR, "the Ingress or route has no valid backend; see its status\n");
 pub(super) const BAD_BODY: ErrorResponse = (StatusCode::BAD_REQUEST, "malformed request body\n");
-pub(crate) const BROKEN: ErrorResponse =
+pub(crate) const BAD_RESPONSE: ErrorResponse =
     (StatusCode::BAD_GATEWAY, "the backend closed the connection or sent an invalid response\n");
 pub(crate) const NO_SERVER: ErrorResponse =
     (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint\n");
 pub(crate) const UNREACHABLE: ErrorResponse =
     (StatusCode::SERVICE_UNAVAILABLE, "no endpoint of the Service can be reached\n");
-pub(super) const TOO_MUCH: ErrorResponse = (StatusCode::SERVICE_UNAVAILABLE, "too many requests in flight\n");
-pub(crate) const TOO_LATE: ErrorResponse = (StatusCode::GATEWAY_TIMEOUT, "the backend timed out\n");
+pub(super) const OVERLOADED: ErrorResponse =
+    (StatusCode::SERVICE_UNAVAILABLE, "too many requests in flight\n");
+pub(crate) const BACKEND_TIMED_OUT: ErrorResponse = (StatusCode::GATEWAY_TIMEOUT, "the backend timed out\n");
 pub(super) const NO_BODY: ErrorResponse =
     (StatusCode::REQUEST_TIMEOUT, "timed out reading the request body\n");
 pub(super) const TOO_LARGE: ErrorResponse =
@@ -40,7 +41,7 @@ pub(super) const TOO_LARGE: ErrorResponse =
 pub(super) const MISDIRECTED: ErrorResponse =
     (StatusCode::MISDIRECTED_REQUEST, "the host does not match the TLS server name\n");
 /// ingress-nginx's status, not 429.
-pub(super) const TOO_FAST: ErrorResponse = (StatusCode::SERVICE_UNAVAILABLE, "rate limit exceeded\n");
+pub(super) const RATE_LIMITED: ErrorResponse = (StatusCode::SERVICE_UNAVAILABLE, "rate limit exceeded\n");
 pub(super) const AUTH_REFUSED: ErrorResponse =
     (StatusCode::FORBIDDEN, "the auth service denied the request\n");
 pub(super) const AUTH_FAILED: ErrorResponse =

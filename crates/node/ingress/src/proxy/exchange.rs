@@ -4,7 +4,9 @@
 //! may have reached it is repeated once, and only if its method is idempotent and it has no body. A retry policy applies
 //! to every method, but not to a body that is large or of unknown length, which is streamed and not kept.
 
-use super::errors::{BAD_BODY, BAD_HOST, BAD_PATH, BROKEN, ErrorResponse, NO_SERVER, TOO_LARGE, UNREACHABLE};
+use super::errors::{
+    BAD_BODY, BAD_HOST, BAD_PATH, BAD_RESPONSE, ErrorResponse, NO_SERVER, TOO_LARGE, UNREACHABLE,
+};
 use super::timeouts::Timeouts;
 use crate::body::ResponseBody;
 use crate::upload::{Stage, Upload};
@@ -107,7 +109,9 @@ impl<'a> Exchange<'a> {
             self.timeouts.pause(retry.backoff).await?;
         }
         // The Gateway API's conformance tests expect 503 when the last connection is reset too.
-        self.attempt(request, false).await.map_err(|error| if error == BROKEN { UNREACHABLE } else { error })
+        self.attempt(request, false)
+            .await
+            .map_err(|error| if error == BAD_RESPONSE { UNREACHABLE } else { error })
     }
 
     fn next(&self, tried: &[SocketAddr]) -> Option<Arc<Server>> {
@@ -142,7 +146,7 @@ impl<'a> Exchange<'a> {
             match progress.as_ref().map(|progress| progress.state().0) {
                 Some(Stage::Broken) => return Err(BAD_BODY),
                 Some(Stage::TooLarge) => return Err(TOO_LARGE),
-                _ => request = unsent.map(|unsent| *unsent).or_else(|| spare.take()).ok_or(BROKEN)?,
+                _ => request = unsent.map(|unsent| *unsent).or_else(|| spare.take()).ok_or(BAD_RESPONSE)?,
             }
             // On a reused connection, a healthy backend may just have closed it as idle.
             if !is_kept {
@@ -152,7 +156,7 @@ impl<'a> Exchange<'a> {
         Err(match (tried.is_empty(), again && spare.is_none()) {
             (true, _) => NO_SERVER,
             // At least one backend was reached.
-            (false, true) => BROKEN,
+            (false, true) => BAD_RESPONSE,
             (false, false) => UNREACHABLE,
         })
     }

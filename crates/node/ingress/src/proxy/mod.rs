@@ -24,7 +24,7 @@ use crate::upstream::{Balancer, Upstreams};
 use crate::workers::Workers;
 use arc_swap::ArcSwap;
 use auth::AuthCookies;
-use errors::{BROKEN, ErrorResponse, TOO_FAST, TOO_LARGE, TOO_MUCH, challenge, own, redirect};
+use errors::{BAD_RESPONSE, ErrorResponse, OVERLOADED, RATE_LIMITED, TOO_LARGE, challenge, own, redirect};
 use exchange::{Exchange, Pinned};
 use http::Version;
 use http::header::{AUTHORIZATION, EXPECT, HOST, SET_COOKIE};
@@ -142,8 +142,8 @@ impl Proxy {
                 response
             }
             // Over HTTP/2, a body would stay in memory until the client reads it.
-            None if request.version() == Version::HTTP_2 => own((TOO_MUCH.0, "")),
-            None => own(TOO_MUCH),
+            None if request.version() == Version::HTTP_2 => own((OVERLOADED.0, "")),
+            None => own(OVERLOADED),
         };
         metrics::count(response.status());
         if let Some(asked) = asked {
@@ -184,7 +184,7 @@ impl Handler<'_> {
             return Err(TOO_LARGE);
         }
         if !self.proxy.rates.admit(&chosen.rule.rate_limits, self.client) {
-            return Err(TOO_FAST);
+            return Err(RATE_LIMITED);
         }
         let upgrade = Upgrade::of(&mut head).filter(|_| body.is_end_stream());
         // Before authentication, so that the client's Connection header cannot remove what an auth service adds.
@@ -262,7 +262,7 @@ impl Handler<'_> {
             // The version is the backend's. As HTTP/1.0, the response would end the client's connection.
             let version = std::mem::take(response.version_mut());
             if !forwarding::prepare_response(version, response.headers_mut()) {
-                return Err(BROKEN);
+                return Err(BAD_RESPONSE);
             }
             chosen.edit_response(response.headers_mut());
             timeouts.limit(response.body_mut());

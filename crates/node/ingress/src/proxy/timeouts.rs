@@ -1,6 +1,6 @@
 //! The timeouts of one request: the Gateway API's limits on the total time, and nginx's on silence.
 
-use super::errors::{ErrorResponse, NO_BODY, TOO_LATE};
+use super::errors::{BACKEND_TIMED_OUT, ErrorResponse, NO_BODY};
 use crate::body::ResponseBody;
 use crate::upload::{Progress, Stage};
 use isopod_ingress_core::Rule;
@@ -63,13 +63,17 @@ impl Timeouts {
         end: Option<Instant>,
         work: impl Future<Output = T>,
     ) -> Result<T, ErrorResponse> {
-        until(end, work).await.ok_or(TOO_LATE)
+        until(end, work).await.ok_or(BACKEND_TIMED_OUT)
     }
 
     /// Waits before a retry.
     pub(super) async fn pause(&self, pause: Duration) -> Result<(), ErrorResponse> {
         Self::step(self.deadline, tokio::time::sleep(pause)).await?;
-        if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) { Err(TOO_LATE) } else { Ok(()) }
+        if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            Err(BACKEND_TIMED_OUT)
+        } else {
+            Ok(())
+        }
     }
 
     /// Waits for a small request body.
@@ -87,7 +91,7 @@ impl Timeouts {
     ) -> Result<T, ErrorResponse> {
         let begun = Instant::now();
         let state = || progress.map_or((Stage::Sent, begun), Progress::state);
-        let late = || if state().0 == Stage::AwaitsClient { NO_BODY } else { TOO_LATE };
+        let late = || if state().0 == Stage::AwaitsClient { NO_BODY } else { BACKEND_TIMED_OUT };
         let mut work = pin!(work);
         if self.is_total {
             return until(end, work).await.ok_or_else(late);

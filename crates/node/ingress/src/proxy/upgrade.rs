@@ -1,6 +1,6 @@
 //! Protocol upgrades, such as WebSocket. An upgraded connection has no timeout, and serves nothing else afterwards.
 
-use super::errors::{BROKEN, ErrorResponse};
+use super::errors::{BAD_RESPONSE, ErrorResponse};
 use crate::body::ResponseBody;
 use crate::connection::Connection;
 use crate::places::RequestPermit;
@@ -51,7 +51,7 @@ pub(super) fn switch(
     let (mut head, body) = response.into_parts();
     // Reject a backend that switches protocols without being asked to.
     let (Some(asked), Some(protocol), Some(server)) = (asked, protocol, body.into_connection()) else {
-        return Err(BROKEN);
+        return Err(BAD_RESPONSE);
     };
     forwarding::end_hop(&mut head.headers);
     set_headers(&mut head.headers, protocol);

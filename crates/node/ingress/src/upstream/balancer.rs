@@ -6,7 +6,7 @@
 
 use super::cluster::{self, SharedCluster};
 use super::reach::SharedReach;
-use super::server::{KEPT_TIME_MAX, Protocol, Server, identity};
+use super::server::{IDLE_TIME_MAX, Protocol, Server, identity};
 use super::stream::BackendStream;
 use super::tls::TlsClient;
 use arc_swap::ArcSwap;
@@ -195,7 +195,7 @@ impl Balancer {
             .iter()
             .chain(before)
             .filter(|server| !tried.contains(&server.address) && self.is_allowed(server));
-        order.clone().find(|server| !server.is_shunned()).or_else(|| order.next()).cloned()
+        order.clone().find(|server| !server.is_ejected()).or_else(|| order.next()).cloned()
     }
 
     /// The address of the next endpoint, for a UDP flow.
@@ -222,11 +222,11 @@ impl Balancer {
             .load()
             .external
             .as_ref()
-            .is_some_and(|external| external.due.lock().elapsed() > KEPT_TIME_MAX)
+            .is_some_and(|external| external.due.lock().elapsed() > IDLE_TIME_MAX)
     }
 
     /// Closes connections that have been idle for too long.
-    pub(super) fn tidy(&self) {
-        self.members.load().servers.iter().for_each(|server| server.tidy());
+    pub(super) fn close_idle(&self) {
+        self.members.load().servers.iter().for_each(|server| server.close_idle());
     }
 }

@@ -117,10 +117,10 @@ impl Upstreams {
     }
 
     /// Closes connections that have been idle for too long.
-    pub(crate) fn tidy(&self) {
-        self.services.lock().values().flatten().for_each(|(_, balancer)| balancer.tidy());
+    pub(crate) fn close_idle(&self) {
+        self.services.lock().values().flatten().for_each(|(_, balancer)| balancer.close_idle());
         self.auth_services.lock().retain(|_, balancer| {
-            balancer.tidy();
+            balancer.close_idle();
             !balancer.is_unused()
         });
     }

@@ -28,11 +28,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Default timeout of a TLS handshake, which needs the backend's CPU and not only its kernel.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an unreachable backend is skipped.
-const SHUNNED_MS: u64 = 5_000;
+const EJECTION_MS: u64 = 5_000;
 /// Maximum idle connections per backend: about as many as a busy one has open.
-const KEPT_MAX: usize = 256;
+const IDLE_CONNECTIONS_MAX: usize = 256;
 /// How long an idle connection stays in the pool.
-pub(crate) const KEPT_TIME_MAX: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum idle time of a connection for a request that cannot be retried. Common servers close idle connections after
 /// 5 s, possibly while the request is in flight.
 const FRESH: Duration = Duration::from_secs(4);
@@ -126,7 +126,7 @@ impl Server {
         })
     }
 
-    pub(super) fn is_shunned(&self) -> bool {
+    pub(super) fn is_ejected(&self) -> bool {
         match self.shunned_until_ms.load(Ordering::Relaxed) {
             0 => false,
             until => now_ms() < until,
@@ -153,12 +153,12 @@ impl Server {
             Err(error) => error,
         };
         // A rejected certificate does not go away by itself, and no status shows it.
-        if error.kind() == io::ErrorKind::InvalidData && !self.is_shunned() {
+        if error.kind() == io::ErrorKind::InvalidData && !self.is_ejected() {
             tracing::warn!(server = %self.address, %error, "TLS handshake with ingress backend failed");
         } else {
             tracing::debug!(server = %self.address, %error, "failed to connect to backend");
         }
-        self.shunned_until_ms.store(now_ms() + SHUNNED_MS, Ordering::Relaxed);
+        self.shunned_until_ms.store(now_ms() + EJECTION_MS, Ordering::Relaxed);
         None
     }
 
@@ -183,7 +183,7 @@ impl Server {
     /// Returns a connection to the pool.
     pub(crate) fn keep(&self, stream: BackendStream) {
         let mut kept = self.kept.lock();
-        if kept.len() == KEPT_MAX {
+        if kept.len() == IDLE_CONNECTIONS_MAX {
             // Evict the oldest, or an idle thread's connections would crowd out those of a busy one.
             kept.remove(0);
         }
@@ -191,8 +191,8 @@ impl Server {
     }
 
     /// Closes connections that have been idle for too long.
-    pub(super) fn tidy(&self) {
-        self.kept.lock().retain(|kept| kept.used.elapsed() < KEPT_TIME_MAX);
+    pub(super) fn close_idle(&self) {
+        self.kept.lock().retain(|kept| kept.used.elapsed() < IDLE_TIME_MAX);
     }
 
     /// A connection for one request; `again` says whether that may be retried.
@@ -200,7 +200,7 @@ impl Server {
         if http2 {
             return self.shared(limit).await.map(Link::Http2);
         }
-        let (stream, is_kept) = match self.take(if again { KEPT_TIME_MAX } else { FRESH }) {
+        let (stream, is_kept) = match self.take(if again { IDLE_TIME_MAX } else { FRESH }) {
             Some(stream) => (stream, true),
             None => (self.connect(Protocol::Http1, limit).await?, false),
         };

@@ -29,18 +29,18 @@ struct Distribution {
 
 /// Calls `f` with every combination of `count` items, in order.
 pub(super) fn combinations(items: &[u32], count: usize, f: &mut impl FnMut(&[u32])) {
-    fn go(items: &[u32], count: usize, chosen: &mut Vec<u32>, f: &mut impl FnMut(&[u32])) {
+    fn extend_combination(items: &[u32], count: usize, chosen: &mut Vec<u32>, f: &mut impl FnMut(&[u32])) {
         if count == 0 {
             return f(chosen);
         }
         for at in 0..(items.len() + 1).saturating_sub(count) {
             chosen.push(items[at]);
-            go(&items[at + 1..], count - 1, chosen, f);
+            extend_combination(&items[at + 1..], count - 1, chosen, f);
             chosen.pop();
         }
     }
     if count > 0 {
-        go(items, count, &mut Vec::new(), f);
+        extend_combination(items, count, &mut Vec::new(), f);
     }
 }
 
@@ -75,7 +75,7 @@ pub(super) fn distributed(
     for size in range(topology, nodes.len(), wanted) {
         let mut best: Option<Distribution> = None;
         combinations(&nodes, size, &mut |chosen| {
-            if let Some(found) = judge(topology, &have, chosen, wanted)
+            if let Some(found) = evaluate_nodes(topology, &have, chosen, wanted)
                 && best.as_ref().is_none_or(|best| is_better(&found, best, wanted.by_socket))
             {
                 best = Some(found);
@@ -156,7 +156,7 @@ fn hand_out<'a>(
 }
 
 /// Whether these NUMA nodes can satisfy the request, and how balanced the machine is afterwards.
-fn judge(
+fn evaluate_nodes(
     topology: &Topology,
     have: &BTreeMap<u32, usize>,
     nodes: &[u32],

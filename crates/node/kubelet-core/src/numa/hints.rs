@@ -164,7 +164,7 @@ impl Machine {
 
 /// Whether a new hint beats the best so far. If neither is preferred, the winner is the one whose node count is closest
 /// to what the most demanding resource needs.
-fn outdoes(machine: &Machine, needed: usize, best: Hint, new: Hint) -> bool {
+fn is_better_hint(machine: &Machine, needed: usize, best: Hint, new: Hint) -> bool {
     let (Some(current), Some(nodes)) = (best.nodes, new.nodes) else { return false };
     if best.preferred != new.preferred {
         return new.preferred;
@@ -217,7 +217,7 @@ pub fn merge(policy: Policy, machine: &Machine, resources: &[Hints]) -> (Hint, b
     let mut best: Option<Hint> = None;
     for (nodes, _, preferred) in merged {
         let new = Hint { nodes: Some(nodes), preferred };
-        if best.is_none_or(|best| outdoes(machine, needed, best, new)) {
+        if best.is_none_or(|best| is_better_hint(machine, needed, best, new)) {
             best = Some(new);
         }
     }

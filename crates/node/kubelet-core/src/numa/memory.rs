@@ -366,7 +366,7 @@ mod tests {
         unused(&have, &[(0, amounts(1)), (1, amounts(1))].into())
     }
 
-    fn told(hints: Hints) -> Vec<(Vec<u32>, bool)> {
+    fn hint_pairs(hints: Hints) -> Vec<(Vec<u32>, bool)> {
         hints.unwrap().into_iter().map(|hint| (hint.nodes.unwrap().nodes(), hint.preferred)).collect()
     }
 
@@ -380,7 +380,7 @@ mod tests {
         let mut memory = Memory::open(machine(), None).unwrap();
         let none = Reusable::new();
         assert_eq!(
-            told(memory.hints(&amounts(5), &none)),
+            hint_pairs(memory.hints(&amounts(5), &none)),
             [(vec![0], true), (vec![1], true), (vec![0, 1], false)]
         );
         assert_eq!(memory.hints(&Amounts::new(), &none), None);
@@ -408,7 +408,7 @@ mod tests {
         assert!(memory.release("a"));
         assert_eq!(nodes(memory.assign("a", "c", &amounts(2), hint(true), &none)), Ok(vec![1]));
         let known = memory.known_hints("a", "c", &amounts(2)).unwrap();
-        assert_eq!(told(known), [(vec![1], true)]);
+        assert_eq!(hint_pairs(known), [(vec![1], true)]);
         assert_eq!(memory.known_hints("a", "c", &amounts(3)), Some(None));
     }
 

@@ -306,13 +306,13 @@ impl CpuManager {
         };
         let (mut hints, least) = of_amounts(machine, count, |nodes| within(nodes, &all), room);
         if self.options.align_by_socket {
-            hints.iter_mut().for_each(|hint| hint.preferred |= self.is_of_few_sockets(hint, least));
+            hints.iter_mut().for_each(|hint| hint.preferred |= self.spans_fewest_sockets(hint, least));
         }
         Some(hints)
     }
 
     /// Whether the hint's NUMA nodes span no more sockets than necessary.
-    fn is_of_few_sockets(&self, hint: &Hint, nodes_min: usize) -> bool {
+    fn spans_fewest_sockets(&self, hint: &Hint, nodes_min: usize) -> bool {
         let (nodes, sockets) = (self.topology.ids(Level::Node).len(), self.topology.ids(Level::Socket).len());
         let per_socket = nodes.checked_div(sockets).unwrap_or(0);
         per_socket > 0

@@ -174,7 +174,7 @@ impl Planner<'_, '_> {
             self.wake(look_at);
         } else {
             self.act_once(Op::Pull(name.to_owned()), Action::Look { container: name.to_owned() });
-            self.memory.container(name).looked(now);
+            self.memory.container(name).record_image_check(now);
         }
     }
 }

@@ -33,7 +33,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The fraction of a certificate's lifetime after which it is rotated: random within this range, as upstream.
 const RENEW_AT: std::ops::Range<f64> = 0.7..0.9;
 /// How often the rotation deadline is checked, because the wall clock may jump.
-const LOOK: Duration = Duration::from_secs(10 * 60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Retry delays with and without a current certificate. The first are short, since servers restart in a CA rotation.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const RETRY_WITHOUT: Duration = Duration::from_secs(2);
@@ -175,7 +175,7 @@ impl CertificateRotator {
             let left = Duration::try_from(due.duration_since(SystemClock.now())).unwrap_or_default();
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(left.min(LOOK)) => {}
+                () = tokio::time::sleep(left.min(CHECK_INTERVAL)) => {}
                 () = exchanged(&mut self.signers) => {
                     if current.as_ref().is_some_and(|current| !good(&self, current)) {
                         due = Timestamp::UNIX_EPOCH;

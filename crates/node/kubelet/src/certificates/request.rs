@@ -15,7 +15,7 @@ use super::Error;
 /// manual approval is slow.
 const POLL: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// What a kubelet certificate is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +103,6 @@ pub async fn request_replacement(
             }
         }
     };
-    let answered = tokio::time::timeout(PATIENCE, answered).await;
+    let answered = tokio::time::timeout(ISSUE_TIMEOUT, answered).await;
     answered.map_err(|_| answer("waits: nobody has approved and signed it".into()))?
 }

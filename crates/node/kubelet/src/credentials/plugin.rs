@@ -40,7 +40,7 @@ pub(super) enum ExecError {
 /// Response size limit: enough for a few credentials with tokens of several kilobytes.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// How much of stderr is reported.
-const COMPLAINT_BYTES_MAX: u64 = 2_000;
+const STDERR_BYTES_MAX: u64 = 2_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -109,7 +109,7 @@ impl Drop for Group {
 ///
 /// # Errors
 /// The plugin failed. The error never contains its stdout.
-pub(super) async fn ask(
+pub(super) async fn invoke(
     program: &Path,
     provider: &Provider,
     request: &Request<'_>,
@@ -130,7 +130,7 @@ pub(super) async fn ask(
         }
     };
     let talk = async {
-        let read = (read(output, ANSWER_BYTES_MAX), read(complaint, COMPLAINT_BYTES_MAX));
+        let read = (read(output, ANSWER_BYTES_MAX), read(complaint, STDERR_BYTES_MAX));
         let ((), printed, complaint) = tokio::join!(feed, read.0, read.1);
         (child.wait().await, printed, complaint)
     };
@@ -144,7 +144,7 @@ pub(super) async fn ask(
             stderr: String::from_utf8_lossy(&complaint).trim().to_owned(),
         });
     }
-    understand(&printed, &provider.api_version)
+    parse_response(&printed, &provider.api_version)
 }
 
 /// Reads until EOF or the limit, then closes the pipe.
@@ -156,7 +156,7 @@ async fn read(from: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> Vec<u8> {
     bytes
 }
 
-fn understand(printed: &[u8], version: &str) -> Result<Response, ExecError> {
+fn parse_response(printed: &[u8], version: &str) -> Result<Response, ExecError> {
     // The parser's error may quote a password.
 
     let answer: EncodedResponse = serde_json::from_slice(printed).map_err(|_| ExecError::NoResponse)?;
@@ -198,7 +198,7 @@ mod tests {
             service_account_token: "",
             service_account_annotations: &none,
         };
-        ask(shell, &provider, &request, limit).await
+        invoke(shell, &provider, &request, limit).await
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::Context;
-use super::plugin::{CacheKeyType, ExecError, Login, Request, Response, ask};
+use super::plugin::{CacheKeyType, ExecError, Login, Request, Response, invoke};
 use super::settings::{CredentialProviders, Provider, TokenAttributes};
 use super::{Credential, Keyring, fits, place};
 use crate::images::{ImagePullServiceAccount, Source};
@@ -224,7 +224,7 @@ impl Plugin {
                 service_account_annotations: &annotations,
             };
             let began = Instant::now();
-            let answer = ask(&program, &settings, &request, limit).await;
+            let answer = invoke(&program, &settings, &request, limit).await;
             metrics::credential_provider(&settings.name, began.elapsed(), answer.is_ok());
             answer.map(Arc::new).map_err(Arc::new)
         })

@@ -31,7 +31,7 @@ use crate::volumes::ownership::{self, fs_group};
 use crate::volumes::{SetupError, mounts};
 
 /// How often volumes are republished (`requiresRepublish`) and PVCs are checked for expansion.
-pub(crate) const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(60);
+pub(crate) const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
 /// Where a volume comes from.
 #[derive(Clone, Copy)]
@@ -148,7 +148,7 @@ impl<'a> MountRequest<'a> {
     }
 
     fn ready(&self, cx: &Context, record: &Record, state: &State) -> PublishedVolume {
-        let at = cx.clock.now().checked_add(LOOK_AGAIN).ok();
+        let at = cx.clock.now().checked_add(REFRESH_INTERVAL).ok();
         let path = record.target(&cx.config.data_dir, self.uid()).1;
         let relabel = state.published.get(self.uid()).is_some_and(|it| it.relabel);
         PublishedVolume { path, look_again_at: at.filter(|_| !record.ephemeral), relabel }
@@ -238,7 +238,7 @@ pub(crate) async fn set_up(
     if !work.record.ephemeral {
         work.ensure_staged(&mut state).await.map_err(|e| wanted.failed("MountVolume.MountDevice", e))?;
     }
-    work.bring(&mut state).await
+    work.publish_and_expand(&mut state).await
 }
 
 /// Makes the record refer to where the pod has the volume, which may be under the name of another PV.
@@ -261,7 +261,7 @@ async fn hold_open(path: PathBuf) -> Option<File> {
 
 impl MountOperation<'_> {
     /// Publishes and expands the volume. Once published, it stays with the pod even if later driver calls fail.
-    async fn bring(&self, state: &mut State) -> Result<PublishedVolume, SetupError> {
+    async fn publish_and_expand(&self, state: &mut State) -> Result<PublishedVolume, SetupError> {
         let (wanted, uid) = (self.wanted, self.wanted.uid());
         let has_it = state.published.contains_key(uid);
         let again = self.about.as_ref().is_some_and(|d| d.spec.requires_republish == Some(true));
@@ -281,7 +281,7 @@ impl MountOperation<'_> {
         grown.map_err(|e| SetupError::expansion(wanted.name(), has_it, e))?;
         let mut ready = wanted.ready(self.cx, &self.record, state);
         if again {
-            ready.look_again_at = self.cx.clock.now().checked_add(LOOK_AGAIN).ok();
+            ready.look_again_at = self.cx.clock.now().checked_add(REFRESH_INTERVAL).ok();
         }
         Ok(ready)
     }
@@ -378,7 +378,7 @@ impl MountOperation<'_> {
                 wanted.read_only,
             );
         let Some(group) = group.filter(|_| ours) else { return Ok(()) };
-        let given = ownership::give(&cx.events, wanted.pod, target, group).await;
+        let given = ownership::apply_fs_group(&cx.events, wanted.pod, target, group).await;
         given.map_err(|source| Error::ApplyFsGroup { handle: self.record.handle.clone(), source })
     }
 

@@ -10,7 +10,7 @@ use isopod_plugin_api::csi::{
 use super::Context;
 
 /// The timeout for the stats of one volume.
-const ANSWER: Duration = Duration::from_secs(5);
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Usage in bytes or inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(crate) async fn usage(cx: &Context, driver: &str, handle: &str, path: &std::
         let answer = driver.call::<_, NodeGetVolumeStatsResponse>(NODE_GET_VOLUME_STATS, &request).await;
         Some((answer.ok()?, can.has(Capability::VolumeCondition)))
     };
-    let (answer, is_monitored) = tokio::time::timeout(ANSWER, asking).await.ok()??;
+    let (answer, is_monitored) = tokio::time::timeout(STATS_TIMEOUT, asking).await.ok()??;
     if answer.usage.is_empty() && !is_monitored {
         return None;
     }

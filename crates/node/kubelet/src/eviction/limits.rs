@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use isopod_kubelet_core::stored;
 
-use super::{INTERVAL, container_stats, end, may_go, signals, stored as kept};
+use super::{INTERVAL, container_stats, end, is_evictable, signals, stored as kept};
 use crate::kubelet::Kubelet;
 use crate::pods::PodShared;
 
@@ -36,7 +36,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
 
 /// Whether the pod can be evicted for exceeding a storage limit. Only such pods are measured.
 fn is_held(p: &PodShared) -> bool {
-    may_go(p) && stored::is_limited(&p.pod())
+    is_evictable(p) && stored::is_limited(&p.pod())
 }
 
 #[cfg(test)]

@@ -16,7 +16,8 @@ use super::{Failure, HttpResponse, connect, tls};
 /// How much of a body is read; upstream reads 10 KiB of a probe's.
 const BODY_MAX: usize = 10 << 10;
 /// Headers that the client sets itself, as Go's does.
-const OURS: [&str; 5] = ["connection", "content-length", "host", "trailer", "transfer-encoding"];
+const CLIENT_SET_HEADERS: [&str; 5] =
+    ["connection", "content-length", "host", "trailer", "transfer-encoding"];
 
 /// One HTTP request of a probe or hook.
 pub(super) struct HttpRequest<'a> {
@@ -36,7 +37,7 @@ impl HttpRequest<'_> {
         let headers = request.headers_mut();
         for h in self.headers {
             let name: HeaderName = h.name.parse()?;
-            if !OURS.contains(&name.as_str()) {
+            if !CLIENT_SET_HEADERS.contains(&name.as_str()) {
                 headers.append(name, HeaderValue::from_str(&h.value)?);
             }
         }

@@ -91,7 +91,7 @@ impl ImageAccess {
                 return Access::Closed;
             }
         };
-        if !self.policy.asks(&image.name(), pulled) {
+        if !self.policy.requires_verification(&image.name(), pulled) {
             return Access::Open;
         }
         match record.and_then(|mut record| record.credential_mapping.remove(&image.name())) {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     /// Whether pods may use an image: those without credentials, and those with some.
-    fn may(access: &ImageAccess, image: &str, offered: &Source) -> (bool, bool) {
+    fn allowed_without_and_with(access: &ImageAccess, image: &str, offered: &Source) -> (bool, bool) {
         let image = name(image);
         match access.of(&image, ID) {
             Access::Open => (true, true),
@@ -291,32 +291,48 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let access = open(dir.path());
         let (own, other) = (secret("own", "a"), secret("other", "b"));
-        assert_eq!(may(&access, "r.example/a:1", &other), (true, true), "it was imported");
+        assert_eq!(
+            allowed_without_and_with(&access, "r.example/a:1", &other),
+            (true, true),
+            "it was imported"
+        );
         access.pull(name("r.example/a:1")).unwrap().succeeded(ID, Some(&own), NOW);
         // A restart forgets nothing.
         let access = open(dir.path());
-        assert_eq!(may(&access, "r.example/a:1", &own), (false, true));
-        assert_eq!(may(&access, "r.example/a:1", &other), (false, false));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &own), (false, true));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &other), (false, false));
         assert_eq!(
-            may(&access, "r.example/a:1", &secret("copy", "a")),
+            allowed_without_and_with(&access, "r.example/a:1", &secret("copy", "a")),
             (false, true),
             "the same credentials"
         );
-        assert_eq!(may(&access, "r.example/a:1", &secret("own", "c")), (false, true), "the same Secret");
-        assert_eq!(may(&access, "r.example/a:1", &secret("new", "c")), (false, true), "what it says by now");
-        assert_eq!(may(&access, "r.example/b:1", &own), (false, false), "another name of the same image");
+        assert_eq!(
+            allowed_without_and_with(&access, "r.example/a:1", &secret("own", "c")),
+            (false, true),
+            "the same Secret"
+        );
+        assert_eq!(
+            allowed_without_and_with(&access, "r.example/a:1", &secret("new", "c")),
+            (false, true),
+            "what it says by now"
+        );
+        assert_eq!(
+            allowed_without_and_with(&access, "r.example/b:1", &own),
+            (false, false),
+            "another name of the same image"
+        );
         // A service account matches only itself; a recreated one is a different account.
         let pod = account("pod", "1");
-        assert_eq!(may(&access, "r.example/a:1", &pod), (false, false));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &pod), (false, false));
         access.pull(name("r.example/a:1")).unwrap().succeeded(ID, Some(&pod), NOW);
-        assert_eq!(may(&access, "r.example/a:1", &pod), (false, true));
-        assert_eq!(may(&access, "r.example/a:1", &own), (false, true));
-        assert_eq!(may(&access, "r.example/a:1", &account("pod", "2")), (false, false));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &pod), (false, true));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &own), (false, true));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &account("pod", "2")), (false, false));
         // After an anonymous pull, every pod may use the image.
         access.pull(name("r.example/a:2")).unwrap().succeeded(ID, None, NOW);
-        assert_eq!(may(&access, "r.example/a:1", &other), (true, true));
+        assert_eq!(allowed_without_and_with(&access, "r.example/a:1", &other), (true, true));
         access.forget(ID);
-        assert_eq!(may(&access, "r.example/b:1", &other), (true, true));
+        assert_eq!(allowed_without_and_with(&access, "r.example/b:1", &other), (true, true));
     }
 
     #[test]
@@ -325,22 +341,26 @@ mod tests {
         let access = open(dir.path());
         let (image, own) = ("docker.io/library/a:1", secret("own", "a"));
         access.pull(name("a:1")).unwrap().failed();
-        assert_eq!(may(&access, "a:1", &own), (true, true), "nothing was pulled, so it was imported");
+        assert_eq!(
+            allowed_without_and_with(&access, "a:1", &own),
+            (true, true),
+            "nothing was pulled, so it was imported"
+        );
         // The kubelet exited while the runtime continued the pull.
         drop(access.pull(name("a:1")).unwrap());
-        assert_eq!(may(&access, "a:1", &own), (false, false));
+        assert_eq!(allowed_without_and_with(&access, "a:1", &own), (false, false));
         let access = open(dir.path());
-        assert_eq!(may(&access, "a:1", &own), (false, false));
+        assert_eq!(allowed_without_and_with(&access, "a:1", &own), (false, false));
         let there = v1::Image { id: ID.into(), repo_tags: vec![image.into()], ..v1::Image::default() };
         access.take_over(&[there], NOW).unwrap();
         assert_eq!(access.records.intents().unwrap(), Vec::<String>::new());
-        assert_eq!(may(&access, "a:1", &own), (false, false));
+        assert_eq!(allowed_without_and_with(&access, "a:1", &own), (false, false));
         access.pull(name("a:1")).unwrap().succeeded(ID, Some(&own), NOW);
-        assert_eq!(may(&access, "a:1", &own), (false, true));
+        assert_eq!(allowed_without_and_with(&access, "a:1", &own), (false, true));
         // The record of a removed image is deleted, but not that of one pulled after the list was made.
         access.keep(&[], NOW);
-        assert_eq!(may(&access, "a:1", &own), (false, true));
+        assert_eq!(allowed_without_and_with(&access, "a:1", &own), (false, true));
         access.keep(&[], Timestamp::MAX);
-        assert_eq!(may(&access, "a:1", &own), (true, true));
+        assert_eq!(allowed_without_and_with(&access, "a:1", &own), (true, true));
     }
 }

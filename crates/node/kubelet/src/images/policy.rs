@@ -53,7 +53,7 @@ impl CredentialVerification {
     }
 
     /// Whether a pod has to prove that it could pull an image, by its name without tag and digest.
-    pub(super) fn asks(&self, name: &str, pulled_by_kubelet: bool) -> bool {
+    pub(super) fn requires_verification(&self, name: &str, pulled_by_kubelet: bool) -> bool {
         match self {
             Self::NeverVerify => false,
             Self::NeverVerifyPreloadedImages => pulled_by_kubelet,
@@ -87,7 +87,9 @@ mod tests {
     fn verification_policies_decide_which_images_need_credentials() {
         let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
         let parse = |policy: &str, items: &[&str]| CredentialVerification::parse(policy, &list(items));
-        let asks = |policy: &str, pulled| parse(policy, &[]).unwrap().asks("docker.io/library/x", pulled);
+        let asks = |policy: &str, pulled| {
+            parse(policy, &[]).unwrap().requires_verification("docker.io/library/x", pulled)
+        };
         assert_eq!((asks("NeverVerify", true), asks("AlwaysVerify", false)), (false, true));
         let preloaded = "NeverVerifyPreloadedImages";
         assert_eq!((asks(preloaded, false), asks(preloaded, true)), (false, true));
@@ -99,7 +101,7 @@ mod tests {
             ("reg.example/team/a/b", false),
             ("reg.example/teams", true),
         ] {
-            assert_eq!(some.asks(name, false), asked, "{name}");
+            assert_eq!(some.requires_verification(name, false), asked, "{name}");
         }
         for wrong in ["x", "reg.example/x:1", "*", "/*", "reg.*/x", "reg.example/x*"] {
             assert!(parse(allowlisted, &[wrong]).is_err(), "{wrong}");

@@ -14,7 +14,7 @@ use crate::config::{Config, ReservedGroup};
 use crate::kubelet::Kubelet;
 
 /// How often the limits of the `kubepods` cgroup are reconciled.
-const LOOK: Duration = Duration::from_secs(60);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 const FAILED: &str = "FailedNodeAllocatableEnforcement";
 const NOT_ENFORCED: &str = "LimitsNotEnforced";
 const DONE: &str = "NodeAllocatableEnforced";
@@ -98,6 +98,6 @@ pub(crate) async fn hold_pods(kubelet: Arc<Kubelet>) {
                 }
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RECONCILE_INTERVAL).await;
     }
 }

@@ -167,7 +167,7 @@ pub(crate) fn capacity(config: &Config) -> Amounts {
 }
 
 /// Formats an amount for the node status. Sizes are in KiB, as the kernel reports them.
-fn told(name: &str, amount: i64) -> Quantity {
+fn status_quantity(name: &str, amount: i64) -> Quantity {
     let is_size = ["memory", "ephemeral-storage"].contains(&name) || name.starts_with("hugepages-");
     Quantity(match amount {
         milli if name == "cpu" => reserve::text(name, milli),
@@ -183,7 +183,7 @@ pub(crate) fn resources(config: &Config) -> (Resources, Resources) {
     let free = reserve::kept_free(&capacity, &config.eviction.thresholds);
     let allocatable = reserve::allocatable(&capacity, [&kube, &system], &free);
     let tell = |amounts: Amounts| -> Resources {
-        amounts.into_iter().map(|(name, amount)| (name.clone(), told(&name, amount))).collect()
+        amounts.into_iter().map(|(name, amount)| (name.clone(), status_quantity(&name, amount))).collect()
     };
     (tell(capacity), tell(allocatable))
 }
@@ -245,7 +245,7 @@ mod tests {
             ("hugepages-2Mi", "hugepages-1Gi")
         );
         let texts = [("cpu", 1500), ("cpu", 2000), ("memory", 4096), ("memory", 4097), ("pods", 2048)];
-        let texts = texts.map(|(name, amount)| told(name, amount).0);
+        let texts = texts.map(|(name, amount)| status_quantity(name, amount).0);
         assert_eq!(texts, ["1500m", "2", "4Ki", "4097", "2048"]);
     }
 }

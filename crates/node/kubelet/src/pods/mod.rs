@@ -270,7 +270,7 @@ impl Pods {
     }
 
     /// Waits up to `limit` until the pods' terminal phases are reported to the API server.
-    pub(crate) async fn wait_told(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
+    pub(crate) async fn wait_reported(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
         self.wait(pods, limit, |view| matches!(view.told.as_deref(), Some("Failed" | "Succeeded"))).await
     }
 

@@ -256,7 +256,7 @@ pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String
 }
 
 /// Checks whether an image whose pull failed has appeared on the node.
-pub(crate) async fn look(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
+pub(crate) async fn check_image(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
     let Some((_, c)) = spec::find(&pod, &container) else { return StepResult::Other(Op::Pull(container)) };
     match images::volumes::present(&kubelet.images, &pod, &c).await {
         Some(image) => StepResult::Pulled(container, c.image.clone().unwrap_or_default(), Ok(image)),

@@ -83,7 +83,7 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
     if gone {
         worker.sync = None;
         let span = traces::sync(&kubelet.tracer, Stage::Terminated, &worker.pod);
-        span.scope(std::pin::pin!(worker.bury())).await;
+        span.scope(std::pin::pin!(worker.remove_remaining_files())).await;
         kubelet.pods.forget(&shared.uid);
         // Its manifest may have come back meanwhile.
         if shared.is_static && !shared.desired.lock().removed {
@@ -167,7 +167,7 @@ impl Worker {
                         self.finish(done);
                     }
                 }
-                Some(v) = verdicts.recv() => self.judge(&v),
+                Some(v) = verdicts.recv() => self.record_probe_result(&v),
                 () = sleep_until(wake, self.kubelet.now()) => {}
             }
         }
@@ -269,7 +269,7 @@ impl Worker {
         self.apply_resources(&plan, now);
         self.prober.sync(&self.kubelet, &pod, &self.observed, &self.memory, plan.over);
         self.renew_volumes(&plan, now);
-        self.see_to_mirror(&plan);
+        self.sync_mirror_pod(&plan);
         plan
     }
 
@@ -295,7 +295,7 @@ impl Worker {
         let input = Input { pod, observed: &self.observed, now };
         let mut status = status(&input, &self.memory, plan, &host, &self.status);
         self.show_resources(&mut status, now);
-        self.kubelet.devices.registry.tell_health(pod, &mut status);
+        self.kubelet.devices.registry.add_health_to_status(pod, &mut status);
         let deleted = self.pod.metadata.deletion_timestamp.is_some();
         let finished = plan.released && deleted && !self.shared.is_static;
         let version = self.shared.api_pod().and_then(|stored| stored.metadata.resource_version.clone());
@@ -384,7 +384,7 @@ impl Worker {
                 self.spawn(Op::Pull(container.clone()), steps::pull(kubelet, pod, container));
             }
             Action::Look { container } => {
-                self.spawn(Op::Pull(container.clone()), steps::look(kubelet, pod, container));
+                self.spawn(Op::Pull(container.clone()), steps::check_image(kubelet, pod, container));
             }
             Action::Launch { container, attempt, sandbox, image } => {
                 self.launch(container, attempt, sandbox, image);
@@ -437,7 +437,7 @@ impl Worker {
         });
     }
 
-    fn judge(&mut self, v: &Verdict) {
+    fn record_probe_result(&mut self, v: &Verdict) {
         let p = self.memory.probes.entry(v.container_id.clone()).or_default();
         match v.kind {
             Kind::Startup => p.startup = Some(v.passed),
@@ -463,7 +463,7 @@ impl Worker {
         });
     }
 
-    fn see_to_mirror(&mut self, plan: &Plan) {
+    fn sync_mirror_pod(&mut self, plan: &Plan) {
         if !self.shared.is_static || self.mirroring || plan.over || self.kubelet.config.standalone.is_some() {
             return;
         }
@@ -486,7 +486,7 @@ impl Worker {
     }
 
     /// Removes the pod's remaining files from the node.
-    async fn bury(&mut self) {
+    async fn remove_remaining_files(&mut self) {
         let uid = &self.shared.uid;
         let logs = vec![PodName::of(&self.pod).directory()];
         if let Err(error) = orphans::remove_files(&self.kubelet, uid, logs.clone()).await {

@@ -23,7 +23,7 @@ pub(super) enum AuthorizationError {
 }
 
 /// Cache TTLs for authentication and authorization, as upstream's defaults.
-const MEMORY: Memory = Memory {
+const CACHE_TTLS: Memory = Memory {
     accepted: Duration::from_secs(120),
     refused: Duration::ZERO,
     allowed: Duration::from_secs(300),
@@ -35,7 +35,7 @@ pub(super) struct Authenticator(Delegated);
 
 impl Authenticator {
     pub(super) fn new(client: kube::Client, trust: Arc<ClientTrust>) -> Self {
-        Self(Delegated::new(client, Some(trust), MEMORY))
+        Self(Delegated::new(client, Some(trust), CACHE_TTLS))
     }
 
     /// Authenticates a request. The error is only for the log.

@@ -13,7 +13,7 @@ const LOGIND: Target<'_> =
 /// The drop-in file that raises logind's inhibit delay, named as upstream's.
 const CONFIG: &str = "99-kubelet.conf";
 /// Number and interval of the checks whether logind has reloaded that file.
-const LOOKS: (u32, Duration) = (50, Duration::from_millis(100));
+const RELOAD_CHECKS: (u32, Duration) = (50, Duration::from_millis(100));
 
 /// A connection to logind over the system bus.
 pub(super) struct Logind(Bus);
@@ -32,11 +32,11 @@ impl Logind {
         // SIGHUP makes logind reload its configuration.
         let unit = [Argument::Text("systemd-logind.service"), Argument::Text("all"), Argument::Number(1)];
         logind.0.call(SYSTEMD, "KillUnit", &unit).await?;
-        for _ in 0..LOOKS.0 {
+        for _ in 0..RELOAD_CHECKS.0 {
             if logind.delay().await? >= needed {
                 return Ok(logind);
             }
-            tokio::time::sleep(LOOKS.1).await;
+            tokio::time::sleep(RELOAD_CHECKS.1).await;
         }
         let have = logind.delay().await?;
         Err(io::Error::other(format!(

@@ -41,7 +41,7 @@ pub(super) async fn set_up(
         Err(error) if r.again => {
             tracing::warn!(claim = r.claim, %error, "failed to check a mounted volume for changes");
             return Ok(Volume {
-                renew_at: cx.clock.now().checked_add(csi::LOOK_AGAIN).ok(),
+                renew_at: cx.clock.now().checked_add(csi::REFRESH_INTERVAL).ok(),
                 ..Volume::default()
             });
         }

@@ -95,7 +95,7 @@ impl LocalMount<'_> {
         if is_static {
             self.expand(is_device).await.map_err(|e| SetupError::expansion(self.name(), self.again, e))?;
         }
-        let renew_at = self.cx.clock.now().checked_add(csi::LOOK_AGAIN).ok();
+        let renew_at = self.cx.clock.now().checked_add(csi::REFRESH_INTERVAL).ok();
         Ok((path, renew_at.filter(|_| has_quota || is_static && !self.read_only)))
     }
 
@@ -201,7 +201,7 @@ impl LocalMount<'_> {
             Ok::<_, Error>(is_used_by_pods(&root, &path).then_some(group))
         });
         match in_use_by.await? {
-            None => ownership::give(events, self.pod, source.to_owned(), gid)
+            None => ownership::apply_fs_group(events, self.pod, source.to_owned(), gid)
                 .await
                 .map_err(Error::ApplyFsGroup)?,
             Some(group) if group != gid => {

@@ -42,7 +42,7 @@ pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
 
 /// Applies `fsGroup` to a volume according to the pod's `fsGroupChangePolicy`, on a blocking thread. A long walk is
 /// reported in pod events.
-pub(crate) async fn give(events: &Events, pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()> {
+pub(crate) async fn apply_fs_group(events: &Events, pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()> {
     let context = spec::of(pod).security_context.as_ref();
     let mismatch = context.and_then(|c| c.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
     let subject = format!("Setting volume ownership for {}", volume.display());
@@ -166,7 +166,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt, symlink};
     use std::sync::atomic::AtomicBool;
 
-    fn seen(path: &Path) -> (u32, u32) {
+    fn gid_and_mode(path: &Path) -> (u32, u32) {
         let meta = fs::symlink_metadata(path).unwrap();
         (meta.gid(), meta.mode() & 0o7777)
     }
@@ -183,17 +183,17 @@ mod tests {
         fs::set_permissions(tmp.path().join("outside"), fs::Permissions::from_mode(0o600)).unwrap();
         symlink("../outside", volume.join("link")).unwrap();
         apply(&volume, 2000, false, false).unwrap();
-        assert_eq!(seen(&volume), (2000, 0o2775));
-        assert_eq!(seen(&volume.join("a/b")), (2000, 0o2775));
-        assert_eq!(seen(&volume.join("a/b/f")), (2000, 0o4760));
-        assert_eq!(seen(&volume.join("link")).0, 2000);
-        assert_eq!(seen(&tmp.path().join("outside")), (0, 0o600));
+        assert_eq!(gid_and_mode(&volume), (2000, 0o2775));
+        assert_eq!(gid_and_mode(&volume.join("a/b")), (2000, 0o2775));
+        assert_eq!(gid_and_mode(&volume.join("a/b/f")), (2000, 0o4760));
+        assert_eq!(gid_and_mode(&volume.join("link")).0, 2000);
+        assert_eq!(gid_and_mode(&tmp.path().join("outside")), (0, 0o600));
         // The root matches, so the tree is not walked.
         fs::set_permissions(volume.join("a"), fs::Permissions::from_mode(0o700)).unwrap();
         apply(&volume, 2000, false, true).unwrap();
-        assert_eq!(seen(&volume.join("a")), (2000, 0o700));
+        assert_eq!(gid_and_mode(&volume.join("a")), (2000, 0o700));
         apply(&volume, 2001, true, true).unwrap();
-        assert_eq!(seen(&volume.join("a")), (2001, 0o2750));
+        assert_eq!(gid_and_mode(&volume.join("a")), (2001, 0o2750));
     }
 
     #[test]
@@ -257,9 +257,9 @@ mod tests {
             done.store(true, Ordering::Relaxed);
             assert!(walks >= 300, "the walk and the swaps ran side by side");
         });
-        assert_eq!(seen(&outside).0, 0);
+        assert_eq!(gid_and_mode(&outside).0, 0);
         for i in 0..50 {
-            assert_eq!(seen(&outside.join(i.to_string())), (0, 0o600), "{i}");
+            assert_eq!(gid_and_mode(&outside.join(i.to_string())), (0, 0o600), "{i}");
         }
     }
 
@@ -273,6 +273,6 @@ mod tests {
         let applied = apply(tmp.path(), 2000, false, false);
         mounts::unmount_below(tmp.path()).unwrap();
         assert!(restricted.is_ok() && applied.is_ok(), "{restricted:?} {applied:?}");
-        assert_eq!(seen(&tmp.path().join("f")).0, 0);
+        assert_eq!(gid_and_mode(&tmp.path().join("f")).0, 0);
     }
 }

@@ -21,7 +21,7 @@ use crate::pods::PodShared;
 const AGE_MAX: SignedDuration = SignedDuration::from_secs(60);
 
 /// How long the file system of a volume may take to report its usage.
-const ANSWER: Duration = Duration::from_secs(5);
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The volumes that are being measured, so that a file server that hangs costs one thread for each.
 static MEASURING: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
@@ -155,7 +155,7 @@ async fn files_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage
                 let handle = isopod_csi_translation::inline_handle(&pod.uid, &v.name);
                 csi::usage(cx, &inline.driver, &handle, path).await
             }
-            None if is_own => measure(path.clone(), of_directory, ANSWER).await,
+            None if is_own => measure(path.clone(), of_directory, STATS_TIMEOUT).await,
             None => None,
         };
         let Some(usage) = usage else { continue };
@@ -175,7 +175,7 @@ async fn claims_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsag
             (None, Some(path)) => {
                 let is_raw = volumes.devices.contains_key(volume);
                 let read: fn(&Path) -> Usage = if is_raw { of_device } else { of_file_system };
-                measure(path.clone(), read, ANSWER).await
+                measure(path.clone(), read, STATS_TIMEOUT).await
             }
             _ => None,
         };

@@ -39,7 +39,7 @@ pub(super) async fn connect(
     before: BTreeMap<Key, Remote>,
     wanted: BTreeMap<Key, Remote>,
 ) -> io::Result<()> {
-    off_the_workers(move || {
+    run_blocking(move || {
         let mut channel = Channel::open()?;
         let known = channel.list()?;
         let gone = known.iter().filter(|known| !wanted.contains_key(&known.key));
@@ -71,7 +71,7 @@ pub(super) async fn connect(
 
 /// Sets the link's private key and returns the public key.
 pub(super) async fn identify(secret: Secret) -> io::Result<Key> {
-    off_the_workers(move || {
+    run_blocking(move || {
         let mut channel = Channel::open()?;
         channel.set(identity(&secret))?;
         let found = channel.get()?.into_iter().find_map(|a| match a {
@@ -93,14 +93,14 @@ fn identity(secret: &Secret) -> Vec<WireguardAttribute> {
 
 /// The peers with a completed handshake, and their endpoints.
 pub(super) async fn open_to() -> io::Result<BTreeMap<Key, Option<SocketAddr>>> {
-    off_the_workers(|| {
+    run_blocking(|| {
         let known = Channel::open()?.list()?;
         Ok(known.into_iter().filter(|known| known.is_open).map(|known| (known.key, known.endpoint)).collect())
     })
     .await
 }
 
-async fn off_the_workers<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
@@ -170,7 +170,7 @@ impl Channel {
         let mut channel = Self { socket, family: 0 };
         let name = GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().into());
         let question = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![name] };
-        let answers = channel.ask(question, NLM_F_ACK)?;
+        let answers = channel.round_trip(question, NLM_F_ACK)?;
         let id = answers.iter().flat_map(|answer| &answer.nlas).find_map(|a| match a {
             GenlCtrlAttrs::FamilyId(id) => Some(*id),
             _ => None,
@@ -182,7 +182,8 @@ impl Channel {
 
     fn get(&mut self) -> io::Result<Vec<WireguardAttribute>> {
         let attributes = vec![WireguardAttribute::IfName(LINK.into())];
-        let answers = self.ask(WireguardMessage { cmd: WireguardCmd::GetDevice, attributes }, NLM_F_DUMP)?;
+        let answers =
+            self.round_trip(WireguardMessage { cmd: WireguardCmd::GetDevice, attributes }, NLM_F_DUMP)?;
         Ok(answers.into_iter().flat_map(|answer| answer.attributes).collect())
     }
 
@@ -203,11 +204,11 @@ impl Channel {
     }
 
     fn set(&mut self, attributes: Vec<WireguardAttribute>) -> io::Result<()> {
-        self.ask(WireguardMessage { cmd: WireguardCmd::SetDevice, attributes }, NLM_F_ACK).map(drop)
+        self.round_trip(WireguardMessage { cmd: WireguardCmd::SetDevice, attributes }, NLM_F_ACK).map(drop)
     }
 
     /// Sends a request and reads responses up to the acknowledgement or the end of the dump.
-    fn ask<M>(&mut self, payload: M, flags: u16) -> io::Result<Vec<M>>
+    fn round_trip<M>(&mut self, payload: M, flags: u16) -> io::Result<Vec<M>>
     where
         M: GenlFamily + Emitable + ParseableParametrized<[u8], GenlHeader> + Debug,
     {

@@ -163,7 +163,7 @@ impl Wireguard {
     }
 
     /// Creates or updates the link and returns its index.
-    pub(crate) async fn bring(
+    pub(crate) async fn ensure(
         &mut self,
         handle: &Handle,
         remotes: &BTreeMap<Key, Remote>,

@@ -83,7 +83,7 @@ impl Nftables {
         let view = self.rules.view();
         let ipv6 = view.families.contains(&Family::V6);
         let flows = Flows::new(self.udp.take_changes(), view);
-        match tracked::end_astray(self.kernel.netlink(), flows, ipv6).await {
+        match tracked::delete_stale_flows(self.kernel.netlink(), flows, ipv6).await {
             Err(error) if !self.conntrack_told => {
                 self.conntrack_told = true;
                 tracing::warn!(error = %error,
@@ -133,7 +133,7 @@ impl Backend for Nftables {
                 there &= self.kernel.has_rules(family).await?;
             }
             self.needs_full |= !there;
-            for (name, service, endpoints) in self.own_ports.look() {
+            for (name, service, endpoints) in self.own_ports.recheck() {
                 self.set_service(&name, &service, &endpoints);
             }
             Ok(there)

@@ -55,7 +55,7 @@ impl OwnPorts {
     }
 
     /// Rechecks all ports and returns the Services whose rules must be updated.
-    pub(super) fn look(&mut self) -> Vec<(Arc<str>, Service, Vec<Endpoint>)> {
+    pub(super) fn recheck(&mut self) -> Vec<(Arc<str>, Service, Vec<Endpoint>)> {
         self.addresses = node_addresses();
         let mut changed = Vec::new();
         for (name, asking) in &self.asking {

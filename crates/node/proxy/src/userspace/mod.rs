@@ -129,7 +129,7 @@ impl Userspace {
     }
 
     /// Where a frontend has to listen.
-    fn places(&self, at: Frontend, front: FrontendKind) -> Vec<ListenAddress> {
+    fn listen_addresses(&self, at: Frontend, front: FrontendKind) -> Vec<ListenAddress> {
         match at {
             // Such an IP is unreachable, and a socket bound to it could receive traffic meant for others.
             Frontend::Ip(tuple) if !is_of_one_machine(tuple.ip) => Vec::new(),
@@ -169,7 +169,7 @@ impl Userspace {
         let mut old = self.spots.remove(&change.at).unwrap_or_default();
         let mut new = Vec::new();
         if let Some((owner, offer)) = change.offer {
-            let places = self.places(change.at, offer.front);
+            let places = self.listen_addresses(change.at, offer.front);
             let policy = Policy::new(offer, inside.clone()).map(Arc::new);
             for place in places {
                 let opening = match old.iter().position(|spot| spot.place == place) {
@@ -259,7 +259,7 @@ impl Userspace {
             isopod_handover::close_unclaimed(Owner::Services);
             let ipv6 = self.view.families.contains(&Family::V6);
             // Without netfilter, no flow can have been NATed.
-            if let Err(error) = tracked::end_astray(&mut Netlink::default(), flows, ipv6).await {
+            if let Err(error) = tracked::delete_stale_flows(&mut Netlink::default(), flows, ipv6).await {
                 tracing::debug!(%error, "failed to list conntrack entries");
             }
         }
@@ -273,7 +273,7 @@ impl Userspace {
     }
 
     /// Starts over after a failure, without relying on existing state.
-    async fn begin_anew(&mut self) -> Result<(), UserspaceError> {
+    async fn rebuild(&mut self) -> Result<(), UserspaceError> {
         self.spots.clear();
         self.missing.clear();
         self.namespace = Namespace::make(&self.view.service_cidrs).await?;
@@ -327,11 +327,11 @@ impl Backend for Userspace {
     fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>> {
         Box::pin(async move {
             if !self.namespace.is_whole() {
-                self.begin_anew().await?;
+                self.rebuild().await?;
             }
             let result = self.apply().await;
             if result.is_err() {
-                self.namespace.distrust();
+                self.namespace.mark_broken();
             }
             Ok(result?)
         })
@@ -347,7 +347,7 @@ impl Backend for Userspace {
                 self.addresses = addresses;
                 self.board.touch_all();
             }
-            Ok(self.namespace.look().await?)
+            Ok(self.namespace.check_link().await?)
         })
     }
 }

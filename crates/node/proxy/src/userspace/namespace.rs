@@ -89,7 +89,7 @@ impl Namespace {
         let (link, uplink) = (index(&node, LINK).await.ok()?, index(&inside, INSIDE).await.ok()?);
         let mut inherited = Self::new(file, kept, (node, link), (inside, uplink), ranges);
         inherited.route_ranges().await.ok()?;
-        inherited.look().await.ok()?.then_some(inherited)
+        inherited.check_link().await.ok()?.then_some(inherited)
     }
 
     /// Each end of the link is given by the handle of its namespace and its index.
@@ -195,7 +195,7 @@ impl Namespace {
 
     /// Registers a listen address.
     pub(super) fn enter(&mut self, place: ListenAddress, protocol: Protocol) {
-        for way in self.ways(place, protocol).into_iter().flatten() {
+        for way in self.extra_routes(place, protocol).into_iter().flatten() {
             *self.needed.entry(way).or_default() += 1;
             self.changed.insert(way);
         }
@@ -203,7 +203,7 @@ impl Namespace {
 
     /// Unregisters a listen address.
     pub(super) fn leave(&mut self, place: ListenAddress, protocol: Protocol) {
-        for way in self.ways(place, protocol).into_iter().flatten() {
+        for way in self.extra_routes(place, protocol).into_iter().flatten() {
             let Some(count) = self.needed.get_mut(&way) else { continue };
             *count -= 1;
             if *count == 0 {
@@ -214,7 +214,7 @@ impl Namespace {
     }
 
     /// The routes that a listen address needs beyond the routed CIDRs.
-    fn ways(&self, place: ListenAddress, protocol: Protocol) -> [Option<RouteEntry>; 2] {
+    fn extra_routes(&self, place: ListenAddress, protocol: Protocol) -> [Option<RouteEntry>; 2] {
         let (ip, port) = (place.at.ip(), place.at.port());
         if place.ground == AddressOwner::Node || self.ranges.iter().any(|range| range.contains(&ip)) {
             return [None, None];
@@ -319,12 +319,12 @@ impl Namespace {
     }
 
     /// Marks the namespace as broken.
-    pub(super) fn distrust(&mut self) {
+    pub(super) fn mark_broken(&mut self) {
         self.whole = false;
     }
 
     /// Checks that the link exists and is up.
-    pub(super) async fn look(&mut self) -> Result<bool, UserspaceError> {
+    pub(super) async fn check_link(&mut self) -> Result<bool, UserspaceError> {
         let link = find(&self.node, LINK).await?;
         let same =
             |link: LinkMessage| link.header.index == self.link && link.header.flags.contains(LinkFlags::Up);

@@ -170,7 +170,7 @@ fn pause() -> ! {
     // Now, and again below: a change of user clears it.
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
     close_inherited();
-    if let Err(e) = drop_rights() {
+    if let Err(e) = drop_privileges() {
         eprintln!("failed to confine the pod's init process: {e}");
         std::process::exit(1);
     }
@@ -204,7 +204,7 @@ fn confine(dir: &Path) -> Result<(), Error> {
     nix::mount::umount2(".", nix::mount::MntFlags::MNT_DETACH).what(|| "detach the old root".to_owned())
 }
 
-fn drop_rights() -> Result<(), Error> {
+fn drop_privileges() -> Result<(), Error> {
     let nobody = 65534;
     nix::unistd::setgroups(&[]).what(|| "drop supplementary groups".to_owned())?;
     let gid = nix::unistd::Gid::from_raw(nobody);

@@ -484,7 +484,7 @@ impl Shim {
             if info.ssi_signo == Signal::SIGCHLD as u32 {
                 self.reap();
             } else if info.ssi_pid == 1 && self.down_by.is_none() {
-                self.go_down();
+                self.begin_host_shutdown();
             }
             // A stray SIGTERM must not take a pod down.
         }
@@ -492,7 +492,7 @@ impl Shim {
 
     /// Handles host shutdown, in which PID 1 finally sends SIGTERM to all processes, including containers. Those with a
     /// handler get a grace period; a container's init process without one never receives the signal.
-    fn go_down(&mut self) {
+    fn begin_host_shutdown(&mut self) {
         self.down_by = Some(Instant::now() + SHUTDOWN_GRACE_PERIOD);
         for container in self.containers.values().filter(|container| container.state.exit.is_none()) {
             let status = std::fs::read_to_string(format!("/proc/{}/status", container.state.pid));

@@ -152,9 +152,10 @@ fn decode_yaml(bytes: &[u8], schema: &Schema, validation: FieldValidation) -> Re
             let warnings = [duplicates, decoded.warnings].concat();
             Ok(Decoded { value: decoded.value, warnings, lookalike: lookalikes.mistake() })
         }
-        Ok(_) => Err(DecodeError::Strict(twice(&duplicates).into_iter().collect())),
+        Ok(_) => Err(DecodeError::Strict(duplicate_keys_error(&duplicates).into_iter().collect())),
         Err(DecodeError::Strict(problems)) => {
-            let problems = twice(&duplicates).into_iter().chain(problems).chain(lookalikes.mistake());
+            let problems =
+                duplicate_keys_error(&duplicates).into_iter().chain(problems).chain(lookalikes.mistake());
             Err(DecodeError::Strict(problems.collect()))
         }
         Err(DecodeError::Type(error)) => {
@@ -176,7 +177,7 @@ pub fn fault_line(bytes: &[u8], schema: &Schema) -> Option<usize> {
 }
 
 /// Formats all duplicate keys as a single error, as upstream's YAML library does.
-fn twice(duplicates: &[String]) -> Option<String> {
+fn duplicate_keys_error(duplicates: &[String]) -> Option<String> {
     (!duplicates.is_empty()).then(|| format!("yaml: unmarshal errors:\n  {}", duplicates.join("\n  ")))
 }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::json;
 
 /// Decodes an object, checks that it round-trips through another version, and returns it in that version.
-fn there_and_back(value: Value, to: (&str, &str)) -> Value {
+fn round_trip(value: Value, to: (&str, &str)) -> Value {
     let (group, version) = object::split_api_version(value["apiVersion"].as_str().unwrap());
     let kind = facts::builtin().kind(group, version, value["kind"].as_str().unwrap()).unwrap();
     let value = codec::normalize(value.clone(), &kind.schema, FieldValidation::Strict).unwrap().value;
@@ -17,7 +17,7 @@ fn there_and_back(value: Value, to: (&str, &str)) -> Value {
 fn events_round_trip_between_api_groups() {
     let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "x"}, "message": "m", "count": 2,
         "involvedObject": {"kind": "Pod"}, "source": {"component": "kubelet"}});
-    let there = there_and_back(event, ("events.k8s.io", "v1"));
+    let there = round_trip(event, ("events.k8s.io", "v1"));
     assert_eq!((&there["note"], &there["deprecatedCount"]), (&json!("m"), &json!(2)));
     assert_eq!(there["regarding"], json!({"kind": "Pod"}));
     assert_eq!(there["apiVersion"], "events.k8s.io/v1");
@@ -34,7 +34,7 @@ fn hpas_round_trip_between_v2_and_v1() {
         "status": {"currentMetrics": [{"type": "Resource", "resource":
             {"name": "cpu", "current": {"averageUtilization": 5, "averageValue": "10m"}}}],
             "conditions": [{"type": "AbleToScale", "status": "True"}]}});
-    let there = there_and_back(autoscaler, ("autoscaling", "v1"));
+    let there = round_trip(autoscaler, ("autoscaling", "v1"));
     assert_eq!(there["spec"]["targetCPUUtilizationPercentage"], 70);
     assert_eq!(there["status"]["currentCPUUtilizationPercentage"], 5);
     assert_eq!(
@@ -47,7 +47,7 @@ fn hpas_round_trip_between_v2_and_v1() {
 fn resource_claims_and_slices_round_trip_between_versions() {
     let claim = json!({"apiVersion": "resource.k8s.io/v1beta1", "kind": "ResourceClaim", "metadata": {},
         "spec": {"devices": {"requests": [{"name": "a", "deviceClassName": "gpu", "count": 2}]}}});
-    let there = there_and_back(claim, ("resource.k8s.io", "v1"));
+    let there = round_trip(claim, ("resource.k8s.io", "v1"));
     assert_eq!(
         there["spec"]["devices"]["requests"][0]["exactly"],
         json!({"deviceClassName": "gpu", "count": 2})
@@ -55,7 +55,7 @@ fn resource_claims_and_slices_round_trip_between_versions() {
     let slice = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice", "metadata": {},
         "spec": {"driver": "d", "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1},
             "devices": [{"name": "a", "attributes": {"x": {"int": 1}}}]}});
-    let there = there_and_back(slice, ("resource.k8s.io", "v1beta1"));
+    let there = round_trip(slice, ("resource.k8s.io", "v1beta1"));
     assert_eq!(there["spec"]["devices"][0]["basic"]["attributes"], json!({"x": {"int": 1}}));
 }
 
@@ -70,7 +70,7 @@ fn crds_round_trip_between_v1_and_v1beta1() {
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": {
         "versions": [version("v1", ".a"), version("v2", ".b")],
         "conversion": {"strategy": "Webhook", "webhook": webhook}}});
-    let spec = &there_and_back(definition, ("apiextensions.k8s.io", "v1beta1"))["spec"];
+    let spec = &round_trip(definition, ("apiextensions.k8s.io", "v1beta1"))["spec"];
     assert_eq!((&spec["version"], &spec["preserveUnknownFields"]), (&json!("v1"), &json!(false)));
     assert_eq!(spec["validation"], json!({"openAPIV3Schema": {"type": "object"}}));
     let own = json!({"name": "v2", "served": true, "storage": false,
@@ -84,7 +84,7 @@ fn ingresses_round_trip_between_v1_and_v1beta1() {
     let path = json!({"backend": {"service": {"name": "b", "port": {"name": "http"}}}});
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "spec": {
         "defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}, "rules": [{"http": {"paths": [path]}}]}});
-    let spec = &there_and_back(ingress, ("extensions", "v1beta1"))["spec"];
+    let spec = &round_trip(ingress, ("extensions", "v1beta1"))["spec"];
     assert_eq!(spec["backend"], json!({"serviceName": "a", "servicePort": 80}));
     assert_eq!(
         spec["rules"][0]["http"]["paths"][0]["backend"],

@@ -46,7 +46,7 @@ pub fn json_patch(document: &mut Value, patch: &Value) -> Result<(), PatchError>
 fn apply(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> Result<(), PatchError> {
     let op = operation["op"].as_str().unwrap_or("unknown");
     let pointer = |key: &str| {
-        operation[key].as_str().ok_or_else(|| unfit(format!("{op} operation failed to decode {key}")))
+        operation[key].as_str().ok_or_else(|| unprocessable(format!("{op} operation failed to decode {key}")))
     };
     let value = &operation["value"];
     match op {
@@ -61,7 +61,7 @@ fn apply(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> R
             let copy = get(document, op, pointer("from")?)?;
             *copied_bytes += measure(&copy).0;
             if *copied_bytes > COPIED_BYTES_MAX {
-                return Err(unfit(format!(
+                return Err(unprocessable(format!(
                     "Unable to complete the copy, the accumulated size increase of copy is {copied_bytes}, exceeding \
                      the limit {COPIED_BYTES_MAX}"
                 )));
@@ -74,18 +74,18 @@ fn apply(document: &mut Value, operation: &Value, copied_bytes: &mut usize) -> R
                 if path.is_empty() { *document == *value } else { get(document, op, path)? == *value };
             if equal { Ok(()) } else { Err(PatchError::TestFailed(path.to_owned())) }
         }
-        other => Err(unfit(format!("Unexpected kind: {other}"))),
+        other => Err(unprocessable(format!("Unexpected kind: {other}"))),
     }
 }
 
-fn unfit(text: String) -> PatchError {
+fn unprocessable(text: String) -> PatchError {
     PatchError::Unprocessable(format!(
         "the server rejected our request due to an error in our request: {text}"
     ))
 }
 
 fn missing(op: &str, path: &str) -> PatchError {
-    unfit(format!("{op} operation does not apply: doc is missing path: {path}"))
+    unprocessable(format!("{op} operation does not apply: doc is missing path: {path}"))
 }
 
 /// What the last token of a path selects from.
@@ -167,7 +167,7 @@ fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), PatchEr
     bound_nesting(path, &value)?;
     if path.is_empty() {
         if !value.is_object() && !value.is_array() {
-            return Err(unfit("replace operation value must be object or array".to_owned()));
+            return Err(unprocessable("replace operation value must be object or array".to_owned()));
         }
         *document = value;
         return Ok(());

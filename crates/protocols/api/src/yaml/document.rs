@@ -105,7 +105,7 @@ impl Document {
     pub(crate) fn to_seed<'de, S: DeserializeSeed<'de>>(&'de self, seed: S) -> Result<S::Value, Error> {
         seed.deserialize(&self.root).map_err(|error| {
             let cause = self.lookalikes.cause(error.line());
-            error.because(cause)
+            error.with_cause(cause)
         })
     }
 }

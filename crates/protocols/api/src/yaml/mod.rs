@@ -67,7 +67,7 @@ impl Error {
     }
 
     /// Appends the cause, if it is known.
-    fn because(mut self, cause: Option<String>) -> Self {
+    fn with_cause(mut self, cause: Option<String>) -> Self {
         if let Some(cause) = cause {
             self.why = format!("{} ({cause})", self.why);
         }

@@ -94,7 +94,7 @@ fn syntax(error: &ScanError, text: &str, end: &Marker, lookalikes: &mut Lookalik
     let blamed =
         text.get(to..).unwrap_or_default().split_inclusive('\n').take(2).map(str::len).sum::<usize>();
     lookalikes.rest(text.get(from..to + blamed).unwrap_or_default(), end);
-    Error::new(line, why).because(lookalikes.cause(Some(line)))
+    Error::new(line, why).with_cause(lookalikes.cause(Some(line)))
 }
 
 /// The line where the next non-empty document starts.

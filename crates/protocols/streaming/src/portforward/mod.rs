@@ -31,7 +31,7 @@ pub(crate) use websocket::serve as serve_channels;
 
 /// After the port has closed its side, the connection ends when the client is silent for this long. containerd allows
 /// that much in all.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After the client has left, time for the port to accept the connection, and to close it once it has all data.
 const PORT_GRACE: Duration = Duration::from_secs(10);
 /// Idle timeout for the port after the client has half-closed. A client that is gone entirely looks the same, and may
@@ -94,7 +94,7 @@ async fn copy(
             let next = tokio::select! {
                 biased;
                 next = from_client.next() => next,
-                () = after(&no_answers, LAST_WORDS) => None,
+                () = after(&no_answers, HALF_CLOSE_TIMEOUT) => None,
             };
             let Some(bytes) = next else { break };
             if to_port.write_all(&bytes).await.is_err() {

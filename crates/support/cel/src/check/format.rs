@@ -1,7 +1,7 @@
 //! Checks literal format strings against their arguments: `'%d'.format(['a'])` always fails.
 
 use crate::faults::Faults;
-use crate::library::{FormatError, clauses, misfit};
+use crate::library::{FormatError, clause_type_error, clauses};
 use crate::syntax::{Expr, Kind, Literal};
 use crate::types::Type;
 
@@ -20,10 +20,10 @@ impl From<FormatError> for FormatProblem {
 }
 
 pub(super) fn check(checked: &Checked, faults: &mut Faults<'_>) {
-    look(&checked.root, checked, faults);
+    visit(&checked.root, checked, faults);
 }
 
-fn look(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
+fn visit(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
     if let Kind::Call { name, target: Some(target), args } = &of.kind
         && &**name == "format"
         && let Kind::Literal(Literal::String(format)) = &target.kind
@@ -31,10 +31,10 @@ fn look(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
     {
         let mut fits = |number: usize, clause: crate::library::Clause, _: &mut String| {
             let value = &values[number].value;
-            match wrong(value, clause.verb, checked) {
+            match unformattable_part(value, clause.verb, checked) {
                 None => Ok(()),
                 Some(part) => {
-                    let why = misfit(clause.verb, &checked.ty(part).bare_name());
+                    let why = clause_type_error(clause.verb, &checked.ty(part).bare_name());
                     Err(FormatProblem { at: Some(part.at), why })
                 }
             }
@@ -51,14 +51,14 @@ fn look(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
         }
     }
     let mark = faults.count();
-    of.kind.each(&mut |below| look(below, checked, faults));
+    of.kind.each(&mut |below| visit(below, checked, faults));
     if let Kind::Twice(_) = of.kind {
         faults.twice_since(mark);
     }
 }
 
 /// The part of a value that a clause cannot format.
-fn wrong<'e>(value: &'e Expr, verb: char, checked: &Checked) -> Option<&'e Expr> {
+fn unformattable_part<'e>(value: &'e Expr, verb: char, checked: &Checked) -> Option<&'e Expr> {
     let ty = checked.ty(value);
     let fits = match (verb, ty) {
         (_, Type::Dyn) => true,
@@ -74,7 +74,7 @@ fn wrong<'e>(value: &'e Expr, verb: char, checked: &Checked) -> Option<&'e Expr>
     }
     let mut found = None;
     if verb == 's' && matches!(value.kind, Kind::List(_) | Kind::Map(_)) {
-        value.kind.each(&mut |part| found = found.or_else(|| wrong(part, verb, checked)));
+        value.kind.each(&mut |part| found = found.or_else(|| unformattable_part(part, verb, checked)));
     }
     found
 }

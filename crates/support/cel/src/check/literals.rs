@@ -10,18 +10,18 @@ use crate::types::Type;
 use super::Checked;
 
 pub(super) fn check(checked: &Checked, faults: &mut Faults<'_>) {
-    look(&checked.root, false, checked, faults);
+    visit(&checked.root, false, checked, faults);
 }
 
 /// `formats` says whether the expression is an argument of `format()`, which takes lists of anything.
-fn look(of: &Expr, formats: bool, checked: &Checked, faults: &mut Faults<'_>) {
+fn visit(of: &Expr, formats: bool, checked: &Checked, faults: &mut Faults<'_>) {
     let mut formats = formats;
     match &of.kind {
         Kind::Call { name, args, .. } => {
             formats |= &**name == "format";
             if let Some(arg) = args.first()
                 && let Kind::Literal(literal) = &arg.kind
-                && !is_right(name, literal)
+                && !is_valid_literal(name, literal)
             {
                 faults.add(arg.at, format!("invalid {name} argument"));
             }
@@ -37,13 +37,13 @@ fn look(of: &Expr, formats: bool, checked: &Checked, faults: &mut Faults<'_>) {
         _ => {}
     }
     let mark = faults.count();
-    of.kind.each(&mut |below| look(below, formats, checked, faults));
+    of.kind.each(&mut |below| visit(below, formats, checked, faults));
     if let Kind::Twice(_) = of.kind {
         faults.twice_since(mark);
     }
 }
 
-fn is_right(function: &str, literal: &Literal) -> bool {
+fn is_valid_literal(function: &str, literal: &Literal) -> bool {
     match (function, literal) {
         ("duration", Literal::String(text)) => isopod_api::duration::parse_nanos(text).is_ok(),
         ("timestamp", Literal::String(text)) => time::parse_timestamp(text).is_some(),

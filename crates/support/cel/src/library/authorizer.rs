@@ -29,7 +29,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
                 field_selector: none(),
                 label_selector: none(),
             };
-            Ok(Value::LibraryValue(LibraryValue(LibraryData::Group(question(&args[0], what)?.into()))))
+            Ok(Value::LibraryValue(LibraryValue(LibraryData::Group(new_check(&args[0], what)?.into()))))
         },
         "serviceAccount" => service_account,
         "resource" => |_, args| {
@@ -82,7 +82,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-fn question(authorizer: &Value<'_>, what: CheckTarget) -> Result<Check, Fault> {
+fn new_check(authorizer: &Value<'_>, what: CheckTarget) -> Result<Check, Fault> {
     match authorizer {
         Value::LibraryValue(LibraryValue(LibraryData::Authorizer(account))) => {
             Ok(Check { service_account: account.as_deref().cloned(), what, verb: String::new() })
@@ -97,7 +97,7 @@ fn path<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
         return Err(Fault::new("path must not be empty"));
     }
     Ok(Value::LibraryValue(LibraryValue(LibraryData::Path(
-        question(&args[0], CheckTarget::Path(path.to_owned()))?.into(),
+        new_check(&args[0], CheckTarget::Path(path.to_owned()))?.into(),
     ))))
 }
 
@@ -133,7 +133,7 @@ fn narrowed<'v>(args: &[Value<'v>], place: fn(&mut CheckTarget) -> Option<&mut S
 }
 
 /// The complete check, for `check()`.
-pub(crate) fn asked(of: &Value<'_>, verb: &Value<'_>) -> Result<Check, Fault> {
+pub(crate) fn complete_check(of: &Value<'_>, verb: &Value<'_>) -> Result<Check, Fault> {
     match of {
         Value::LibraryValue(LibraryValue(LibraryData::Path(check) | LibraryData::Resource(check))) => {
             Ok(Check { verb: text(verb)?.to_owned(), ..Check::clone(check) })
@@ -142,7 +142,7 @@ pub(crate) fn asked(of: &Value<'_>, verb: &Value<'_>) -> Result<Check, Fault> {
     }
 }
 
-pub(crate) fn answer<'v>(decision: Decision) -> Value<'v> {
+pub(crate) fn decision_value<'v>(decision: Decision) -> Value<'v> {
     Value::LibraryValue(LibraryValue(LibraryData::Decision(decision.into())))
 }
 

@@ -109,7 +109,7 @@ fn clause(text: &str) -> Result<(Clause, usize), ClauseError> {
 }
 
 /// The error message for a clause that cannot format a type.
-pub(crate) fn misfit(verb: char, ty: &str) -> String {
+pub(crate) fn clause_type_error(verb: char, ty: &str) -> String {
     let why = match verb {
         's' => {
             "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, durations, and \
@@ -140,7 +140,7 @@ pub(super) fn format<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v>
 }
 
 fn written(value: &Value<'_>, clause: Clause, out: &mut String, work: &mut Work) -> Result<(), Fault> {
-    let misfit = || Fault::new(misfit(clause.verb, &value.type_name()));
+    let misfit = || Fault::new(clause_type_error(clause.verb, &value.type_name()));
     let whole = match value {
         Value::Int(number) => Some((*number < 0, number.unsigned_abs())),
         Value::Uint(number) => Some((false, *number)),
@@ -285,7 +285,7 @@ fn shown(value: &Value<'_>, within: bool, out: &mut String, work: &mut Work) -> 
             let why = format!("error during formatting: no formatting function for {}", &*other.type_name());
             return Err(Fault::new(why));
         }
-        other => return Err(Fault::new(misfit('s', &other.type_name()))),
+        other => return Err(Fault::new(clause_type_error('s', &other.type_name()))),
     }
     work.hold((out.len() - before) as u64)
 }

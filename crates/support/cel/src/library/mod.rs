@@ -17,9 +17,9 @@ pub(crate) mod time;
 mod times;
 mod url;
 
-pub(crate) use authorizer::{answer, asked};
+pub(crate) use authorizer::{complete_check, decision_value};
 pub(crate) use declared::{FUNCTIONS, Overload};
-pub(crate) use format::{Clause, FormatError, clauses, misfit};
+pub(crate) use format::{Clause, FormatError, clause_type_error, clauses};
 pub(crate) use native::Native;
 pub(crate) use opaque::LibraryData;
 pub use opaque::LibraryValue;

@@ -18,17 +18,17 @@ pub(super) fn native(name: &str) -> Option<Native> {
             let quantity: Quantity = text(&args[0])?
                 .parse()
                 .map_err(|error: isopod_api::quantity::ParseError| Fault::new(error.to_string()))?;
-            Ok(thing(quantity))
+            Ok(quantity_value(quantity))
         },
         "isQuantity" => |_, args| Ok(Value::Bool(text(&args[0])?.parse::<Quantity>().is_ok())),
-        "sign" => |_, args| Ok(Value::Int(i64::from(held(&args[0])?.signum()))),
+        "sign" => |_, args| Ok(Value::Int(i64::from(as_quantity(&args[0])?.signum()))),
         "isGreaterThan" => |_, args| Ok(Value::Bool(ordered(args)? == Ordering::Greater)),
         "isLessThan" => |_, args| Ok(Value::Bool(ordered(args)? == Ordering::Less)),
         "compareTo" => |_, args| Ok(Value::Int(ordered(args)? as i64)),
-        "asApproximateFloat" => |_, args| Ok(Value::Double(held(&args[0])?.as_f64())),
-        "isInteger" => |_, args| Ok(Value::Bool(whole(held(&args[0])?).is_some())),
+        "asApproximateFloat" => |_, args| Ok(Value::Double(as_quantity(&args[0])?.as_f64())),
+        "isInteger" => |_, args| Ok(Value::Bool(whole(as_quantity(&args[0])?).is_some())),
         "asInteger" => |_, args| {
-            let number = whole(held(&args[0])?);
+            let number = whole(as_quantity(&args[0])?);
             Ok(Value::Int(number.ok_or_else(|| Fault::new("cannot convert value to integer"))?))
         },
         "add" => |work, args| combined(work, args, Quantity::add),
@@ -37,11 +37,11 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-fn thing<'v>(quantity: Quantity) -> Value<'v> {
+fn quantity_value<'v>(quantity: Quantity) -> Value<'v> {
     Value::LibraryValue(LibraryValue(LibraryData::Quantity(quantity.into())))
 }
 
-fn held(value: &Value<'_>) -> Result<Quantity, Fault> {
+fn as_quantity(value: &Value<'_>) -> Result<Quantity, Fault> {
     match value {
         Value::LibraryValue(LibraryValue(LibraryData::Quantity(quantity))) => Ok(**quantity),
         _ => Err(Fault::overload()),
@@ -63,7 +63,7 @@ fn combined<'v>(
 ) -> Outcome<'v> {
     let other = match &args[1] {
         Value::Int(number) => Quantity::from_value(*number, Format::DecimalExponent),
-        other => held(other)?,
+        other => as_quantity(other)?,
     };
-    Ok(thing(with(held(&args[0])?, other)))
+    Ok(quantity_value(with(as_quantity(&args[0])?, other)))
 }

@@ -18,7 +18,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
         "_/_" => divide,
         "_%_" => modulo,
         "-_" => negate,
-        "!_" => |_, args| Ok(Value::Bool(!truth(&args[0])?)),
+        "!_" => |_, args| Ok(Value::Bool(!to_bool(&args[0])?)),
         "@not_strictly_false" => |_, args| Ok(Value::Bool(args[0].as_bool() != Some(false))),
         "_<_" => |_, args| compared(args, Ordering::is_lt),
         "_<=_" => |_, args| compared(args, Ordering::is_le),
@@ -50,7 +50,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-pub(super) fn truth(value: &Value<'_>) -> Result<bool, Fault> {
+pub(super) fn to_bool(value: &Value<'_>) -> Result<bool, Fault> {
     value.as_bool().ok_or_else(Fault::overload)
 }
 

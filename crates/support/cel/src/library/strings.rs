@@ -96,7 +96,7 @@ fn out_of_range(index: i64) -> Fault {
 }
 
 /// The byte offset of a character index. The end of the string is a valid index.
-fn place(all: &str, index: i64) -> Result<usize, Fault> {
+fn byte_offset(all: &str, index: i64) -> Result<usize, Fault> {
     let wanted = usize::try_from(index).map_err(|_| out_of_range(index))?;
     if all.is_ascii() {
         return (wanted <= all.len()).then_some(wanted).ok_or_else(|| out_of_range(index));
@@ -108,7 +108,7 @@ fn place(all: &str, index: i64) -> Result<usize, Fault> {
 fn char_at<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let all = text(&args[0])?;
     work.effort(all.len() as u64)?;
-    let at = place(all, whole(&args[1])?)?;
+    let at = byte_offset(all, whole(&args[1])?)?;
     Ok(Value::text(all[at..].chars().next().map(String::from).unwrap_or_default()))
 }
 
@@ -125,7 +125,7 @@ fn index_of<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     if offset < 0 {
         return Err(out_of_range(offset));
     }
-    let Ok(from) = place(all, offset) else { return Ok(Value::Int(-1)) };
+    let Ok(from) = byte_offset(all, offset) else { return Ok(Value::Int(-1)) };
     Ok(Value::Int(
         all[from..].find(part).map_or(-1, |at| offset + all[from..from + at].chars().count() as i64),
     ))
@@ -153,7 +153,7 @@ fn last_index_of<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
         return Ok(Value::Int(-1));
     }
     // The match may start at the offset and end after it.
-    let end = all.floor_char_boundary(place(all, offset)? + part.len());
+    let end = all.floor_char_boundary(byte_offset(all, offset)? + part.len());
     Ok(Value::Int(all[..end].rfind(part).map_or(-1, |at| all[..at].chars().count() as i64)))
 }
 
@@ -225,12 +225,12 @@ fn substring<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let all = text(&args[0])?;
     work.effort(all.len() as u64)?;
     let start = whole(&args[1])?;
-    let Some(end) = args.get(2) else { return Ok(Value::text(&all[place(all, start)?..])) };
+    let Some(end) = args.get(2) else { return Ok(Value::text(&all[byte_offset(all, start)?..])) };
     let end = whole(end)?;
     if start > end {
         return Err(Fault::new(format!("invalid substring range. start: {start}, end: {end}")));
     }
-    Ok(Value::text(&all[place(all, start)?..place(all, end)?]))
+    Ok(Value::text(&all[byte_offset(all, start)?..byte_offset(all, end)?]))
 }
 
 fn join<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {

@@ -53,7 +53,7 @@ impl Script {
     }
 
     /// The resource version or continue token of each request since the last call.
-    fn asked(&self) -> Vec<String> {
+    fn requested_versions(&self) -> Vec<String> {
         let names = ["resourceVersion=", "continue="];
         let told = |query: String| {
             let part = query.split('&').find(|part| names.iter().any(|name| part.starts_with(name)));
@@ -68,7 +68,7 @@ fn object(name: &str, version: &str) -> Value {
 }
 
 /// A summary of the next events.
-async fn told(watch: &mut Watch<ConfigMap>, count: usize) -> Vec<String> {
+async fn next_events(watch: &mut Watch<ConfigMap>, count: usize) -> Vec<String> {
     let mut out = Vec::new();
     for _ in 0..count {
         let name = |map: ConfigMap| map.metadata.name.expect("a name");
@@ -100,9 +100,9 @@ async fn paginated_list_is_followed_by_a_watch_that_resumes() {
     let mut watch = Watch::<ConfigMap>::all(script.client());
     let expected =
         ["listing", "listed a", "listed b", "listed c", "complete", "changed d", "deleted a", "changed d"];
-    assert_eq!(told(&mut watch, 8).await, expected);
+    assert_eq!(next_events(&mut watch, 8).await, expected);
     let versions = ["resourceVersion=7", "resourceVersion=13", "resourceVersion=13"];
-    assert_eq!(script.asked(), [&["list", "continue=more"][..], &versions].concat());
+    assert_eq!(script.requested_versions(), [&["list", "continue=more"][..], &versions].concat());
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,8 +119,11 @@ async fn expired_resource_version_causes_a_relist() {
         "listing", "listed a", "complete", "error", "listing", "listed b", "complete", "error", "listing",
         "complete",
     ];
-    assert_eq!(told(&mut watch, 10).await, expected);
-    assert_eq!(script.asked(), ["list", "resourceVersion=7", "list", "resourceVersion=20", "list"]);
+    assert_eq!(next_events(&mut watch, 10).await, expected);
+    assert_eq!(
+        script.requested_versions(),
+        ["list", "resourceVersion=7", "list", "resourceVersion=20", "list"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,7 +135,7 @@ async fn failed_lists_are_retried_with_backoff() {
     script.list("", "7", &["a"]);
     let mut watch = Watch::<ConfigMap>::object(script.client(), Some("ns"), "a");
     let begun = Instant::now();
-    assert_eq!(told(&mut watch, 20).await, ["error"; 20]);
+    assert_eq!(next_events(&mut watch, 20).await, ["error"; 20]);
     let elapsed = begun.elapsed();
     assert!(elapsed > RETRY_MAX * 5 && elapsed < RETRY_MAX * 14, "{elapsed:?}");
     let map = watch.state().await.expect("a state").expect("an object");
@@ -145,7 +148,7 @@ async fn silent_watch_connection_is_reopened() {
     let script = Script::default();
     script.list("", "7", &[]);
     let mut watch = Watch::<ConfigMap>::all(script.client());
-    assert_eq!(told(&mut watch, 2).await, ["listing", "complete"]);
+    assert_eq!(next_events(&mut watch, 2).await, ["listing", "complete"]);
     // A silent watch whose body never ends.
     let (silent, lines) = tokio::io::duplex(1);
     let lines = tokio_util::compat::TokioAsyncReadCompatExt::compat(lines);
@@ -159,8 +162,8 @@ async fn silent_watch_connection_is_reopened() {
     };
     watch.documents.state = State::Watching(open);
     script.watch(&[("ADDED", object("a", "10"))]);
-    assert_eq!(told(&mut watch, 1).await, ["changed a"]);
-    assert_eq!(script.asked(), ["list", "resourceVersion=9"]);
+    assert_eq!(next_events(&mut watch, 1).await, ["changed a"]);
+    assert_eq!(script.requested_versions(), ["list", "resourceVersion=9"]);
     drop(silent);
 }
 
@@ -171,7 +174,7 @@ async fn undecodable_watch_event_causes_a_relist() {
     script.watch(&[("ADDED", json!({"metadata": {"resourceVersion": "8", "name": 1}}))]);
     script.list("", "9", &["a"]);
     let mut watch = Watch::<ConfigMap>::all(script.client());
-    assert_eq!(told(&mut watch, 5).await, ["listing", "complete", "error", "listing", "listed a"]);
+    assert_eq!(next_events(&mut watch, 5).await, ["listing", "complete", "error", "listing", "listed a"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,7 +186,7 @@ async fn undecodable_list_is_retried_with_backoff() {
     }
     let mut watch = Watch::<ConfigMap>::all(script.client());
     let begun = Instant::now();
-    assert_eq!(told(&mut watch, 40).await, ["listing", "error"].repeat(20));
+    assert_eq!(next_events(&mut watch, 40).await, ["listing", "error"].repeat(20));
     assert!(begun.elapsed() > RETRY_MAX * 5);
 }
 

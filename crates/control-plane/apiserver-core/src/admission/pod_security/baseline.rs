@@ -6,7 +6,7 @@ use isopod_api::Value;
 
 use super::super::value::{has, items, list, text};
 use super::evaluate::{Check, Violation};
-use super::subject::{Setters, Subject, plural, quoted, these, uses, violation};
+use super::subject::{Setters, Subject, noun_with_names, plural, quoted, uses, violation};
 
 /// Sorted by upstream's check names.
 pub(super) static CHECKS: &[Check] = &[
@@ -80,7 +80,7 @@ fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
             "non-default capabilities",
             format!(
                 "{} must not include {} in securityContext.capabilities.add",
-                these("container", &bad),
+                noun_with_names("container", &bad),
                 quoted(&added)
             ),
         )
@@ -106,7 +106,7 @@ fn host_namespaces(subject: &Subject<'_>) -> Option<Violation> {
 fn host_path_volumes(subject: &Subject<'_>) -> Option<Violation> {
     let volumes = items(subject.spec, "volumes").iter().filter(|volume| has(volume, "hostPath"));
     let names: Vec<String> = volumes.map(|volume| text(volume, "/name").to_owned()).collect();
-    (!names.is_empty()).then(|| violation("hostPath volumes", these("volume", &names)))
+    (!names.is_empty()).then(|| violation("hostPath volumes", noun_with_names("volume", &names)))
 }
 
 fn host_ports(subject: &Subject<'_>) -> Option<Violation> {
@@ -121,7 +121,7 @@ fn host_ports(subject: &Subject<'_>) -> Option<Violation> {
         let noun = plural("hostPort", list.len());
         violation(
             "hostPort",
-            format!("{} {} {noun} {}", these("container", &bad), uses(bad.len()), list.join(", ")),
+            format!("{} {} {noun} {}", noun_with_names("container", &bad), uses(bad.len()), list.join(", ")),
         )
     })
 }
@@ -146,7 +146,8 @@ fn host_probes_and_lifecycle(subject: &Subject<'_>) -> Option<Violation> {
     let all: BTreeSet<String> = subject.containers().flat_map(hosts).collect();
     (!bad.is_empty()).then(|| {
         let noun = plural("probe or lifecycle host", all.len());
-        let detail = format!("{} {} {noun} {}", these("container", &bad), uses(bad.len()), quoted(&all));
+        let detail =
+            format!("{} {} {noun} {}", noun_with_names("container", &bad), uses(bad.len()), quoted(&all));
         violation("probe or lifecycle host", detail)
     })
 }
@@ -154,7 +155,8 @@ fn host_probes_and_lifecycle(subject: &Subject<'_>) -> Option<Violation> {
 fn privileged(subject: &Subject<'_>) -> Option<Violation> {
     let bad = subject.named(|container| container["securityContext"]["privileged"] == true);
     let must = "must not set securityContext.privileged=true";
-    (!bad.is_empty()).then(|| violation("privileged", format!("{} {must}", these("container", &bad))))
+    (!bad.is_empty())
+        .then(|| violation("privileged", format!("{} {must}", noun_with_names("container", &bad))))
 }
 
 fn proc_mount(subject: &Subject<'_>) -> Option<Violation> {
@@ -172,7 +174,7 @@ pub(super) fn masked_proc(subject: &Subject<'_>) -> Option<Violation> {
     (!bad.is_empty()).then(|| {
         let detail = format!(
             "{} must not set securityContext.procMount to {}",
-            these("container", &bad),
+            noun_with_names("container", &bad),
             quoted(&values)
         );
         violation("procMount", detail)

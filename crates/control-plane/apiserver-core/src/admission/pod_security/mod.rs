@@ -76,7 +76,7 @@ fn needs(request: &Request<'_>) -> Vec<Query> {
 }
 
 /// Whether existing pods may violate the namespace's new level.
-fn rises(old: LevelVersion, new: LevelVersion) -> bool {
+fn may_be_stricter(old: LevelVersion, new: LevelVersion) -> bool {
     new.level != Level::Privileged && !(new.minor == old.minor && new.level <= old.level)
 }
 
@@ -139,20 +139,20 @@ fn subject<'a>(request: &'a Request<'_>, template: Option<&str>) -> Option<&'a V
 }
 
 /// The violation message for a pod or pod template; `None` if it complies.
-fn complaint(request: &Request<'_>, policy: LevelVersion, template: Option<&str>) -> Option<String> {
+fn violation_message(request: &Request<'_>, policy: LevelVersion, template: Option<&str>) -> Option<String> {
     let violations = subject(request, template).map(|pod| evaluate(policy, pod)).unwrap_or_default();
     let told = || format!("would violate PodSecurity \"{policy}\": {}", describe(&violations));
     (!violations.is_empty()).then(told)
 }
 
 fn warn(request: &mut Request<'_>, policy: LevelVersion, template: Option<&str>) {
-    if let Some(complaint) = complaint(request, policy, template) {
+    if let Some(complaint) = violation_message(request, policy, template) {
         request.warnings.push(complaint);
     }
 }
 
 fn record(request: &mut Request<'_>, policy: LevelVersion, template: Option<&str>) {
-    if let Some(complaint) = complaint(request, policy, template) {
+    if let Some(complaint) = violation_message(request, policy, template) {
         request.annotations.push((VIOLATED.into(), complaint));
     }
 }
@@ -188,7 +188,7 @@ fn validate_namespace(
     if !errors.is_empty() && !tolerated {
         return Err(Status::invalid("", "Namespace", &name, &errors));
     }
-    let rises = request.operation == Operation::Update && rises(old.enforce, new.enforce);
+    let rises = request.operation == Operation::Update && may_be_stricter(old.enforce, new.enforce);
     if !config.exempts_namespace(&name) {
         if rises {
             let pods = view.list("pods").filter(|pod| !config.exempts_runtime_class(pod));

@@ -7,7 +7,7 @@ use isopod_api::Value;
 use super::super::value::{has, items, list, text};
 use super::baseline::{added_capabilities, masked_proc, seccomp_setters, seccomp_violation};
 use super::evaluate::{Check, Violation};
-use super::subject::{Setters, Subject, plural, quoted, these, uses, violation};
+use super::subject::{Setters, Subject, noun_with_names, plural, quoted, uses, violation};
 
 /// Sorted by upstream's check names.
 pub(super) static CHECKS: &[Check] = &[
@@ -27,7 +27,10 @@ fn allow_privilege_escalation(subject: &Subject<'_>) -> Option<Violation> {
     let bad = subject.named(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
     let must = "must set securityContext.allowPrivilegeEscalation=false";
     (!bad.is_empty()).then(|| {
-        violation("allowPrivilegeEscalation != false", format!("{} {must}", these("container", &bad)))
+        violation(
+            "allowPrivilegeEscalation != false",
+            format!("{} {must}", noun_with_names("container", &bad)),
+        )
     })
 }
 
@@ -41,11 +44,11 @@ fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
     let (adds, added) = added_capabilities(subject, &["NET_BIND_SERVICE"]);
     let mut faults = Vec::new();
     if !keeps.is_empty() {
-        let these = these("container", &keeps);
+        let these = noun_with_names("container", &keeps);
         faults.push(format!("{these} must set securityContext.capabilities.drop=[\"ALL\"]"));
     }
     if !adds.is_empty() {
-        let (these, added) = (these("container", &adds), quoted(&added));
+        let (these, added) = (noun_with_names("container", &adds), quoted(&added));
         faults.push(format!("{these} must not include {added} in securityContext.capabilities.add"));
     }
     (!faults.is_empty()).then(|| violation("unrestricted capabilities", faults.join("; ")))
@@ -97,7 +100,8 @@ fn restricted_volumes(subject: &Subject<'_>) -> Option<Violation> {
     let names: Vec<String> = bad.iter().map(|volume| text(volume, "/name").to_owned()).collect();
     (!bad.is_empty()).then(|| {
         let noun = plural("restricted volume type", kinds.len());
-        let detail = format!("{} {} {noun} {}", these("volume", &names), uses(names.len()), quoted(&kinds));
+        let detail =
+            format!("{} {} {noun} {}", noun_with_names("volume", &names), uses(names.len()), quoted(&kinds));
         violation("restricted volume types", detail)
     })
 }
@@ -117,7 +121,8 @@ fn run_as_non_root(subject: &Subject<'_>) -> Option<Violation> {
     }
     let silent = subject.named(|container| !has(&container["securityContext"], "runAsNonRoot"));
     let must = "must set securityContext.runAsNonRoot=true";
-    (!silent.is_empty()).then(|| violation(reason, format!("pod or {} {must}", these("container", &silent))))
+    (!silent.is_empty())
+        .then(|| violation(reason, format!("pod or {} {must}", noun_with_names("container", &silent))))
 }
 
 fn run_as_user(subject: &Subject<'_>) -> Option<Violation> {
@@ -141,6 +146,7 @@ fn seccomp_profile(subject: &Subject<'_>) -> Option<Violation> {
     }
     let silent = subject.named(|container| !has(&container["securityContext"], "seccompProfile"));
     let must = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
-    (!silent.is_empty())
-        .then(|| violation("seccompProfile", format!("pod or {} {must}", these("container", &silent))))
+    (!silent.is_empty()).then(|| {
+        violation("seccompProfile", format!("pod or {} {must}", noun_with_names("container", &silent)))
+    })
 }

@@ -77,7 +77,7 @@ impl Setters {
             parts.push("pod".to_owned());
         }
         if !self.containers.is_empty() {
-            parts.push(these("container", &self.containers));
+            parts.push(noun_with_names("container", &self.containers));
         }
         parts.join(" and ")
     }
@@ -103,7 +103,7 @@ pub(super) fn plural(noun: &str, count: usize) -> String {
 }
 
 /// `container "a"`, `containers "a", "b"`.
-pub(super) fn these(noun: &str, names: &[String]) -> String {
+pub(super) fn noun_with_names(noun: &str, names: &[String]) -> String {
     format!("{} {}", plural(noun, names.len()), quoted(names))
 }
 

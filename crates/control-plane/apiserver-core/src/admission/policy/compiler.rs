@@ -35,7 +35,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    fn wanted(self) -> Vec<Type> {
+    fn result_types(self) -> Vec<Type> {
         match self {
             Purpose::Variable => Vec::new(),
             Purpose::Boolean => vec![Type::Bool],
@@ -97,7 +97,7 @@ impl Compiler {
             let of = Type::Object(VARIABLES.into(), Arc::new(variables.clone()));
             environment = environment.variable("variables", of);
         }
-        environment.compile(source, &purpose.wanted()).map(Program::settled)
+        environment.compile(source, &purpose.result_types()).map(Program::settled)
     }
 
     /// Compiles an expression, keeping its source and any error for evaluation time.
@@ -111,7 +111,7 @@ impl Compiler {
     /// See [`Compiler::compile`]. The variable is declared in either case.
     pub fn variable(&mut self, name: &str, source: &str) -> Result<Program, CompileError> {
         let program = self.compile(source, Purpose::Variable);
-        let of = program.as_ref().map_or(Type::Dyn, |program| shown(program.result()));
+        let of = program.as_ref().map_or(Type::Dyn, |program| erased_type(program.result()));
         let variables = self.variables.get_or_insert_with(Vec::new);
         variables.retain(|(known, _)| **known != *name);
         variables.push((name.into(), of));
@@ -120,10 +120,10 @@ impl Compiler {
 }
 
 /// The type of a variable in other expressions. As in upstream, the field types of objects are erased.
-fn shown(of: &Type) -> Type {
+fn erased_type(of: &Type) -> Type {
     match of {
-        Type::List(item) => Type::list(shown(item)),
-        Type::Map(entry) => Type::map(shown(&entry.0), shown(&entry.1)),
+        Type::List(item) => Type::list(erased_type(item)),
+        Type::Map(entry) => Type::map(erased_type(&entry.0), erased_type(&entry.1)),
         Type::Bool
         | Type::Bytes
         | Type::Double

@@ -30,7 +30,7 @@ pub fn of_kind(document: &Arc<Value>, group: &str, version: &str, kind: &str) ->
     };
     let mut schemas = document.pointer("/components/schemas")?.as_object()?.iter();
     let (name, _) = schemas.find(|(_, schema)| is_it(schema))?;
-    made(document, below("/components/schemas", name), kind.to_owned())
+    cel_type(document, below("/components/schemas", name), kind.to_owned())
 }
 
 /// The fields of an object type, from a schema in the OpenAPI document.
@@ -46,7 +46,7 @@ impl Members for SchemaMembers {
         let properties = self.document.pointer(&self.at)?.get("properties")?.as_object()?;
         let field = properties.keys().find(|field| escape(field).is_some_and(|escaped| escaped == name))?;
         let at = below(&format!("{}/properties", self.at), field);
-        made(&self.document, at, format!("{}.{field}", self.name))
+        cel_type(&self.document, at, format!("{}.{field}", self.name))
     }
 }
 
@@ -56,7 +56,7 @@ fn below(at: &str, name: &str) -> String {
 }
 
 /// The CEL type of a schema; `None` if expressions cannot access such values.
-fn made(document: &Arc<Value>, mut at: String, name: String) -> Option<Type> {
+fn cel_type(document: &Arc<Value>, mut at: String, name: String) -> Option<Type> {
     for _ in 0..REFERENCES_MAX {
         let schema = document.pointer(&at)?;
         let reference = schema.get("$ref").or_else(|| schema.pointer("/allOf/0/$ref"));
@@ -77,9 +77,9 @@ fn made(document: &Arc<Value>, mut at: String, name: String) -> Option<Type> {
         ("string", "date" | "date-time") => Type::Timestamp,
         ("string", "duration") => Type::Duration,
         ("string", _) => Type::String,
-        ("array", _) => Type::list(made(document, at + "/items", name + ".@idx")?),
+        ("array", _) => Type::list(cel_type(document, at + "/items", name + ".@idx")?),
         ("object", _) if schema.get("additionalProperties").is_some_and(Value::is_object) => {
-            Type::map(Type::String, made(document, at + "/additionalProperties", name + ".@elem")?)
+            Type::map(Type::String, cel_type(document, at + "/additionalProperties", name + ".@elem")?)
         }
         ("object", _) => {
             let of = SchemaMembers { document: Arc::clone(document), at, name };

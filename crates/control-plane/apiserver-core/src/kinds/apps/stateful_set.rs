@@ -7,7 +7,7 @@ use isopod_api::field::{ErrorList, Path};
 use isopod_api::object::child_mut;
 use isopod_api::{Map, Value, json, names};
 
-use super::validate::{lasting, not_negative, selected, selector};
+use super::validate::{always_restarts, not_negative, selected, selector};
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
 use crate::kinds::check::{Cursor, check, check_update};
@@ -75,7 +75,7 @@ fn changeable(spec: &Cursor<'_>, judge_pods: bool) {
         let completed = completed(template.value(), spec.field("volumeClaimTemplates").list());
         podspec::template(&template.reading(&completed));
     }
-    lasting(&template, "StatefulSet");
+    always_restarts(&template, "StatefulSet");
 }
 
 /// The template as the StatefulSet's pods receive it, keeping the original field paths.
@@ -155,7 +155,8 @@ mod tests {
     }
 
     const CONTEXT: Context<'_> = Context::TEST;
-    const LOST: &str = "spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\"";
+    const VOLUME_NOT_FOUND: &str =
+        "spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\"";
 
     #[test]
     fn volume_claim_templates_are_validated_and_count_as_volumes() {
@@ -171,7 +172,7 @@ mod tests {
                 json!({"template": {"spec": {"volumes": nameless}}}),
                 vec!["spec.template.spec.volumes[1].name: Required value"],
             ),
-            (json!({"volumeClaimTemplates": null}), vec![LOST]),
+            (json!({"volumeClaimTemplates": null}), vec![VOLUME_NOT_FOUND]),
             (
                 json!({"volumeClaimTemplates": [claim("0")]}),
                 vec![
@@ -202,6 +203,6 @@ mod tests {
         let mount = json!([{"name": "lost", "mountPath": "/"}]);
         let mut changed = right.clone();
         changed["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] = mount;
-        assert_eq!(texts(&update(&changed, &right, &CONTEXT)), [LOST.replace("data", "lost")]);
+        assert_eq!(texts(&update(&changed, &right, &CONTEXT)), [VOLUME_NOT_FOUND.replace("data", "lost")]);
     }
 }

@@ -52,7 +52,7 @@ fn template(spec: &Cursor<'_>, selector: Option<LabelSelector>, kind: &str) {
     }
     selected(&template, selector);
     podspec::template(&template);
-    lasting(&template, kind);
+    always_restarts(&template, kind);
 }
 
 /// The template's labels must match the selector.
@@ -64,7 +64,7 @@ pub(super) fn selected(template: &Cursor<'_>, selector: Option<LabelSelector>) {
 }
 
 /// The template's pods must always be restarted.
-pub(super) fn lasting(template: &Cursor<'_>, kind: &str) {
+pub(super) fn always_restarts(template: &Cursor<'_>, kind: &str) {
     let policy = template.field("spec.restartPolicy");
     if policy.str() != "Always" && !policy.is_empty() {
         policy.one_of(&["Always"]);

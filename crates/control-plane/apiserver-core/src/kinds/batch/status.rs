@@ -22,7 +22,7 @@ pub(super) fn job_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList
         change.times();
         change.indexes();
         change.counters();
-        change.conditions_stay();
+        change.check_condition_transitions();
     })
 }
 
@@ -58,11 +58,11 @@ impl Change<'_> {
         self.now.field(field).value() != self.was.field(field).value()
     }
 
-    fn turns(&self, kind: &str) -> bool {
+    fn condition_changed(&self, kind: &str) -> bool {
         is(&self.now, kind) != is(&self.was, kind)
     }
 
-    fn turns_finished(&self) -> bool {
+    fn finished_changed(&self) -> bool {
         is_finished(&self.now) != is_finished(&self.was)
     }
 
@@ -90,7 +90,8 @@ impl Change<'_> {
         let [complete, failed, failing, succeeding] =
             ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"].map(|kind| is(&self.now, kind));
         let [new_complete, new_failed, new_failing, new_succeeding] =
-            ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"].map(|kind| self.turns(kind));
+            ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"]
+                .map(|kind| self.condition_changed(kind));
         for (wrong, detail) in [
             (
                 (new_complete || new_failed) && complete && failed,
@@ -126,20 +127,20 @@ impl Change<'_> {
             ("active", "active>0 is invalid for finished job"),
             ("terminating", "terminating>0 is invalid for finished job"),
         ] {
-            if (self.turns_finished() || self.touches(field)) && count(&self.now, field) > 0 {
+            if (self.finished_changed() || self.touches(field)) && count(&self.now, field) > 0 {
                 self.now.field(field).invalid(detail);
             }
         }
         // A suspended Job with zero completions finishes without a start time.
         let idle = self.spec.field("suspend").is_true() && self.spec.field("completions").int() == Some(0);
-        if (self.turns_finished() || self.touches("startTime"))
+        if (self.finished_changed() || self.touches("startTime"))
             && !self.now.field("startTime").is_set()
             && !idle
         {
             self.now.field("startTime").required("startTime is required for finished job");
         }
         let uncounted = self.now.field("uncountedTerminatedPods");
-        if (self.turns_finished() || self.touches("uncountedTerminatedPods"))
+        if (self.finished_changed() || self.touches("uncountedTerminatedPods"))
             && ["succeeded", "failed"].iter().any(|list| !uncounted.field(list).is_empty())
         {
             uncounted.invalid("must be empty for finished job");
@@ -149,7 +150,7 @@ impl Change<'_> {
     fn times(&self) {
         let (start, end) = (self.now.field("startTime"), self.now.field("completionTime"));
         let complete = is(&self.now, "Complete");
-        if self.turns("Complete") || self.touches("completionTime") {
+        if self.condition_changed("Complete") || self.touches("completionTime") {
             if end.is_set() && !complete {
                 end.invalid("cannot set completionTime when there is no Complete=True condition");
             }
@@ -220,7 +221,7 @@ impl Change<'_> {
         }
     }
 
-    fn conditions_stay(&self) {
+    fn check_condition_transitions(&self) {
         for kind in ["Failed", "Complete", "FailureTarget"] {
             if is(&self.was, kind) && !is(&self.now, kind) {
                 self.wrong_conditions(format!("cannot disable the terminal {kind}=True condition"));

@@ -109,7 +109,7 @@ pub(super) fn request_approval(new: &Value, old: &Value, context: &Context<'_>) 
     check_update(new, old, |new, old| {
         let (now, was) = (new.field("status.conditions"), old.field("status.conditions"));
         conditions(&now);
-        decisions_stay(&now, &was, false);
+        decisions_unchanged(&now, &was, false);
     })
 }
 
@@ -117,7 +117,7 @@ pub(super) fn request_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
     check_update(new, old, |new, old| {
         let (now, was) = (new.field("status.conditions"), old.field("status.conditions"));
         conditions(&now);
-        decisions_stay(&now, &was, true);
+        decisions_unchanged(&now, &was, true);
         let (certificate, before) = (new.field("status.certificate"), old.field("status.certificate"));
         if !before.is_empty() && certificate.value() != before.value() {
             certificate.forbidden("updates may not modify existing certificate content");
@@ -131,7 +131,7 @@ pub(super) fn request_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
 }
 
 /// Approval and denial cannot be removed, and signers cannot change them.
-fn decisions_stay(new: &Cursor<'_>, old: &Cursor<'_>, only_approval_may_add: bool) {
+fn decisions_unchanged(new: &Cursor<'_>, old: &Cursor<'_>, only_approval_may_add: bool) {
     for kind in ["Approved", "Denied", "Failed"] {
         let (now, was) = (has(new, kind), has(old, kind));
         if was && !now {
@@ -204,7 +204,7 @@ pub(super) fn pod_request(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 /// The terminal conditions of a PodCertificateRequest, of which it can have one.
-const ENDS: [&str; 3] = ["Issued", "Denied", "Failed"];
+const TERMINAL_CONDITIONS: [&str; 3] = ["Issued", "Denied", "Failed"];
 
 pub(super) fn pod_request_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
@@ -212,7 +212,7 @@ pub(super) fn pod_request_status(new: &Value, old: &Value, _: &Context<'_>) -> E
         let mut ends = 0;
         for condition in status.field("conditions").items() {
             let kind = condition.field("type");
-            kind.one_of(&ENDS);
+            kind.one_of(&TERMINAL_CONDITIONS);
             condition.field("status").one_of(&["True"]);
             ends += 1;
             if ends > 1 {

@@ -74,7 +74,7 @@ pub(super) fn status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
 fn subject(subject: &Cursor<'_>) {
     let (kind, known) = (subject.field("kind"), ["Group", "ServiceAccount", "User"]);
     if !known.contains(&kind.str()) {
-        return among(&kind, &known);
+        return require_supported(&kind, &known);
     }
     for (name, field) in [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")] {
         let value = subject.field(field);
@@ -101,14 +101,14 @@ fn subject(subject: &Cursor<'_>) {
 }
 
 /// The string must be a supported value, even if it is absent.
-fn among(text: &Cursor<'_>, known: &[&str]) {
+fn require_supported(text: &Cursor<'_>, known: &[&str]) {
     if !known.contains(&text.str()) {
         text.report(Error::not_supported(&text.path(), text.str(), known));
     }
 }
 
 /// Whether a list contains `*`, which must then be its only item.
-fn says_all(list: &Cursor<'_>, what: &str) -> bool {
+fn check_wildcard(list: &Cursor<'_>, what: &str) -> bool {
     let all = list.texts().any(|text| text == "*");
     if all && list.len() > 1 {
         list.invalid(format!("if '*' is present, must not specify other {what}"));
@@ -120,7 +120,7 @@ fn verbs(rule: &Cursor<'_>) {
     let verbs = rule.field("verbs");
     if verbs.is_empty() {
         verbs.required("verbs must contain at least one value");
-    } else if !says_all(&verbs, "verbs") && verbs.texts().any(|verb| !VERBS.contains(&verb)) {
+    } else if !check_wildcard(&verbs, "verbs") && verbs.texts().any(|verb| !VERBS.contains(&verb)) {
         verbs.report(Error::not_supported(&verbs.path(), verbs.value().clone(), VERBS));
     }
 }
@@ -130,7 +130,7 @@ fn url_rule(rule: &Cursor<'_>) {
     let urls = rule.field("nonResourceURLs");
     if urls.is_empty() {
         urls.required("nonResourceURLs must contain at least one value");
-    } else if !says_all(&urls, "non-resource URLs") {
+    } else if !check_wildcard(&urls, "non-resource URLs") {
         urls.items().for_each(|url| url_path(&url));
     }
 }
@@ -167,12 +167,12 @@ fn resource_rule(rule: &Cursor<'_>) {
         if list.is_empty() {
             list.required(missing);
         }
-        says_all(&list, what);
+        check_wildcard(&list, what);
     }
     let namespaces = rule.field("namespaces");
     if namespaces.is_empty() && !rule.field("clusterScope").is_true() {
         namespaces.required("resource rules that are not cluster scoped must supply at least one namespace");
-    } else if !says_all(&namespaces, "namespaces") {
+    } else if !check_wildcard(&namespaces, "namespaces") {
         for namespace in namespaces.items() {
             for why in names::is_dns1123_label(namespace.str()) {
                 let intro = "each member of this list must be '*' or a DNS-1123 label";
@@ -216,7 +216,7 @@ pub(super) fn priority_level(object: &Value, _: &Context<'_>) -> ErrorList {
                     limited.required("must not be empty when type is Limited");
                 }
             }
-            _ => among(&kind, &["Exempt", "Limited"]),
+            _ => require_supported(&kind, &["Exempt", "Limited"]),
         }
     })
 }
@@ -246,7 +246,7 @@ fn limited_level(limited: &Cursor<'_>) {
             queuing.required("must not be empty if limited.limitResponse.type is Limited");
         }
         "Queue" => queues(&queuing),
-        _ => among(&kind, &["Queue", "Reject"]),
+        _ => require_supported(&kind, &["Queue", "Reject"]),
     }
 }
 

@@ -99,7 +99,7 @@ fn subject(subject: &Cursor<'_>, namespaced: bool) {
 }
 
 /// `roleRef` is immutable, so that permission to change the subjects does not allow changing what is granted.
-fn role_stays(new: &Value, old: &Value) -> ErrorList {
+fn role_ref_unchanged(new: &Value, old: &Value) -> ErrorList {
     check_update(new, old, |new, old| {
         if new.field("roleRef").value() != old.field("roleRef").value() {
             new.field("roleRef").invalid("cannot change roleRef");
@@ -109,13 +109,13 @@ fn role_stays(new: &Value, old: &Value) -> ErrorList {
 
 pub(super) fn role_binding_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     let mut errors = role_binding(new, context);
-    errors.extend(role_stays(new, old));
+    errors.extend(role_ref_unchanged(new, old));
     errors
 }
 
 pub(super) fn cluster_role_binding_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     let mut errors = cluster_role_binding(new, context);
-    errors.extend(role_stays(new, old));
+    errors.extend(role_ref_unchanged(new, old));
     errors
 }
 

@@ -15,7 +15,7 @@ use super::{Context, Strategy};
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         validate: validate::claim,
-        validate_update: validate::spec_stays,
+        validate_update: validate::spec_unchanged,
         prepare_for_status_update: status::prepare,
         validate_status_update: status::validate,
         columns: columns::CLAIM,
@@ -24,7 +24,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
     &Strategy {
         validate: validate::claim_template,
-        validate_update: validate::spec_stays,
+        validate_update: validate::spec_unchanged,
         ..resource("ResourceClaimTemplate")
     },
     &Strategy {
@@ -67,7 +67,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         generation: true,
         validate: validate::pool_request,
-        validate_update: validate::spec_stays,
+        validate_update: validate::spec_unchanged,
         ..resource("ResourcePoolStatusRequest")
     },
 ];

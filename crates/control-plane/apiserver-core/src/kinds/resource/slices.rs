@@ -37,7 +37,7 @@ pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
             let count = pool.field("resourceSliceCount");
             count.invalid_as(count.int().unwrap_or(0), "must be greater than zero");
         }
-        place(&spec);
+        node_selection(&spec);
         if !spec.field("sharedCounters").is_empty() && !spec.field("devices").is_empty() {
             spec.invalid_as("", "only one of `sharedCounters` or `devices` is allowed");
         }
@@ -47,7 +47,7 @@ pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 /// Exactly one field must select the nodes of a ResourceSlice.
-fn place(spec: &Cursor<'_>) {
+fn node_selection(spec: &Cursor<'_>) {
     let (node, selector) = (spec.field("nodeName"), spec.field("nodeSelector"));
     let mut said = Vec::new();
     if !node.is_empty() {

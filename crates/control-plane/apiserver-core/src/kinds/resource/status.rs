@@ -66,13 +66,13 @@ pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
         if now.is_set() && !was.is_set() {
             allocation(&now, &request_names(&new.field("spec")));
         } else if now.is_set() {
-            allocation_stays(&now, &was);
+            allocation_unchanged(&now, &was);
         }
     })
 }
 
 /// An allocation is immutable, except that the scheduler dates one that has no timestamp when it adds a consumer.
-fn allocation_stays(now: &Cursor<'_>, was: &Cursor<'_>) {
+fn allocation_unchanged(now: &Cursor<'_>, was: &Cursor<'_>) {
     let mut compared = now.value().clone();
     if !was.field("allocationTimestamp").is_set() {
         remove(&mut compared, "", "allocationTimestamp");

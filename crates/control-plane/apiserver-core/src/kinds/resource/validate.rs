@@ -41,7 +41,7 @@ pub(super) fn claim_template(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 /// The spec of a claim is immutable.
-pub(super) fn spec_stays(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+pub(super) fn spec_unchanged(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
 }
 

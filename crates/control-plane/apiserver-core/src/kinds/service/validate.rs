@@ -275,17 +275,17 @@ pub(super) fn service_update(new: &Value, old: &Value, _: &Context<'_>) -> Error
         let both_have = [&spec, &before].iter().all(|s| s.field("type").str() != "ExternalName");
         let headless = (is_headless(&spec), is_headless(&before));
         if both_have && headless != (true, true) {
-            allocation_stays(&spec, &before, "clusterIPs", ("clusterIP", "cluster IP"));
+            primary_unchanged(&spec, &before, "clusterIPs", ("clusterIP", "cluster IP"));
         }
         if both_have && headless == (false, false) {
-            allocation_stays(&spec, &before, "ipFamilies", ("ipFamily", "IP family"));
+            primary_unchanged(&spec, &before, "ipFamilies", ("ipFamily", "IP family"));
         }
         let families = (spec.field("ipFamilies").len(), before.field("ipFamilies").len());
         let policy = spec.field("ipFamilyPolicy");
         if both_have && headless == (true, true) && families == (1, 2) && policy.str() != "SingleStack" {
             policy.invalid("must be 'SingleStack' to release the secondary IP family");
         }
-        class_stays(&spec, &before);
+        class_unchanged(&spec, &before);
         if needs_health_check_port(new.value()) && needs_health_check_port(old.value()) {
             let (health, was) = (spec.field("healthCheckNodePort"), before.field("healthCheckNodePort"));
             if was.int().unwrap_or(0) != 0 && health.value() != was.value() {
@@ -297,7 +297,7 @@ pub(super) fn service_update(new: &Value, old: &Value, _: &Context<'_>) -> Error
 
 /// The primary cluster IP or IP family is immutable. A secondary one may be added, or removed together with a change of
 /// `ipFamilyPolicy`.
-fn allocation_stays(new: &Cursor<'_>, old: &Cursor<'_>, list: &'static str, (what, words): (&str, &str)) {
+fn primary_unchanged(new: &Cursor<'_>, old: &Cursor<'_>, list: &'static str, (what, words): (&str, &str)) {
     let (now, was) = (new.field(list), old.field(list));
     let (ours, before): (Vec<&str>, Vec<&str>) = (now.texts().collect(), was.texts().collect());
     let wrong = |i: usize, detail: &str| {
@@ -319,7 +319,7 @@ fn allocation_stays(new: &Cursor<'_>, old: &Cursor<'_>, list: &'static str, (wha
     }
 }
 
-fn class_stays(new: &Cursor<'_>, old: &Cursor<'_>) {
+fn class_unchanged(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (class, before) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
     let balanced = |spec: &Cursor<'_>| spec.field("type").str() == "LoadBalancer";
     if balanced(new) && balanced(old) && class.value() != before.value() {

@@ -264,7 +264,7 @@ pub(super) fn claim_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorLi
             // A PVC without a class may get the default one, and the field may replace the annotation.
             now.remove("storageClassName");
         } else {
-            class_annotation_stays(&new, &old);
+            class_annotation_unchanged(&new, &old);
         }
         if now != was {
             spec.forbidden("spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims");
@@ -311,7 +311,7 @@ fn fits_annotation(new: &Cursor<'_>, old: &Cursor<'_>) -> bool {
         && (!named.is_set() || (class.str() == named.str() && (!kept.is_set() || kept.str() == named.str())))
 }
 
-fn class_annotation_stays(new: &Cursor<'_>, old: &Cursor<'_>) {
+fn class_annotation_unchanged(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (now, was) = (class_annotation(new), class_annotation(old));
     if now.str() != was.str() {
         let path = Path::new("metadata").child("annotations").child(CLASS_ANNOTATION);

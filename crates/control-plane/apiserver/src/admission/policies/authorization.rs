@@ -35,7 +35,7 @@ pub(in crate::admission) async fn confirm(
             policy.map(|policy| policy["spec"]["paramKind"].clone()).unwrap_or_default()
         }
     };
-    let (group, version, resource) = place(&kind, objects).await?;
+    let (group, version, resource) = resource_of_param_kind(&kind, objects).await?;
     let reference = &new["paramRef"];
     let (verb, name, namespace) = match (is_policy, text(reference, "/name")) {
         (true, _) => (Verb::Get, "*", "*"),
@@ -69,7 +69,10 @@ pub(in crate::admission) async fn confirm(
 }
 
 /// The group, version and plural of a kind, with `*` for unknown parts.
-async fn place(kind: &Value, objects: &dyn Objects) -> Result<(String, String, String), Status> {
+async fn resource_of_param_kind(
+    kind: &Value,
+    objects: &dyn Objects,
+) -> Result<(String, String, String), Status> {
     let any = || "*".to_owned();
     if kind.is_null() {
         return Ok((any(), any(), any()));

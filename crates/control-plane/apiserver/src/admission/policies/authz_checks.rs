@@ -37,12 +37,12 @@ impl<'a> AuthzChecks<'a> {
                 Ok(value) => return value,
                 Err(check) => check,
             };
-            let answer = self.ask(&check).await;
+            let answer = self.authorize_check(&check).await;
             self.answers.insert(*check, answer);
         }
     }
 
-    async fn ask(&self, check: &Check) -> CelDecision {
+    async fn authorize_check(&self, check: &Check) -> CelDecision {
         let account = check
             .service_account
             .as_ref()

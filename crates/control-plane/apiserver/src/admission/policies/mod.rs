@@ -22,7 +22,7 @@ use crate::layers::Operation;
 pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
 /// Policies do not apply to policies and bindings, so that one that denies everything can still be fixed.
-const OWN: [&str; 4] = [
+const EXEMPT_RESOURCES: [&str; 4] = [
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
     "validatingadmissionpolicies",
@@ -33,7 +33,7 @@ const OWN: [&str; 4] = [
 /// depend on them for every action.
 pub(super) fn is_open_to_policies(group: &str, resource: &str) -> bool {
     match group {
-        GROUP => !OWN.contains(&resource),
+        GROUP => !EXEMPT_RESOURCES.contains(&resource),
         "authentication.k8s.io" => !matches!(resource, "selfsubjectreviews" | "tokenreviews"),
         "authorization.k8s.io" => false,
         _ => true,

@@ -45,12 +45,12 @@ pub(super) struct CallResult {
 }
 
 impl CallResult {
-    fn nothing(refusal: Refusal) -> CallResult {
+    fn from_refusal(refusal: Refusal) -> CallResult {
         CallResult { patch: Err(refusal), warnings: Vec::new(), annotations: Vec::new() }
     }
 
     /// Adds the warnings and audit annotations to the request, whatever the decision.
-    pub(super) fn tell(&mut self, request: &mut AdmissionRequest<'_>) {
+    pub(super) fn annotate_request(&mut self, request: &mut AdmissionRequest<'_>) {
         request.warnings.append(&mut self.warnings);
         request.annotations.append(&mut self.annotations);
     }
@@ -58,7 +58,7 @@ impl CallResult {
 
 impl Hook {
     /// Calls the webhook. `object` is in the version of `target`; it is borrowed for the review and restored.
-    pub(super) async fn ask(
+    pub(super) async fn invoke(
         &self,
         objects: &dyn Objects,
         request: &AdmissionRequest<'_>,
@@ -69,7 +69,7 @@ impl Hook {
         let started = Instant::now();
         let call = match self.exchange(objects, request, target, object, phase).await {
             Ok(call) => call,
-            Err(refusal) => CallResult::nothing(refusal),
+            Err(refusal) => CallResult::from_refusal(refusal),
         };
         let end = match &call.patch {
             Ok(_) => CallOutcome::Allowed,
@@ -173,7 +173,7 @@ impl Hook {
     }
 
     /// Applies `failurePolicy` to a refusal. `place` identifies the call in the audit log.
-    pub(super) fn settle(
+    pub(super) fn apply_failure_policy(
         &self,
         refusal: Refusal,
         request: &mut AdmissionRequest<'_>,

@@ -34,7 +34,7 @@ impl Mutating {
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 
-    async fn ask_in_turn(
+    async fn call_in_order(
         &self,
         hooks: &[Arc<Hook>],
         request: &mut AdmissionRequest<'_>,
@@ -48,9 +48,9 @@ impl Mutating {
             let mut object = request.versions.show(request.object, &target).await?;
             let waiting = request.versions.ctx.waiting();
             let mut call =
-                hook.ask(&*self.objects, request, &target, &mut object, AdmissionPhase::Mutating).await;
+                hook.invoke(&*self.objects, request, &target, &mut object, AdmissionPhase::Mutating).await;
             drop(waiting);
-            call.tell(request);
+            call.annotate_request(request);
             let place = format!("mutation.webhook.admission.k8s.io/round_{}_index_{at}", u8::from(again));
             let mut changed = false;
             let result = match call.patch {
@@ -67,7 +67,7 @@ impl Mutating {
                     changed = before != *request.object;
                     Ok(())
                 }
-                Err(refusal) => hook.settle(refusal, request, place.clone()),
+                Err(refusal) => hook.apply_failure_policy(refusal, request, place.clone()),
             };
             request.annotations.push(note(hook, place, json!({"mutated": changed})));
             result?;
@@ -129,7 +129,7 @@ impl Admission for Mutating {
         if request.reinvocation.again {
             request.reinvocation.webhooks.enter(request.change.object);
         }
-        let result = self.ask_in_turn(&hooks, request).await;
+        let result = self.call_in_order(&hooks, request).await;
         request.reinvocation.webhooks.leave(request.change.object);
         result
     }

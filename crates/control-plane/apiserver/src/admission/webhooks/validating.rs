@@ -64,7 +64,7 @@ impl Admission for Validating {
         }
         let (objects, shared) = (&*self.objects, &*request);
         let calls = asked.iter_mut().map(|(hook, target, object)| {
-            hook.ask(objects, shared, target, object, AdmissionPhase::Validating)
+            hook.invoke(objects, shared, target, object, AdmissionPhase::Validating)
         });
         let waiting = shared.versions.ctx.waiting();
         let answers = join_all(calls).await;
@@ -72,10 +72,10 @@ impl Admission for Validating {
         // The first rejection in configuration order wins, regardless of which call finished first.
         let mut result = Ok(());
         for (at, ((hook, ..), mut call)) in asked.into_iter().zip(answers).enumerate() {
-            call.tell(request);
+            call.annotate_request(request);
             if let Err(refusal) = call.patch {
                 let place = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
-                result = result.and(hook.settle(refusal, request, place));
+                result = result.and(hook.apply_failure_policy(refusal, request, place));
             }
         }
         result

@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use super::super::keys::SigningKey;
 use super::*;
-use crate::reload::LOOK;
+use crate::reload::CHECK_INTERVAL;
 
 const NOW: i64 = 1_800_000_000;
 
@@ -301,7 +301,7 @@ fn authentication_config_is_reloaded_unless_invalid() {
     let mut now = Instant::now();
     let mut after = |content: &str| {
         std::fs::write(&file, content).unwrap();
-        now += LOOK;
+        now += CHECK_INTERVAL;
         issuers.refresh(now);
         format!("{issuers:?}")
     };

@@ -43,7 +43,7 @@ impl Cache {
         let (cache, store) = (Arc::clone(self), Arc::clone(store));
         let filling = tokio::spawn(async move {
             let _turn = turn;
-            cache.fill(&*store).await.inspect_err(|_| cache.state.lock().start_anew())
+            cache.fill(&*store).await.inspect_err(|_| cache.state.lock().reset())
         });
         filling.await.map_err(|error| Status::internal(error.to_string()))?
     }

@@ -323,7 +323,7 @@ impl Cache {
 
     /// Forgets everything and ends all watches, because events were missed.
     pub fn reset(&self) {
-        self.state.lock().start_anew();
+        self.state.lock().reset();
         self.settled.notify_waiters();
     }
 
@@ -441,7 +441,7 @@ impl Cache {
 }
 
 impl State {
-    pub(super) fn start_anew(&mut self) {
+    pub(super) fn reset(&mut self) {
         if !matches!(self.phase, Phase::Closed) {
             *self = State { era: self.era + 1, ..State::default() };
         }

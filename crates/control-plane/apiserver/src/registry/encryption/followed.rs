@@ -136,7 +136,7 @@ mod tests {
     use isopod_testkit::kms::KmsPlugin;
 
     use super::*;
-    use crate::reload::LOOK;
+    use crate::reload::CHECK_INTERVAL;
 
     fn text(provider: &str) -> String {
         format!(
@@ -162,7 +162,7 @@ mod tests {
         let mut now = Instant::now();
         let mut change = |content: &str| {
             std::fs::write(&file, content).unwrap();
-            now += LOOK;
+            now += CHECK_INTERVAL;
             encryption.refresh(now);
         };
         change(&key("another"));

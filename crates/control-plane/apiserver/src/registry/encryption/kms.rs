@@ -22,13 +22,13 @@ use super::ciphers::{Cipher, SEED, random};
 use super::envelope::{self, Envelope, EnvelopeError, SourceId, check_key_id};
 
 /// The status poll interval for a healthy plugin.
-const ASK: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The retry interval for an unhealthy plugin.
-const ASK_AGAIN: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// How long writes continue after the last successful poll, as in upstream.
-const WRITE_FOR: Duration = Duration::from_secs(3 * 60);
+const WRITE_KEY_TTL: Duration = Duration::from_secs(3 * 60);
 /// How long health checks reuse a successful result.
-const WELL_FOR: Duration = Duration::from_secs(20);
+const HEALTH_TTL: Duration = Duration::from_secs(20);
 /// The most cached seeds. There is one per server start and KMS key, until all values are rewritten.
 const SEEDS_MAX: usize = 10_000;
 
@@ -109,19 +109,19 @@ impl Plugin {
         let plugin = Arc::downgrade(self);
         tokio::spawn(async move {
             while let Some(plugin) = plugin.upgrade() {
-                let is_well = plugin.ask(ASK_AGAIN).await.is_ok();
+                let is_well = plugin.cached_health(RETRY_INTERVAL).await.is_ok();
                 drop(plugin);
-                tokio::time::sleep(if is_well { ASK } else { ASK_AGAIN }).await;
+                tokio::time::sleep(if is_well { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
             }
         });
     }
 
     /// Returns the plugin's health, probing it unless a success is younger than `age_max`.
-    async fn ask(&self, age_max: Duration) -> Result<(), PluginError> {
+    async fn cached_health(&self, age_max: Duration) -> Result<(), PluginError> {
         let mut health = self.health.lock().await;
         let was_well = health.as_ref().is_none_or(|(_, answer)| answer.is_ok());
         if let Some((at, answer)) = &*health
-            && at.elapsed() < if answer.is_ok() { age_max } else { ASK_AGAIN }
+            && at.elapsed() < if answer.is_ok() { age_max } else { RETRY_INTERVAL }
         {
             return answer.clone();
         }
@@ -139,12 +139,12 @@ impl Plugin {
 
     /// The health check, with cached results.
     pub(super) async fn check(&self) -> Result<(), PluginError> {
-        self.ask(WELL_FOR).await
+        self.cached_health(HEALTH_TTL).await
     }
 
     async fn probe(&self) -> Result<(), PluginError> {
         let name = || self.name.clone();
-        let until = Instant::now() + WRITE_FOR;
+        let until = Instant::now() + WRITE_KEY_TTL;
         let status: kms::StatusResponse = self
             .socket
             .call(kms::STATUS, &kms::StatusRequest {}, self.timeout)
@@ -262,7 +262,7 @@ impl Plugin {
             return Ok(());
         }
         if let Some((at, about, error)) = &*refused
-            && at.elapsed() < ASK_AGAIN
+            && at.elapsed() < RETRY_INTERVAL
             && about.is_none_or(|about| about == id)
         {
             return Err(error.clone());

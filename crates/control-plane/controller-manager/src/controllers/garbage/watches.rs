@@ -169,7 +169,7 @@ where
         let meta = change.object().meta();
         let seen = ObservedObject { api_version: &api_version, kind: &kind, meta };
         let deleted = |meta: &ObjectMeta| {
-            collector.deletions.tell(&resource, meta.namespace.as_deref().unwrap_or_default());
+            collector.deletions.notify(&resource, meta.namespace.as_deref().unwrap_or_default());
             collector.deleted(ObservedObject { meta, ..seen }.id());
         };
         match change {

@@ -59,7 +59,7 @@ impl Job {
     }
 
     /// Whether the job may be abandoned for another request.
-    fn gives_way(&self, question: &ChecksumRequest, tick: u64) -> bool {
+    fn may_be_replaced_by(&self, question: &ChecksumRequest, tick: u64) -> bool {
         self.checksum.is_some() || (question.urgent && !self.urgent) || self.is_forgotten(tick)
     }
 }
@@ -75,7 +75,8 @@ impl Member {
         let tick = self.ticks;
         let known = self.corruption.job.as_ref().is_some_and(|job| job.answers(&question, tick));
         if !known {
-            let busy = self.corruption.job.as_ref().is_some_and(|job| !job.gives_way(&question, tick));
+            let busy =
+                self.corruption.job.as_ref().is_some_and(|job| !job.may_be_replaced_by(&question, tick));
             match self.begin_checksum(&question) {
                 // The requester retries.
                 Some(_) if busy => return,

@@ -32,7 +32,7 @@ use super::{Member, Output};
 use crate::error::Divergence;
 
 /// Ticks after which a checksum request is retried.
-const ASK_AGAIN_TICKS: u64 = 3;
+const RETRY_TICKS: u64 = 3;
 
 /// The check's state.
 #[derive(Debug, Default)]
@@ -149,7 +149,7 @@ impl Member {
             let round = Round::new(&self.shared.state.read(), ids.into_iter(), false, self.ticks);
             self.corruption.round = Some(round);
         }
-        self.ask_checksums(out);
+        self.request_checksums(out);
         if self.failed.is_none() {
             self.end_round();
         }
@@ -168,9 +168,9 @@ impl Member {
         (periodic || compacted) && !state.has_alarm(AlarmType::Corrupt)
     }
 
-    fn ask_checksums(&mut self, out: &mut dyn FnMut(Output)) {
+    fn request_checksums(&mut self, out: &mut dyn FnMut(Output)) {
         let Some(round) = &mut self.corruption.round else { return };
-        if round.asked_tick.is_some_and(|asked| asked + ASK_AGAIN_TICKS > self.ticks) {
+        if round.asked_tick.is_some_and(|asked| asked + RETRY_TICKS > self.ticks) {
             return;
         }
         round.asked_tick = Some(self.ticks);
@@ -237,7 +237,7 @@ impl Member {
             return;
         }
         let Some(round) = self.corruption.round.take() else { return };
-        if urgent { self.begin_after(&round) } else { self.judge(&round) }
+        if urgent { self.begin_after(&round) } else { self.conclude_check(&round) }
     }
 
     /// A member's name for log messages.
@@ -248,7 +248,7 @@ impl Member {
     }
 
     /// Concludes the leader's check, and raises the CORRUPT alarm for members that differ.
-    fn judge(&mut self, round: &Round) {
+    fn conclude_check(&mut self, round: &Round) {
         self.plan_comparison();
         let findings = round.findings();
         if findings.len() == round.members.len() {

@@ -9,7 +9,7 @@ use super::{Group, TICK};
 use crate::config::Config;
 use crate::storage::{Fault, Storage as _};
 
-const EVERY: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A kind of state corruption.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ impl Group {
         alarms.iter().filter(|a| a.alarm == AlarmType::Corrupt as i32).map(|a| a.member_id).collect()
     }
 
-    fn rest(&mut self, time: Duration) {
+    fn run_for(&mut self, time: Duration) {
         (0..time.as_millis() / TICK.as_millis()).for_each(|_| self.tick());
     }
 }
@@ -75,14 +75,14 @@ impl Group {
 fn corruption_check_raises_an_alarm_only_for_the_divergent_member() {
     for damage in [Damage::Value, Damage::Lost] {
         for leads in [false, true] {
-            let mut group = Group::comparing(20, |config| config.corrupt_check = EVERY);
+            let mut group = Group::comparing(20, |config| config.corrupt_check = CHECK_INTERVAL);
             let leader = group.leader();
-            group.rest(4 * EVERY);
+            group.run_for(4 * CHECK_INTERVAL);
             assert!(group.alarms(leader).is_empty());
             let victim = if leads { leader } else { group.follower() };
             group.damage(victim, damage);
             group.until("the alarm", |group| !group.alarms(leader).is_empty());
-            group.rest(4 * EVERY);
+            group.run_for(4 * CHECK_INTERVAL);
             for id in group.ids() {
                 assert_eq!(group.alarms(id), [victim]);
             }
@@ -95,7 +95,7 @@ fn corruption_check_raises_an_alarm_only_for_the_divergent_member() {
 fn hashing_on_a_slow_disk_leaves_time_for_heartbeats() {
     const VALUES: u32 = 100;
     let latency = Duration::from_millis(10);
-    let mut group = Group::comparing(23, |config| config.corrupt_check = EVERY);
+    let mut group = Group::comparing(23, |config| config.corrupt_check = CHECK_INTERVAL);
     let leader = group.leader();
     for n in 0..VALUES {
         group.put(leader, &format!("large{n}"), &"x".repeat(4096)).unwrap();
@@ -116,13 +116,13 @@ fn hashing_on_a_slow_disk_leaves_time_for_heartbeats() {
 
 #[test]
 fn corruption_check_skips_absent_members_and_a_tie_alarms_the_group() {
-    let mut group = Group::comparing(21, |config| config.corrupt_check = EVERY);
+    let mut group = Group::comparing(21, |config| config.corrupt_check = CHECK_INTERVAL);
     let (leader, follower) = (group.leader(), group.follower());
     let away = group.ids().into_iter().find(|id| *id != leader && *id != follower).unwrap();
     group.cut.insert(away);
     group.put(leader, "a", "1").unwrap();
     // Longer than any timeout.
-    group.rest(Duration::from_secs(40));
+    group.run_for(Duration::from_secs(40));
     assert!(group.alarms(leader).is_empty());
     group.damage(follower, Damage::Value);
     group.until("the alarm", |group| !group.alarms(leader).is_empty());
@@ -131,10 +131,10 @@ fn corruption_check_skips_absent_members_and_a_tie_alarms_the_group() {
 
 #[test]
 fn compact_hash_check_runs_only_after_a_compaction() {
-    let mut group = Group::comparing(22, |config| config.compact_hash_check = EVERY);
+    let mut group = Group::comparing(22, |config| config.compact_hash_check = CHECK_INTERVAL);
     let (leader, follower) = (group.leader(), group.follower());
     group.damage(follower, Damage::Value);
-    group.rest(4 * EVERY);
+    group.run_for(4 * CHECK_INTERVAL);
     assert!(group.alarms(leader).is_empty());
     group.propose(leader, Op::Compact(CompactionRequest { revision: 10, physical: false })).unwrap();
     group.until("the alarm", |group| !group.alarms(leader).is_empty());
@@ -161,7 +161,7 @@ fn initial_corruption_check_stops_a_divergent_member() {
     group.crash(leader);
     group.start(leader);
     let failure = |group: &Group, id| group.members[&id].failure().is_some();
-    group.rest(Duration::from_secs(6));
+    group.run_for(Duration::from_secs(6));
     assert!(failure(&group, follower));
     assert!(!failure(&group, leader));
     let other = group.ids().into_iter().find(|id| *id != leader && *id != follower).unwrap();

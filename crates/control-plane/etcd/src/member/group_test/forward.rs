@@ -9,7 +9,7 @@ use super::{Group, Packet};
 
 impl Group {
     /// The messages in flight from one member to another.
-    fn under_way(&self, from: u64, to: u64) -> Vec<Bytes> {
+    fn in_flight(&self, from: u64, to: u64) -> Vec<Bytes> {
         let packets = self.network.iter().filter(|(f, t, _)| (*f, *t) == (from, to));
         let messages = packets.filter_map(|(.., packet)| match packet {
             Packet::Message(bytes) => Some(bytes.clone()),
@@ -60,7 +60,7 @@ fn a_proposal_that_comes_twice_is_applied_once() {
     group.put(leader, "a", "0").unwrap();
     let command = Command::from(Op::Put(PutRequest::new("a", "1")));
     let ticket = group.begin(follower, |ticket| Input::Propose { ticket, command });
-    let copies = group.under_way(follower, leader);
+    let copies = group.in_flight(follower, leader);
     assert!(!copies.is_empty());
     group.repeat(leader, &copies);
     group.until("an answer", |group| group.done.contains_key(&ticket));
@@ -68,7 +68,7 @@ fn a_proposal_that_comes_twice_is_applied_once() {
     assert_eq!(group.version(leader, "a"), 2);
     // Late, with another leader in between.
     for (from, to) in [(leader, follower), (follower, leader)] {
-        group.ask(from, |ticket| Input::MoveLeader { ticket, target: to }).unwrap();
+        group.request(from, |ticket| Input::MoveLeader { ticket, target: to }).unwrap();
         group.leader();
         group.repeat(leader, &copies);
         group.agree();
@@ -81,7 +81,7 @@ fn a_proposal_that_comes_twice_is_applied_once() {
     let now = group.leader();
     group.repeat(leader, &copies);
     group.agree();
-    group.ask(now, |ticket| Input::MoveLeader { ticket, target: leader }).unwrap();
+    group.request(now, |ticket| Input::MoveLeader { ticket, target: leader }).unwrap();
     group.leader();
     group.repeat(leader, &copies);
     group.agree();
@@ -97,7 +97,7 @@ fn duplicate_proposal_at_a_deposed_leader_is_not_applied_twice() {
     group.agree();
     let command = Command::from(Op::Put(PutRequest::new("a", "1")));
     let ticket = group.begin(follower, |ticket| Input::Propose { ticket, command });
-    let copies = group.under_way(follower, leader);
+    let copies = group.in_flight(follower, leader);
     // It is in the leader's log, and nobody else's, when the leader is cut off.
     let packets = std::mem::take(&mut group.network);
     let taken = packets.into_iter().filter(|(from, to, _)| (*from, *to) == (follower, leader));

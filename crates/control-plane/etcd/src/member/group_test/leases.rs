@@ -13,7 +13,7 @@ fn leases_renew_through_followers_and_survive_a_leader_change() {
     group.propose(follower, Op::LeaseGrant(LeaseGrantRequest { id: 5, ttl: 10 })).unwrap();
     group.propose(follower, Op::Put(PutRequest { lease: 5, ..PutRequest::new("l", "1") })).unwrap();
     (0..80).for_each(|_| group.tick());
-    let kept = group.ask(follower, |ticket| Input::KeepAlive { ticket, lease: 5 });
+    let kept = group.request(follower, |ticket| Input::KeepAlive { ticket, lease: 5 });
     assert_eq!(kept, Ok(Outcome::KeptAlive { ttl_s: 10 }));
     (0..80).for_each(|_| group.tick());
     assert!(group.value(follower, "l").is_some(), "it was renewed");
@@ -22,13 +22,13 @@ fn leases_renew_through_followers_and_survive_a_leader_change() {
     (0..80).for_each(|_| group.tick());
     assert!(group.value(leader, "l").is_some(), "a new leader resets the TTL");
     let Ok(Outcome::Remaining { granted_s: 10, remaining_s }) =
-        group.ask(leader, |ticket| Input::TimeToLive { ticket, lease: 5 })
+        group.request(leader, |ticket| Input::TimeToLive { ticket, lease: 5 })
     else {
         panic!("the lease is there")
     };
     assert!(remaining_s < 4);
     group.until("it expires", |group| group.value(leader, "l").is_none());
-    let kept = group.ask(leader, |ticket| Input::KeepAlive { ticket, lease: 5 });
+    let kept = group.request(leader, |ticket| Input::KeepAlive { ticket, lease: 5 });
     assert_eq!(kept, Err(Error::LeaseNotFound));
 }
 

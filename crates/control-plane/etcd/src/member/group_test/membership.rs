@@ -42,7 +42,10 @@ fn members_are_added_as_learners_promoted_and_removed() {
     assert!(matches!(group.change(follower, Change::Promote(new.id)), Ok(Outcome::Members(_))));
     group.agree();
     // It counts now: with one of four gone, three are a majority; it can also lead.
-    assert_eq!(group.ask(leader, |ticket| Input::MoveLeader { ticket, target: new.id }), Ok(Outcome::Moved));
+    assert_eq!(
+        group.request(leader, |ticket| Input::MoveLeader { ticket, target: new.id }),
+        Ok(Outcome::Moved)
+    );
     assert_eq!(group.leader(), new.id);
     group.put(new.id, "a", "60").unwrap();
     // The leader removes itself and replicates its log. It stays removed after a restart.

@@ -4,11 +4,11 @@ use super::super::{Change, Input, Outcome};
 use super::{Group, TICK};
 
 /// More than the successors need, and less than an election timeout.
-const SOON: u32 = 5;
+const SUCCESSION_TICKS: u32 = 5;
 
 impl Group {
     /// Reports the exit of a member's process to all running members.
-    fn tell_ended(&mut self, peer: u64) {
+    fn report_exit(&mut self, peer: u64) {
         let others: Vec<u64> = self.members.keys().copied().filter(|id| *id != peer).collect();
         for id in others {
             self.step(id, vec![Input::Ended { peer }]);
@@ -25,9 +25,9 @@ fn leader_whose_process_exited_is_replaced_immediately() {
         group.put(old, "a", "1").unwrap();
         group.crash(old);
         let ended = group.now;
-        group.tell_ended(old);
+        group.report_exit(old);
         let new = group.leader();
-        assert!(group.now - ended <= SOON * TICK, "seed {seed}: {:?}", group.now - ended);
+        assert!(group.now - ended <= SUCCESSION_TICKS * TICK, "seed {seed}: {:?}", group.now - ended);
         group.put(new, "a", "2").unwrap();
         group.start(old);
         group.agree();
@@ -39,7 +39,7 @@ fn second_successor_is_elected_if_the_first_is_partitioned() {
     let mut group = Group::new(5, 7);
     let old = group.leader();
     group.crash(old);
-    group.tell_ended(old);
+    group.report_exit(old);
     // The next tick is that of the first in line, which cannot win.
     let ids: Vec<u64> = group.members.keys().copied().collect();
     let first = ids.iter().copied().find(|id| {
@@ -49,7 +49,7 @@ fn second_successor_is_elected_if_the_first_is_partitioned() {
     group.cut.insert(first.expect("somebody is the first"));
     let ended = group.now;
     group.leader();
-    assert!(group.now - ended <= SOON * TICK, "{:?}", group.now - ended);
+    assert!(group.now - ended <= SUCCESSION_TICKS * TICK, "{:?}", group.now - ended);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn stopping_leader_transfers_leadership() {
     let old = group.leader();
     group.put(old, "a", "1").unwrap();
     let begun = group.now;
-    assert_eq!(group.ask(old, |ticket| Input::HandOver { ticket }), Ok(Outcome::Moved));
+    assert_eq!(group.request(old, |ticket| Input::HandOver { ticket }), Ok(Outcome::Moved));
     let new = group.leader();
     assert_ne!(new, old);
     assert!(group.now - begun <= TICK);
@@ -87,7 +87,7 @@ fn stopping_leader_transfers_leadership() {
         group.crash(id);
         group.step(new, vec![Input::Ended { peer: id }]);
     }
-    assert!(group.ask(new, |ticket| Input::HandOver { ticket }).is_err());
+    assert!(group.request(new, |ticket| Input::HandOver { ticket }).is_err());
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_removed_leader_is_replaced_at_once() {
         group.deliver();
         let gone = group.members.remove(&old);
         let new = group.leader();
-        assert!(group.now - removed <= SOON * TICK, "{:?}", group.now - removed);
+        assert!(group.now - removed <= SUCCESSION_TICKS * TICK, "{:?}", group.now - removed);
         if count == 2 {
             // The last member gets no ticks, so it must already be the leader.
             assert_eq!(group.now, removed);

@@ -47,7 +47,8 @@ fn selector_error_on_one_node_aborts_the_scheduling_attempt() {
     let (mut cache, pod) =
         with_claim(json!({"devices": {"requests": [{"name": "r", "exactly": request}]}}), json!({}));
     cache.set_device_class(object(json!({"metadata": {"name": "any"}, "spec": {}})));
-    let Outcome::Unschedulable(unfit) = schedule(&usual(), &mut cache, &pod, &mut 0, &mut |_| 0) else {
+    let Outcome::Unschedulable(unfit) = schedule(&default_profile(), &mut cache, &pod, &mut 0, &mut |_| 0)
+    else {
         panic!("the pod was placed");
     };
     let why = "running \"DynamicResources\" filter plugin: \

@@ -87,7 +87,8 @@ fn read_write_once_pod_pvc_admits_only_one_pod() {
     cache.storage.set_claim(object(bound("c", "v", "ReadWriteOncePod")));
     cache.set_pod("a", Arc::new(named("holder", &["c"], 0)));
     let next = named("next", &["c"], 10);
-    let crate::Outcome::Unschedulable(unfit) = schedule(&usual(), &mut cache, &next, &mut 0, &mut |_| 0)
+    let crate::Outcome::Unschedulable(unfit) =
+        schedule(&default_profile(), &mut cache, &next, &mut 0, &mut |_| 0)
     else {
         panic!("it has two pods");
     };
@@ -96,8 +97,8 @@ fn read_write_once_pod_pvc_admits_only_one_pod() {
         "0/2 nodes are available: 2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access \
          mode already in-use by another pod."
     );
-    let preemption =
-        crate::preemption::preempt(&usual(), &mut cache, &next, &unfit, &mut |_| 0).expect("a victim");
+    let preemption = crate::preemption::preempt(&default_profile(), &mut cache, &next, &unfit, &mut |_| 0)
+        .expect("a victim");
     assert_eq!((preemption.node.as_str(), preemption.victims[0].uid.as_str()), ("a", "holder"));
     cache.remove_pod("holder");
     assert!(decide(&mut cache, &next).is_ok());

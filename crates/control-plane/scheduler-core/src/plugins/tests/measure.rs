@@ -45,8 +45,8 @@ impl Meter for Arc<RecordingMeter> {
 }
 
 /// The measurements recorded when scheduling a pod in a two-node cluster.
-fn told(samples: bool, pod: &PodInfo) -> Vec<String> {
-    let mut profile = usual();
+fn measurements(samples: bool, pod: &PodInfo) -> Vec<String> {
+    let mut profile = default_profile();
     let names = profile.plugins.iter().map(|part| part.plugin.name()).collect();
     let told = Arc::new(RecordingMeter { names, samples, looks: AtomicU64::new(0), lines: Mutex::default() });
     profile.meter = Some(Box::new(told.clone()));
@@ -64,18 +64,21 @@ fn points(lines: &[String]) -> Vec<&str> {
 
 #[test]
 fn each_extension_point_is_timed_in_every_decision() {
-    let lines = told(false, &pod(asks("1", "1Gi")));
+    let lines = measurements(false, &pod(spec_requesting("1", "1Gi")));
     assert_eq!(points(&lines), ["PreFilter passed", "Filter passed", "PreScore passed", "Score passed"]);
     let has = |line: &str| lines.iter().any(|told| told == line);
     assert!(has("NodeResourcesFit has a say in Filter") && has("NodeResourcesFit has a say in Score"));
     assert!(!has("InterPodAffinity has a say in Filter"), "the pod asks for no others");
     assert!(!lines.iter().any(|line| line.starts_with("NodeResourcesFit Filter")), "it is not sampled");
-    assert_eq!(points(&told(false, &pod(asks("9", "1Gi")))), ["PreFilter passed", "Filter refused"]);
+    assert_eq!(
+        points(&measurements(false, &pod(spec_requesting("9", "1Gi")))),
+        ["PreFilter passed", "Filter refused"]
+    );
 }
 
 #[test]
 fn individual_plugins_are_timed_when_requested() {
-    let lines = told(true, &pod(asks("9", "1Gi")));
+    let lines = measurements(true, &pod(spec_requesting("9", "1Gi")));
     let refused = lines.iter().filter(|line| *line == "NodeResourcesFit Filter refused").count();
     assert_eq!(refused, 2, "both nodes: {lines:?}");
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// Pods with different requirements, some of which conflict.
 fn kinds() -> Vec<PodInfo> {
     let with = |uid: &str, priority: i32, more: Value| {
-        let mut spec = asks("1", "1Gi");
+        let mut spec = spec_requesting("1", "1Gi");
         spec["uid"] = uid.into();
         spec["priority"] = priority.into();
         isopod_api::patch::merge_patch(&mut spec, &more);
@@ -26,7 +26,11 @@ fn kinds() -> Vec<PodInfo> {
 }
 
 /// All scheduling results for a pod, by node name.
-fn judged(profile: &crate::Profile, cache: &mut Cache, pod: &PodInfo) -> (BTreeMap<String, i64>, String) {
+fn results_by_node(
+    profile: &crate::Profile,
+    cache: &mut Cache,
+    pod: &PodInfo,
+) -> (BTreeMap<String, i64>, String) {
     let unfit = match offers(profile, cache, pod, &mut 0) {
         Ok(offers) => {
             let named = offers.iter().map(|offer| (cache.nodes()[offer.place].name.clone(), offer.score));
@@ -60,7 +64,7 @@ fn cached_plugin_results_match_a_fresh_cache() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % below
     };
-    let (profile, kinds) = (usual(), kinds());
+    let (profile, kinds) = (default_profile(), kinds());
     let mut cache = Cache::new();
     let (mut nodes, mut pods) = (BTreeMap::new(), BTreeMap::new());
     for step in 0..1_500 {
@@ -87,7 +91,7 @@ fn cached_plugin_results_match_a_fresh_cache() {
                 pods.remove(&uid);
             }
             _ => {
-                let mut spec = asks(["500m", "1", "2"][random(3) as usize], "512Mi");
+                let mut spec = spec_requesting(["500m", "1", "2"][random(3) as usize], "512Mi");
                 spec["uid"] = uid.as_str().into();
                 spec["priority"] = random(3).into();
                 let pod = Arc::new(pod(spec));
@@ -102,8 +106,8 @@ fn cached_plugin_results_match_a_fresh_cache() {
         }
         let asked = &kinds[random(kinds.len() as u64) as usize];
         assert_eq!(
-            judged(&profile, &mut cache, asked),
-            judged(&profile, &mut fresh, asked),
+            results_by_node(&profile, &mut cache, asked),
+            results_by_node(&profile, &mut fresh, asked),
             "step {step}, {}",
             asked.uid
         );

@@ -20,7 +20,7 @@ fn pod(spec: Value) -> PodInfo {
     PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
-fn asks(cpu: &str, memory: &str) -> Value {
+fn spec_requesting(cpu: &str, memory: &str) -> Value {
     json!({"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]})
 }
 
@@ -39,12 +39,12 @@ fn cluster(nodes: &[Value]) -> Cache {
     cache
 }
 
-fn usual() -> crate::Profile {
+fn default_profile() -> crate::Profile {
     profile(&ProfileOptions::default()).expect("a profile")
 }
 
 fn decide(cache: &mut Cache, pod: &PodInfo) -> Result<String, String> {
-    match schedule(&usual(), cache, pod, &mut 0, &mut |_| 0) {
+    match schedule(&default_profile(), cache, pod, &mut 0, &mut |_| 0) {
         Outcome::Bind { node } => Ok(node),
         Outcome::Unschedulable(unfit) => Err(unfit.message),
     }
@@ -53,10 +53,10 @@ fn decide(cache: &mut Cache, pod: &PodInfo) -> Result<String, String> {
 #[test]
 fn an_emptier_node_wins() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
-    let mut busy = asks("1", "1Gi");
+    let mut busy = spec_requesting("1", "1Gi");
     busy["uid"] = "busy".into();
     cache.set_pod("a", Arc::new(pod(busy)));
-    assert_eq!(decide(&mut cache, &pod(asks("500m", "512Mi"))), Ok("b".into()));
+    assert_eq!(decide(&mut cache, &pod(spec_requesting("500m", "512Mi"))), Ok("b".into()));
 }
 
 #[test]
@@ -67,11 +67,11 @@ fn unschedulable_reasons_are_counted_and_sorted() {
         node("c", json!({"spec": {"unschedulable": true}})),
     ]);
     assert_eq!(
-        decide(&mut cache, &pod(asks("1", "1Gi"))),
+        decide(&mut cache, &pod(spec_requesting("1", "1Gi"))),
         Err("0/3 nodes are available: 1 Insufficient cpu, 1 node(s) had untolerated taint(s), 1 node(s) were unschedulable.".into())
     );
     assert_eq!(
-        decide(&mut Cache::new(), &pod(asks("1", "1Gi"))),
+        decide(&mut Cache::new(), &pod(spec_requesting("1", "1Gi"))),
         Err("no nodes available to schedule pods".into())
     );
 }
@@ -89,7 +89,7 @@ fn tainted_node_accepts_only_pods_with_a_matching_toleration() {
         (json!({"key": "k", "value": "w"}), false),
         (json!({"key": "k", "value": "v", "effect": "NoExecute"}), false),
     ] {
-        let mut spec = asks("1", "1Gi");
+        let mut spec = spec_requesting("1", "1Gi");
         spec["tolerations"] = json!([toleration]);
         assert_eq!(decide(&mut cache, &pod(spec)).is_ok(), fits, "{toleration}");
     }
@@ -117,7 +117,7 @@ fn pod_limit_and_host_port_conflicts_reject_a_node() {
 #[test]
 fn preferred_affinity_outweighs_spreading() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
-    let mut spec = asks("1", "1Gi");
+    let mut spec = spec_requesting("1", "1Gi");
     spec["affinity"] = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [
         {"weight": 10, "preference": {"matchExpressions": [{"key": "name", "operator": "In", "values": ["b"]}]}}]}});
     assert_eq!(decide(&mut cache, &pod(spec)), Ok("b".into()));
@@ -126,7 +126,7 @@ fn preferred_affinity_outweighs_spreading() {
 #[test]
 fn scoring_strategy_selects_between_packing_and_spreading() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
-    let mut busy = asks("1", "2Gi");
+    let mut busy = spec_requesting("1", "2Gi");
     busy["uid"] = "busy".into();
     cache.set_pod("b", Arc::new(pod(busy)));
     let by = |strategy: Value| {
@@ -144,7 +144,8 @@ fn scoring_strategy_selects_between_packing_and_spreading() {
         (shape(0, 10), "b"),
     ] {
         let profile = by(strategy.clone()).expect("a profile");
-        let outcome = schedule(&profile, &mut cache, &pod(asks("100m", "200Mi")), &mut 0, &mut |_| 0);
+        let outcome =
+            schedule(&profile, &mut cache, &pod(spec_requesting("100m", "200Mi")), &mut 0, &mut |_| 0);
         assert_eq!(outcome, Outcome::Bind { node: wanted.into() }, "{strategy}");
     }
     for wrong in

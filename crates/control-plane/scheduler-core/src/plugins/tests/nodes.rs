@@ -38,13 +38,13 @@ fn nodes_excluded_by_name_affinity_are_counted_in_the_failure_message() {
 #[test]
 fn balanced_allocation_scores_the_change_in_balance() {
     let mut cache = cluster(&[node("a", json!({}))]);
-    let mut busy = asks("1", "0");
+    let mut busy = spec_requesting("1", "0");
     busy["uid"] = "busy".into();
     cache.set_pod("a", Arc::new(pod(busy)));
     let node = cache.node("a").expect("a");
     let score = |(cpu, memory)| {
         BalancedAllocation::default().score(
-            &pod(asks(cpu, memory)),
+            &pod(spec_requesting(cpu, memory)),
             node,
             &crate::devices::Devices::default(),
         )
@@ -58,7 +58,7 @@ fn only_extended_resources_are_ignored_and_they_do_not_prevent_preemption() {
         [("NodeResourcesFit".to_owned(), json!({"ignoredResources": ["cpu", "example.com/gpu"]}))].into();
     let profile = profile(&ProfileOptions { args, ..ProfileOptions::default() }).expect("a profile");
     let mut cache = cluster(&[node("a", json!({}))]);
-    let mut spec = asks("2", "1Gi");
+    let mut spec = spec_requesting("2", "1Gi");
     spec["uid"] = "busy".into();
     cache.set_pod("a", Arc::new(pod(spec)));
     let requests = json!({"cpu": "1", "example.com/gpu": "1"});
@@ -76,7 +76,7 @@ fn only_extended_resources_are_ignored_and_they_do_not_prevent_preemption() {
 fn image_score_counts_image_volumes() {
     let images = json!({"status": {"images": [{"names": ["model:1"], "sizeBytes": 1_000_000_000}]}});
     let mut cache = cluster(&[node("a", json!({})), node("b", images)]);
-    let mut spec = asks("1", "1Gi");
+    let mut spec = spec_requesting("1", "1Gi");
     spec["volumes"] = json!([{"name": "v", "image": {"reference": "model:1"}}]);
     assert_eq!(decide(&mut cache, &pod(spec)), Ok("b".into()));
 }
@@ -101,7 +101,8 @@ fn a_search_that_stops_early_covers_all_zones() {
     };
     let mut cache = cluster(&(0..600).map(in_zone).collect::<Vec<_>>());
     let offers =
-        crate::schedule::offers(&usual(), &mut cache, &pod(asks("1", "1Gi")), &mut 0).expect("nodes");
+        crate::schedule::offers(&default_profile(), &mut cache, &pod(spec_requesting("1", "1Gi")), &mut 0)
+            .expect("nodes");
     let mut zones = [0; 3];
     offers.iter().for_each(|offer| zones[offer.place / 200] += 1);
     assert_eq!(zones, [92; 3]);

@@ -37,7 +37,7 @@ fn place(cache: &mut Cache, node: &str, uid: &str, app: &str, spec: Value) {
 /// The nodes that a pod fits, or the reason that all of them give.
 fn fitting(cache: &mut Cache, pod: &PodInfo) -> String {
     cache.prepare(pod);
-    let profile = usual();
+    let profile = default_profile();
     let checks = Checks::new(&profile, cache, pod).unwrap_or_else(|refused| panic!("{refused:?}"));
     let mut names = Vec::new();
     let mut reasons = Vec::new();

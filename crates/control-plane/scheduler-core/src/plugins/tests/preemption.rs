@@ -3,8 +3,8 @@
 use super::*;
 use crate::preemption::preempt;
 
-fn asking(uid: &str, cpu: &str, priority: i32, more: Value) -> PodInfo {
-    let mut spec = asks(cpu, "1Mi");
+fn cpu_pod(uid: &str, cpu: &str, priority: i32, more: Value) -> PodInfo {
+    let mut spec = spec_requesting(cpu, "1Mi");
     spec["uid"] = uid.into();
     spec["priority"] = priority.into();
     isopod_api::patch::merge_patch(&mut spec, &more);
@@ -13,7 +13,7 @@ fn asking(uid: &str, cpu: &str, priority: i32, more: Value) -> PodInfo {
 
 /// The node and victims for a pod, or the message that explains why there are none.
 fn victims(cache: &mut Cache, pod: &PodInfo) -> String {
-    let profile = usual();
+    let profile = default_profile();
     let Outcome::Unschedulable(unfit) = schedule(&profile, cache, pod, &mut 0, &mut |_| 0) else {
         return "fits".into();
     };
@@ -38,7 +38,7 @@ fn two_full_nodes() -> Cache {
         ("b", "b-mid", "1", 5),
         ("b", "b-more", "1", 6),
     ] {
-        cache.set_pod(node, Arc::new(asking(uid, cpu, priority, json!({}))));
+        cache.set_pod(node, Arc::new(cpu_pod(uid, cpu, priority, json!({}))));
     }
     cache
 }
@@ -49,14 +49,14 @@ fn preemption_picks_the_fewest_and_lowest_priority_victims() {
     let all = "preemption: 0/2 nodes are available: 2";
     let never = json!({"preemptionPolicy": "Never"});
     for (what, pod, want) in [
-        ("the lowest", asking("new", "300m", 9, json!({})), "a: a-low".to_owned()),
-        ("only as many as needed", asking("new", "1", 9, json!({})), "b: b-mid".into()),
-        ("nobody of its own priority", asking("new", "1", 1, json!({})), format!("{all} No preemption victims found for incoming pod.")),
-        ("too large for any node", asking("new", "9", 99, json!({})), format!("{all} Preemption is not helpful for scheduling.")),
-        ("one that may not", asking("new", "1", 9, never), "preemption: not eligible due to preemptionPolicy=Never.".into()),
+        ("the lowest", cpu_pod("new", "300m", 9, json!({})), "a: a-low".to_owned()),
+        ("only as many as needed", cpu_pod("new", "1", 9, json!({})), "b: b-mid".into()),
+        ("nobody of its own priority", cpu_pod("new", "1", 1, json!({})), format!("{all} No preemption victims found for incoming pod.")),
+        ("too large for any node", cpu_pod("new", "9", 99, json!({})), format!("{all} Preemption is not helpful for scheduling.")),
+        ("one that may not", cpu_pod("new", "1", 9, never), "preemption: not eligible due to preemptionPolicy=Never.".into()),
         (
             "those left do not make room enough",
-            asking("new", "1500m", 9, json!({"nodeSelector": {"name": "a"}})),
+            cpu_pod("new", "1500m", 9, json!({"nodeSelector": {"name": "a"}})),
             "preemption: 0/2 nodes are available: 1 Insufficient cpu, 1 Preemption is not helpful for scheduling.".into(),
         ),
     ] {
@@ -74,7 +74,7 @@ fn preemption_avoids_violating_pdbs_where_possible() {
     };
     cache.set_pod("a", placed("guarded", "db", 1));
     cache.set_pod("b", placed("free", "web", 5));
-    let new = asking("new", "1", 9, json!({}));
+    let new = cpu_pod("new", "1", 9, json!({}));
     assert_eq!(victims(&mut cache, &new), "a: guarded", "the lower priority, while nothing guards it");
     let budget = json!({"metadata": {"name": "b", "namespace": "d"},
         "spec": {"selector": {"matchLabels": {"app": "db"}}}, "status": {"disruptionsAllowed": 0}});
@@ -88,11 +88,11 @@ fn preemption_avoids_violating_pdbs_where_possible() {
 #[test]
 fn nomination_reserves_resources_against_lower_priority_pods() {
     let mut cache = cluster(&[node("a", json!({}))]);
-    let first = Arc::new(asking("first", "2", 9, json!({})));
+    let first = Arc::new(cpu_pod("first", "2", 9, json!({})));
     cache.nominations.set("a", first.clone());
-    let second = asking("second", "1", 5, json!({}));
+    let second = cpu_pod("second", "1", 5, json!({}));
     assert_eq!(decide(&mut cache, &second), Err("0/1 nodes are available: 1 Insufficient cpu.".into()));
-    assert_eq!(decide(&mut cache, &asking("third", "1", 10, json!({}))), Ok("a".into()));
+    assert_eq!(decide(&mut cache, &cpu_pod("third", "1", 10, json!({}))), Ok("a".into()));
     assert_eq!(decide(&mut cache, &first), Ok("a".into()));
     cache.nominations.remove("first");
     assert_eq!(decide(&mut cache, &second), Ok("a".into()));
@@ -104,15 +104,15 @@ fn preemption_resolves_anti_affinity_conflicts() {
     let term = json!({"topologyKey": "name", "labelSelector": {}});
     let alone =
         json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
-    cache.set_pod("a", Arc::new(asking("there", "100m", 1, alone.clone())));
-    assert_eq!(victims(&mut cache, &asking("new", "100m", 9, json!({}))), "a: there");
+    cache.set_pod("a", Arc::new(cpu_pod("there", "100m", 1, alone.clone())));
+    assert_eq!(victims(&mut cache, &cpu_pod("new", "100m", 9, json!({}))), "a: there");
     cache.remove_pod("there");
-    cache.set_pod("a", Arc::new(asking("there", "100m", 1, json!({}))));
-    assert_eq!(victims(&mut cache, &asking("new", "100m", 9, alone)), "a: there");
+    cache.set_pod("a", Arc::new(cpu_pod("there", "100m", 1, json!({}))));
+    assert_eq!(victims(&mut cache, &cpu_pod("new", "100m", 9, alone)), "a: there");
 }
 
 /// A pod that requests an extended resource, with a label that constraints select.
-fn wanting(uid: &str, amount: u32, priority: i32, spread: Value) -> PodInfo {
+fn extended_resource_pod(uid: &str, amount: u32, priority: i32, spread: Value) -> PodInfo {
     let resources = json!({"requests": {"example.com/tokens": amount.to_string()}});
     let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid, "labels": {"spread": ""}},
         "spec": {"priority": priority, "topologySpreadConstraints": spread,
@@ -128,14 +128,18 @@ fn with_tokens(names: &[&str], tokens: u32) -> Cache {
 #[test]
 fn preemption_evicts_an_extra_victim_to_satisfy_topology_spread() {
     let mut cache = with_tokens(&["a", "b"], 10);
-    cache.set_pod("a", Arc::new(wanting("high", 9, 1000, json!([]))));
+    cache.set_pod("a", Arc::new(extended_resource_pod("high", 9, 1000, json!([]))));
     for uid in ["low-1", "low-2", "low-3"] {
-        cache.set_pod("b", Arc::new(wanting(uid, 3, 1, json!([]))));
+        cache.set_pod("b", Arc::new(extended_resource_pod(uid, 3, 1, json!([]))));
     }
     let even = json!([{"maxSkew": 1, "topologyKey": "name", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchExpressions": [{"key": "spread", "operator": "Exists"}]}}]);
-    assert_eq!(victims(&mut cache, &wanting("medium", 3, 100, json!([]))), "b: low-3", "room is enough");
-    assert_eq!(victims(&mut cache, &wanting("medium", 3, 100, even)), "b: low-2 low-3");
+    assert_eq!(
+        victims(&mut cache, &extended_resource_pod("medium", 3, 100, json!([]))),
+        "b: low-3",
+        "room is enough"
+    );
+    assert_eq!(victims(&mut cache, &extended_resource_pod("medium", 3, 100, even)), "b: low-2 low-3");
 }
 
 /// A controller recreates a victim. The replacement must wait, or pods would preempt each other in a loop.
@@ -143,12 +147,12 @@ fn preemption_evicts_an_extra_victim_to_satisfy_topology_spread() {
 fn replacements_of_victims_are_not_scheduled_before_the_preemptor() {
     let mut cache = with_tokens(&["a"], 1000);
     for (uid, amount, priority) in [("first", 200, 1), ("second", 300, 2), ("third", 450, 3)] {
-        cache.set_pod("a", Arc::new(wanting(uid, amount, priority, json!([]))));
+        cache.set_pod("a", Arc::new(extended_resource_pod(uid, amount, priority, json!([]))));
     }
-    let urgent = Arc::new(wanting("urgent", 500, 4, json!([])));
+    let urgent = Arc::new(extended_resource_pod("urgent", 500, 4, json!([])));
     assert_eq!(victims(&mut cache, &urgent), "a: second first");
     cache.nominations.set("a", urgent.clone());
-    let successor = wanting("second-again", 300, 2, json!([]));
+    let successor = extended_resource_pod("second-again", 300, 2, json!([]));
     let why = "preemption: 0/1 nodes are available: 1 ";
     let full = format!("{why}Insufficient example.com/tokens.");
     assert_eq!(victims(&mut cache, &successor), full, "while those before it leave");
@@ -170,15 +174,15 @@ fn a_preemptor_waits_only_for_victims_on_a_usable_node() {
         ("PreemptionByScheduler", tainted, "b: other"),
     ] {
         let mut cache = cluster(&[node("a", state), node("b", json!({}))]);
-        let mut ending = asking("ending", "2", 5, json!({})).pod.as_ref().clone();
+        let mut ending = cpu_pod("ending", "2", 5, json!({})).pod.as_ref().clone();
         ending.metadata.deletion_timestamp =
             Some(isopod_api::object::typed(&json!("2026-01-01T00:00:00Z")).expect("a time"));
         let status =
             json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason}]});
         ending.status = Some(isopod_api::object::typed(&status).expect("a status"));
         cache.set_pod("a", Arc::new(PodInfo::new(Arc::new(ending))));
-        cache.set_pod("b", Arc::new(asking("other", "2", 1, json!({}))));
-        let new = Arc::new(asking("new", "1", 9, json!({})));
+        cache.set_pod("b", Arc::new(cpu_pod("other", "2", 1, json!({}))));
+        let new = Arc::new(cpu_pod("new", "1", 9, json!({})));
         cache.nominations.set("a", new.clone());
         assert_eq!(victims(&mut cache, &new), want, "{reason}");
     }
@@ -190,17 +194,17 @@ fn pod_without_labels_matches_no_pdb() {
     let budget = json!({"metadata": {"name": "b", "namespace": "d"},
         "spec": {"selector": {"matchExpressions": [{"key": "app", "operator": "DoesNotExist"}]}}});
     cache.budgets.set(&isopod_api::object::typed(&budget).expect("a budget"));
-    assert_eq!(cache.budgets.overdrawn([&asking("plain", "1", 1, json!({}))].into_iter()), [false]);
+    assert_eq!(cache.budgets.overdrawn([&cpu_pod("plain", "1", 1, json!({}))].into_iter()), [false]);
 }
 
 #[test]
 fn node_with_two_failure_reasons_counts_once_in_the_preemption_message() {
     let mut cache = cluster(&[node("a", json!({})), node("b", json!({"spec": {"unschedulable": true}}))]);
-    let large = asks("2", "4Gi");
-    cache.set_pod("a", Arc::new(asking("high", "2", 9, large.clone())));
-    cache.set_pod("a", Arc::new(asking("low", "0", 1, json!({}))));
+    let large = spec_requesting("2", "4Gi");
+    cache.set_pod("a", Arc::new(cpu_pod("high", "2", 9, large.clone())));
+    cache.set_pod("a", Arc::new(cpu_pod("low", "0", 1, json!({}))));
     assert_eq!(
-        victims(&mut cache, &asking("new", "2", 5, large)),
+        victims(&mut cache, &cpu_pod("new", "2", 5, large)),
         "preemption: 0/2 nodes are available: 1 Insufficient cpu, 1 Insufficient memory, \
          1 Preemption is not helpful for scheduling."
     );
@@ -209,9 +213,9 @@ fn node_with_two_failure_reasons_counts_once_in_the_preemption_message() {
 #[test]
 fn a_node_that_only_an_extender_rejects_is_no_candidate() {
     let mut cache = cluster(&[node("full", json!({})), node("rejected", json!({}))]);
-    cache.set_pod("full", Arc::new(asking("large", "2", 1, json!({}))));
-    cache.set_pod("rejected", Arc::new(asking("small", "100m", 1, json!({}))));
-    let (profile, pod) = (usual(), asking("new", "1", 5, json!({})));
+    cache.set_pod("full", Arc::new(cpu_pod("large", "2", 1, json!({}))));
+    cache.set_pod("rejected", Arc::new(cpu_pod("small", "100m", 1, json!({}))));
+    let (profile, pod) = (default_profile(), cpu_pod("new", "1", 5, json!({})));
     let refused =
         [("rejected".to_owned(), crate::Rejection::new(crate::queue::EXTENDER, "no licence"))].into();
     let unfit = crate::schedule::unfit_with(&profile, &mut cache, &pod, &refused);

@@ -28,7 +28,10 @@ const PRE_START: Duration = Duration::from_secs(30);
 
 /// The extended resources, with counts, that a container requests from device plugins. Those backed by a ResourceClaim
 /// are excluded.
-pub(super) fn asked<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = (&'a String, usize)> {
+pub(super) fn requested_devices<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> impl Iterator<Item = (&'a String, usize)> {
     let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
     limits.filter_map(|(name, quantity)| {
         let count = usize::try_from(resources::amount(name, quantity)).ok().filter(|count| *count > 0)?;
@@ -77,7 +80,7 @@ impl Devices {
             placement.release(other);
         }
         let all = resources::total(pod, |c| {
-            asked(pod, c)
+            requested_devices(pod, c)
                 .map(|(name, count)| (name.clone(), i64::try_from(count).unwrap_or(i64::MAX)))
                 .collect()
         });
@@ -87,13 +90,16 @@ impl Devices {
         let mut reusable: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut before = ReusableResources::default();
         for (role, container) in spec::names(pod).filter_map(|name| spec::find(pod, name)) {
-            let hints = self.hints(cx, uid, Some(&container.name), asked(pod, &container), &reusable);
+            let hints =
+                self.hints(cx, uid, Some(&container.name), requested_devices(pod, &container), &reusable);
             let near = placement.place(pod, (role, &container), hints, &mut before, decided)?;
             let receiver = AllocationTarget { uid, container: &container.name, near };
-            for (name, count) in asked(pod, &container) {
+            for (name, count) in requested_devices(pod, &container) {
                 let reusable = reusable.entry(name.clone()).or_default();
-                let Some(got) =
-                    self.give(cx, &receiver, name, count, reusable).await.map_err(Rejection::unexpected)?
+                let Some(got) = self
+                    .allocate_resource(cx, &receiver, name, count, reusable)
+                    .await
+                    .map_err(Rejection::unexpected)?
                 else {
                     continue;
                 };
@@ -114,7 +120,7 @@ impl Devices {
     /// Whether a container asks for devices of a plugin and has none.
     pub(super) fn lacks_grant(&self, pod: &Pod, container: &Container) -> bool {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        asked(pod, container).any(|(name, _)| {
+        requested_devices(pod, container).any(|(name, _)| {
             let has_plugin = self.resources.lock().contains_key(name);
             has_plugin && self.granted(uid, &container.name, name).is_none()
         })
@@ -135,7 +141,7 @@ impl Devices {
     }
 
     /// Allocates devices of one resource to a container and returns their IDs; none if no plugin offers the resource.
-    async fn give(
+    async fn allocate_resource(
         &self,
         cx: &Context,
         receiver: &AllocationTarget<'_>,

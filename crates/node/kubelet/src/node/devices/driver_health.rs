@@ -164,7 +164,7 @@ async fn listen(cx: &Context, socket: &Socket, reports: &Mutex<Reports>) -> Resu
 mod tests {
     use super::*;
 
-    fn told(device: &str, health: HealthStatus, message: &str) -> DeviceHealth {
+    fn device_health(device: &str, health: HealthStatus, message: &str) -> DeviceHealth {
         let id = DeviceIdentifier { pool_name: "p".into(), device_name: device.into() };
         DeviceHealth {
             device: Some(id),
@@ -178,8 +178,11 @@ mod tests {
     fn device_health_expires_after_the_drivers_timeout() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let mut reports = Reports::default();
-        let slow = DeviceHealth { health_check_timeout_seconds: 60, ..told("b", HealthStatus::Healthy, "") };
-        let list = WatchResponse { devices: vec![told("a", HealthStatus::Healthy, ""), slow] };
+        let slow = DeviceHealth {
+            health_check_timeout_seconds: 60,
+            ..device_health("b", HealthStatus::Healthy, "")
+        };
+        let list = WatchResponse { devices: vec![device_health("a", HealthStatus::Healthy, ""), slow] };
         assert_eq!(reports.hold(at(0)), Duration::MAX);
         assert!(reports.take(list.clone(), at(0)));
         assert!(!reports.take(list, at(10)), "nothing new");
@@ -187,7 +190,7 @@ mod tests {
         assert!(!reports.expire(at(39)));
         assert!(reports.expire(at(40)), "that of a");
         assert_eq!(reports.hold(at(40)), Duration::from_secs(30));
-        let worse = WatchResponse { devices: vec![told("b", HealthStatus::Unhealthy, "hot")] };
+        let worse = WatchResponse { devices: vec![device_health("b", HealthStatus::Unhealthy, "hot")] };
         assert!(reports.take(worse, at(41)));
         let [(health, _)] = reports.0.values().collect::<Vec<_>>()[..] else { panic!("b alone") };
         assert_eq!(*health, Health { word: "Unhealthy", message: Some("hot".into()) });
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn long_messages_are_truncated_at_a_character_boundary() {
-        let message = Health::of(&told("a", HealthStatus::Unknown, &"é".repeat(600))).message.unwrap();
+        let message =
+            Health::of(&device_health("a", HealthStatus::Unknown, &"é".repeat(600))).message.unwrap();
         assert_eq!((message.len(), message.ends_with("é...")), (1023, true));
     }
 }

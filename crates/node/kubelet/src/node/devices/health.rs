@@ -9,7 +9,7 @@ use super::Context;
 use super::driver_health::Health;
 use super::{Devices, plugins, seen};
 
-fn told(id: String, Health { word, message }: Health) -> ResourceHealth {
+fn resource_health(id: String, Health { word, message }: Health) -> ResourceHealth {
     ResourceHealth { resource_id: id, health: Some(word.to_owned()), message }
 }
 
@@ -26,10 +26,10 @@ fn health(resource: Option<&plugins::Resource>, device: &str) -> Health {
 
 impl Devices {
     /// Adds the health of allocated devices to the pod's container statuses.
-    pub(crate) fn tell_health(&self, pod: &Pod, status: &mut PodStatus) {
+    pub(crate) fn add_health_to_status(&self, pod: &Pod, status: &mut PodStatus) {
         let claims = !isopod_api::devices::claims_of(pod).is_empty();
         for container in status.container_statuses.iter_mut().flatten() {
-            let mut all = self.health_of_given(pod, &container.name);
+            let mut all = self.health_of_allocated(pod, &container.name);
             if claims {
                 all.extend(self.health_of_claimed(pod, &container.name));
             }
@@ -39,7 +39,7 @@ impl Devices {
         }
     }
 
-    fn health_of_given(&self, pod: &Pod, container: &str) -> Vec<ResourceStatus> {
+    fn health_of_allocated(&self, pod: &Pod, container: &str) -> Vec<ResourceStatus> {
         let held = self.held.lock();
         let containers = held.pods.get(pod.metadata.uid.as_deref().unwrap_or_default());
         let Some(grants) = containers.and_then(|containers| containers.get(container)) else {
@@ -47,7 +47,8 @@ impl Devices {
         };
         let resources = self.resources.lock();
         let all = grants.iter().map(|(name, grant)| {
-            let devices = grant.devices.iter().map(|id| told(id.clone(), health(resources.get(name), id)));
+            let devices =
+                grant.devices.iter().map(|id| resource_health(id.clone(), health(resources.get(name), id)));
             ResourceStatus { name: name.clone(), resources: Some(devices.collect()) }
         });
         all.collect()
@@ -67,7 +68,7 @@ impl Devices {
                 // Use its CDI name if it has one. Several devices may share that.
                 let id = device.cdi.into_iter().next().unwrap_or_else(own);
                 if ids.insert(id.clone()) {
-                    devices.push(told(id, health));
+                    devices.push(resource_health(id, health));
                 }
             }
             if let Some(name) = wanted.told_as.filter(|_| !devices.is_empty()) {
@@ -79,7 +80,7 @@ impl Devices {
 }
 
 /// Makes the pods that have devices report their health again.
-pub(super) fn tell_pods(cx: &Context) {
+pub(super) fn notify_pods(cx: &Context) {
     let devices = &cx.registry;
     let mut uids: BTreeSet<String> = devices.held.lock().pods.keys().cloned().collect();
     uids.extend(devices.claims.lock().values().flat_map(|claim| claim.pods.iter().cloned()));
@@ -108,7 +109,7 @@ mod tests {
             let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
                 "restartCount": 0}]});
             let mut status: PodStatus = isopod_api::object::typed(&status).unwrap();
-            devices.tell_health(&pod, &mut status);
+            devices.add_health_to_status(&pod, &mut status);
             let status = json!(status);
             let of = &status["containerStatuses"][0]["allocatedResourcesStatus"][0];
             assert_eq!(of["name"], "x/y");

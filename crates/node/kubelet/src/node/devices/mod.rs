@@ -147,7 +147,9 @@ fn concerns(pod: &Pod) -> bool {
     let named = spec::names(pod).filter_map(|name| spec::find(pod, name));
     !claims_of(pod).is_empty()
         || extended_claim(pod).is_some()
-        || named.into_iter().any(|(_, container)| allocate::asked(pod, &container).next().is_some())
+        || named
+            .into_iter()
+            .any(|(_, container)| allocate::requested_devices(pod, &container).next().is_some())
 }
 
 /// Allocates and prepares a pod's devices before its sandbox is created.
@@ -193,7 +195,7 @@ pub(crate) async fn run(cx: &Arc<Context>, pods: Option<Informer<Pod>>, status: 
         loop {
             devices.changed.notified().await;
             status.notify_one();
-            health::tell_pods(cx);
+            health::notify_pods(cx);
         }
     };
     let slices = async {

@@ -38,7 +38,7 @@ enum InvalidRegistration {
 }
 
 /// How long a plugin may take to listen, to report its options, and to open its `ListAndWatch` stream.
-const ANSWER: Duration = Duration::from_secs(10);
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between attempts to reach a plugin that registers before it listens.
 const REDIAL: Duration = Duration::from_millis(200);
 /// How long the devices of a plugin that is gone still count (upstream's `endpointStopGracePeriod`).
@@ -184,9 +184,12 @@ async fn register(cx: &Arc<Context>, request: RegisterRequest) -> Result<(), Inv
 
 /// Asks a plugin for its options. As upstream, those in the `Register` request are not used.
 async fn options_of(socket: &Socket) -> Result<DevicePluginOptions, isopod_plugin_api::Error> {
-    let until = tokio::time::Instant::now() + ANSWER;
+    let until = tokio::time::Instant::now() + PLUGIN_TIMEOUT;
     loop {
-        match socket.call::<_, DevicePluginOptions>(GET_DEVICE_PLUGIN_OPTIONS, &Empty {}, ANSWER).await {
+        match socket
+            .call::<_, DevicePluginOptions>(GET_DEVICE_PLUGIN_OPTIONS, &Empty {}, PLUGIN_TIMEOUT)
+            .await
+        {
             Err(error) if error.code == Code::Unavailable && tokio::time::Instant::now() < until => {
                 tokio::time::sleep(REDIAL).await;
             }
@@ -230,7 +233,7 @@ async fn connect(cx: &Arc<Context>, name: String, socket: Socket) -> Result<(), 
 
 /// Applies the plugin's `ListAndWatch` updates until the stream ends. Returns the reason, for the log.
 async fn follow(devices: &Devices, name: &str, turn: u64, socket: &Socket) -> String {
-    let mut lists = match socket.watch(LIST_AND_WATCH, &Empty {}, ANSWER).await {
+    let mut lists = match socket.watch(LIST_AND_WATCH, &Empty {}, PLUGIN_TIMEOUT).await {
         Ok(lists) => lists,
         Err(error) => return error.to_string(),
     };

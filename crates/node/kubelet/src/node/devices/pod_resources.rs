@@ -25,12 +25,12 @@ pub(super) async fn serve(cx: &Arc<Context>) {
     let weak = Arc::downgrade(cx);
     let answer: UnaryHandler = Arc::new(move |call, message| {
         let answer = weak.upgrade().ok_or_else(|| Status::unavailable("the kubelet ends"));
-        Box::pin(std::future::ready(answer.and_then(|cx| ask(&cx, &call, &message))))
+        Box::pin(std::future::ready(answer.and_then(|cx| handle_call(&cx, &call, &message))))
     });
     offer(&path, &answer).await;
 }
 
-fn ask(cx: &Context, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
+fn handle_call(cx: &Context, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     let devices = &cx.registry;
     match call {
         LIST => {
@@ -84,7 +84,7 @@ fn entries(resource: &str, id: &str, nodes: &[i64]) -> Vec<ContainerDevices> {
 }
 
 /// The containers that keep their resources: later ones reuse those of init containers.
-fn lasting(pod: &Pod) -> impl Iterator<Item = Cow<'_, Container>> {
+fn long_running_containers(pod: &Pod) -> impl Iterator<Item = Cow<'_, Container>> {
     let all = spec::names(pod).filter_map(|name| spec::find(pod, name));
     all.filter(|(role, _)| matches!(role, Role::Sidecar | Role::Main)).map(|(_, container)| container)
 }
@@ -102,7 +102,7 @@ impl Devices {
 
     fn of_pod(&self, pod: &Pod, placement: &Placement) -> PodResources {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let containers = lasting(pod).map(|container| {
+        let containers = long_running_containers(pod).map(|container| {
             let mut claims: Vec<DynamicResource> = Vec::new();
             for (claimed, driver, device) in self.seen(pod, &container) {
                 let resource = ClaimResource {
@@ -161,7 +161,10 @@ mod tests {
         let spec = "spec: {initContainers: [{name: init}, {name: sidecar, restartPolicy: Always}], \
                     containers: [{name: main}], ephemeralContainers: [{name: debug}]}";
         let pod: Pod = isopod_api::yaml::from_slice(spec.as_bytes()).unwrap();
-        assert_eq!(lasting(&pod).map(|c| c.name.clone()).collect::<Vec<_>>(), ["sidecar", "main"]);
+        assert_eq!(
+            long_running_containers(&pod).map(|c| c.name.clone()).collect::<Vec<_>>(),
+            ["sidecar", "main"]
+        );
         let nodes = |ids: &[i64]| {
             let all = entries("x/y", "a", ids).into_iter();
             all.map(|entry| entry.topology.map(|t| t.nodes[0].id)).collect::<Vec<_>>()

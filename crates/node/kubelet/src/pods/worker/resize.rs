@@ -88,7 +88,7 @@ impl Worker {
         } else if over {
             self.resources.retry_at = None;
         } else {
-            self.judge_resources(wanted);
+            self.evaluate_resize(wanted);
         }
         if self.resources.judged.is_some() {
             self.pod = Arc::new(resize::with(&self.pod, &self.resources.given));
@@ -117,7 +117,7 @@ impl Worker {
         )
     }
 
-    fn judge_resources(&mut self, wanted: Allocation) {
+    fn evaluate_resize(&mut self, wanted: Allocation) {
         let now = self.kubelet.now();
         let due = self.resources.retry_at.is_none_or(|at| at <= now);
         match &self.resources.judged {

@@ -144,7 +144,7 @@ impl Host {
         is_last: bool,
     ) -> Result<(), Failure> {
         let path = format!("blobs/{}", descriptor.digest);
-        let response = self.ask(Method::GET, &path, "*/*", partial.length, is_last).await?;
+        let response = self.fetch(Method::GET, &path, "*/*", partial.length, is_last).await?;
         self.append(response, descriptor.size, partial).await
     }
 

@@ -104,7 +104,7 @@ impl Host {
     }
 
     /// Requests a manifest or a blob, starting at byte `from`. Returns a successful response with its body unread.
-    pub(super) async fn ask(
+    pub(super) async fn fetch(
         &self,
         method: Method,
         path: &str,
@@ -218,11 +218,11 @@ impl Host {
         secret: &Secret,
         is_last: bool,
     ) -> Result<String, Failure> {
-        let mut response = self.ask_for_token(realm, service, scope, secret, is_last).await?;
+        let mut response = self.request_token(realm, service, scope, secret, is_last).await?;
         // Not every token server accepts a POST. These are the status codes on which containerd falls back to GET.
         if let (Secret::IdentityToken(token), 400 | 401 | 404 | 405) = (secret, response.status().as_u16()) {
             let secret = Secret::Basic(TOKEN_USER.to_owned(), token.clone());
-            response = self.ask_for_token(realm, service, scope, &secret, is_last).await?;
+            response = self.request_token(realm, service, scope, &secret, is_last).await?;
         }
         self.read_token(response).await
     }
@@ -244,7 +244,7 @@ impl Host {
             .ok_or_else(|| self.failure(Kind::Unauthorized, "the token server returned no token"))
     }
 
-    async fn ask_for_token(
+    async fn request_token(
         &self,
         realm: &str,
         service: Option<&str>,

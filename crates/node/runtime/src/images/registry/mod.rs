@@ -92,7 +92,7 @@ impl Registry {
     pub(super) async fn digest(&self) -> Option<String> {
         let path = format!("manifests/{}", self.image.tag.as_ref().filter(|_| self.image.digest.is_none())?);
         for host in self.hosts.iter().filter(|host| host.resolves) {
-            if let Ok(response) = host.ask(Method::HEAD, &path, MEDIA_TYPES, 0, false).await {
+            if let Ok(response) = host.fetch(Method::HEAD, &path, MEDIA_TYPES, 0, false).await {
                 let digest = response.headers().get("docker-content-digest")?.to_str().ok()?.to_owned();
                 return check_digest(&digest).is_ok().then_some(digest);
             }
@@ -126,7 +126,7 @@ impl Registry {
         let mut failures = Failures::default();
         for (host, is_last) in self.hosts(wanted.is_none()) {
             let got = async {
-                let response = host.ask(Method::GET, &path, MEDIA_TYPES, 0, is_last).await?;
+                let response = host.fetch(Method::GET, &path, MEDIA_TYPES, 0, is_last).await?;
                 let bytes = host.body(response).await?;
                 let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
                 match wanted {

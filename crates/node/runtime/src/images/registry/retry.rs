@@ -33,14 +33,14 @@ pub(super) fn pause(
         status => status.is_server_error() && is_last_host,
     };
     let own = back_off(attempt).filter(|_| is_worth_it)?;
-    match retry_after.and_then(|text| asked(text.trim(), now)) {
+    match retry_after.and_then(|text| parse_retry_after(text.trim(), now)) {
         Some(asked) => (asked <= PAUSE_MAX).then_some(asked),
         None => Some(own),
     }
 }
 
 /// `Retry-After`: seconds, or a date.
-fn asked(text: &str, now: Timestamp) -> Option<Duration> {
+fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }

@@ -8,7 +8,7 @@ use crate::value::{Fault, Outcome, Value};
 
 use super::Native;
 use super::opaque::{LibraryData, LibraryValue};
-use super::standard::{text, truth};
+use super::standard::{text, to_bool};
 
 pub use version::SemverError;
 use version::normalized;
@@ -32,7 +32,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
 
 fn parsed(args: &[Value<'_>]) -> Result<Result<Semver, SemverError>, Fault> {
     let text = text(&args[0])?;
-    Ok(match args.get(1).map(truth).transpose()? {
+    Ok(match args.get(1).map(to_bool).transpose()? {
         Some(true) => normalized(text).and_then(|text| parse(&text)),
         _ => parse(text),
     })
