@@ -41,7 +41,7 @@ fn base(pod: &str, entry: &str) -> String {
     format!("{}-{}", cut(pod), cut(entry))
 }
 
-fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
+fn claim_from_template(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
     let given = template.spec.metadata.clone().unwrap_or_default();
     let mut metadata = ObjectMeta {
         generate_name: Some(base(pod.name(), entry)),
@@ -106,7 +106,7 @@ pub fn for_pod(pod: &Pod, found: &ClaimLookup<'_>) -> Plan {
             plan.retry = true;
             continue;
         };
-        let claim = made_from(&object, pod, &entry.name);
+        let claim = claim_from_template(&object, pod, &entry.name);
         let event = failed("create ResourceClaim : ".to_owned()).tail(Tail::Error);
         plan.push(Action::create(&claim).guarded(alive(pod)).err_event(event));
         made.push(entry.name.clone());
@@ -304,7 +304,7 @@ mod tests {
             &json!({"metadata": {"name": "t", "namespace": "d"}, "spec": {"spec": {}}}),
         )
         .unwrap();
-        let made = made_from(&template, &pod(json!({})), "gpu");
+        let made = claim_from_template(&template, &pod(json!({})), "gpu");
         assert_eq!(made.controller().map(|owner| owner.block_owner_deletion), Some(None));
         let template = Arc::new(template);
         let plan = |pod: &Pod, templates: bool, own: Vec<Arc<ResourceClaim>>| {

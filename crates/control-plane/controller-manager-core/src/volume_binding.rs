@@ -113,7 +113,7 @@ fn next_step(
     let completed = has(claim, COMPLETED);
     let Some(name) = spec.volume_name.filter(|name| !name.is_empty()) else {
         if completed {
-            return lose(
+            return mark_lost(
                 claim,
                 "ClaimLost",
                 "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
@@ -130,7 +130,7 @@ fn next_step(
     let Some(volume) = volumes.iter().find(|volume| volume.name() == name) else {
         // A PV that the user pre-bound the claim to may still be created.
         return match completed {
-            true => lose(
+            true => mark_lost(
                 claim,
                 "ClaimLost",
                 "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
@@ -145,7 +145,7 @@ fn next_step(
     match (taken, completed) {
         (true, true) => {
             let text = "Two claims are bound to the same volume, this one is bound incorrectly";
-            lose(claim, "ClaimMisbound", text)
+            mark_lost(claim, "ClaimMisbound", text)
         }
         (true, false) => event_plan(
             claim,
@@ -224,7 +224,7 @@ fn mark_bound(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan 
     if changed.status == claim.status { Plan::nothing() } else { write(Action::update_status(&changed)) }
 }
 
-fn lose(claim: &PersistentVolumeClaim, reason: &'static str, text: &str) -> Plan {
+fn mark_lost(claim: &PersistentVolumeClaim, reason: &'static str, text: &str) -> Plan {
     if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
         return Plan::nothing();
     }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tracing::debug;
 
 const UNSCHEDULABLE: &str = "pod group is unschedulable";
-const AWAITS_ROOM: &str = "pod group is waiting for preemption to complete";
+const WAITING_FOR_PREEMPTION: &str = "pod group is waiting for preemption to complete";
 
 /// The decisions for pods that were scheduled together.
 pub(crate) type Decisions = Vec<(Arc<PodInfo>, Decision)>;
@@ -90,7 +90,7 @@ impl State {
         }
         let reserved = gang.pods().iter().filter(|uid| self.cache.nominated_node(uid).is_some()).count();
         let room_is_made = placed + reserved >= least;
-        let why = if room_is_made { AWAITS_ROOM } else { UNSCHEDULABLE };
+        let why = if room_is_made { WAITING_FOR_PREEMPTION } else { UNSCHEDULABLE };
         for (pod, decision) in decided {
             match decision {
                 Decision::Bind { node, .. } => {

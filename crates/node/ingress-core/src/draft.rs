@@ -7,7 +7,7 @@ use crate::table::{Builder, Table};
 use crate::warning::Warning;
 
 /// Unreferenced Services stay in the table until it has this many more than twice its initial number.
-const LEFT_MAX: usize = 1024;
+const UNREFERENCED_MAX: usize = 1024;
 
 /// A routing table that can be updated incrementally.
 pub struct Draft {
@@ -24,7 +24,7 @@ impl std::fmt::Debug for Draft {
 
 impl Draft {
     pub(crate) fn new(builder: Builder, summary: Summary) -> Self {
-        let backends_max = builder.table.backends.len() * 2 + LEFT_MAX;
+        let backends_max = builder.table.backends.len() * 2 + UNREFERENCED_MAX;
         Self { builder, summary, backends_max }
     }
 

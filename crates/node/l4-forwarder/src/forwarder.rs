@@ -270,7 +270,7 @@ fn allow_files() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lane::MORE;
+    use crate::lane::IMBALANCE_MAX;
     use isopod_testkit::netns::isolated;
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
@@ -309,7 +309,7 @@ mod tests {
                 .lead(Protocol::Tcp, listening_port.parse().unwrap(), endpoint.parse().unwrap())
                 .unwrap();
             let lanes = forwarder.shared.lanes();
-            let count = lanes.len() * 3 * MORE;
+            let count = lanes.len() * 3 * IMBALANCE_MAX;
             let _held: Vec<_> = (0..count)
                 .map(|_| {
                     let mut client = TcpStream::connect(listening_port).unwrap();
@@ -329,7 +329,7 @@ mod tests {
                 assert!(start.elapsed() < Duration::from_secs(20), "{open:?} of {count}");
                 std::thread::yield_now();
             };
-            assert!(open.iter().max().unwrap() - open.iter().min().unwrap() <= MORE + 1, "{open:?}");
+            assert!(open.iter().max().unwrap() - open.iter().min().unwrap() <= IMBALANCE_MAX + 1, "{open:?}");
         });
     }
 }

@@ -18,7 +18,7 @@ pub(super) const HANDED: u64 = u64::MAX - 1;
 
 /// How many more connections than another thread a thread may have before it hands clients over. A wakeup costs more
 /// than a small imbalance, especially with short connections.
-pub(super) const MORE: usize = 4;
+pub(super) const IMBALANCE_MAX: usize = 4;
 
 /// An accepted client that the policy allows.
 #[derive(Debug)]
@@ -77,5 +77,5 @@ impl Lane {
 
 /// The thread to which one with `open` connections should hand a client, if any.
 pub(super) fn less_loaded(lanes: &[Lane], open: usize) -> Option<&Lane> {
-    lanes.iter().min_by_key(|lane| lane.open()).filter(|lane| open >= lane.open() + MORE)
+    lanes.iter().min_by_key(|lane| lane.open()).filter(|lane| open >= lane.open() + IMBALANCE_MAX)
 }

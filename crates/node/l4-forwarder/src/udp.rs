@@ -31,9 +31,9 @@ const FLOWS_MAX: usize = 16_384;
 
 /// Idle timeouts of a flow. Those for unanswered flows and for flows with several requests match conntrack's. A single
 /// request and reply, as in DNS, expires sooner, since a socket costs more than a conntrack entry.
-const UNANSWERED: Duration = Duration::from_secs(30);
-const ANSWERED_ONCE: Duration = Duration::from_secs(5);
-const CONVERSATION: Duration = Duration::from_secs(120);
+const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(30);
+const SINGLE_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long a restart waits for the first reply of a flow.
 const REPLY_WAIT: Duration = Duration::from_secs(1);
@@ -61,11 +61,11 @@ struct Flow {
 }
 
 impl Flow {
-    fn quiet_max(&self) -> Duration {
+    fn idle_timeout(&self) -> Duration {
         match (self.answered, self.asked_again) {
-            (false, _) => UNANSWERED,
-            (true, false) => ANSWERED_ONCE,
-            (true, true) => CONVERSATION,
+            (false, _) => UNANSWERED_TIMEOUT,
+            (true, false) => SINGLE_REPLY_TIMEOUT,
+            (true, true) => STREAM_TIMEOUT,
         }
     }
 }
@@ -247,7 +247,7 @@ impl Worker<'_> {
             return;
         }
         self.swept = self.now;
-        let over = |flow: &Flow| self.now.duration_since(flow.used) >= flow.quiet_max();
+        let over = |flow: &Flow| self.now.duration_since(flow.used) >= flow.idle_timeout();
         let keys: Vec<Key> = self.flows.iter().filter(|(_, flow)| over(flow)).map(|(key, _)| key).collect();
         for key in keys {
             self.end(key);

@@ -36,7 +36,7 @@ pub fn select(endpoints: &[Endpoint], port: &ServicePort, family: Family) -> Sel
     let cluster = if ready.is_empty() {
         addresses(mine.iter().copied().filter(fallback))
     } else {
-        addresses(near(&ready).into_iter())
+        addresses(narrow_by_hints(&ready).into_iter())
     };
     let mut local = addresses(ready.iter().copied().filter(|e| e.local));
     if local.is_empty() {
@@ -47,7 +47,7 @@ pub fn select(endpoints: &[Endpoint], port: &ServicePort, family: Family) -> Sel
 }
 
 /// Narrows ready endpoints by their hints.
-fn near<'a>(ready: &[&'a Endpoint]) -> Vec<&'a Endpoint> {
+fn narrow_by_hints<'a>(ready: &[&'a Endpoint]) -> Vec<&'a Endpoint> {
     for hint in [(|e: &Endpoint| e.node_hint) as fn(&Endpoint) -> Option<bool>, |e| e.zone_hint] {
         let all_hinted = ready.iter().all(|e| hint(e).is_some());
         let for_us: Vec<&Endpoint> = ready.iter().copied().filter(|e| hint(e) == Some(true)).collect();

@@ -104,7 +104,7 @@ impl ContainerRecord {
     }
 
     /// Records that the container has ended unseen, as in a reboot. Returns false if its exit was known.
-    pub(crate) fn lose(&mut self, at: i64) -> bool {
+    pub(crate) fn mark_lost(&mut self, at: i64) -> bool {
         self.end(at, UNKNOWN_EXIT_CODE, "Unknown", "")
     }
 

@@ -65,7 +65,7 @@ impl Inner {
             remove_tree(&sandbox.dir)?;
         }
         let sandboxes: Vec<_> = self.sandboxes.read().values().cloned().collect();
-        futures::future::join_all(sandboxes.iter().map(|sandbox| self.take_back(sandbox))).await;
+        futures::future::join_all(sandboxes.iter().map(|sandbox| self.resume_sandbox(sandbox))).await;
         self.remove_strays().await
     }
 
@@ -119,8 +119,8 @@ impl Inner {
     }
 
     /// Catches up on a shim's state, and starts watching it.
-    async fn take_back(self: &Arc<Self>, sandbox: &Arc<Sandbox>) {
-        let lose = |record: &mut ContainerRecord| record.lose(now());
+    async fn resume_sandbox(self: &Arc<Self>, sandbox: &Arc<Sandbox>) {
+        let lose = |record: &mut ContainerRecord| record.mark_lost(now());
         let containers = || self.containers_of(&sandbox.id).into_iter().filter(|c| c.is_running());
         if !sandbox.is_ready() {
             // A power failure can lose a container's last record, and keep its sandbox's.

@@ -148,7 +148,7 @@ impl Inner {
         }
     }
 
-    /// Records that a container exited, with [`ContainerRecord::finish`] or [`ContainerRecord::lose`].
+    /// Records that a container exited, with [`ContainerRecord::finish`] or [`ContainerRecord::mark_lost`].
     pub(crate) fn exited(&self, container: &Arc<Container>, end: impl FnOnce(&mut ContainerRecord) -> bool) {
         let mut first = false;
         container.update(|record| first = end(record));

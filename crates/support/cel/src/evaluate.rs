@@ -202,7 +202,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
                 }
             }
             (Value::Map(map), key) => map.get(key)?,
-            (Value::List(list), key) => match place(key)? {
+            (Value::List(list), key) => match list_index(key)? {
                 at if at < list.len() => Some(list.get(at)?),
                 _ if may_lack => None,
                 _ => return Err(Fault::new(format!("index out of bounds: {}", shown(key)))),
@@ -417,8 +417,8 @@ impl<'p, 'v> Evaluator<'p, 'v> {
     fn fold_list(&mut self, fold: &'p Fold, list: &List<'v>) -> Result<(), Fault> {
         for (at, item) in list.iter().enumerate() {
             let goes_on = match fold.second {
-                None => self.turn(fold, item, None)?,
-                Some(_) => self.turn(fold, Ok(Value::Int(at as i64)), Some(item))?,
+                None => self.run_iteration(fold, item, None)?,
+                Some(_) => self.run_iteration(fold, Ok(Value::Int(at as i64)), Some(item))?,
             };
             if !goes_on {
                 break;
@@ -433,7 +433,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         for key in keys {
             let value =
                 fold.second.map(|_| map.get(&key).and_then(|value| value.ok_or_else(Fault::overload)));
-            if !self.turn(fold, Ok(key), value)? {
+            if !self.run_iteration(fold, Ok(key), value)? {
                 break;
             }
         }
@@ -441,7 +441,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
     }
 
     /// Runs one iteration of a comprehension, and returns whether to continue.
-    fn turn(
+    fn run_iteration(
         &mut self,
         fold: &'p Fold,
         first: Outcome<'v>,
@@ -471,7 +471,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
 }
 
 /// Converts a value to a list index.
-fn place(key: &Value<'_>) -> Result<usize, Fault> {
+fn list_index(key: &Value<'_>) -> Result<usize, Fault> {
     let number = match key {
         Value::Int(number) => Some(*number),
         Value::Uint(number) => Some(i64::try_from(*number).unwrap_or(i64::MAX)),

@@ -226,7 +226,7 @@ impl Documents {
     }
 
     /// Drops the parts of resources that are no longer served, and builds those missing for custom resources.
-    fn keep_up(&self, packer: &mut Packer, served: &Served) {
+    fn refresh_parts(&self, packer: &mut Packer, served: &Served) {
         self.added.lock().retain(|_, added| added.resource.strong_count() > 0);
         for resource in custom::chosen(served, None) {
             let mut missing = WHOLE.into_iter().filter(|format| self.known(resource, *format).is_none());
@@ -253,7 +253,7 @@ impl Documents {
                 changed.as_mut().enable();
                 let (kept, served) = (Arc::clone(&documents), registry.served_now());
                 let work = tokio::task::spawn_blocking(move || {
-                    kept.keep_up(&mut packer, &served);
+                    kept.refresh_parts(&mut packer, &served);
                     packer
                 });
                 // A failure here resurfaces when the document is requested.

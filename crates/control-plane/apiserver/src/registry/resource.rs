@@ -255,11 +255,11 @@ impl Stored {
     /// The object in stored bytes.
     pub async fn decode(&self, store_key: &str, bytes: &[u8]) -> Result<Value, Status> {
         self.cache.spec.unlock(bytes).await?;
-        self.shown((self.cache.spec.decode)(store_key, bytes).map_err(Status::internal)?).await
+        self.in_served_version((self.cache.spec.decode)(store_key, bytes).map_err(Status::internal)?).await
     }
 
     /// Converts a stored object to this storage's version, with the webhook if necessary.
-    pub(super) async fn shown(&self, object: Value) -> Result<Value, Status> {
+    pub(super) async fn in_served_version(&self, object: Value) -> Result<Value, Status> {
         if !self.form.is_foreign(&object) {
             return Ok(object);
         }

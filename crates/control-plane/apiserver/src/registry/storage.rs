@@ -180,7 +180,7 @@ impl Stored {
         let value = Bytes::copy_from_slice(&self.encode(&store_key, foreign.as_ref().unwrap_or(&object))?);
         if let Some(foreign) = foreign {
             // Return the webhook's conversion, which is what readers will see.
-            object = self.shown(self.form.revive(foreign)?).await?;
+            object = self.in_served_version(self.form.revive(foreign)?).await?;
         }
         let store_key = Bytes::from(store_key);
         let prepared = self.cache.is_ready().then(|| Prepared::new(&object, &self.form));

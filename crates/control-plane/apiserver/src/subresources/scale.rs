@@ -20,7 +20,7 @@ use crate::server::ApiServer;
 use crate::table;
 
 /// A Scale in the form the client accepts.
-fn shown(ctx: &Ctx, scale: Value, accept: &Accept) -> Value {
+fn in_accepted_form(ctx: &Ctx, scale: Value, accept: &Accept) -> Value {
     match &accept.target {
         Target::Object => scale,
         Target::Table(version) => table::scale(ctx, scale, version),
@@ -48,7 +48,7 @@ pub(super) async fn serve(
         let entry = server.registry.entry(resource, &info.namespace, &info.name, "").await?;
         let scale = scale_of(resource, &entry.object())?;
         ctx.audit_response(&scale);
-        let scale = shown(ctx, scale, &accept);
+        let scale = in_accepted_form(ctx, scale, &accept);
         return Ok(respond::value_response(200, &scale, &accept, resource));
     }
     let facts = isopod_api::facts::builtin().kind("autoscaling", "v1", "Scale");
@@ -101,6 +101,6 @@ pub(super) async fn serve(
     };
     let scale = scale_of(resource, &updated.now.into_value())?;
     ctx.audit_response(&scale);
-    let scale = shown(ctx, scale, &accept);
+    let scale = in_accepted_form(ctx, scale, &accept);
     Ok(respond::value_response(200, &scale, &accept, resource))
 }

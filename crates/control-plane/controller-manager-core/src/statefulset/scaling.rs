@@ -44,7 +44,7 @@ impl Pass<'_> {
             let end = (next + size).min(self.replicas.len());
             let (mut batch, mut waits) = (Batch::default(), false);
             for place in next..end {
-                waits |= self.bring_up(place, &mut batch, plan);
+                waits |= self.reconcile_replica(place, &mut batch, plan);
             }
             batch.add_to(plan);
             if !self.is_ordered() {
@@ -86,7 +86,7 @@ impl Pass<'_> {
     }
 
     /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.
-    fn bring_up(&self, place: usize, batch: &mut Batch, plan: &mut Plan) -> bool {
+    fn reconcile_replica(&self, place: usize, batch: &mut Batch, plan: &mut Plan) -> bool {
         let ordinal = self.start() + i32::try_from(place).unwrap_or(i32::MAX);
         let Some(pod) = &self.replicas[place] else {
             self.create(place, ordinal, batch);

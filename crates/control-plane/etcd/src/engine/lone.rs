@@ -48,7 +48,7 @@ pub(super) fn runtime() -> Option<Handle> {
 
 impl Engine {
     /// Runs a request on this thread, or returns it to be queued.
-    pub(super) fn do_alone(&self, pending: QueuedRequest) -> Option<QueuedRequest> {
+    pub(super) fn try_run_inline(&self, pending: QueuedRequest) -> Option<QueuedRequest> {
         let writes = matches!(pending.request, Request::Propose(_));
         if !writes || !self.shared.is_alone() || self.live.lender.get().is_none() || !LENT.replace(false) {
             return Some(pending);

@@ -11,7 +11,7 @@ use crate::checkpoint;
 use crate::member::Shared;
 
 /// The longest pause after a block.
-const REST_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Throttles a checkpoint to half of the time while clients are writing.
 pub(super) struct Pace {
@@ -39,7 +39,7 @@ impl checkpoint::Pace for Pace {
     fn rest(&mut self) {
         let index = self.shared.raft_index();
         if index != self.index {
-            std::thread::sleep(self.since.elapsed().min(REST_MAX));
+            std::thread::sleep(self.since.elapsed().min(PAUSE_MAX));
         }
         (self.since, self.index) = (Instant::now(), index);
     }

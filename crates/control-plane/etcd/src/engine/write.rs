@@ -123,7 +123,7 @@ impl Engine {
     /// Sends a request to the member and waits for the outcome.
     pub(crate) async fn request(&self, request: Request, bytes: usize) -> Result<Outcome, Error> {
         let (reply, outcome) = oneshot::channel();
-        if let Some(pending) = self.do_alone(QueuedRequest { request, bytes, reply }) {
+        if let Some(pending) = self.try_run_inline(QueuedRequest { request, bytes, reply }) {
             self.live.queue.push(pending)?;
         }
         // The thread drops the sender only when it has ended.

@@ -14,7 +14,7 @@ impl Member {
     pub(super) fn receive(&mut self, message: PeerMessage, out: &mut dyn FnMut(Output)) {
         let PeerMessage { from, to, body, .. } = message;
         let removed = self.shared.membership.read().is_removed(from);
-        if self.is_out()
+        if self.is_failed_or_removed()
             || self.unwritten.is_some()
             || to != self.id
             || from == 0
@@ -51,7 +51,7 @@ impl Member {
 
     pub(super) fn receive_snapshot(&mut self, snapshot: ReceivedSnapshot, out: &mut dyn FnMut(Output)) {
         let PeerMessage { from, to, body, .. } = snapshot.message.clone();
-        let listens = !self.is_out() && !self.is_checking() && self.unwritten.is_none();
+        let listens = !self.is_failed_or_removed() && !self.is_checking() && self.unwritten.is_none();
         if !listens || to != self.id || from == 0 || from == self.id {
             return;
         }

@@ -95,7 +95,7 @@ impl Member {
     fn refusal(&self) -> Option<Error> {
         match &self.failed {
             Some(reason) => Some(unavailable_error(reason)),
-            None if self.is_out() => Some(Error::Stopped),
+            None if self.is_failed_or_removed() => Some(Error::Stopped),
             None if self.unwritten.is_some() => Some(Error::NoSpace),
             None if self.pending.len() >= PENDING_MAX => Some(Error::TooManyRequests),
             None => None,
@@ -143,7 +143,7 @@ impl Member {
 
     /// Makes internal proposals: lease expiries and the like on the leader, and this member's name and client URLs.
     pub(super) fn propose_due(&mut self) {
-        if self.is_out() || self.unwritten.is_some() {
+        if self.is_failed_or_removed() || self.unwritten.is_some() {
             return;
         }
         if self.is_leader() {
@@ -178,14 +178,14 @@ impl Member {
 
     /// Sends queued proposals and reads to the leader, if there is one.
     pub(super) fn flush(&mut self, out: &mut dyn FnMut(Output)) {
-        if self.is_out() || self.unwritten.is_some() {
+        if self.is_failed_or_removed() || self.unwritten.is_some() {
             return;
         }
         self.begin_reads(out);
         self.drop_outdated();
         match self.leader() {
             0 => {}
-            leader if leader == self.id => self.lead_own(out),
+            leader if leader == self.id => self.process_own_as_leader(out),
             leader => self.forward(leader, out),
         }
     }
@@ -204,7 +204,7 @@ impl Member {
         });
     }
 
-    fn lead_own(&mut self, out: &mut dyn FnMut(Output)) {
+    fn process_own_as_leader(&mut self, out: &mut dyn FnMut(Output)) {
         self.serve_own_lease_requests(out);
         let mut batch = Vec::new();
         for sequence in std::mem::take(&mut self.unsent) {
@@ -344,7 +344,7 @@ impl Member {
     pub(super) fn move_leader(&mut self, ticket: Ticket, target: u64, out: &mut dyn FnMut(Output)) {
         let is_voter = self.shared.membership.read().voters().any(|voter| voter.id == target);
         let refused = match () {
-            () if self.is_out() => Some(Error::Stopped),
+            () if self.is_failed_or_removed() => Some(Error::Stopped),
             () if !self.is_leader() => Some(Error::NotLeader),
             () if !is_voter => Some(Error::BadLeaderTransferee),
             () => None,

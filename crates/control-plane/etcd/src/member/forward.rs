@@ -118,7 +118,7 @@ impl Member {
     /// Repeats the unanswered messages to the leader on a new connection. They were dropped if there was none, as when a
     /// member that has just started hears from the leader first. They keep their numbers, so none is accepted twice.
     pub(super) fn forward_again(&self, peer: u64, out: &mut dyn FnMut(Output)) {
-        if peer != self.leader() || self.is_out() {
+        if peer != self.leader() || self.is_failed_or_removed() {
             return;
         }
         let mut messages: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();

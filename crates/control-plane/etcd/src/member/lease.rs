@@ -53,7 +53,7 @@ impl Member {
     pub(super) fn accept_lease_request(&mut self, question: LeaseRequest, out: &mut dyn FnMut(Output)) {
         let refused = match &self.failed {
             Some(reason) => Some(unavailable_error(reason)),
-            None if self.is_out() => Some(Error::Stopped),
+            None if self.is_failed_or_removed() => Some(Error::Stopped),
             None if self.questions.len() >= REQUESTS_MAX => Some(Error::TooManyRequests),
             None => None,
         };

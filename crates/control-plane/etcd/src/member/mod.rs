@@ -163,7 +163,7 @@ impl Member {
         for input in inputs {
             self.take(input, out);
         }
-        if self.is_out() {
+        if self.is_failed_or_removed() {
             return self.refuse_all(out);
         }
         self.campaign_if_alone();
@@ -200,18 +200,18 @@ impl Member {
                 self.heard.connect(peer, self.ticks);
                 self.forward_again(peer, out);
             }
-            Input::Unreachable { peer } if !self.is_out() => {
+            Input::Unreachable { peer } if !self.is_failed_or_removed() => {
                 self.heard.disconnect(peer);
                 self.raft.report_unreachable(peer);
             }
-            Input::SnapshotSent { to, delivered } if !self.is_out() => {
+            Input::SnapshotSent { to, delivered } if !self.is_failed_or_removed() => {
                 let status = match delivered {
                     true => raft::SnapshotStatus::Finish,
                     false => raft::SnapshotStatus::Failure,
                 };
                 self.raft.report_snapshot(to, status);
             }
-            Input::Ended { peer } if !self.is_out() => self.peer_ended(peer, out),
+            Input::Ended { peer } if !self.is_failed_or_removed() => self.peer_ended(peer, out),
             Input::Unreachable { .. } | Input::SnapshotSent { .. } | Input::Ended { .. } => {}
             Input::Propose { ticket, command } => self.accept_command(ticket, command, out),
             Input::Change { ticket, change } => self.accept_change(ticket, change, out),
@@ -288,7 +288,7 @@ impl Member {
 
     /// When to step even without input: a lease expiry or compaction is due, or a full disk should be retried.
     pub fn deadline(&self) -> Option<Duration> {
-        if self.is_out() {
+        if self.is_failed_or_removed() {
             return None;
         }
         let space = self.space_deadline().into_iter().chain(self.compaction_deadline()).min();
@@ -374,7 +374,7 @@ impl Member {
     }
 
     /// Whether the member has failed or been removed.
-    fn is_out(&self) -> bool {
+    fn is_failed_or_removed(&self) -> bool {
         self.failed.is_some() || self.is_gone()
     }
 
@@ -408,7 +408,7 @@ impl Member {
 
     fn tick(&mut self, out: &mut dyn FnMut(Output)) {
         self.ticks += 1;
-        if self.is_out() || self.unwritten.is_some() {
+        if self.is_failed_or_removed() || self.unwritten.is_some() {
             return;
         }
         if !self.is_checking() {

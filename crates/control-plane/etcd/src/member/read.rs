@@ -101,7 +101,7 @@ impl Member {
         }
         let refused = match &self.failed {
             Some(reason) => Some(unavailable_error(reason)),
-            None if self.is_out() => Some(Error::Stopped),
+            None if self.is_failed_or_removed() => Some(Error::Stopped),
             None if self.reads.len() >= READS_MAX => Some(Error::TooManyRequests),
             None => None,
         };
@@ -123,7 +123,7 @@ impl Member {
         out: &mut dyn FnMut(Output),
     ) {
         if self.is_alone() {
-            return self.give_answer(to, answer, renews, out);
+            return self.send_lease_response(to, answer, renews, out);
         }
         if self.reads.len() < READS_MAX {
             let (term, deadline) = (self.term(), self.request_deadline());
@@ -133,7 +133,13 @@ impl Member {
         }
     }
 
-    fn give_answer(&mut self, to: u64, answer: PeerLeaseResponse, renews: bool, out: &mut dyn FnMut(Output)) {
+    fn send_lease_response(
+        &mut self,
+        to: u64,
+        answer: PeerLeaseResponse,
+        renews: bool,
+        out: &mut dyn FnMut(Output),
+    ) {
         if to == self.id {
             return self.receive_lease_response(answer, out);
         }
@@ -150,7 +156,7 @@ impl Member {
         match what {
             ReadKind::Read(ticket) => out(Output::Done { ticket, result: Ok(Outcome::Read) }),
             ReadKind::Lease { to, answer, renews, term } if self.leads_in(term) => {
-                self.give_answer(to, answer, renews, out);
+                self.send_lease_response(to, answer, renews, out);
             }
             ReadKind::Lease { .. } => {}
         }

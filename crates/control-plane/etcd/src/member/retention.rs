@@ -49,7 +49,7 @@ pub(crate) fn is_overrun(state: &State, quota: u64, slack: u64) -> bool {
 impl Member {
     fn compacts_by_size(&self) -> bool {
         self.shared.config.auto_compaction == AutoCompaction::Size
-            && !self.is_out()
+            && !self.is_failed_or_removed()
             && !self.is_stalled()
             && !self.is_checking()
     }

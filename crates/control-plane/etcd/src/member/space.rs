@@ -107,7 +107,11 @@ impl Member {
 
     /// Samples the free space if that is due, and raises or clears this member's alarm.
     pub(super) fn watch_space(&mut self) {
-        if self.is_out() || self.unwritten.is_some() || self.is_checking() || !self.is_sample_due() {
+        if self.is_failed_or_removed()
+            || self.unwritten.is_some()
+            || self.is_checking()
+            || !self.is_sample_due()
+        {
             return;
         }
         self.space.looked = Some(SpaceSample {

@@ -25,19 +25,19 @@ impl Member {
         }
         if self.leader() == peer {
             tracing::info!(leader = format!("{peer:x}"), "the leader's process has exited");
-            self.succeed();
+            self.schedule_succession();
         }
     }
 
     /// Starts a failover if the leader has been removed from the cluster.
     pub(super) fn leave_removed_leader(&mut self) {
         if self.shared.membership.read().is_removed(self.leader()) {
-            self.succeed();
+            self.schedule_succession();
         }
     }
 
     /// Forgets the lost leader, and schedules an early campaign.
-    fn succeed(&mut self) {
+    fn schedule_succession(&mut self) {
         let (leader, term) = (self.leader(), self.term());
         let follows = self.raft.raft.state == StateRole::Follower && leader != INVALID_ID;
         if !follows || self.is_checking() || self.unwritten.is_some() {

@@ -366,7 +366,12 @@ fn found(response: TxnResponse) -> Option<KeyValue> {
     })
 }
 
-async fn if_mine(engine: &Engine, key: &Bytes, revision: i64, then: RequestOp) -> Result<TxnResponse, Error> {
+async fn txn_if_owner(
+    engine: &Engine,
+    key: &Bytes,
+    revision: i64,
+    then: RequestOp,
+) -> Result<TxnResponse, Error> {
     engine.txn(TxnRequest::new(vec![created_at(key, revision)], vec![then], Vec::new())).await
 }
 
@@ -378,10 +383,10 @@ async fn put_if_mine(
     value: Bytes,
 ) -> Result<Option<ResponseHeader>, Error> {
     let put = PutRequest { lease, ..PutRequest::new(key.clone(), value) };
-    let done = if_mine(engine, key, revision, put.into()).await?;
+    let done = txn_if_owner(engine, key, revision, put.into()).await?;
     if done.succeeded { Ok(done.header) } else { Err(unknown("election: not leader")) }
 }
 
 async fn delete_if_mine(engine: &Engine, key: Bytes, revision: i64) -> Result<TxnResponse, Error> {
-    if_mine(engine, &key.clone(), revision, DeleteRangeRequest::key(key).into()).await
+    txn_if_owner(engine, &key.clone(), revision, DeleteRangeRequest::key(key).into()).await
 }

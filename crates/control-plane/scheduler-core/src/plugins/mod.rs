@@ -46,7 +46,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Upstream plugins that are built in. Profiles may name them, to no effect.
-const ELSEWHERE: &[&str] = &["DefaultBinder", "PrioritySort", "SchedulingGates"];
+const BUILT_IN: &[&str] = &["DefaultBinder", "PrioritySort", "SchedulingGates"];
 /// Preemption is not a plugin here, but it has arguments and can be disabled.
 const PREEMPTION: &str = "DefaultPreemption";
 
@@ -154,7 +154,7 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
     ];
     let known = |name: &str| {
         plugins.iter().any(|(plugin, _)| plugin.name() == name)
-            || ELSEWHERE.contains(&name)
+            || BUILT_IN.contains(&name)
             || name == PREEMPTION
     };
     let named = options.switches.iter().map(|switch| &switch.plugin).chain(options.args.keys());

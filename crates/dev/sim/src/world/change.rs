@@ -91,7 +91,7 @@ impl World {
         // Mostly through the leader; otherwise a follower must forward it.
         let through = if self.random.permille(700) { Some(leader) } else { self.any_running() };
         let Some(through) = through else { return };
-        self.give(through, Requester::Nobody, |ticket| Input::Change { ticket, change: next });
+        self.send_input(through, Requester::Nobody, |ticket| Input::Change { ticket, change: next });
     }
 
     /// Shuts down a removed member once no current member lists it. Those that still do need it for quorum, which

@@ -143,14 +143,14 @@ impl World {
         let revision = crate::model::FIRST_REVISION + self.events.len() as i64 - keep;
         self.history.compacted = self.history.compacted.max(revision);
         let command: Command = Op::Compact(CompactionRequest { revision, physical: false }).into();
-        self.give(member, Requester::Nobody, |ticket| Input::Propose { ticket, command });
+        self.send_input(member, Requester::Nobody, |ticket| Input::Propose { ticket, command });
     }
 
     fn move_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
         let others: Vec<u64> = self.running().into_iter().filter(|member| *member != leader).collect();
         let Some(target) = self.random.pick(&others) else { return };
-        self.give(leader, Requester::Nobody, |ticket| Input::MoveLeader { ticket, target });
+        self.send_input(leader, Requester::Nobody, |ticket| Input::MoveLeader { ticket, target });
     }
 
     /// Damages a disk by flipping a bit while the machine is off, or by wiping it. The member must be replaced, so this

@@ -67,7 +67,7 @@ impl World {
             return;
         }
         if self.random.permille(WANDER_PERMILLE) {
-            self.wander(client);
+            self.switch_member(client);
         }
         let call = if self.settling {
             Call::Range(isopod_kv::RangeRequest::prefix(""))
@@ -92,7 +92,7 @@ impl World {
         self.queue.push(self.now + patience, ScheduledEvent::Timeout { client, number });
     }
 
-    fn wander(&mut self, client: usize) {
+    fn switch_member(&mut self, client: usize) {
         let ids: Vec<u64> =
             self.machines.values().filter(|machine| !machine.gone).map(|machine| machine.id).collect();
         let current = self.clients[client].member;
@@ -120,8 +120,10 @@ impl World {
                 let result = member.state().range(&request);
                 self.respond(client, number, answered(result.map(CallResponse::Range)));
             }
-            Call::Range(_) => self.give(id, waiting, |ticket| Input::Read { ticket }),
-            Call::KeepAlive(lease) => self.give(id, waiting, |ticket| Input::KeepAlive { ticket, lease }),
+            Call::Range(_) => self.send_input(id, waiting, |ticket| Input::Read { ticket }),
+            Call::KeepAlive(lease) => {
+                self.send_input(id, waiting, |ticket| Input::KeepAlive { ticket, lease })
+            }
             Call::Put(request) => self.propose(id, waiting, Op::Put(request)),
             Call::Delete(request) => self.propose(id, waiting, Op::DeleteRange(request)),
             Call::Txn(request) => self.propose(id, waiting, Op::Txn(request)),
@@ -134,7 +136,7 @@ impl World {
     }
 
     fn propose(&mut self, id: u64, waiting: Requester, op: Op) {
-        self.give(id, waiting, |ticket| Input::Propose { ticket, command: Command::from(op) });
+        self.send_input(id, waiting, |ticket| Input::Propose { ticket, command: Command::from(op) });
     }
 
     /// A member is done with a request.
@@ -181,11 +183,11 @@ impl World {
             Outcome::Refused(_) => {
                 self.stats.refused += 1;
                 state.forget_lease(&call);
-                self.wander(client);
+                self.switch_member(client);
             }
             Outcome::Unknown => {
                 self.stats.unknown += 1;
-                self.wander(client);
+                self.switch_member(client);
             }
         }
         let think = self.random.between(THINK_NS.0, THINK_NS.1);

@@ -41,7 +41,7 @@ const SKEW_PERMILLE: u64 = 40;
 /// When [`Sabotage::AlteredWrite`] takes effect.
 const ALTERED_FROM_NS: u64 = 4_000_000_000;
 /// Events kept for a failure report.
-const REMEMBERED: usize = 40;
+const RECENT_EVENTS_MAX: usize = 40;
 
 /// Simulates a cluster to the end, and checks it.
 pub fn run(options: &Options) -> Report {
@@ -160,7 +160,7 @@ impl World {
         for number in [self.now].iter().chain(&fingerprint) {
             self.trace = (self.trace ^ number).wrapping_mul(0x0100_0000_01b3).rotate_left(23);
         }
-        if self.last.len() == REMEMBERED {
+        if self.last.len() == RECENT_EVENTS_MAX {
             self.last.pop_front();
         }
         self.last.push_back((self.now, fingerprint));
@@ -232,7 +232,7 @@ impl World {
     }
 
     /// Sends a member an input with a new ticket.
-    fn give(&mut self, id: u64, waiting: Requester, input: impl FnOnce(Ticket) -> Input) {
+    fn send_input(&mut self, id: u64, waiting: Requester, input: impl FnOnce(Ticket) -> Input) {
         let machine = self.machine(id);
         if machine.member.is_none() {
             return;

@@ -209,7 +209,7 @@ impl Session<'_> {
         };
         plain.record_response(status);
         let is_last = plain.is_last || self.watch.ends_with_response();
-        answer::own(status, text, plain.is_head, is_last, &mut request.0);
+        answer::write_proxy_response(status, text, plain.is_head, is_last, &mut request.0);
         self.write(&request.0).await
     }
 

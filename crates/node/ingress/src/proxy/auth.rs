@@ -2,7 +2,7 @@
 //! and anything else is an error that refuses it too.
 
 use super::errors::{
-    AUTH_FAILED, AUTH_REFUSED, BAD_HOST, BAD_PATH, ErrorResponse, NO_PASSWORD, own, redirect,
+    AUTH_FAILED, AUTH_REFUSED, BAD_HOST, BAD_PATH, ErrorResponse, NO_PASSWORD, error_response, redirect,
 };
 use super::exchange::Exchange;
 use super::timeouts::Timeouts;
@@ -76,7 +76,7 @@ pub(super) async fn check(
         }
         (StatusCode::UNAUTHORIZED, Some(signin)) => redirect(302, signin).map(Some),
         (StatusCode::UNAUTHORIZED, None) => {
-            let mut challenge = own(NO_PASSWORD);
+            let mut challenge = error_response(NO_PASSWORD);
             copy(&WWW_AUTHENTICATE, &answer.headers, challenge.headers_mut());
             Ok(Some(challenge))
         }

@@ -47,21 +47,21 @@ pub(super) const AUTH_REFUSED: ErrorResponse =
 pub(super) const AUTH_FAILED: ErrorResponse =
     (StatusCode::INTERNAL_SERVER_ERROR, "the auth service cannot be reached or sent an unexpected status\n");
 
-pub(super) fn own((status, text): ErrorResponse) -> Response<ResponseBody> {
+pub(super) fn error_response((status, text): ErrorResponse) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::text(text));
     *response.status_mut() = status;
     response
 }
 
 pub(super) fn redirect(status: u16, location: String) -> Result<Response<ResponseBody>, ErrorResponse> {
-    let mut response = own((StatusCode::from_u16(status).map_err(|_| BAD_RULE)?, ""));
+    let mut response = error_response((StatusCode::from_u16(status).map_err(|_| BAD_RULE)?, ""));
     response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(|_| BAD_RULE)?);
     Ok(response)
 }
 
 pub(super) fn challenge(auth: &BasicAuth) -> Result<Response<ResponseBody>, ErrorResponse> {
     let value = HeaderValue::try_from(format!("Basic realm=\"{}\"", auth.realm)).map_err(|_| BAD_RULE)?;
-    let mut response = own(NO_PASSWORD);
+    let mut response = error_response(NO_PASSWORD);
     response.headers_mut().insert(WWW_AUTHENTICATE, value);
     Ok(response)
 }

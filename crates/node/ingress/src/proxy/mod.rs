@@ -24,7 +24,9 @@ use crate::upstream::{Balancer, Upstreams};
 use crate::workers::Workers;
 use arc_swap::ArcSwap;
 use auth::AuthCookies;
-use errors::{BAD_RESPONSE, ErrorResponse, OVERLOADED, RATE_LIMITED, TOO_LARGE, challenge, own, redirect};
+use errors::{
+    BAD_RESPONSE, ErrorResponse, OVERLOADED, RATE_LIMITED, TOO_LARGE, challenge, error_response, redirect,
+};
 use exchange::{Exchange, Pinned};
 use http::Version;
 use http::header::{AUTHORIZATION, EXPECT, HOST, SET_COOKIE};
@@ -132,7 +134,7 @@ impl Proxy {
                     cors: None,
                     cookies: AuthCookies::default(),
                 };
-                let mut response = handler.handle(request).await.unwrap_or_else(own);
+                let mut response = handler.handle(request).await.unwrap_or_else(error_response);
                 // Also on the proxy's own errors, or a script could not read their status.
                 if let Some(cors) = handler.cors {
                     cors.apply(response.headers_mut());
@@ -142,8 +144,8 @@ impl Proxy {
                 response
             }
             // Over HTTP/2, a body would stay in memory until the client reads it.
-            None if request.version() == Version::HTTP_2 => own((OVERLOADED.0, "")),
-            None => own(OVERLOADED),
+            None if request.version() == Version::HTTP_2 => error_response((OVERLOADED.0, "")),
+            None => error_response(OVERLOADED),
         };
         metrics::count(response.status());
         if let Some(asked) = asked {
@@ -169,7 +171,7 @@ impl Handler<'_> {
         let mut chosen = route::choose(&self.routing.table, &mut head, self.client)?;
         self.cors = chosen.cors().map(|cors| cors.answer(&head.method, &head.headers));
         if self.cors.as_ref().is_some_and(|cors| cors.is_preflight) {
-            return Ok(own((StatusCode::NO_CONTENT, "")));
+            return Ok(error_response((StatusCode::NO_CONTENT, "")));
         }
         if let Some((status, location)) = chosen.redirect.take() {
             let mut response = redirect(status, location)?;

@@ -35,7 +35,7 @@ const IDLE_CONNECTIONS_MAX: usize = 256;
 pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum idle time of a connection for a request that cannot be retried. Common servers close idle connections after
 /// 5 s, possibly while the request is in flight.
-const FRESH: Duration = Duration::from_secs(4);
+const IDLE_TIME_MAX_WITHOUT_RETRY: Duration = Duration::from_secs(4);
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -200,10 +200,11 @@ impl Server {
         if http2 {
             return self.shared(limit).await.map(Link::Http2);
         }
-        let (stream, is_kept) = match self.take(if again { IDLE_TIME_MAX } else { FRESH }) {
-            Some(stream) => (stream, true),
-            None => (self.connect(Protocol::Http1, limit).await?, false),
-        };
+        let (stream, is_kept) =
+            match self.take(if again { IDLE_TIME_MAX } else { IDLE_TIME_MAX_WITHOUT_RETRY }) {
+                Some(stream) => (stream, true),
+                None => (self.connect(Protocol::Http1, limit).await?, false),
+            };
         Some(Link::Http1 { connection: Connection::open(stream, is_kept).await.ok()?, is_kept })
     }
 

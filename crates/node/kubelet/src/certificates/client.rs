@@ -21,7 +21,7 @@ pub(super) async fn rotating(
 ) -> Result<kube::Client, Error> {
     let tls = KubeconfigTls::of(kubeconfig);
     let config = load(kubeconfig).await?;
-    let Some(given) = given(&config)? else {
+    let Some(given) = kubeconfig_certificate(&config)? else {
         // Without a certificate there is none to renew.
         return Ok(isopod_client::from_kubeconfig_as(kubeconfig, Component::Kubelet).await?);
     };
@@ -61,7 +61,7 @@ pub fn connect(
 
 /// Whether a kubeconfig can be loaded, and its certificate or the renewal of that has not expired.
 pub(super) async fn is_valid(kubeconfig: &Path, directory: &Path) -> bool {
-    match load(kubeconfig).await.and_then(|config| given(&config)) {
+    match load(kubeconfig).await.and_then(|config| kubeconfig_certificate(&config)) {
         Ok(None) => true,
         Ok(given) => current(given, &directory.join(FILE)).is_some_and(|it| it.not_after > SystemClock.now()),
         Err(_) => false,
@@ -85,7 +85,7 @@ fn current(given: Option<Certificate>, path: &Path) -> Option<Certificate> {
 }
 
 /// The certificate that a kubeconfig names.
-fn given(config: &kube::Config) -> Result<Option<Certificate>, Error> {
+fn kubeconfig_certificate(config: &kube::Config) -> Result<Option<Certificate>, Error> {
     let AuthInfo { client_certificate, client_certificate_data, client_key, .. } = &config.auth_info;
     let bad = unusable("the kubeconfig's certificate and key");
     let decode = |text: &str| -> Result<String, Error> {

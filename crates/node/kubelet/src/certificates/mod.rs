@@ -36,7 +36,7 @@ const RENEW_AT: std::ops::Range<f64> = 0.7..0.9;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Retry delays with and without a current certificate. The first are short, since servers restart in a CA rotation.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-const RETRY_WITHOUT: Duration = Duration::from_secs(2);
+const RETRY_WITHOUT_CERTIFICATE: Duration = Duration::from_secs(2);
 
 /// A parsed certificate with its key.
 #[derive(Debug)]
@@ -124,7 +124,7 @@ pub struct CaBundles {
 pub type Signers = Option<watch::Receiver<CaBundles>>;
 
 /// Waits for a CA rotation.
-async fn exchanged(signers: &mut Signers) {
+async fn wait_for_ca_rotation(signers: &mut Signers) {
     let changed = match signers {
         Some(signers) => signers.changed().await.is_ok(),
         None => false,
@@ -176,7 +176,7 @@ impl CertificateRotator {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(left.min(CHECK_INTERVAL)) => {}
-                () = exchanged(&mut self.signers) => {
+                () = wait_for_ca_rotation(&mut self.signers) => {
                     if current.as_ref().is_some_and(|current| !good(&self, current)) {
                         due = Timestamp::UNIX_EPOCH;
                         retry.reset();
@@ -213,7 +213,7 @@ impl CertificateRotator {
                         "failed to obtain a new kubelet certificate"
                     );
                     due = SystemClock.now()
-                        + if current.is_some() { retry.next_delay() } else { RETRY_WITHOUT };
+                        + if current.is_some() { retry.next_delay() } else { RETRY_WITHOUT_CERTIFICATE };
                 }
             }
         }

@@ -22,7 +22,7 @@ const PROTOCOLS: [&str; 3] =
 const PROTOCOL: &str = "credentialprovider.kubelet.k8s.io/v1";
 
 /// The timeout of a plugin run, as upstream.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const EXEC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Configuration of image credential provider plugins.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub struct CredentialProviders {
 
 impl Default for CredentialProviders {
     fn default() -> Self {
-        Self { directory: PathBuf::new(), time_limit: ANSWER_MAX, providers: Vec::new() }
+        Self { directory: PathBuf::new(), time_limit: EXEC_TIMEOUT, providers: Vec::new() }
     }
 }
 
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     const HEAD: &str = "apiVersion: kubelet.config.k8s.io/v1\nkind: CredentialProviderConfig\nproviders:\n";
-    const FINE: &str = "- name: ecr\n  matchImages: ['*.dkr.ecr.*.amazonaws.com', r.example:5000/team]\n  \
+    const VALID_PROVIDER: &str = "- name: ecr\n  matchImages: ['*.dkr.ecr.*.amazonaws.com', r.example:5000/team]\n  \
         defaultCacheDuration: 12h\n  apiVersion: credentialprovider.kubelet.k8s.io/v1\n";
     const TOKEN: &str = "  tokenAttributes:\n    serviceAccountTokenAudience: a\n    cacheType: Token\n    \
         requireServiceAccount: true\n    requiredServiceAccountAnnotationKeys: [example.com/Role]\n";
@@ -261,8 +261,10 @@ mod tests {
 
     #[test]
     fn upstream_provider_config_parses_and_debug_output_hides_secrets() {
-        let all = read(&[format!("{HEAD}{FINE}  args: [get]\n  env: [{{name: A, value: s3cret}}]\n{TOKEN}")])
-            .unwrap();
+        let all = read(&[format!(
+            "{HEAD}{VALID_PROVIDER}  args: [get]\n  env: [{{name: A, value: s3cret}}]\n{TOKEN}"
+        )])
+        .unwrap();
         let provider = &all.providers[0];
         assert_eq!(provider.lifetime(), Duration::from_secs(12 * 3600));
         assert!(provider.token_attributes.as_ref().is_some_and(TokenAttributes::is_for_token));
@@ -272,20 +274,23 @@ mod tests {
     #[test]
     fn provider_config_errors_name_the_line_or_field() {
         let without = |line: &str| {
-            FINE.lines().filter(|l| !l.contains(line)).map(|l| format!("{l}\n")).collect::<String>()
+            VALID_PROVIDER.lines().filter(|l| !l.contains(line)).map(|l| format!("{l}\n")).collect::<String>()
         };
-        let with = |from: &str, to: &str| format!("{FINE}{TOKEN}").replace(from, to);
+        let with = |from: &str, to: &str| format!("{VALID_PROVIDER}{TOKEN}").replace(from, to);
         for (providers, want) in [
             (String::new(), "providers: Required value"),
             (without("matchImages"), "providers[0].matchImages: Required value"),
             (without("defaultCache"), "providers[0].defaultCacheDuration: Required value"),
-            (FINE.replace("12h", "soon"), "providers[0].defaultCacheDuration: Invalid value: \"soon\""),
-            (FINE.replace("kubelet.k8s.io/v1", "x"), "providers[0].apiVersion: Unsupported value"),
-            (FINE.replace("ecr\n", "a/b\n"), "providers[0].name: Invalid value: \"a/b\""),
-            (FINE.replace("ecr\n", "text\n"), "providers[0].name: "),
-            (FINE.replace("ecr\n", "none\n"), "providers[0].name: "),
-            (format!("{FINE}{FINE}"), "providers[1].name: Duplicate value: \"ecr\""),
-            (format!("{FINE}  nope: 1\n"), "line 8: "),
+            (
+                VALID_PROVIDER.replace("12h", "soon"),
+                "providers[0].defaultCacheDuration: Invalid value: \"soon\"",
+            ),
+            (VALID_PROVIDER.replace("kubelet.k8s.io/v1", "x"), "providers[0].apiVersion: Unsupported value"),
+            (VALID_PROVIDER.replace("ecr\n", "a/b\n"), "providers[0].name: Invalid value: \"a/b\""),
+            (VALID_PROVIDER.replace("ecr\n", "text\n"), "providers[0].name: "),
+            (VALID_PROVIDER.replace("ecr\n", "none\n"), "providers[0].name: "),
+            (format!("{VALID_PROVIDER}{VALID_PROVIDER}"), "providers[1].name: Duplicate value: \"ecr\""),
+            (format!("{VALID_PROVIDER}  nope: 1\n"), "line 8: "),
             (with("Token\n", "Pod\n"), "providers[0].tokenAttributes.cacheType: Unsupported value: \"Pod\""),
             (
                 with("Account: true", "Account: false"),
@@ -300,7 +305,7 @@ mod tests {
             let error = read(&[format!("{HEAD}{providers}")]).unwrap_err().to_string();
             assert!(error.starts_with(want), "{want}: {error}");
         }
-        let file = format!("{HEAD}{FINE}");
+        let file = format!("{HEAD}{VALID_PROVIDER}");
         assert!(read(&[file.clone(), file]).unwrap_err().to_string().contains("Duplicate value"));
         assert!(read(&["kind: Pod".to_owned()]).unwrap_err().to_string().starts_with("kind: "));
     }

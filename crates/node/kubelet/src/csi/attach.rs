@@ -22,7 +22,7 @@ const WAIT: Duration = Duration::from_secs(123);
 /// The status reason of a pod whose volume does not fit on the node.
 const LIMIT_EXCEEDED: &str = "VolumeAttachmentLimitExceeded";
 
-fn shows(node: &Node, name: &str) -> bool {
+fn is_attached_and_in_use(node: &Node, name: &str) -> bool {
     let Some(status) = &node.status else { return false };
     status.volumes_in_use.iter().flatten().any(|used| used == name)
         && status.volumes_attached.iter().flatten().any(|attached| attached.name == name)
@@ -39,7 +39,7 @@ pub(super) async fn attached(
 ) -> Result<BTreeMap<String, String>, Error> {
     let name = record.unique_name();
     let mut node = cx.node.subscribe();
-    let waiting = tokio::time::timeout(WAIT, node.wait_for(|node| shows(node, &name)));
+    let waiting = tokio::time::timeout(WAIT, node.wait_for(|node| is_attached_and_in_use(node, &name)));
     let is_shown = tokio::select! {
         result = waiting => matches!(result, Ok(Ok(_))),
         () = ending.cancelled() => return Err(Error::PodTerminating),

@@ -59,7 +59,7 @@ pub(crate) struct Context {
 }
 
 /// A placeholder user of a volume while the kubelet unstages it. No pod has this UID.
-const NOBODY: &str = "";
+const PLACEHOLDER_UID: &str = "";
 
 /// The node's record of one volume.
 #[derive(Default)]
@@ -165,8 +165,8 @@ impl Csi {
     fn is_wanted(&self, name: &str) -> bool {
         let mut volumes = self.volumes.lock();
         let Some(entry) = volumes.get_mut(name) else { return false };
-        let wanted = entry.users.iter().any(|user| user != NOBODY);
-        wanted && entry.users.remove(NOBODY)
+        let wanted = entry.users.iter().any(|user| user != PLACEHOLDER_UID);
+        wanted && entry.users.remove(PLACEHOLDER_UID)
     }
 
     /// Removes a pod from the users of a volume. Returns true if it was the last, so that the caller must unstage the
@@ -175,14 +175,14 @@ impl Csi {
         let mut volumes = self.volumes.lock();
         let Some(entry) = volumes.get_mut(name) else { return false };
         entry.users.remove(uid);
-        entry.users.is_empty() && entry.users.insert(NOBODY.to_owned())
+        entry.users.is_empty() && entry.users.insert(PLACEHOLDER_UID.to_owned())
     }
 
     /// Ends an unstage, and forgets the volume unless a pod uses it again.
     fn forget(&self, name: &str) {
         let mut volumes = self.volumes.lock();
         let Some(entry) = volumes.get_mut(name) else { return };
-        entry.users.remove(NOBODY);
+        entry.users.remove(PLACEHOLDER_UID);
         if entry.users.is_empty() && volumes.remove(name).is_some_and(|entry| entry.attached) {
             self.changed.notify_one();
         }
@@ -206,7 +206,7 @@ impl Csi {
         let mut volumes = self.volumes.lock();
         let left = volumes.iter_mut().filter(|(_, entry)| entry.users.is_empty());
         left.map(|(name, entry)| {
-            entry.users.insert(NOBODY.to_owned());
+            entry.users.insert(PLACEHOLDER_UID.to_owned());
             name.clone()
         })
         .collect()

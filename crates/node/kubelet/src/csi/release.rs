@@ -51,7 +51,7 @@ async fn release_one(
     state.holders.remove(uid);
     drop(state);
     if cx.registry.leave(name, uid) {
-        tokio::spawn(take_back(cx.clone(), name.to_owned()));
+        tokio::spawn(unstage_with_retries(cx.clone(), name.to_owned()));
     }
     Ok(())
 }
@@ -61,7 +61,7 @@ async fn unpublish(cx: &Context, uid: &str, record: &Record) -> Result<(), Error
     let (directory, target) = record.target(&cx.config.data_dir, uid);
     let request =
         NodeUnpublishVolumeRequest { volume_id: record.handle.clone(), target_path: driver.path(&target) };
-    undone(driver.call(NODE_UNPUBLISH_VOLUME, &request).await, &target).await?;
+    handle_release_result(driver.call(NODE_UNPUBLISH_VOLUME, &request).await, &target).await?;
     let cleaned = records::remove_place(&target);
     record.remove_empty_parent(&target);
     cleaned.map_err(|source| Error::CleanMountDirectory { path: target, source })?;
@@ -70,7 +70,10 @@ async fn unpublish(cx: &Context, uid: &str, record: &Record) -> Result<(), Error
 
 /// Handles the result of an unpublish or unstage call. If the driver no longer knows the volume because it was deleted,
 /// it is unmounted here, since the driver never would.
-async fn undone(answer: Result<Empty, isopod_plugin_api::Error>, place: &Path) -> Result<(), Error> {
+async fn handle_release_result(
+    answer: Result<Empty, isopod_plugin_api::Error>,
+    place: &Path,
+) -> Result<(), Error> {
     match answer {
         Ok(_) => Ok(()),
         Err(error) if error.code == Code::NotFound => {
@@ -109,7 +112,9 @@ pub(super) async fn unstage(cx: &Context, name: &str) -> Result<(), Error> {
         if can.has(Capability::StageUnstageVolume) {
             let staging_target_path = driver.path(&staging);
             let request = NodeUnstageVolumeRequest { volume_id: record.handle.clone(), staging_target_path };
-            undone(driver.call(NODE_UNSTAGE_VOLUME, &request).await, &staging).await.map_err(failed)?;
+            handle_release_result(driver.call(NODE_UNSTAGE_VOLUME, &request).await, &staging)
+                .await
+                .map_err(failed)?;
         }
         records::remove_place(&staging).map_err(|e| failed(Error::RemoveDirectory(e)))?;
         records::remove(&directory).map_err(|e| failed(Error::RemoveDirectory(e)))?;
@@ -119,7 +124,7 @@ pub(super) async fn unstage(cx: &Context, name: &str) -> Result<(), Error> {
 }
 
 /// Unstages an unused volume, retrying indefinitely. A pod that needs it meanwhile waits only for the call in progress.
-async fn take_back(cx: Arc<Context>, name: String) {
+async fn unstage_with_retries(cx: Arc<Context>, name: String) {
     let Some(state) = cx.registry.state(&name) else { return };
     let mut backoff = RETRY;
     loop {
@@ -142,7 +147,7 @@ async fn take_back(cx: Arc<Context>, name: String) {
 /// Unstages what an earlier process staged for pods that are gone, once the drivers have registered.
 pub(crate) fn release_unused(cx: &Arc<Context>) {
     for name in cx.registry.unused() {
-        tokio::spawn(take_back(cx.clone(), name));
+        tokio::spawn(unstage_with_retries(cx.clone(), name));
     }
 }
 

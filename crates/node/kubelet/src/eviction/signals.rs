@@ -10,7 +10,7 @@ use isopod_kubelet_core::thresholds::{Observation, Observations, Signal};
 use crate::kubelet::Kubelet;
 use crate::node::facts::{self, Disk};
 
-fn seen(available: u64, capacity: u64) -> Observation {
+fn observation(available: u64, capacity: u64) -> Observation {
     let number = |value| i64::try_from(value).unwrap_or(i64::MAX);
     Observation { available: number(available), capacity: number(capacity) }
 }
@@ -18,10 +18,10 @@ fn seen(available: u64, capacity: u64) -> Observation {
 /// Records free space and inodes. File systems without a fixed inode count report none, and never run out.
 fn disk(out: &mut Observations, disk: Disk, [room, files]: [Signal; 2]) {
     if disk.capacity > 0 {
-        out.insert(room, seen(disk.available, disk.capacity));
+        out.insert(room, observation(disk.available, disk.capacity));
     }
     if disk.inodes > 0 {
-        out.insert(files, seen(disk.inodes_free, disk.inodes));
+        out.insert(files, observation(disk.inodes_free, disk.inodes));
     }
 }
 
@@ -30,13 +30,13 @@ pub(super) async fn observe(kubelet: &Kubelet) -> (Observations, Disks) {
     let mut out = Observations::new();
     // Available memory, as the kernel's working set accounting has it.
     if let Some(memory) = facts::memory() {
-        out.insert(Signal::MemoryAvailable, seen(memory.available, memory.capacity));
+        out.insert(Signal::MemoryAvailable, observation(memory.available, memory.capacity));
     }
     if let Some((limit, used)) = kubelet.cgroups.memory_of_pods() {
-        out.insert(Signal::AllocatableMemoryAvailable, seen(limit.saturating_sub(used), limit));
+        out.insert(Signal::AllocatableMemoryAvailable, observation(limit.saturating_sub(used), limit));
     }
     if let Some((used, max)) = pids() {
-        out.insert(Signal::PidAvailable, seen(max.saturating_sub(used), max));
+        out.insert(Signal::PidAvailable, observation(max.saturating_sub(used), max));
     }
     let own = &kubelet.config.data_dir;
     disk(&mut out, facts::disk(own), [Signal::NodefsAvailable, Signal::NodefsInodesFree]);

@@ -94,7 +94,7 @@ fn restore<T>(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(Error::Directory { path, source }),
     };
-    read(&text).map(Some).map_err(|why| unfit(&path, &why.to_string()))
+    read(&text).map(Some).map_err(|why| checkpoint_error(&path, &why.to_string()))
 }
 
 /// The directory whose checkpoint is restored: the kubelet's own, or else one in which upstream's kubelet has left
@@ -109,7 +109,7 @@ fn source<'a>(
     upstream.iter().find(counts).filter(|_| !own.join(file).exists()).map_or(own, PathBuf::as_path)
 }
 
-fn unfit(path: &Path, why: &str) -> Error {
+fn checkpoint_error(path: &Path, why: &str) -> Error {
     Error::Config(format!(
         "could not restore state from checkpoint: {why}, please drain this node and delete the file {:?} before restarting Kubelet",
         path.display().to_string()
@@ -117,7 +117,7 @@ fn unfit(path: &Path, why: &str) -> Error {
 }
 
 /// Validates the memory reserved per NUMA node against the machine and the total reservation.
-fn check_apart(
+fn check_reserved_memory(
     apart: &BTreeMap<u32, Amounts>,
     have: &BTreeMap<u32, Amounts>,
     memory: i64,
@@ -161,7 +161,7 @@ impl Placement {
         let cpus = std::fs::read(dir.join(CPUS)).ok().and_then(|text| checkpoint::read_cpus(&text).ok());
         if placing.cpus.is_none() && cpus.is_some_and(|(_, assigned)| !assigned.is_empty()) {
             let why = "configured policy \"none\" differs from state checkpoint policy \"static\"";
-            return Err(unfit(&dir.join(CPUS), why));
+            return Err(checkpoint_error(&dir.join(CPUS), why));
         }
         if placing.cpus.is_none() && placing.memory.is_none() && placing.topology == Policy::None {
             return Ok(out);
@@ -186,11 +186,13 @@ impl Placement {
             let known = restore(dir, CPUS, checkpoint::read_cpus)?;
             let (cpus, milli) = (config.reserve.cpus.clone(), reserved("cpu"));
             let opened = CpuManager::open(machine.topology, options, cpus, milli, known);
-            state.cpus = Some(opened.map_err(|why| unfit(&dir.join(CPUS), &format!("[cpumanager] {why}")))?);
+            state.cpus = Some(
+                opened.map_err(|why| checkpoint_error(&dir.join(CPUS), &format!("[cpumanager] {why}")))?,
+            );
         }
         if let Some(apart) = &placing.memory {
             let free = reserve::kept_free(&facts::capacity(config), &config.eviction.thresholds);
-            check_apart(
+            check_reserved_memory(
                 apart,
                 &machine.memory,
                 reserved("memory") + free.get("memory").copied().unwrap_or(0),
@@ -199,8 +201,10 @@ impl Placement {
             let dir = source(dir, &config.upstream_root_dirs, MEMORY, is_used);
             let known = restore(dir, MEMORY, checkpoint::read_memory)?;
             let opened = Memory::open(memory::unused(&machine.memory, apart), known);
-            state.memory =
-                Some(opened.map_err(|why| unfit(&dir.join(MEMORY), &format!("[memorymanager] {why}")))?);
+            state.memory = Some(
+                opened
+                    .map_err(|why| checkpoint_error(&dir.join(MEMORY), &format!("[memorymanager] {why}")))?,
+            );
         }
         out.save().map_err(|error| Error::Config(error.to_string()))?;
         Ok(out)

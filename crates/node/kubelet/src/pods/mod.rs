@@ -321,7 +321,7 @@ impl Pods {
 
     /// Whether a pod from the API server may be admitted now: the pods that already run are counted, and those that
     /// were bound to the node while the kubelet was down are admitted in the order of their creation.
-    fn has_turn(&self, own: &PodShared) -> bool {
+    fn may_admit_now(&self, own: &PodShared) -> bool {
         let order =
             |p: &PodShared| (p.pod().metadata.creation_timestamp.as_ref().map(|t| t.0), p.uid.clone());
         let is_ahead = |p: &Arc<PodShared>| {
@@ -452,11 +452,11 @@ mod tests {
         add("c", 0, "startTime: '2026-01-01T00:00:00Z'");
         add("d", 0, "startTime: '2026-01-01T00:00:00Z', phase: Failed");
         assert_eq!(pods.active("").len(), 1);
-        assert!(!pods.has_turn(&old));
+        assert!(!pods.may_admit_now(&old));
         pods.set_listed();
-        assert!(pods.has_turn(&old) && !pods.has_turn(&young));
+        assert!(pods.may_admit_now(&old) && !pods.may_admit_now(&young));
         old.view.write().queued = false;
-        assert!(pods.has_turn(&young));
+        assert!(pods.may_admit_now(&young));
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(super) struct StreamGuard {
 /// Namespace, name, and uid where the path has one.
 pub(super) type PodPath<'a> = (&'a str, &'a str, Option<&'a str>);
 
-fn bad(error: &isopod_cri::Error) -> Response<Body> {
+fn runtime_error_response(error: &isopod_cri::Error) -> Response<Body> {
     let status = if error.is_not_found() { StatusCode::NOT_FOUND } else { StatusCode::INTERNAL_SERVER_ERROR };
     plain(status, &error.message)
 }
@@ -106,7 +106,7 @@ pub(super) async fn container(
     };
     match url {
         Ok(url) => tunnel(kubelet, &url, request).await,
-        Err(error) => bad(&error),
+        Err(error) => runtime_error_response(&error),
     }
 }
 
@@ -130,7 +130,7 @@ pub(super) async fn port_forward(
     let ask = v1::PortForwardRequest { pod_sandbox_id: sandbox.id.clone(), port };
     match kubelet.runtime.port_forward(ask).await {
         Ok(answer) => tunnel(kubelet, &answer.url, request).await,
-        Err(error) => bad(&error),
+        Err(error) => runtime_error_response(&error),
     }
 }
 
@@ -178,12 +178,12 @@ pub(super) async fn run(
             let text = format!("command exited with {}: {}", a.exit_code, crate::hooks::output(&a));
             plain(StatusCode::INTERNAL_SERVER_ERROR, &text)
         }
-        Err(error) => bad(&error),
+        Err(error) => runtime_error_response(&error),
     }
 }
 
 /// The headers that an upgrade needs. No others are forwarded to the runtime, above all not credentials.
-fn passed_on(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &http::HeaderValue)> {
+fn upgrade_headers(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &http::HeaderValue)> {
     headers.iter().filter(|(name, _)| {
         let n = name.as_str();
         matches!(n, "connection" | "upgrade" | "origin" | "content-type" | "x-stream-protocol-version")
@@ -218,7 +218,7 @@ async fn try_tunnel(
         .method(request.method().clone())
         .uri(uri.path_and_query().map_or("/", |p| p.as_str()))
         .header(header::HOST, uri.authority().map_or("runtime", |a| a.as_str()));
-    for (name, value) in passed_on(request.headers()) {
+    for (name, value) in upgrade_headers(request.headers()) {
         onward = onward.header(name, value);
     }
     let onward = onward.body(Empty::<Bytes>::new()).map_err(ProxyError::BuildMessage)?;
@@ -239,7 +239,7 @@ async fn try_tunnel(
         }
     });
     let mut answer = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
-    for (name, value) in passed_on(response.headers()) {
+    for (name, value) in upgrade_headers(response.headers()) {
         answer = answer.header(name, value);
     }
     answer.body(Empty::new().map_err(|never| match never {}).boxed()).map_err(ProxyError::BuildMessage)

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::net::UdpSocket;
 use std::time::Duration;
 
-const WAYS: [&str; 2] = ["10.43.0.80:80", "192.0.2.1:30080"];
+const FRONTENDS: [&str; 2] = ["10.43.0.80:80", "192.0.2.1:30080"];
 
 /// A timeout that no response should reach.
 const LIMIT: Duration = Duration::from_secs(20);
@@ -21,7 +21,7 @@ fn clients(world: &World) -> Vec<UdpSocket> {
         socket.set_read_timeout(Some(LIMIT)).unwrap();
         socket
     };
-    WAYS.iter().map(client).collect()
+    FRONTENDS.iter().map(client).collect()
 }
 
 /// The name of the server that responds.
@@ -46,7 +46,7 @@ pub(super) async fn udp_clients_move_when_their_endpoint_goes(world: World, prox
     }
     put(proxier, json!({}), "UDP", 5353, &[]);
     proxier.sync().await.unwrap();
-    for (client, to) in clients.iter().zip(WAYS) {
+    for (client, to) in clients.iter().zip(FRONTENDS) {
         assert_eq!(ask(client).unwrap_err().kind(), ErrorKind::ConnectionRefused, "{to}");
         assert_eq!(ask_udp(to), ProbeResult::Refused, "{to}");
         assert_eq!(world.outside.ask_udp(to), ProbeResult::Refused, "{to}");

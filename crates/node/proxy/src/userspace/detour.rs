@@ -42,12 +42,12 @@ fn rule(to: Tuple) -> RuleMessage {
 pub(super) async fn add(handle: &Handle, to: Tuple) -> Result<(), Error> {
     let mut request = handle.rule().add();
     *request.message_mut() = rule(to);
-    unless(request.execute().await, libc::EEXIST)
+    ignore_errno(request.execute().await, libc::EEXIST)
 }
 
 /// Removes that rule.
 pub(super) async fn remove(handle: &Handle, to: Tuple) -> Result<(), Error> {
-    unless(handle.rule().del(rule(to)).execute().await, libc::ENOENT)
+    ignore_errno(handle.rule().del(rule(to)).execute().await, libc::ENOENT)
 }
 
 /// Removes the rules of an earlier process. A kernel that cannot list rules has none.
@@ -68,13 +68,13 @@ pub(super) async fn retain(handle: &Handle, wanted: &[Tuple]) -> Result<(), Erro
     for version in [IpVersion::V4, IpVersion::V6] {
         let rules = handle.rule().get(version).execute().try_collect::<Vec<_>>().await.unwrap_or_default();
         for rule in rules.into_iter().filter(is_stale) {
-            unless(handle.rule().del(rule).execute().await, libc::ENOENT)?;
+            ignore_errno(handle.rule().del(rule).execute().await, libc::ENOENT)?;
         }
     }
     Ok(())
 }
 
 /// Treats the errno `done` as success.
-fn unless(result: Result<(), Error>, done: i32) -> Result<(), Error> {
+fn ignore_errno(result: Result<(), Error>, done: i32) -> Result<(), Error> {
     result.or_else(|error| if code(&error) == done { Ok(()) } else { Err(error) })
 }

@@ -168,7 +168,7 @@ fn devices_below(dir: &Path, target: &str, depth: usize, found: &mut impl FnMut(
 }
 
 /// The container's devices in addition to the default ones.
-fn given(
+fn extra_devices(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
 ) -> Result<Vec<Device>, Error> {
@@ -192,7 +192,7 @@ pub(super) fn nodes(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
 ) -> Result<Vec<Value>, Error> {
-    Ok(given(container, security)?.iter().map(Device::node).collect())
+    Ok(extra_devices(container, security)?.iter().map(Device::node).collect())
 }
 
 /// The requested devices that have another path on the node: target and source. In a user namespace the OCI runtime
@@ -209,7 +209,7 @@ pub(super) fn staged(
     security: &LinuxContainerSecurityContext,
 ) -> Result<Vec<StagedMount>, Error> {
     let standard = STANDARD.iter().map(|path| StagedMount::plain(path, path));
-    let given = given(container, security)?;
+    let given = extra_devices(container, security)?;
     Ok(standard.chain(given.iter().map(|device| StagedMount::plain(&device.on_node, &device.path))).collect())
 }
 

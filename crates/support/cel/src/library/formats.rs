@@ -13,7 +13,7 @@ use super::opaque::{LibraryData, LibraryValue, NamedFormat};
 use super::standard::text;
 use super::{time, url};
 
-fn unless(is_right: bool, why: &str) -> Vec<String> {
+fn error_unless(is_right: bool, why: &str) -> Vec<String> {
     if is_right { Vec::new() } else { vec![why.to_owned()] }
 }
 
@@ -65,32 +65,34 @@ static FORMATS: [NamedFormat; 13] = [
     },
     NamedFormat {
         name: "uuid",
-        check: |text| unless(is_uuid(text), "does not match the UUID format"),
+        check: |text| error_unless(is_uuid(text), "does not match the UUID format"),
         pattern: 70,
     },
     NamedFormat {
         name: "byte",
-        check: |text| unless(!text.is_empty() && STANDARD.decode(text).is_ok(), "invalid base64"),
+        check: |text| error_unless(!text.is_empty() && STANDARD.decode(text).is_ok(), "invalid base64"),
         pattern: 84,
     },
     NamedFormat {
         name: "date",
-        check: |text| unless(time::parse_date(text).is_some(), "invalid date"),
+        check: |text| error_unless(time::parse_date(text).is_some(), "invalid date"),
         pattern: 71,
     },
     NamedFormat {
         name: "datetime",
-        check: |text| unless(time::parse_timestamp(&text.to_ascii_uppercase()).is_some(), "invalid datetime"),
+        check: |text| {
+            error_unless(time::parse_timestamp(&text.to_ascii_uppercase()).is_some(), "invalid datetime")
+        },
         pattern: 71,
     },
 ];
 
-fn made<'v>(format: &'static NamedFormat) -> Value<'v> {
+fn format_value<'v>(format: &'static NamedFormat) -> Value<'v> {
     Value::LibraryValue(LibraryValue(LibraryData::Format(format)))
 }
 
 fn known<'v>(name: &str) -> Option<Value<'v>> {
-    FORMATS.iter().find(|format| format.name == name).map(made)
+    FORMATS.iter().find(|format| format.name == name).map(format_value)
 }
 
 pub(super) fn native(name: &str) -> Option<Native> {
@@ -124,7 +126,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
 
 /// The format at an index of the table.
 fn constant<'v>(at: usize) -> Outcome<'v> {
-    Ok(made(&FORMATS[at]))
+    Ok(format_value(&FORMATS[at]))
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ const REMEDY_SPREAD: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A watch that ends sooner counts as a failure, so that it is not reopened in a tight loop.
-const SHORT: Duration = Duration::from_secs(1);
+const WATCH_DURATION_MIN: Duration = Duration::from_secs(1);
 
 /// A failed list or watch. The next call retries.
 pub type Error = Box<kube::Error>;
@@ -390,7 +390,7 @@ impl ListWatch {
     /// backoff. A successful list does not reset it, since it may return the same unusable object again.
     fn end_watch(&mut self) -> bool {
         let State::Watching(open) = &mut self.state else { return true };
-        let lasted = open.opened.elapsed() >= SHORT;
+        let lasted = open.opened.elapsed() >= WATCH_DURATION_MIN;
         if let Some(monitor) = &mut self.monitor {
             monitor.watched(&open.version);
         }

@@ -18,8 +18,8 @@ pub(super) fn job_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList
             change.now.field(field).not_negative();
         }
         change.uncounted();
-        change.ends();
-        change.times();
+        change.check_finished();
+        change.check_times();
         change.indexes();
         change.counters();
         change.check_condition_transitions();
@@ -86,7 +86,7 @@ impl Change<'_> {
     }
 
     /// Validates the consistency of a finished Job's status.
-    fn ends(&self) {
+    fn check_finished(&self) {
         let [complete, failed, failing, succeeding] =
             ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"].map(|kind| is(&self.now, kind));
         let [new_complete, new_failed, new_failing, new_succeeding] =
@@ -147,7 +147,7 @@ impl Change<'_> {
         }
     }
 
-    fn times(&self) {
+    fn check_times(&self) {
         let (start, end) = (self.now.field("startTime"), self.now.field("completionTime"));
         let complete = is(&self.now, "Complete");
         if self.condition_changed("Complete") || self.touches("completionTime") {

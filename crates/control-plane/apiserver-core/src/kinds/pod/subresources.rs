@@ -52,12 +52,12 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
     if !old.field("status.nodeAllocatableResourceClaimStatuses").is_empty() {
         spec.forbidden("pods with node allocatable resource claims cannot be resized");
     }
-    kept(&spec, &was, "pod-level resource");
+    resources_not_removed(&spec, &was, "pod-level resource");
     if others_changed(&spec, &was) {
         spec.forbidden("only cpu and memory resources are mutable at pod-level");
     }
     for (container, before) in spec.field("initContainers").items().zip(was.field("initContainers").items()) {
-        kept(&container, &before, "resource");
+        resources_not_removed(&container, &before, "resource");
         if others_changed(&container, &before) {
             container.forbidden("only cpu and memory resources for init or sidecar containers are mutable");
         }
@@ -70,7 +70,7 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
         }
     }
     for (container, before) in spec.field("containers").items().zip(was.field("containers").items()) {
-        kept(&container, &before, "resource");
+        resources_not_removed(&container, &before, "resource");
         if others_changed(&container, &before) {
             spec.forbidden("only cpu and memory resources are mutable");
         }
@@ -78,7 +78,7 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
 }
 
 /// Requests and limits cannot be removed, from a container or from the pod.
-fn kept(container: &Cursor<'_>, before: &Cursor<'_>, what: &str) {
+fn resources_not_removed(container: &Cursor<'_>, before: &Cursor<'_>, what: &str) {
     for kind in ["requests", "limits"] {
         let (now, was) = (container.field("resources").field(kind), before.field("resources").field(kind));
         if was.entries().any(|(name, _)| !now.entry(name).is_set()) {

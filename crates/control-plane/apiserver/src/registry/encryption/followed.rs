@@ -138,7 +138,7 @@ mod tests {
     use super::*;
     use crate::reload::CHECK_INTERVAL;
 
-    fn text(provider: &str) -> String {
+    fn config_yaml(provider: &str) -> String {
         format!(
             "kind: EncryptionConfiguration\napiVersion: apiserver.config.k8s.io/v1\nresources:\n- resources: [secrets]\n  providers: [{provider}, identity: {{}}]\n"
         )
@@ -149,7 +149,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("encryption.yaml");
         let key = |name: &str| {
-            text(&format!(
+            config_yaml(&format!(
                 "aesgcm: {{keys: [{{name: {name}, secret: AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=}}]}}"
             ))
         };
@@ -174,7 +174,7 @@ mod tests {
         let socket = directory.path().join("kms.sock");
         let _plugin = KmsPlugin::start(&socket).unwrap();
         let endpoint = format!("endpoint: 'unix://{}'", socket.display());
-        change(&text(&format!("kms: {{apiVersion: v2, name: vault, {endpoint}, timeout: 30s}}")));
+        change(&config_yaml(&format!("kms: {{apiVersion: v2, name: vault, {endpoint}, timeout: 30s}}")));
         while !writes_as("k8s:enc:kms:v2:vault:") {
             assert!(writes_as("k8s:enc:aesgcm:v1:another:"));
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -210,8 +210,8 @@ impl PageStream {
 mod tests {
     use super::*;
 
-    const SENT: &str = "<a href=/b>b</a>";
-    const SEEN: &str = "<a href=/P/b>b</a>";
+    const ORIGINAL: &str = "<a href=/b>b</a>";
+    const REWRITTEN: &str = "<a href=/P/b>b</a>";
 
     fn code(mut coder: Box<dyn Coder>, bytes: &[u8]) -> Vec<u8> {
         coder.write_all(bytes).unwrap();
@@ -248,7 +248,7 @@ mod tests {
         // Noise between the links, such that it fills several pieces.
         let text =
             |link: &str| (0..5000u32).map(|i| format!("{link}{:x}", i.wrapping_mul(2_654_435_761))).collect();
-        let (sent, expected): (String, String) = (text(SENT), text(SEEN));
+        let (sent, expected): (String, String) = (text(ORIGINAL), text(REWRITTEN));
         assert_eq!(pass(std::slice::from_ref(&kind), sent.as_bytes()).await.unwrap(), expected.as_bytes());
         let (best, none) = (Compression::best(), Vec::new);
         for (coding, sent, decoder) in [
@@ -274,10 +274,10 @@ mod tests {
             assert!(pass(&coded(coding), &sent[..sent.len() / 2]).await.is_err(), "{coding}");
         }
         // What is not understood passes as it is.
-        assert_eq!(pass(&coded("br"), SENT.as_bytes()).await.unwrap(), SENT.as_bytes());
+        assert_eq!(pass(&coded("br"), ORIGINAL.as_bytes()).await.unwrap(), ORIGINAL.as_bytes());
         assert_eq!(
-            pass(&[(header::CONTENT_TYPE, "text/plain")], SENT.as_bytes()).await.unwrap(),
-            SENT.as_bytes()
+            pass(&[(header::CONTENT_TYPE, "text/plain")], ORIGINAL.as_bytes()).await.unwrap(),
+            ORIGINAL.as_bytes()
         );
     }
 }

@@ -164,7 +164,8 @@ impl Devices {
             return Err(Error::Unavailable { resource: name.to_owned(), requested: count, available });
         };
         let must: BTreeSet<String> = reusable.iter().take(count).cloned().collect();
-        let near: BTreeSet<String> = free.iter().filter(|id| resource.is_near(id, near)).cloned().collect();
+        let near: BTreeSet<String> =
+            free.iter().filter(|id| resource.is_on_numa_nodes(id, near)).cloned().collect();
         // Offer the plugin only the NUMA-aligned devices, if there are enough.
         let offered = if must.union(&near).count() >= count { &near } else { &free };
         let mut preferred = Vec::new();

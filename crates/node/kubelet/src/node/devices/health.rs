@@ -58,10 +58,10 @@ impl Devices {
         let Some((_, container)) = spec::find(pod, container) else { return Vec::new() };
         let listeners = self.listeners.lock();
         let mut all = Vec::new();
-        for wanted in seen::wanted(pod, &container).unwrap_or_default() {
+        for wanted in seen::claim_references(pod, &container).unwrap_or_default() {
             let mut ids = BTreeSet::new();
             let mut devices = Vec::new();
-            for (_, driver, device) in self.seen_by(pod, &wanted) {
+            for (_, driver, device) in self.selected_devices(pod, &wanted) {
                 let listener = listeners.get(&driver);
                 let health = listener.map_or(Health::UNKNOWN, |l| l.health(&device.pool, &device.device));
                 let own = || format!("{driver}/{}/{}", device.pool, device.device);

@@ -125,14 +125,14 @@ impl Registrar for DevicePlugins {
             })
         });
         if let Some(turn) = turn {
-            self.0.registry.lose(&plugin.name, turn, self.0.clock.now());
+            self.0.registry.mark_disconnected(&plugin.name, turn, self.0.clock.now());
         }
     }
 }
 
 impl Resource {
     /// Whether a device is on one of these NUMA nodes.
-    pub(super) fn is_near(&self, id: &str, nodes: Option<Mask>) -> bool {
+    pub(super) fn is_on_numa_nodes(&self, id: &str, nodes: Option<Mask>) -> bool {
         let lies =
             |node: &i64| u32::try_from(*node).is_ok_and(|node| nodes.is_some_and(|nodes| nodes.has(node)));
         self.devices.get(id).is_some_and(|device| device.nodes.iter().any(lies))
@@ -152,8 +152,9 @@ impl Resource {
         if free.union(again).count() < count {
             return Some(Vec::new());
         }
-        let near =
-            |ids: &BTreeSet<String>, nodes| ids.iter().filter(|id| self.is_near(id, Some(nodes))).count();
+        let near = |ids: &BTreeSet<String>, nodes| {
+            ids.iter().filter(|id| self.is_on_numa_nodes(id, Some(nodes))).count()
+        };
         let all: BTreeSet<String> = self.devices.keys().cloned().collect();
         let lying = near(again, machine);
         let others: BTreeSet<String> = free.difference(again).cloned().collect();
@@ -224,7 +225,7 @@ async fn connect(cx: &Arc<Context>, name: String, socket: Socket) -> Result<(), 
             () = cx.shutdown.cancelled() => {}
             why = follow(&cx.registry, &name, turn, &socket) => {
                 tracing::warn!(resource = name, why, "device plugin disconnected");
-                cx.registry.lose(&name, turn, cx.clock.now());
+                cx.registry.mark_disconnected(&name, turn, cx.clock.now());
             }
         }
     });
@@ -270,7 +271,7 @@ impl Devices {
         }
     }
 
-    fn lose(&self, name: &str, turn: u64, now: Timestamp) {
+    fn mark_disconnected(&self, name: &str, turn: u64, now: Timestamp) {
         let mut resources = self.resources.lock();
         let Some(resource) = resources.get_mut(name).filter(|resource| resource.turn == turn) else { return };
         (resource.socket, resource.gone) = (None, Some(now));
@@ -335,7 +336,7 @@ mod tests {
         assert_eq!(count(0), counts("0", "0"), "the old plugin has nothing to say");
         devices.take_list("x/y", 2, list);
         assert_eq!(count(0), counts("2", "1"));
-        devices.lose("x/y", 2, Timestamp::from_second(0).unwrap());
+        devices.mark_disconnected("x/y", 2, Timestamp::from_second(0).unwrap());
         assert_eq!(count(300), counts("2", "0"));
         assert_eq!(count(301), counts("0", "0"));
     }

@@ -104,7 +104,7 @@ impl Devices {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let containers = long_running_containers(pod).map(|container| {
             let mut claims: Vec<DynamicResource> = Vec::new();
-            for (claimed, driver, device) in self.seen(pod, &container) {
+            for (claimed, driver, device) in self.visible_devices(pod, &container) {
                 let resource = ClaimResource {
                     cdi_devices: device.cdi.into_iter().map(|name| CdiDevice { name }).collect(),
                     driver_name: driver,

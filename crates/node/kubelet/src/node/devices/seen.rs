@@ -36,7 +36,10 @@ impl ClaimReference<'_> {
 ///
 /// # Errors
 /// One of the claims does not exist yet.
-pub(super) fn wanted<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<ClaimReference<'a>>, Error> {
+pub(super) fn claim_references<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> Result<Vec<ClaimReference<'a>>, Error> {
     let mut out = Vec::new();
     for wanted in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         let entry = claims_of(pod).iter().find(|entry| entry.name == wanted.name);
@@ -64,17 +67,17 @@ pub(super) fn wanted<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<C
 
 impl Devices {
     /// The prepared devices that a container sees, each with its claim and driver.
-    pub(super) fn seen(
+    pub(super) fn visible_devices(
         &self,
         pod: &Pod,
         container: &Container,
     ) -> Vec<(ClaimRecord, String, PreparedDevice)> {
-        let all = wanted(pod, container).unwrap_or_default();
-        all.iter().flat_map(|wanted| self.seen_by(pod, wanted)).collect()
+        let all = claim_references(pod, container).unwrap_or_default();
+        all.iter().flat_map(|wanted| self.selected_devices(pod, wanted)).collect()
     }
 
     /// The prepared devices that one claim reference selects.
-    pub(super) fn seen_by(
+    pub(super) fn selected_devices(
         &self,
         pod: &Pod,
         wanted: &ClaimReference<'_>,
@@ -106,12 +109,15 @@ impl Devices {
         container: &Container,
         config: &mut v1::ContainerConfig,
     ) -> Result<(), Error> {
-        for wanted in wanted(pod, container)? {
+        for wanted in claim_references(pod, container)? {
             if !self.is_prepared(pod, wanted.claim) {
                 return Err(Error::ClaimNotPrepared(wanted.claim.to_owned()));
             }
         }
-        add_cdi(config, self.seen(pod, container).into_iter().flat_map(|(_, _, device)| device.cdi));
+        add_cdi(
+            config,
+            self.visible_devices(pod, container).into_iter().flat_map(|(_, _, device)| device.cdi),
+        );
         Ok(())
     }
 }

@@ -57,7 +57,8 @@ impl Worker {
     async fn decide(&self) -> Result<Vec<Arc<PodShared>>, Refusal> {
         let pods = &self.kubelet.pods;
         let mut changed = pods.subscribe();
-        while !self.shared.is_static && !pods.has_turn(&self.shared) && changed.changed().await.is_ok() {}
+        while !self.shared.is_static && !pods.may_admit_now(&self.shared) && changed.changed().await.is_ok() {
+        }
         // A force-deleted pod is gone for the scheduler, but runs for its minimum grace period.
         let mut leaving = pods.holders(&self.shared.uid);
         leaving.retain(|p| p.desired.lock().removed);
