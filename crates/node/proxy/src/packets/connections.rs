@@ -44,7 +44,10 @@ fn serve_once<T: Send + 'static>(
 }
 
 /// Two ports of one Service, told apart by name, lead to two ports of its pods.
-pub(super) async fn ports_by_name(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn named_service_ports_reach_their_target_ports(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     world.pods[1].serve_tcp("0.0.0.0:8081", "admin");
     let service = json!({"metadata": {"name": "web", "namespace": "ns"}, "spec": {
         "clusterIP": "10.43.0.80", "clusterIPs": ["10.43.0.80"],
@@ -61,7 +64,10 @@ pub(super) async fn ports_by_name(world: World, proxier: &mut Proxier<'static>) 
 }
 
 /// A host process that listens on all addresses neither blocks a Service's port nor receives its traffic.
-pub(super) async fn a_process_of_the_node_on_the_same_port(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn host_listener_on_the_same_port_does_not_affect_the_service(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     Machine::current().serve_tcp("0.0.0.0:80", "node");
     Machine::current().serve_tcp("0.0.0.0:81", "node");
     put(proxier, json!({}), "TCP", 8080, &[2]);
@@ -77,7 +83,10 @@ pub(super) async fn a_process_of_the_node_on_the_same_port(world: World, proxier
 }
 
 /// After a half-close, the client still gets the whole response, however slow either side is.
-pub(super) async fn half_closed(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn half_closed_connection_receives_the_whole_response(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     put(proxier, json!({}), "TCP", 9000, &[2]);
     proxier.sync().await.unwrap();
     let sent: Vec<u8> = (0..LARGE).map(|n| (n / 251) as u8 ^ n as u8).collect();
@@ -95,7 +104,7 @@ pub(super) async fn half_closed(world: World, proxier: &mut Proxier<'static>) {
     server.join().unwrap();
 }
 
-pub(super) async fn a_reset_is_passed_on(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn connection_reset_is_forwarded(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({}), "TCP", 9000, &[2]);
     proxier.sync().await.unwrap();
     let abort = |stream: &TcpStream| {
@@ -138,7 +147,7 @@ pub(super) async fn a_reset_is_passed_on(world: World, proxier: &mut Proxier<'st
 }
 
 /// Established connections survive the removal of their endpoint and of the Service. New ones go to other endpoints.
-pub(super) async fn endpoints_that_are_gone_finish_their_connections(
+pub(super) async fn established_connections_survive_endpoint_removal(
     world: World,
     proxier: &mut Proxier<'static>,
 ) {

@@ -32,7 +32,10 @@ fn ask(client: &UdpSocket) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..length]).split(' ').next().unwrap_or_default().to_owned())
 }
 
-pub(super) async fn udp_clients_move_when_their_endpoint_goes(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn udp_clients_move_when_their_endpoint_is_removed(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     put(proxier, json!({}), "UDP", 5353, &[2]);
     proxier.sync().await.unwrap();
     assert_eq!(ask_udp("10.43.0.80:80").server(), Some("pod2"));
@@ -74,7 +77,10 @@ pub(super) async fn udp_clients_stay_while_their_endpoint_drains(
 }
 
 /// A client that started while there were no endpoints, and keeps its source port, is served as soon as there is one.
-pub(super) async fn udp_clients_may_come_before_the_service(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn early_udp_clients_are_served_once_an_endpoint_exists(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     proxier.sync().await.unwrap();
     let clients = clients(&world);
     for client in &clients {

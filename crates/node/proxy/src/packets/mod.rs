@@ -9,18 +9,19 @@ use crate::backend::Mode;
 use crate::convert::NodeInfo;
 use crate::proxier::Proxier;
 use connections::{
-    a_process_of_the_node_on_the_same_port, a_reset_is_passed_on,
-    endpoints_that_are_gone_finish_their_connections, half_closed, ports_by_name,
+    connection_reset_is_forwarded, established_connections_survive_endpoint_removal,
+    half_closed_connection_receives_the_whole_response,
+    host_listener_on_the_same_port_does_not_affect_the_service, named_service_ports_reach_their_target_ports,
 };
 use flows::{
-    udp_clients_may_come_before_the_service, udp_clients_move_when_their_endpoint_goes,
+    early_udp_clients_are_served_once_an_endpoint_exists, udp_clients_move_when_their_endpoint_is_removed,
     udp_clients_stay_while_their_endpoint_drains,
 };
 use isopod_proxy_core::input::Family;
 use isopod_testkit::netns::ProbeResult;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use own_address::the_nodes_own_address;
+use own_address::load_balancer_on_node_ip_leaves_used_ports_to_host_processes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use world::{Machine, World, ask_tcp, ask_udp, check, endpoint, ip, object, put, put_endpoints, run, set};
@@ -41,40 +42,40 @@ macro_rules! for_every_backend {
 }
 
 for_every_backend! {
-    cluster_ip,
-    node_ports_and_external_addresses,
-    load_balancer_source_ranges,
-    the_nodes_own_address,
-    endpoints_that_drain_are_the_last_resort,
-    internal_traffic_policy_local,
-    session_affinity,
-    udp_clients_move_when_their_endpoint_goes,
+    cluster_ip_reaches_endpoints_from_every_client,
+    node_ports_and_external_addresses_reach_endpoints,
+    load_balancer_source_ranges_restrict_clients,
+    load_balancer_on_node_ip_leaves_used_ports_to_host_processes,
+    terminating_endpoints_are_the_last_resort,
+    internal_traffic_policy_local_uses_only_local_endpoints,
+    session_affinity_keeps_client_on_one_endpoint,
+    udp_clients_move_when_their_endpoint_is_removed,
     udp_clients_stay_while_their_endpoint_drains,
-    udp_clients_may_come_before_the_service,
-    an_endpoint_on_the_node_itself,
-    an_external_address_of_another_machine,
-    addresses_that_no_machine_can_have,
-    a_node_that_gets_another_address,
-    what_vanishes_is_made_again,
-    ports_by_name,
-    a_process_of_the_node_on_the_same_port,
-    half_closed,
-    a_reset_is_passed_on,
-    endpoints_that_are_gone_finish_their_connections,
+    early_udp_clients_are_served_once_an_endpoint_exists,
+    endpoint_on_the_node_itself_is_reachable,
+    external_ip_of_another_machine_captures_only_service_ports,
+    unusable_load_balancer_ips_do_not_affect_other_services,
+    node_ports_follow_a_changed_node_address,
+    deleted_kernel_state_is_detected_and_restored,
+    named_service_ports_reach_their_target_ports,
+    host_listener_on_the_same_port_does_not_affect_the_service,
+    half_closed_connection_receives_the_whole_response,
+    connection_reset_is_forwarded,
+    established_connections_survive_endpoint_removal,
 }
 
 /// The cases that may differ when the forwarder sends without io_uring batching.
 #[test]
 fn connections_are_forwarded_without_io_uring() {
     isopod_testkit::without_io_uring(|| {
-        check(Mode::Userspace, Family::V4, cluster_ip);
-        check(Mode::Userspace, Family::V4, half_closed);
-        check(Mode::Userspace, Family::V4, a_reset_is_passed_on);
-        check(Mode::Userspace, Family::V4, endpoints_that_are_gone_finish_their_connections);
+        check(Mode::Userspace, Family::V4, cluster_ip_reaches_endpoints_from_every_client);
+        check(Mode::Userspace, Family::V4, half_closed_connection_receives_the_whole_response);
+        check(Mode::Userspace, Family::V4, connection_reset_is_forwarded);
+        check(Mode::Userspace, Family::V4, established_connections_survive_endpoint_removal);
     });
 }
 
-async fn cluster_ip(world: World, proxier: &mut Proxier<'static>) {
+async fn cluster_ip_reaches_endpoints_from_every_client(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({}), "TCP", 8080, &[2, 3]);
     proxier.sync().await.unwrap();
     let both = set(&["pod2", "pod3"]);
@@ -117,7 +118,7 @@ async fn cluster_ip(world: World, proxier: &mut Proxier<'static>) {
     assert_eq!(ask_tcp("10.43.0.80:80").server(), None);
 }
 
-async fn node_ports_and_external_addresses(world: World, proxier: &mut Proxier<'static>) {
+async fn node_ports_and_external_addresses_reach_endpoints(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({"externalIPs": ["198.51.100.7"]}), "TCP", 8080, &[2, 3]);
     proxier.sync().await.unwrap();
     let both = set(&["pod2", "pod3"]);
@@ -151,7 +152,7 @@ async fn node_ports_and_external_addresses(world: World, proxier: &mut Proxier<'
     assert_eq!(world.outside.ask_tcp("198.51.100.7:80"), ProbeResult::Nothing);
 }
 
-async fn load_balancer_source_ranges(world: World, proxier: &mut Proxier<'static>) {
+async fn load_balancer_source_ranges_restrict_clients(world: World, proxier: &mut Proxier<'static>) {
     let service = |ranges: Value| -> Service {
         object(json!({
             "metadata": {"name": "web", "namespace": "ns"},
@@ -174,7 +175,7 @@ async fn load_balancer_source_ranges(world: World, proxier: &mut Proxier<'static
     assert_eq!(world.outside.ask_tcp("10.43.0.80:80").server(), Some("pod2"));
 }
 
-async fn endpoints_that_drain_are_the_last_resort(world: World, proxier: &mut Proxier<'static>) {
+async fn terminating_endpoints_are_the_last_resort(world: World, proxier: &mut Proxier<'static>) {
     let draining = endpoint(2, json!({"ready": false, "serving": true, "terminating": true}));
     let unready = |pod| endpoint(pod, json!({"ready": false, "serving": false}));
     // An endpoint that is published although it is not ready is ready as far as slices say.
@@ -190,7 +191,10 @@ async fn endpoints_that_drain_are_the_last_resort(world: World, proxier: &mut Pr
     assert_eq!(ask_tcp("10.43.0.80:80"), ProbeResult::Refused);
 }
 
-async fn internal_traffic_policy_local(world: World, proxier: &mut Proxier<'static>) {
+async fn internal_traffic_policy_local_uses_only_local_endpoints(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     let local = json!({"internalTrafficPolicy": "Local"});
     put(proxier, local.clone(), "TCP", 8080, &[2, 13]);
     proxier.sync().await.unwrap();
@@ -202,7 +206,7 @@ async fn internal_traffic_policy_local(world: World, proxier: &mut Proxier<'stat
     assert_eq!(ask_tcp("10.43.0.80:80"), ProbeResult::Nothing);
 }
 
-async fn session_affinity(world: World, proxier: &mut Proxier<'static>) {
+async fn session_affinity_keeps_client_on_one_endpoint(world: World, proxier: &mut Proxier<'static>) {
     let sticky = json!({"sessionAffinity": "ClientIP"});
     put(proxier, sticky.clone(), "TCP", 8080, &[2, 3]);
     proxier.sync().await.unwrap();
@@ -227,7 +231,7 @@ async fn session_affinity(world: World, proxier: &mut Proxier<'static>) {
     assert_eq!(World::servers(|| pod2.ask_tcp("10.43.0.80:80"), 32), set(&["pod2", "pod3"]));
 }
 
-async fn an_endpoint_on_the_node_itself(world: World, proxier: &mut Proxier<'static>) {
+async fn endpoint_on_the_node_itself_is_reachable(world: World, proxier: &mut Proxier<'static>) {
     // As cluster DNS has it: the gateway serves, and the node's own address towards Services is the gateway's.
     Machine::current().serve_udp("10.42.0.1:5300", "node");
     Machine::current().serve_tcp("10.42.0.1:5300", "node");
@@ -242,7 +246,10 @@ async fn an_endpoint_on_the_node_itself(world: World, proxier: &mut Proxier<'sta
 }
 
 /// The Service gets its own ports on that IP; all others still reach the other machine.
-async fn an_external_address_of_another_machine(world: World, proxier: &mut Proxier<'static>) {
+async fn external_ip_of_another_machine_captures_only_service_ports(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     world.outside.run("ip route add 10.42.0.0/16 via 192.0.2.1");
     world.outside.serve_tcp("192.0.2.9:81", "outside");
     for (protocol, port, ask) in [("TCP", 8080, ask_tcp as fn(&str) -> ProbeResult), ("UDP", 5353, ask_udp)] {
@@ -260,7 +267,10 @@ async fn an_external_address_of_another_machine(world: World, proxier: &mut Prox
 }
 
 /// A Service's status may hold any IP, which must not take a port from another Service.
-async fn addresses_that_no_machine_can_have(world: World, proxier: &mut Proxier<'static>) {
+async fn unusable_load_balancer_ips_do_not_affect_other_services(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     let ingress = ["0.0.0.0", "224.0.0.1", "255.255.255.255", "127.0.0.1"].map(|ip| json!({"ip": ip}));
     let service: Service = object(json!({
         "metadata": {"name": "odd", "namespace": "ns"},
@@ -276,7 +286,7 @@ async fn addresses_that_no_machine_can_have(world: World, proxier: &mut Proxier<
     assert_eq!(ask_tcp("10.43.0.81:80"), ProbeResult::Refused);
 }
 
-async fn a_node_that_gets_another_address(world: World, proxier: &mut Proxier<'static>) {
+async fn node_ports_follow_a_changed_node_address(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({}), "TCP", 8080, &[2]);
     proxier.sync().await.unwrap();
     run("ip address add 192.0.2.2/24 dev up0");
@@ -288,7 +298,7 @@ async fn a_node_that_gets_another_address(world: World, proxier: &mut Proxier<'s
     assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), ProbeResult::Refused);
 }
 
-async fn what_vanishes_is_made_again(world: World, proxier: &mut Proxier<'static>) {
+async fn deleted_kernel_state_is_detected_and_restored(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({}), "TCP", 8080, &[2]);
     proxier.sync().await.unwrap();
     assert!(proxier.backend.check().await.unwrap());

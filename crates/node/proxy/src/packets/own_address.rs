@@ -31,7 +31,10 @@ fn put(proxier: &mut Proxier<'_>, sources: &[&str], pods: &[u8]) {
     proxier.set_service("ns/web", Some(&service), &[Arc::new(slice)]);
 }
 
-pub(super) async fn the_nodes_own_address(world: World, proxier: &mut Proxier<'static>) {
+pub(super) async fn load_balancer_on_node_ip_leaves_used_ports_to_host_processes(
+    world: World,
+    proxier: &mut Proxier<'static>,
+) {
     let asks: [(&str, Probe<'_>); 3] = [
         ("outside", &|to| world.outside.ask_tcp(to)),
         ("a pod", &|to| world.pods[1].ask_tcp(to)),
