@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use http::Method;
+use isopod_api::keys::{ADDON, PRUNE};
 use isopod_api::object::Object;
 use isopod_api::{Value, json};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -13,10 +14,6 @@ use crate::manifest::ObjectId;
 const MANAGER_PREFIX: &str = "isopod-addons/";
 /// The API server's limit on the name of a field manager.
 const MANAGER_BYTES_MAX: usize = 128;
-/// Set on every object. All servers own it together, so each is listed as a manager even if it owns nothing else.
-const LABEL: &str = "isopod.dev/addon";
-/// With the value `false`, the object is not pruned.
-const PRUNE_ANNOTATION: &str = "isopod.dev/prune";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// Why a request about an object failed.
@@ -68,7 +65,7 @@ pub(crate) enum Ownership {
 
 /// Whether an annotation exempts the object from pruning.
 pub(crate) fn is_protected(live: &Object) -> bool {
-    live.annotation(PRUNE_ANNOTATION) == Some("false")
+    PRUNE.spellings().iter().any(|key| live.annotation(key) == Some("false"))
 }
 
 /// A client that caches discovery, and so lives for one pass over the files.
@@ -137,7 +134,10 @@ impl Cluster {
         let mut object = object.clone();
         // Labels of another type are for the API server to refuse.
         if matches!(object.0["metadata"]["labels"], Value::Null | Value::Object(_)) {
-            object.set(&["metadata", "labels", LABEL], "true");
+            // All servers own the label together, so each is listed as a manager even if it owns nothing else.
+            for key in ADDON.spellings() {
+                object.set(&["metadata", "labels", key], "true");
+            }
         }
         // They are in the output of `kubectl get`, and would be taken for preconditions.
         for field in ["managedFields", "resourceVersion", "uid"] {
@@ -217,5 +217,24 @@ impl Cluster {
             "preconditions": {"uid": live.uid(), "resourceVersion": live.resource_version()},
         });
         self.send(Method::DELETE, &resource.path(id), Some(("application/json", &options))).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn either_spelling_of_the_prune_annotation_protects_an_object() {
+        for (annotations, expected) in [
+            (json!({"isopod.io/prune": "false"}), true),
+            (json!({"isopod.dev/prune": "false"}), true),
+            (json!({"isopod.io/prune": "false", "isopod.dev/prune": "true"}), true),
+            (json!({"isopod.io/prune": "true"}), false),
+            (json!({}), false),
+        ] {
+            let live = Object(json!({"metadata": {"annotations": annotations}}));
+            assert_eq!(is_protected(&live), expected, "{annotations}");
+        }
     }
 }

@@ -9,7 +9,8 @@ pub mod reclaim;
 use std::sync::Arc;
 
 use isopod_api::json;
-use isopod_api::local_directory::{self, CREATED_CONDITION, DirectoryState};
+use isopod_api::keys::{DIRECTORY, DIRECTORY_CREATED, LOCAL_PROVISIONER, LOCAL_VOLUMES};
+use isopod_api::local_directory::DirectoryState;
 use isopod_api::volumes::{SELECTED_NODE, choose, waits_for_pod};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
@@ -22,17 +23,13 @@ use crate::meta::{Meta, reference, set_annotation};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
 use crate::volume_binding::{PROVISIONED_BY, PROVISIONER};
 
-/// The provisioner's name in StorageClasses.
-pub const NAME: &str = "isopod.io/local";
-/// The node annotation with the directory in which its kubelet stores these volumes.
-pub const DIRECTORY: &str = "isopod.io/local-volumes";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The default StorageClass, which every new cluster has.
 pub fn class() -> StorageClass {
     let class = json!({
         "metadata": {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
-        "provisioner": NAME, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
+        "provisioner": LOCAL_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     });
     isopod_api::object::typed(&class).expect("a class")
@@ -45,7 +42,7 @@ pub fn ensure_class(there: Option<&StorageClass>) -> Plan {
     let exists = Tolerate { already_exists: true, ..Tolerate::default() };
     match there {
         None => plan.push(Action::create(&class()).tolerating(exists)),
-        Some(old) if old.provisioner == NAME && old.allow_volume_expansion.is_none() => {
+        Some(old) if old.provisioner == LOCAL_PROVISIONER && old.allow_volume_expansion.is_none() => {
             let patch = json!({"allowVolumeExpansion": true});
             plan.push(Action::patch(Target::of(old), PatchKind::Merge, patch));
         }
@@ -63,7 +60,7 @@ pub fn decline(claim: &PersistentVolumeClaim) -> Action {
 /// Whether a PVC is waiting for this provisioner.
 pub fn is_asked(claim: &PersistentVolumeClaim) -> bool {
     let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
-    claim.annotations().get(PROVISIONER).is_some_and(|name| name == NAME)
+    claim.annotations().get(PROVISIONER).is_some_and(|name| name == LOCAL_PROVISIONER)
         && bound.is_empty()
         && !claim.deleting()
 }
@@ -123,7 +120,7 @@ pub fn provision(
         }
         return plan;
     };
-    let root = node.annotations().get(DIRECTORY);
+    let root = node.annotations().get(LOCAL_VOLUMES);
     let hostname = node.labels().get(HOSTNAME);
     if root.is_none() || hostname.is_none() {
         plan.note(failed(format!("node {:?} keeps no volumes", node.name())));
@@ -171,8 +168,8 @@ pub fn provision(
         }),
         status: None,
     };
-    set_annotation(&mut volume.metadata, PROVISIONED_BY, NAME);
-    set_annotation(&mut volume.metadata, local_directory::ANNOTATION, DirectoryState::Pending.as_str());
+    set_annotation(&mut volume.metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
+    set_annotation(&mut volume.metadata, DIRECTORY, DirectoryState::Pending.as_str());
     let made = format!("Successfully provisioned volume {name}");
     plan.push(
         Action::create(&volume)
@@ -188,11 +185,11 @@ pub fn record_directory(claim: &PersistentVolumeClaim, volume: &PersistentVolume
     let mut plan = Plan::nothing();
     let gone = Tolerate { not_found: true, ..Tolerate::default() };
     if DirectoryState::of(volume) == Some(DirectoryState::Pending) {
-        let annotations = json!({local_directory::ANNOTATION: DirectoryState::Created.as_str()});
+        let annotations = json!({DIRECTORY: DirectoryState::Created.as_str()});
         let patch = json!({"metadata": {"annotations": annotations}});
         plan.push(Action::patch(Target::of(volume), PatchKind::Merge, patch).tolerating(gone));
     }
-    let patch = json!({"status": {"conditions": [{"type": CREATED_CONDITION, "$patch": "delete"}]}});
+    let patch = json!({"status": {"conditions": [{"type": DIRECTORY_CREATED, "$patch": "delete"}]}});
     plan.push(Action::patch_status(Target::of(claim), PatchKind::Strategic, patch).tolerating(gone));
     plan
 }
@@ -205,14 +202,14 @@ mod tests {
 
     fn claim(spec: Value) -> PersistentVolumeClaim {
         let mut claim = json!({"metadata": {"name": "data", "namespace": "d", "uid": "u",
-            "annotations": {PROVISIONER: NAME}}, "spec": {"accessModes": ["ReadWriteOnce"],
+            "annotations": {PROVISIONER: LOCAL_PROVISIONER}}, "spec": {"accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": "1Gi"}}}});
         isopod_api::patch::merge_patch(&mut claim["spec"], &spec);
         isopod_api::object::typed(&claim).unwrap()
     }
 
     fn node(root: Option<&str>) -> Node {
-        let node = json!({"metadata": {"name": "n", "labels": {HOSTNAME: "host"}, "annotations": {DIRECTORY: root}}});
+        let node = json!({"metadata": {"name": "n", "labels": {HOSTNAME: "host"}, "annotations": {LOCAL_VOLUMES: root}}});
         let mut node: Node = isopod_api::object::typed(&node).unwrap_or_default();
         if root.is_none() {
             node.metadata.name = Some("n".into());

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use isopod_api::keys::{DNS_MANAGER, NETWORK_POLICY_PEERS_MANAGER, POD_LABELS};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -23,13 +24,6 @@ use crate::meta::{Meta, controller_ref, reference};
 use crate::plan::{Event, Plan};
 use crate::pods;
 
-/// Value of the label [`MANAGED_BY`] of these slices.
-pub const CONTROLLER: &str = "network-policy-peers.isopod.dev";
-/// Annotation with the labels of a slice's pods, as JSON.
-pub const POD_LABELS: &str = "isopod.dev/pod-labels";
-
-/// Value of [`MANAGED_BY`] of the slices by which the cluster's DNS publishes itself.
-const CLUSTER_DNS: &str = "isopod-dns";
 /// The labels of cluster DNS pods in other distributions.
 const DNS_LABELS: &str = r#"{"k8s-app":"kube-dns"}"#;
 
@@ -39,7 +33,7 @@ fn is_managed_by(slice: &EndpointSlice, manager: &str) -> bool {
 
 /// Whether a slice lists the addresses of cluster DNS.
 pub fn is_dns(slice: &EndpointSlice) -> bool {
-    is_managed_by(slice, CLUSTER_DNS)
+    is_managed_by(slice, DNS_MANAGER)
 }
 
 /// The cluster state that one namespace is reconciled against.
@@ -78,8 +72,12 @@ pub fn reconcile(namespace: &Namespace, view: &View) -> Plan {
         }
     }
     let mut existing: BTreeMap<(String, String), Vec<Arc<EndpointSlice>>> = BTreeMap::new();
-    for slice in view.slices.iter().filter(|slice| is_managed_by(slice, CONTROLLER) && !slice.deleting()) {
-        let labels = slice.annotations().get(POD_LABELS).cloned().unwrap_or_default();
+    for slice in view
+        .slices
+        .iter()
+        .filter(|slice| is_managed_by(slice, NETWORK_POLICY_PEERS_MANAGER) && !slice.deleting())
+    {
+        let labels = POD_LABELS.get(slice.annotations()).unwrap_or_default().to_owned();
         existing.entry((slice.address_type.clone(), labels)).or_default().push(slice.clone());
     }
     let mut writes = Writes::default();
@@ -134,8 +132,8 @@ fn template(namespace: &Namespace, (family, labels): (String, String)) -> Templa
         metadata: ObjectMeta {
             generate_name: Some("network-policy-peers-".to_owned()),
             namespace: Some(namespace.name().to_owned()),
-            labels: Some([(MANAGED_BY.to_owned(), CONTROLLER.to_owned())].into()),
-            annotations: Some([(POD_LABELS.to_owned(), labels)].into()),
+            labels: Some([(MANAGED_BY.to_owned(), NETWORK_POLICY_PEERS_MANAGER.to_owned())].into()),
+            annotations: Some(POD_LABELS.entries(&labels)),
             owner_references: Some(vec![controller_ref(namespace)]),
             ..ObjectMeta::default()
         },
@@ -184,7 +182,7 @@ mod tests {
                 let mut slice: EndpointSlice = isopod_api::object::typed(&body).unwrap();
                 assert_eq!(slice.labels().get("kubernetes.io/service-name"), None);
                 let labels: BTreeMap<String, String> =
-                    serde_json::from_str(&slice.annotations()[POD_LABELS]).unwrap();
+                    serde_json::from_str(&slice.annotations()["isopod.dev/pod-labels"]).unwrap();
                 let mut ips: Vec<_> =
                     slice.endpoints.iter().flatten().flat_map(|e| e.addresses.clone()).collect();
                 ips.sort();
@@ -244,12 +242,25 @@ mod tests {
             panic!("{actions:?}")
         };
         let slice = body.value();
-        assert_eq!(slice["metadata"]["annotations"][POD_LABELS], r#"{"k8s-app":"kube-dns"}"#);
+        assert_eq!(slice["metadata"]["annotations"]["isopod.io/pod-labels"], r#"{"k8s-app":"kube-dns"}"#);
         assert_eq!(
             (&slice["endpoints"][0]["addresses"][0], &slice["ports"][0]["port"]),
             (&json!("10.42.0.1"), &json!(53))
         );
         view.wanted = false;
         assert!(reconcile(&namespace, &view).steps.is_empty());
+    }
+
+    #[test]
+    fn slice_with_only_the_legacy_annotation_stays_with_its_pods() {
+        let (pods, mut slices) = ([pod("a", "web", &["10.42.0.2"])], Vec::new());
+        write(&pods, &mut slices);
+        let slice = Arc::make_mut(&mut slices[0]);
+        assert_eq!(slice.labels()[MANAGED_BY], "network-policy-peers.isopod.dev");
+        slice.metadata.annotations.as_mut().unwrap().remove("isopod.io/pod-labels").unwrap();
+        // A slice that was not recognized would be reused for the first group that needs one.
+        let pods = [pods[0].clone(), pod("b", "db", &["10.42.0.3"])];
+        assert_eq!(write(&pods, &mut slices), ["create db 10.42.0.3 [80]", "update web 10.42.0.2 [80]"]);
+        assert!(write(&pods, &mut slices).is_empty());
     }
 }

@@ -5,12 +5,12 @@
 //! pkg/controller/volume/expand.
 
 use isopod_api::json;
+use isopod_api::keys::LOCAL_PROVISIONER;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 use isopod_api::quantity::Quantity;
 
-use crate::local_volumes;
 use crate::meta::{Meta, key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Target};
 use crate::volume_binding::PROVISIONED_BY;
@@ -46,7 +46,7 @@ pub fn reconcile(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Pl
     if !bound || !held || claim.deleting() || asked(claim) <= has(claim) {
         return plan;
     }
-    if volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == local_volumes::NAME) {
+    if volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == LOCAL_PROVISIONER) {
         return grow(claim, volume);
     }
     let about = reference(claim);
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn local_volumes_are_expanded_immediately() {
-        let here = volume(local_volumes::NAME, json!({"local": {"path": "/x"}}));
+        let here = volume(LOCAL_PROVISIONER, json!({"local": {"path": "/x"}}));
         let plan = reconcile(&claim("2Gi", "1Gi"), &here);
         assert_eq!(
             describe(&plan),

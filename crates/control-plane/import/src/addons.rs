@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use isopod_api::keys::{self, LOCAL_PROVISIONER};
 use isopod_api::{Object, json};
 use jiff::Timestamp;
 use uuid::Uuid;
@@ -14,8 +15,6 @@ use crate::objects::Objects;
 pub(crate) const SYSTEM: &str = "kube-system";
 /// The API group of Deployments and DaemonSets.
 pub(crate) const APPS: &str = "apps";
-/// The built-in provisioner of local volumes.
-pub(crate) const LOCAL_PROVISIONER: &str = "isopod.io/local";
 const DNS: &str = "kube-dns";
 /// CoreDNS plugins that change no answer, or whose work the built-in DNS server does.
 const ORDINARY_PLUGINS: [&str; 12] = [
@@ -108,7 +107,7 @@ pub(crate) fn keep_default_storage_class(objects: &mut Objects, now: Timestamp) 
 
 /// Turns off the defaults of `isopod server` that would get in the way of existing objects.
 pub(crate) fn adjust_defaults(objects: &Objects, settings: &mut Settings) {
-    let is_foreign = |class: &Object| !class.str_at(&["spec", "controller"]).starts_with("isopod.io/");
+    let is_foreign = |class: &Object| !class.str_at(&["spec", "controller"]).starts_with(keys::PREFIX);
     if !settings.has("ingress") && objects.list("networking.k8s.io", "IngressClass").iter().any(is_foreign) {
         settings.set("ingress", false);
     }

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use isopod_api::local_directory::{self, DirectoryState};
+use isopod_api::keys::{self, IGNORE_FS_GROUP, LOCAL_PROVISIONER};
+use isopod_api::local_directory::DirectoryState;
 use isopod_api::{Object, Value, json};
 
-use crate::addons::{APPS, LOCAL_PROVISIONER};
+use crate::addons::APPS;
 use crate::error::Error;
 use crate::objects::Objects;
 use crate::root::Root;
@@ -19,8 +20,6 @@ const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Where the kubelet keeps these volumes, in the data directory.
 pub(crate) const DIRECTORY: &str = "kubelet/local-volumes";
-/// The annotation of a `local` PV whose owners and modes the kubelet does not change.
-const IGNORE_FS_GROUP: &str = "isopod.io/ignore-fs-group";
 /// Where the provisioner creates volumes by default, in k3s and in its own manifest.
 const DEFAULT_PATHS: [&str; 2] = ["/var/lib/rancher/k3s/storage", "/opt/local-path-provisioner"];
 const REASON: &str = "The built-in provisioner replaces the local-path provisioner.";
@@ -96,10 +95,7 @@ pub(crate) fn adopt(
                 from.display()
             )));
         } else {
-            volume.set(
-                &["metadata", "annotations", local_directory::ANNOTATION],
-                DirectoryState::Pending.as_str(),
-            );
+            volume.set(&["metadata", "annotations", keys::DIRECTORY], DirectoryState::Pending.as_str());
         }
         let on_node = json!({"key": HOSTNAME, "operator": "In", "values": [node.label(HOSTNAME).unwrap_or(node.name())]});
         if volume.remove(&["spec", "hostPath"]).is_some() {

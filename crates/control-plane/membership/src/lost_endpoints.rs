@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use isopod_api::keys::{DNS_MANAGER, INGRESS_MANAGER};
 use isopod_client::{Change, Informers, Store};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -28,7 +29,7 @@ use tracing::{info, warn};
 
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// Values of [`MANAGED_BY`] on the slices that servers publish for themselves.
-const MANAGERS: [&str; 2] = ["isopod-dns", "isopod-ingress"];
+const MANAGERS: [&str; 2] = [DNS_MANAGER, INGRESS_MANAGER];
 /// The index in which those slices have the value [`SERVERS`].
 const BY_MANAGER: &str = "lost-endpoints";
 const SERVERS: &str = "servers";

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use isopod_api::keys::SERVING_CA_PREFIX;
 use isopod_kubelet::certificates::CaBundles;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -20,8 +21,6 @@ use crate::error::{Context, Error};
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// Name of the ConfigMap, which the RBAC roles also refer to.
 pub(crate) const NAME: &str = "isopod-node-settings";
-/// Followed by the fingerprint of a serving CA's key.
-const CA_ANNOTATION_PREFIX: &str = "serving-ca.isopod.dev/";
 /// Pause before a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -89,7 +88,10 @@ impl NodeSettings {
     /// The annotations that stand for these serving CAs.
     fn ca_annotations(&self) -> Result<BTreeMap<String, String>, Error> {
         let fingerprints = isopod_pki::key_fingerprints(&self.serving_ca)?;
-        Ok(fingerprints.iter().map(|key| (format!("{CA_ANNOTATION_PREFIX}{key}"), String::new())).collect())
+        let keys = fingerprints
+            .iter()
+            .flat_map(|ca| SERVING_CA_PREFIX.spellings().map(|prefix| format!("{prefix}{ca}")));
+        Ok(keys.map(|key| (key, String::new())).collect())
     }
 
     /// Whether the ConfigMap is that of a cluster that has, or once had, one of these serving CAs.
@@ -162,5 +164,28 @@ mod tests {
         );
         assert_eq!(NodeSettings::read(&map).expect("settings"), settings);
         assert!(NodeSettings::read(&ConfigMap::default()).is_err());
+    }
+
+    #[test]
+    fn earlier_serving_ca_is_recognized_by_either_spelling_of_its_annotation() {
+        let [old, new] = [(); 2].map(|()| {
+            let identity = isopod_pki::Identity::client("ca", None);
+            let ca = isopod_pki::Leaf::self_signed(&identity, RETRY, jiff::Timestamp::UNIX_EPOCH).unwrap();
+            NodeSettings {
+                client_ca: String::new(),
+                serving_ca: ca.certificate_pem,
+                cluster_cidr: vec!["10.42.0.0/16".parse().unwrap()],
+                service_cluster_ip_range: vec!["10.43.0.0/16".parse().unwrap()],
+                cluster_domain: "cluster.local".into(),
+                cluster_dns: [10, 43, 0, 10].into(),
+            }
+        });
+        let fingerprint = isopod_pki::key_fingerprints(&old.serving_ca).unwrap().remove(0);
+        let mut map = new.object().unwrap();
+        assert!(!old.is_same_cluster(&map).unwrap());
+        for prefix in ["serving-ca.isopod.io/", "serving-ca.isopod.dev/"] {
+            map.metadata.annotations = Some([(format!("{prefix}{fingerprint}"), String::new())].into());
+            assert!(old.is_same_cluster(&map).unwrap(), "{prefix}");
+        }
     }
 }

@@ -17,10 +17,11 @@ mod rights;
 use std::time::Duration;
 
 use isopod_api::json;
+use isopod_api::keys::KUBECONFIG_ENDS;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::Api;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 
 use crate::error::{Context, Error, refused};
 use crate::objects::{api, create};
@@ -32,8 +33,6 @@ use rights::{binding, bindings, names, rights, role_kind, unbind};
 pub const NAMESPACE: &str = "isopod-users";
 /// The default ServiceAccount, which is not a user.
 const NOBODY: &str = "default";
-/// Annotation on the Secret with the token's expiry.
-const END: &str = "isopod.dev/kubeconfig-ends";
 /// The minimum token lifetime that the API server allows.
 const LIFE_MIN: Duration = Duration::from_secs(10 * 60);
 
@@ -150,10 +149,15 @@ pub async fn list(client: &kube::Client) -> Result<Vec<User>, Error> {
         accounts.into_iter().filter_map(|account| account.metadata.name).filter(|name| name != NOBODY);
     let person = |name: String| {
         let secret = secrets.iter().find(|secret| secret.metadata.name.as_ref() == Some(&name));
-        let end = secret.and_then(|secret| secret.metadata.annotations.as_ref()?.get(END).cloned());
+        let end = secret.and_then(|secret| expiry(&secret.metadata));
         User { rights: rights(&bindings, &name), end, name }
     };
     Ok(names.map(person).collect())
+}
+
+/// When the token that is bound to a Secret expires.
+fn expiry(secret: &ObjectMeta) -> Option<String> {
+    KUBECONFIG_ENDS.get(secret.annotations.as_ref()?).map(str::to_owned)
 }
 
 /// Revokes a user's kubeconfig and removes their roles.
@@ -217,7 +221,21 @@ async fn login(client: &kube::Client, name: &str, life: Duration) -> Result<Logi
     let token = status.token.context("the API server returned no token")?;
     // The API server may shorten the lifetime.
     let end = status.expiration_timestamp.map(|end| end.0.to_string()).unwrap_or_default();
-    let note = json!({"metadata": {"annotations": {END: end}}});
+    let note = json!({"metadata": {"annotations": KUBECONFIG_ENDS.entries(&end)}});
     secrets.patch(name, &PatchParams::default(), &Patch::Merge(note)).await.context(failed())?;
     Ok(Login { token, end, namespace: rights.into_iter().find_map(|right| right.namespace) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kubeconfig_expiry_is_read_from_either_spelling_of_its_annotation() {
+        for key in ["isopod.io/kubeconfig-ends", "isopod.dev/kubeconfig-ends"] {
+            let annotations = Some([(key.to_owned(), "2030-01-01T00:00:00Z".to_owned())].into());
+            let secret = ObjectMeta { annotations, ..ObjectMeta::default() };
+            assert_eq!(expiry(&secret).as_deref(), Some("2030-01-01T00:00:00Z"), "{key}");
+        }
+    }
 }

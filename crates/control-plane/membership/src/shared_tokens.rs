@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::json;
+use isopod_api::keys::SHARED_SECRET;
 use isopod_backoff::Backoff;
 use isopod_client::{Informer, Informers, Scope};
 use k8s_openapi::api::core::v1::Secret;
@@ -25,8 +26,6 @@ use crate::server::settings_path;
 use crate::shared_secret::{Joiner, Seed, SharedSecret};
 use crate::tokens::{self, GROUP, NAMESPACE, NODE_GROUP, SELECTOR, field};
 
-/// The label of such a token's Secret. Its value is the flag that the secret came from.
-const LABEL: &str = "isopod.dev/shared-secret";
 const TOKEN_FLAG: &str = "token";
 const AGENT_TOKEN_FLAG: &str = "agent-token";
 
@@ -41,7 +40,7 @@ pub struct SharedTokens {
 
 /// The flag that a stored token came from; `None` for any other token.
 fn flag_of(secret: &Secret) -> Option<&str> {
-    let flag = secret.metadata.labels.as_ref()?.get(LABEL)?;
+    let flag = SHARED_SECRET.get(secret.metadata.labels.as_ref()?)?;
     (secret.metadata.namespace.as_deref() == Some(NAMESPACE)).then_some(flag)
 }
 
@@ -123,7 +122,7 @@ impl SharedTokens {
         let token = tokens::with_credentials(&self.data_dir, id, secret)?;
         let group = if joiner == Joiner::Server { GROUP } else { NODE_GROUP };
         let mut object = tokens::token_secret(&token, group, &format!("derived from --{flag}"), None)?;
-        object["metadata"]["labels"][LABEL] = json!(flag);
+        object["metadata"]["labels"] = json!(SHARED_SECRET.entries(flag));
         let applied = objects::apply(client, &object).await.context("failed to write the token's Secret")?;
         if joiner == Joiner::Server {
             let uid = applied.metadata.uid.unwrap_or_default();
@@ -161,5 +160,23 @@ impl ResolvesServerCert for Prover {
         let key = self.key(&hello);
         let chain = self.chain.resolve(hello)?;
         Some(key.map_or_else(|| chain.clone(), |key| key.staple(&chain)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_token_is_recognized_by_either_spelling_of_its_label() {
+        for (key, expected) in [
+            ("isopod.io/shared-secret", Some("token")),
+            ("isopod.dev/shared-secret", Some("token")),
+            ("app", None),
+        ] {
+            let secret = json!({"metadata": {"namespace": NAMESPACE, "labels": {key: "token"}}});
+            let secret: Secret = isopod_api::object::typed(&secret).unwrap();
+            assert_eq!(flag_of(&secret), expected, "{key}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use isopod_api::keys::JOIN_SECRET_TYPE;
 use isopod_api::{Value, json};
 use isopod_pki::shared::{Bundle, Settings};
 use isopod_pki::tls::certificates;
@@ -175,7 +176,7 @@ pub(crate) async fn grant_bundle(
         "apiVersion": "v1", "kind": "Secret", "name": token_name(&token.id), "uid": uid}]});
     let encoded = k8s_openapi::ByteString(sealed);
     let rest = [
-        json!({"apiVersion": "v1", "kind": "Secret", "type": "isopod.dev/join", "metadata": metadata,
+        json!({"apiVersion": "v1", "kind": "Secret", "type": JOIN_SECRET_TYPE, "metadata": metadata,
             "data": {"bundle": encoded}}),
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": metadata,
             "rules": [{"apiGroups": [""], "resources": ["secrets"], "resourceNames": [name], "verbs": ["get"]}]}),

@@ -57,7 +57,8 @@ impl CertificateSigner for SigningCas {
     }
 
     fn proven_expiry(&self, request: &[u8], annotations: &BTreeMap<String, String>) -> Option<Timestamp> {
-        let (proof, ca) = annotations.get(possession::ANNOTATION).zip(self.of(KUBELET_CLIENT))?;
+        let (proof, ca) =
+            isopod_api::keys::PREVIOUS_CERTIFICATE.get(annotations).zip(self.of(KUBELET_CLIENT))?;
         possession::expiry(proof).filter(|_| possession::verify(proof, request, ca.certificate_pem()))
     }
 

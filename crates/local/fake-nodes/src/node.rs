@@ -1,5 +1,6 @@
 //! The Node, status and Lease of a simulated node, as pure functions.
 
+use isopod_api::keys::{FAKE_NODES_MANAGER, LOCAL_VOLUMES};
 use isopod_api::well_known::FAKE_NODE;
 use isopod_api::{Value, json};
 use jiff::Timestamp;
@@ -11,9 +12,7 @@ use kube::ResourceExt;
 /// The value of the annotation [`FAKE_NODE`], and of the taint with that key.
 const FAKE: &str = "fake";
 /// The label of the Nodes that the simulator created, and may therefore delete.
-const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "isopod-fake-nodes");
-/// The annotation without which the local volume provisioner refuses a node.
-const LOCAL_VOLUMES: &str = "isopod.io/local-volumes";
+const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", FAKE_NODES_MANAGER);
 const NAME_PREFIX: &str = "fake-node-";
 /// The size of a node that states none.
 const CAPACITY: [(&str, &str); 4] =

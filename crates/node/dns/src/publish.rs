@@ -9,6 +9,7 @@
 //! slices are deleted.
 
 use crate::config::Config;
+use isopod_api::keys::DNS_MANAGER;
 use isopod_backoff::Backoff;
 use isopod_client::{Informers, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -26,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kube-dns";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const MANAGER: &str = "isopod-dns";
 
 /// Resync period, and the backoff after a failure.
 const RESYNC: Duration = Duration::from_secs(60);
@@ -253,7 +253,7 @@ impl Publisher<'_> {
         ];
         let mut metadata = json!({"name": name, "namespace": NAMESPACE, "labels": {
             crate::convert::SERVICE_NAME: NAME,
-            MANAGED_BY: MANAGER,
+            MANAGED_BY: DNS_MANAGER,
         }});
         // The slice is garbage collected with its Node.
         if let Some(uid) = &self.node {

@@ -2,7 +2,7 @@
 //!
 //! A host belongs to the namespace of the oldest object that names it. By default, others are guests, which can add
 //! longer paths and nothing else: sharing a host by path is common, and an upgrade must not end it. With the annotation
-//! [`SHARED_WITH`], the owner admits only the namespaces that it lists. A listener admits the routes that it allows.
+//! [`SHARE_HOSTS_WITH`], the owner admits only the namespaces that it lists. A listener admits the routes that it allows.
 //!
 //! Hosts are owned for each port, and ports 80 and 443 count as one.
 
@@ -10,14 +10,11 @@ use crate::hosts::Pattern;
 use crate::item::{Item, Precedence, namespace};
 use crate::nginx::items;
 use crate::ports::Port;
+use isopod_api::keys::SHARE_HOSTS_WITH;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The other namespaces that may use the hosts of an object, separated by commas, or `*` for any as a guest. On an
-/// IngressClass, it is the default for all hosts.
-pub(crate) const SHARED_WITH: &str = "isopod.io/share-hosts-with";
-
-/// The value of [`SHARED_WITH`].
+/// The value of [`SHARE_HOSTS_WITH`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Sharing {
     is_open: bool,
@@ -26,7 +23,7 @@ pub(crate) struct Sharing {
 
 impl Sharing {
     pub(crate) fn of(item: &Item<'_>) -> Option<Arc<Self>> {
-        let trusted: Vec<String> = items(item.annotation(SHARED_WITH)?).map(str::to_owned).collect();
+        let trusted: Vec<String> = items(item.annotation(SHARE_HOSTS_WITH)?).map(str::to_owned).collect();
         Some(Arc::new(Self { is_open: trusted.iter().any(|name| name == "*"), trusted }))
     }
 }

@@ -6,16 +6,12 @@ use crate::objects::ClusterObjects;
 use jiff::Timestamp;
 use std::sync::Arc;
 
+pub use isopod_api::keys::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, INGRESS_MANAGER as MANAGER};
+
 /// The name of our IngressClass and of our GatewayClass.
 pub const NAME: &str = "isopod";
-/// `spec.controller` of IngressClasses that are ours.
-pub const INGRESS_CONTROLLER: &str = "isopod.io/ingress-controller";
-/// `spec.controllerName` of GatewayClasses that are ours.
-pub const GATEWAY_CONTROLLER: &str = "isopod.io/gateway-controller";
 /// The label that has the value [`MANAGER`] on the Services and EndpointSlices that lead to the proxy.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The controller's name in labels and managed fields.
-pub const MANAGER: &str = "isopod-ingress";
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 /// The legacy annotation that preceded `spec.ingressClassName`.

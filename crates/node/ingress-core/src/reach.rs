@@ -10,7 +10,9 @@ use crate::classes::{MANAGED_BY, MANAGER};
 use crate::endpoints::{ServiceEndpoints, all_addresses};
 use crate::ports::Transport;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use isopod_controller_manager_core::{endpointslice, network_policy_peers};
+use isopod_api::keys::{DNS_MANAGER, NETWORK_POLICY_PEERS_MANAGER, ROUTE_LABEL};
+use isopod_api::well_known::{ENDPOINT_SLICE_CONTROLLER, ENDPOINT_SLICE_MANAGED_BY, SERVICE_NAME};
+use isopod_controller_manager_core::endpointslice;
 use isopod_netpolicy_core::{Connection, NamespacedPod, Pod, Protocol};
 use k8s_openapi::api::core::v1::{self as api, ContainerPort, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -18,9 +20,6 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use std::collections::{BTreeMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-
-/// The label, with the value `true`, by which policies select routes.
-pub const ROUTE_LABEL: &str = "isopod.io/route";
 
 /// What is known of the cluster's network while a NetworkPolicy exists.
 pub trait Network {
@@ -105,12 +104,13 @@ fn namespace_of(slice: &EndpointSlice) -> &str {
 /// Whether a slice lists the addresses at which nodes serve DNS or Ingresses. A pod always reaches its node.
 fn lists_nodes(slice: &EndpointSlice) -> bool {
     namespace_of(slice) == "kube-system"
-        && (network_policy_peers::is_dns(slice) || label(slice, MANAGED_BY) == Some(MANAGER))
+        && (label(slice, ENDPOINT_SLICE_MANAGED_BY) == Some(DNS_MANAGER)
+            || label(slice, MANAGED_BY) == Some(MANAGER))
 }
 
 /// Whether a slice is one in which the pods of a namespace are published.
 fn lists_pods(slice: &EndpointSlice) -> bool {
-    label(slice, endpointslice::MANAGED_BY) == Some(network_policy_peers::CONTROLLER)
+    label(slice, ENDPOINT_SLICE_MANAGED_BY) == Some(NETWORK_POLICY_PEERS_MANAGER)
         && slice.metadata.deletion_timestamp.is_none()
 }
 
@@ -201,8 +201,8 @@ impl Source<'_> {
 
     /// Whether the EndpointSlice controller keeps a slice to the pods that its Service selects.
     fn follows_selector(&self, slice: &EndpointSlice) -> bool {
-        label(slice, endpointslice::MANAGED_BY) == Some(endpointslice::CONTROLLER)
-            && label(slice, endpointslice::SERVICE_NAME)
+        label(slice, ENDPOINT_SLICE_MANAGED_BY) == Some(ENDPOINT_SLICE_CONTROLLER)
+            && label(slice, SERVICE_NAME)
                 .and_then(|name| self.network.service(namespace_of(slice), name).0)
                 .is_some_and(|service| endpointslice::selector(&service).is_some())
     }

@@ -1,8 +1,8 @@
 //! The Warning events of Ingresses, whose status has no conditions.
 
-use crate::claims::SHARED_WITH;
 use crate::hosts::Pattern;
 use crate::item::Item;
+use isopod_api::keys::SHARE_HOSTS_WITH;
 
 /// A Warning event that an Ingress should get.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -59,7 +59,7 @@ impl HostProblem {
     pub(crate) fn text(&self, host: &Pattern) -> String {
         let effect: &str = match self {
             Self::NotShared => {
-                &format!("it is not served, since the owner's {SHARED_WITH} excludes this namespace")
+                &format!("it is not served, since the owner's {SHARE_HOSTS_WITH} excludes this namespace")
             }
             Self::Path(path) => &format!("an older rule takes requests for {path}"),
             Self::Restriction => "access restrictions apply only to the paths of this namespace",

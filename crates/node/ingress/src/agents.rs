@@ -6,6 +6,7 @@
 //! the servers publish them.
 
 use crate::watches::resource;
+use isopod_api::keys::{INGRESS_LISTENERS, INGRESS_NODE};
 use isopod_client::Scope;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
@@ -15,23 +16,22 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// The label that chooses a node if it is `true`. The Node authorizer checks the same one.
-const LABEL: &str = "node-restriction.kubernetes.io/isopod-ingress";
-/// The annotation with an agent's [`Listeners`], in JSON.
-const ANNOTATION: &str = "isopod.io/ingress-listeners";
-
 /// The addresses that a node listens on, by the name of the Service that leads to them.
 pub(crate) type Listeners = BTreeMap<String, Vec<SocketAddr>>;
 
 /// Whether an administrator has chosen a node to serve Ingresses and Gateways.
 #[must_use]
 pub fn is_ingress_node(node: &Node) -> bool {
-    node.metadata.labels.as_ref().and_then(|labels| labels.get(LABEL)).is_some_and(|value| value == "true")
+    node.metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(INGRESS_NODE))
+        .is_some_and(|value| value == "true")
 }
 
 /// Selects the chosen nodes.
 pub(crate) fn scope() -> Scope {
-    Scope::labels(&format!("{LABEL}=true"))
+    Scope::labels(&format!("{INGRESS_NODE}=true"))
 }
 
 /// Where a node listens.
@@ -50,7 +50,8 @@ impl Announcement {
         if is_lost || !is_ingress_node(node) {
             return None;
         }
-        let listeners = serde_json::from_str(node.metadata.annotations.as_ref()?.get(ANNOTATION)?).ok()?;
+        let listeners =
+            serde_json::from_str(node.metadata.annotations.as_ref()?.get(INGRESS_LISTENERS)?).ok()?;
         Some(Self { node: node.metadata.name.clone()?, uid: node.metadata.uid.clone(), listeners })
     }
 }
@@ -58,7 +59,7 @@ impl Announcement {
 /// Records on an agent's Node where it listens. Removes the annotation if that is nowhere.
 pub(crate) async fn announce(client: &Client, node: &str, listeners: &Listeners) -> Result<(), kube::Error> {
     let text = (!listeners.is_empty()).then(|| json!(listeners).to_string());
-    let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: text}}}));
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {INGRESS_LISTENERS: text}}}));
     let nodes: Api<DynamicObject> = Api::all_with(client.clone(), &resource("", "v1", "Node", "nodes"));
     nodes.patch(node, &PatchParams::default(), &patch).await.map(drop)
 }
@@ -70,7 +71,7 @@ mod tests {
     #[test]
     fn announcement_is_accepted_only_from_a_labelled_ready_node() {
         let listeners = |label: &str, ready: &str, text: &str| {
-            let node = json!({"metadata": {"name": "n", "labels": {LABEL: label}, "annotations": {ANNOTATION: text}},
+            let node = json!({"metadata": {"name": "n", "labels": {INGRESS_NODE: label}, "annotations": {INGRESS_LISTENERS: text}},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});
             Announcement::of(&serde_json::from_value(node).unwrap()).map(|announced| announced.listeners)
         };

@@ -3,9 +3,9 @@
 //! The Gateway owns the Service, which owns the slices, so the garbage collector removes them with it. All servers apply
 //! the same Service, so no leader election is needed.
 
-use crate::publish::DEDICATED;
 use crate::upstream::ServiceEndpoints;
 use crate::watches::resource;
+use isopod_api::keys::DEDICATED_GATEWAY;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{DedicatedGateway, MANAGED_BY, MANAGER, ServiceType, Socket};
 use k8s_openapi::api::core::v1::Service;
@@ -25,7 +25,8 @@ fn port_name(socket: &Socket) -> String {
 fn service(gateway: &DedicatedGateway) -> Value {
     let mut labels = gateway.labels.clone();
     labels.extend(
-        [(MANAGED_BY, MANAGER), (DEDICATED, "true")].map(|(key, value)| (key.to_owned(), value.to_owned())),
+        [(MANAGED_BY, MANAGER), (DEDICATED_GATEWAY, "true")]
+            .map(|(key, value)| (key.to_owned(), value.to_owned())),
     );
     let port = |socket: &Socket| json!({"name": port_name(socket), "port": socket.port.number, "protocol": socket.transport.to_string()});
     let mut spec = match gateway.service_type {
@@ -68,7 +69,7 @@ fn slices(
     let slice = |(ip, ports): (IpAddr, Vec<Value>)| {
         let (family, suffix) = if ip.is_ipv4() { ("IPv4", "") } else { ("IPv6", "-v6") };
         let labels = json!({
-            DEDICATED: "true",
+            DEDICATED_GATEWAY: "true",
             MANAGED_BY: MANAGER,
             "endpointslice.kubernetes.io/managed-by": MANAGER,
             "kubernetes.io/service-name": gateway.service,

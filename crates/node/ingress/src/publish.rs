@@ -5,6 +5,7 @@
 
 use crate::agents::{Announcement, Listeners};
 use crate::watches::resource;
+use isopod_api::keys::{DEDICATED_GATEWAY, INGRESS_AGENTS_MANAGER};
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{
     GATEWAY_CONTROLLER, INGRESS_CONTROLLER, MANAGED_BY, MANAGER, NAME, Socket, Transport,
@@ -19,11 +20,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 const NAMESPACE: &str = "kube-system";
-/// The label of the objects of dedicated Gateways.
-pub(crate) const DEDICATED: &str = "isopod.io/dedicated-gateway";
 const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// The manager of the slices of agents. Servers delete those of [`MANAGER`] whose node runs no API server.
-const AGENT_SLICE_MANAGER: &str = "isopod-ingress-agents";
 
 /// The Service by which clients reach a shared socket.
 pub(crate) fn service_key(socket: Socket) -> ObjectKey {
@@ -48,7 +45,7 @@ pub(crate) fn is_published_by(slice: &EndpointSlice, node: &str) -> bool {
 }
 
 fn is_of_agent(slice: &ObjectMeta) -> bool {
-    label(slice, SLICE_MANAGED_BY) == Some(AGENT_SLICE_MANAGER)
+    label(slice, SLICE_MANAGED_BY) == Some(INGRESS_AGENTS_MANAGER)
 }
 
 fn services(client: &Client) -> Api<DynamicObject> {
@@ -142,7 +139,8 @@ fn slice(socket: Socket, at: SocketAddr, node: &Announcement, is_agent: bool) ->
     let (service, node_uid, node) = (socket.service_name(), node.uid.as_deref(), &node.node);
     let (family, suffix) = if at.is_ipv4() { ("IPv4", "") } else { ("IPv6", "-v6") };
     let (name, manager) = match is_agent {
-        true => (format!("{service}{suffix}.{node}"), AGENT_SLICE_MANAGER),
+        // Servers delete the slices of `MANAGER` whose node runs no API server.
+        true => (format!("{service}{suffix}.{node}"), INGRESS_AGENTS_MANAGER),
         false => (format!("{service}-{node}{suffix}"), MANAGER),
     };
     let mut metadata = json!({
@@ -173,7 +171,8 @@ async fn ours(api: &Api<DynamicObject>) -> Result<Vec<DynamicObject>, kube::Erro
     let ours = ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER}"));
     let mut found = api.list(&ours).await?.items;
     found.retain(|object| {
-        label(&object.metadata, MANAGED_BY) == Some(MANAGER) && label(&object.metadata, DEDICATED).is_none()
+        label(&object.metadata, MANAGED_BY) == Some(MANAGER)
+            && label(&object.metadata, DEDICATED_GATEWAY).is_none()
     });
     Ok(found)
 }
@@ -222,7 +221,7 @@ pub(crate) async fn sockets(
         }
     }
     for (name, slice) in missing {
-        let is_agent = slice["metadata"]["labels"][SLICE_MANAGED_BY] == AGENT_SLICE_MANAGER;
+        let is_agent = slice["metadata"]["labels"][SLICE_MANAGED_BY] == INGRESS_AGENTS_MANAGER;
         match create(&slices, slice).await {
             // What one agent announces must not block the others, or the statuses.
             Err(kube::Error::Api(status)) if is_agent && status.code == 422 => {

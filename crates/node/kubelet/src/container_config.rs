@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use isopod_api::keys::MOUNT_IDENTITIES;
 use isopod_cri::v1;
 use isopod_kubelet_core::env::{expand, missing};
 use isopod_kubelet_core::{ImageFacts, spec};
@@ -228,7 +229,7 @@ fn devices(r: &Request<'_>) -> Result<Vec<v1::Device>, Error> {
 }
 
 /// The current identities of typed `hostPath` volumes. The runtime refuses to mount anything else in their place.
-async fn identities(r: &Request<'_>) -> Result<Option<(String, String)>, Error> {
+async fn identities(r: &Request<'_>) -> Result<BTreeMap<String, String>, Error> {
     let mut asked = Vec::new();
     for m in r.container.volume_mounts.iter().flatten() {
         let whole = m.sub_path.as_deref().unwrap_or_default().is_empty()
@@ -240,7 +241,7 @@ async fn identities(r: &Request<'_>) -> Result<Option<(String, String)>, Error> 
         }
     }
     if asked.is_empty() {
-        return Ok(None);
+        return Ok(BTreeMap::new());
     }
     let found: BTreeMap<String, Option<host_path::Identity>> = blocking::run(move || {
         let look = |(at, path, kind): (String, PathBuf, String)| {
@@ -250,7 +251,7 @@ async fn identities(r: &Request<'_>) -> Result<Option<(String, String)>, Error> 
     })
     .await?;
     let text = serde_json::to_string(&found).map_err(Error::EncodeMountIdentities)?;
-    Ok(Some((isopod_cri::MOUNT_IDENTITIES.to_owned(), text)))
+    Ok(MOUNT_IDENTITIES.entries(&text))
 }
 
 /// A mount that only this pod uses, which the runtime relabels with the pod's SELinux label.

@@ -1,6 +1,6 @@
 //! The pod fields that policies depend on.
 
-use isopod_controller_manager_core::network_policy_peers::POD_LABELS;
+use isopod_api::keys::POD_LABELS;
 use isopod_proxy_core::input::Protocol;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -47,7 +47,7 @@ impl Pod {
     /// Pods anywhere in the cluster, as published by the network policy peers controller.
     #[must_use]
     pub fn peers(slice: &EndpointSlice) -> Option<Self> {
-        let labels = slice.metadata.annotations.as_ref()?.get(POD_LABELS)?;
+        let labels = POD_LABELS.get(slice.metadata.annotations.as_ref()?)?;
         let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
         let ports = slice.ports.iter().flatten();
         let ports = ports.filter_map(|port| named(port.protocol.as_deref(), port.name.as_ref(), port.port?));
@@ -66,4 +66,18 @@ fn named(protocol: Option<&str>, name: Option<&String>, port: i32) -> Option<(Pr
         name.filter(|name| !name.is_empty())?.clone(),
         u16::try_from(port).ok()?,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_labels_are_read_from_either_spelling_of_their_annotation() {
+        for key in ["isopod.io/pod-labels", "isopod.dev/pod-labels"] {
+            let mut slice = EndpointSlice::default();
+            slice.metadata.annotations = Some([(key.to_owned(), r#"{"app":"db"}"#.to_owned())].into());
+            assert_eq!(Pod::peers(&slice).unwrap().labels["app"], "db", "{key}");
+        }
+    }
 }

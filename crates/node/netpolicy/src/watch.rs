@@ -3,10 +3,10 @@
 use crate::enforcer::Enforcer;
 use crate::sandboxes::{DirtyKeys, Kind, PodWaiter, Sandbox, Shared, is_pod};
 use crate::{Config, NotEnforced};
+use isopod_api::keys::NETWORK_POLICY_PEERS_MANAGER;
+use isopod_api::well_known::ENDPOINT_SLICE_MANAGED_BY;
 use isopod_backoff::Backoff;
 use isopod_client::{EventRecorder, Informer, Informers, ObjectKey, Scope};
-use isopod_controller_manager_core::endpointslice::MANAGED_BY;
-use isopod_controller_manager_core::network_policy_peers::CONTROLLER;
 use isopod_netfilter::monitor::{self, Monitor};
 use isopod_netpolicy_core::{Key, Pod, Ruleset, TABLE};
 use k8s_openapi::api::core::v1 as core;
@@ -40,7 +40,7 @@ struct Peers {
 impl Peers {
     async fn start(config: &Config, informers: &Informers, shared: &Arc<Shared>) -> Self {
         let own = Scope::fields(&format!("spec.nodeName={}", config.node_name));
-        let told = Scope::labels(&format!("{MANAGED_BY}={CONTROLLER}"));
+        let told = Scope::labels(&format!("{ENDPOINT_SLICE_MANAGED_BY}={NETWORK_POLICY_PEERS_MANAGER}"));
         let (pods, namespaces) = (informers.scoped::<core::Pod>(own), informers.get::<core::Namespace>());
         let slices = informers.scoped::<EndpointSlice>(told);
         follow(&pods, shared, Kind::Pod);

@@ -9,7 +9,6 @@
 #[path = "network/nodes.rs"]
 mod nodes;
 
-use isopod_network::wireguard;
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, ProbeResult, isolated};
@@ -129,7 +128,7 @@ fn pods_of_nodes_by_wireguard() {
         node.serve();
     }
     let told = || {
-        api.get("api/v1/nodes", "", "node-1").unwrap()["metadata"]["annotations"][wireguard::ANNOTATION]
+        api.get("api/v1/nodes", "", "node-1").unwrap()["metadata"]["annotations"]["isopod.dev/wireguard"]
             .is_string()
     };
     eventually("the node tells of its key", LIMIT, told).unwrap();

@@ -7,6 +7,7 @@
 //! endpoints on other nodes. A `kube-dns` Service with a selector or with foreign EndpointSlices belongs to another DNS
 //! server and is proxied like any other Service.
 
+use isopod_api::keys::DNS_MANAGER;
 use isopod_proxy_core::input::{Endpoint, Protocol};
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -17,7 +18,6 @@ use tokio::sync::watch;
 /// Key of the cluster DNS Service.
 pub(crate) const SERVICE: &str = "kube-system/kube-dns";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const MANAGER: &str = "isopod-dns";
 const PORTS: [(&str, &str, Protocol); 2] = [("dns", "UDP", Protocol::Udp), ("dns-tcp", "TCP", Protocol::Tcp)];
 
 /// The cluster DNS server that runs in this process.
@@ -59,7 +59,7 @@ pub(crate) fn is_built_in(service: &Service, slices: &[Arc<EndpointSlice>]) -> b
             .labels
             .as_ref()
             .and_then(|labels| labels.get(MANAGED_BY))
-            .is_some_and(|by| by == MANAGER)
+            .is_some_and(|by| by == DNS_MANAGER)
     };
     selector.is_none_or(|selector| selector.is_empty()) && slices.iter().all(is_ours)
 }

@@ -18,6 +18,7 @@ pub mod field;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod identity;
+pub mod keys;
 pub mod local_directory;
 pub mod names;
 pub mod object;

@@ -2,10 +2,7 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
-/// The PersistentVolume annotation with the [`DirectoryState`].
-pub const ANNOTATION: &str = "isopod.io/directory";
-/// The claim condition with which the kubelet reports the directory, until the provisioner has annotated the volume.
-pub const CREATED_CONDITION: &str = "isopod.io/DirectoryCreated";
+use crate::keys::{DIRECTORY, DIRECTORY_CREATED};
 
 /// Whether a volume has had a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +17,7 @@ impl DirectoryState {
     /// The state in a volume's annotation. Any value but `Pending` counts as created.
     #[must_use]
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
-        let value = volume.metadata.annotations.as_ref()?.get(ANNOTATION)?;
+        let value = volume.metadata.annotations.as_ref()?.get(DIRECTORY)?;
         Some(if value == Self::Pending.as_str() { Self::Pending } else { Self::Created })
     }
 
@@ -34,9 +31,9 @@ impl DirectoryState {
     }
 }
 
-/// Whether the claim has the [`CREATED_CONDITION`].
+/// Whether the claim has the condition [`DIRECTORY_CREATED`].
 #[must_use]
 pub fn is_reported(claim: &PersistentVolumeClaim) -> bool {
     let conditions = claim.status.as_ref().and_then(|status| status.conditions.as_ref());
-    conditions.into_iter().flatten().any(|condition| condition.type_ == CREATED_CONDITION)
+    conditions.into_iter().flatten().any(|condition| condition.type_ == DIRECTORY_CREATED)
 }

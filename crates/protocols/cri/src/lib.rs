@@ -18,11 +18,6 @@ pub use reference::{Reference, ReferenceError};
 pub use service::{EventStream, ImageService, RuntimeService};
 pub use streaming::{BoxedIo, Io, StreamingDial, TcpDial};
 
-/// Container annotation in which isopod's kubelet passes the checked mount sources to isopod's runtime: a JSON
-/// object that maps each container path to the source's device and inode. A source that has been replaced since is
-/// not mounted. Other runtimes ignore the annotation.
-pub const MOUNT_IDENTITIES: &str = "isopod.dev/mount-identities";
-
 /// Key in the verbose status of isopod's runtime whose value is the reason why user namespaces are unsupported. CRI
 /// itself only reports that they are.
 pub const NO_USER_NAMESPACES: &str = "noUserNamespaces";

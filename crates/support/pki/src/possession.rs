@@ -18,9 +18,6 @@ use crate::leaf::Leaf;
 use crate::request::requested_names;
 use crate::tls::certificates;
 
-/// The annotation of a CertificateSigningRequest that holds the proof.
-pub const ANNOTATION: &str = "isopod.dev/previous-certificate";
-
 /// What is signed. Its first line keeps it apart from TLS handshakes, which the key also signs.
 fn message(request_pem: &[u8]) -> Vec<u8> {
     [b"isopod certificate request\n", request_pem].concat()

@@ -5,13 +5,12 @@
 //! As with pods, whoever may create such an object in a namespace decides which of its Secrets the node can read.
 
 use isopod_api::Value;
+use isopod_api::keys::INGRESS_NODE;
 
 use super::references::Referent;
 
 /// The role with the rules of an ingress node. Like `system:node`, it is bound to nobody.
 pub const ROLE: &str = "isopod:ingress-node";
-/// The label that chooses a node if it is `true`. The ingress controller checks the same one.
-const LABEL: &str = "node-restriction.kubernetes.io/isopod-ingress";
 /// The API group of the Gateway API.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The Gateway API resources that name Secrets or ConfigMaps, with their kinds.
@@ -33,7 +32,7 @@ pub struct RequestedObject<'a> {
 
 /// Whether an administrator has chosen a Node to serve Ingresses and Gateways.
 pub fn is_chosen(node: &Value) -> bool {
-    node["metadata"]["labels"][LABEL] == "true"
+    node["metadata"]["labels"][INGRESS_NODE] == "true"
 }
 
 fn items(list: &Value) -> &[Value] {
@@ -106,7 +105,7 @@ mod tests {
 
     #[test]
     fn kubelet_cannot_set_the_ingress_node_label() {
-        assert!(crate::admission::is_forbidden_node_label(LABEL));
+        assert!(crate::admission::is_forbidden_node_label(INGRESS_NODE));
     }
 
     #[test]

@@ -24,12 +24,10 @@ use crate::plan::{Event, Observation, Plan};
 use crate::pods;
 use diff::{DesiredEndpoints, Template};
 
-/// Label that names a slice's Service.
-pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Label that names who manages a slice.
-pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// This controller's value of the label.
-pub const CONTROLLER: &str = "endpointslice-controller.k8s.io";
+pub use isopod_api::well_known::{
+    ENDPOINT_SLICE_CONTROLLER as CONTROLLER, ENDPOINT_SLICE_MANAGED_BY as MANAGED_BY, SERVICE_NAME,
+};
+
 /// Label of the slices and Endpoints of headless Services.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Annotation with the time of the change that led to this version.

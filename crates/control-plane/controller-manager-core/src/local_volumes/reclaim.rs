@@ -4,9 +4,9 @@
 //! its directory is removed.
 
 use isopod_api::json;
+use isopod_api::keys::LOCAL_PROVISIONER;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use super::NAME;
 use crate::meta::Meta;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 use crate::volume_binding::PROVISIONED_BY;
@@ -16,7 +16,7 @@ pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer
 
 /// Whether this provisioner created the volume.
 pub fn is_local(volume: &PersistentVolume) -> bool {
-    volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == NAME)
+    volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == LOCAL_PROVISIONER)
 }
 
 fn has_delete_policy(volume: &PersistentVolume) -> bool {
@@ -88,7 +88,7 @@ mod tests {
 
     fn volume(changes: &[&Value]) -> PersistentVolume {
         let mut volume = json!({
-            "metadata": {"name": "v", "resourceVersion": "7", "annotations": {PROVISIONED_BY: NAME}},
+            "metadata": {"name": "v", "resourceVersion": "7", "annotations": {PROVISIONED_BY: LOCAL_PROVISIONER}},
             "spec": {"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"uid": "u"}},
             "status": {"phase": "Bound"}});
         for change in changes {

@@ -5,14 +5,13 @@
 
 use std::net::IpAddr;
 
+use isopod_api::keys::NODE_ADDRESSES;
 use isopod_api::{Value, json};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use crate::template::fnv32a;
-
-const CONDITION: &str = "isopod.io/NodeAddresses";
 
 /// What the condition records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +39,7 @@ fn conditions(service: &Service) -> impl Iterator<Item = &Condition> {
 }
 
 fn condition(service: &Service) -> Option<&Condition> {
-    conditions(service).find(|condition| condition.type_ == CONDITION)
+    conditions(service).find(|condition| condition.type_ == NODE_ADDRESSES)
 }
 
 fn message(addresses: &[IpAddr]) -> String {
@@ -84,11 +83,11 @@ pub(super) fn with(service: &Service, ours: Option<(Ownership, &[IpAddr])>, now:
         let since = condition(service).filter(|known| known.status == status);
         let since = since.map_or(now, |known| known.last_transition_time.0).strftime("%FT%TZ").to_string();
         json!({
-            "type": CONDITION, "status": status, "reason": ownership.reason(), "message": message,
+            "type": NODE_ADDRESSES, "status": status, "reason": ownership.reason(), "message": message,
             "lastTransitionTime": since,
         })
     });
-    let others = conditions(service).filter(|condition| condition.type_ != CONDITION);
+    let others = conditions(service).filter(|condition| condition.type_ != NODE_ADDRESSES);
     let all: Vec<Value> = others.map(|condition| json!(condition)).chain(ours).collect();
     json!((!all.is_empty()).then_some(all))
 }

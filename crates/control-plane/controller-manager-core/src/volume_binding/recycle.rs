@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use isopod_api::json;
+use isopod_api::keys::RECYCLED_CLAIM_UID;
 use isopod_api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
@@ -19,7 +20,6 @@ use crate::pods;
 pub const NAMESPACE: &str = "default";
 /// The name of a recycler pod, without the name of its PV.
 pub const PREFIX: &str = "recycler-for-";
-const RELEASED_BY: &str = "isopod.io/recycled-claim-uid";
 const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const SCRIPT: &str = r#"find /scrub -mindepth 1 -delete && [ -z "$(ls -A /scrub)" ]"#;
 const FAILED: &str = "VolumeFailedRecycle";
@@ -34,7 +34,9 @@ pub fn reconcile(volume: &PersistentVolume, recycler: Option<&Pod>, users: &[Arc
         (None, None) => return Plan::nothing(),
         (None, Some(claim)) => return start(volume, claim, users),
         (Some(pod), _) if pod.deleting() => return Plan::nothing(),
-        (Some(pod), _) if pod.annotations().get(RELEASED_BY) != claim => return write(Action::delete(pod)),
+        (Some(pod), _) if pod.annotations().get(RECYCLED_CLAIM_UID) != claim => {
+            return write(Action::delete(pod));
+        }
         // Someone else's pod has that name.
         (Some(_), None) => return Plan::nothing(),
         (Some(pod), Some(_)) => pod,
@@ -87,7 +89,7 @@ fn recycler(volume: &PersistentVolume, claim: &str) -> Pod {
         nodes.map(|nodes| json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": nodes}}));
     let pod = json!({
         "metadata": {"name": format!("{PREFIX}{}", volume.name()), "namespace": NAMESPACE,
-            "annotations": {RELEASED_BY: claim}},
+            "annotations": {RECYCLED_CLAIM_UID: claim}},
         "spec": {
             "restartPolicy": "Never", "activeDeadlineSeconds": seconds, "affinity": affinity,
             "volumes": [{"name": "vol", "hostPath": spec.host_path,

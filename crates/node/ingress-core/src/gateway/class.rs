@@ -4,11 +4,9 @@ use super::conditions::{Condition, changed, merged};
 use super::dedicated::ServiceType;
 use crate::item::{Item, Kind};
 use crate::objects::Status;
+use isopod_api::keys::SERVICE_TYPE;
 use jiff::Timestamp;
 use serde_json::json;
-
-/// The annotation that gives each Gateway of a class a Service of this type.
-pub(super) const SERVICE_TYPE: &str = "isopod.io/service-type";
 
 /// The features of all classes, by the names of the conformance suite.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule \

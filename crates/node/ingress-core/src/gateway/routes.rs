@@ -17,14 +17,13 @@ use crate::rule::Split;
 use crate::table::Builder;
 use crate::tls::{TlsMode, TlsStream};
 use crate::warning::HostProblem;
+use isopod_api::keys::HOST_CONFLICT;
 use jiff::Timestamp;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// A condition type that is present only while it is true.
+/// A condition type that is present only while it is true, as [`HOST_CONFLICT`] is.
 const PARTIAL: &str = "PartiallyInvalid";
-/// Another: the route loses a hostname or a path to another namespace.
-const CONFLICT: &str = "isopod.io/HostConflict";
 
 pub(super) struct RouteAttacher<'w, 'a> {
     pub(super) world: &'a ClusterObjects<'a>,
@@ -132,8 +131,8 @@ impl<'a> RouteAttacher<'_, 'a> {
                 }
                 _ => self.attach_stream(kind, route, gateway, found),
             };
-            conditions.extend(conflict.map(|text| Condition::yes(CONFLICT, "HostnameConflict", &text)));
-            parents.set(parent, &conditions, &[PARTIAL, CONFLICT], self.now);
+            conditions.extend(conflict.map(|text| Condition::yes(HOST_CONFLICT, "HostnameConflict", &text)));
+            parents.set(parent, &conditions, &[PARTIAL, HOST_CONFLICT], self.now);
         }
         parents.finish(kind)
     }

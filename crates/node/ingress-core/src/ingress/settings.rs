@@ -14,12 +14,9 @@ use crate::rule::{Action, Redirect, Rule};
 use crate::tls::{BackendTls, Trust};
 use crate::warning::Problem;
 use http::{HeaderName, HeaderValue};
+use isopod_api::keys::{ENABLE_UNDERSCORES_IN_HEADERS, HTTPS_REDIRECT};
 use std::sync::Arc;
 
-/// If `true`, HTTP requests are redirected to HTTPS.
-const REDIRECT: &str = "isopod.io/https-redirect";
-/// If `true`, backends also get headers whose names are not plain.
-const UNDERSCORES: &str = "isopod.io/enable-underscores-in-headers";
 /// The default and the minimum of `canary-weight-total`.
 const WEIGHT_TOTAL: u32 = 100;
 
@@ -119,7 +116,7 @@ impl<'a> Settings<'a> {
             affinity: policies::affinity(annotations),
             rule: Rule {
                 host: annotations.parse("upstream-vhost", "a host without variables", header),
-                header_names: match ingress.annotation(UNDERSCORES) {
+                header_names: match ingress.annotation(ENABLE_UNDERSCORES_IN_HEADERS) {
                     Some("true") => HeaderNames::Any,
                     _ => HeaderNames::Plain,
                 },
@@ -166,7 +163,7 @@ fn https_redirect(
     let has_tls = !list(ingress.spec(), "tls").is_empty();
     let wanted = annotations.legacy_flag("ssl-redirect");
     let is_forced = annotations.flag("force-ssl-redirect") == Some(true);
-    let is_asked = ingress.annotation(REDIRECT) == Some("true") || logs_in && wanted != Some(false);
+    let is_asked = ingress.annotation(HTTPS_REDIRECT) == Some("true") || logs_in && wanted != Some(false);
     if is_forced || has_tls && is_asked {
         HttpsRedirect::Always
     } else if wanted.unwrap_or(passthrough) {

@@ -2,9 +2,10 @@
 
 use crate::Transport;
 use crate::endpoints::ServiceEndpoints;
-use crate::reach::{self, Network, ROUTE_LABEL, Refusal};
+use crate::reach::{self, Network, Refusal};
 use ipnet::IpNet;
-use isopod_controller_manager_core::{endpointslice, network_policy_peers};
+use isopod_api::keys::{NETWORK_POLICY_PEERS_MANAGER, POD_LABELS, ROUTE_LABEL};
+use isopod_api::well_known::{ENDPOINT_SLICE_CONTROLLER, ENDPOINT_SLICE_MANAGED_BY, SERVICE_NAME};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -71,8 +72,8 @@ impl Cluster {
         let mut cluster = Self { pod_cidrs, policies: Vec::new(), services: Vec::new(), slices: Vec::new() };
         for (namespace, ip) in [("closed", "10.42.0.5"), ("open", "10.42.0.6"), ("tenant", "10.42.0.7")] {
             let metadata = json!({"namespace": namespace,
-                "labels": {endpointslice::MANAGED_BY: network_policy_peers::CONTROLLER},
-                "annotations": {network_policy_peers::POD_LABELS: r#"{"app":"db"}"#}});
+                "labels": {ENDPOINT_SLICE_MANAGED_BY: NETWORK_POLICY_PEERS_MANAGER},
+                "annotations": {POD_LABELS.name: r#"{"app":"db"}"#}});
             cluster.slice(metadata, ip);
         }
         let spec = json!({"selector": {"app": "db"}, "clusterIP": "10.43.0.5", "externalIPs": ["203.0.113.5"],
@@ -90,7 +91,7 @@ impl Cluster {
     /// Adds a Service with one endpoint, in a slice that claims to be the EndpointSlice controller's.
     fn publish(&mut self, name: &str, spec: Value, endpoint: &str) -> &mut Self {
         let (namespace, name) = name.split_once('/').unwrap();
-        let labels = json!({endpointslice::MANAGED_BY: endpointslice::CONTROLLER, endpointslice::SERVICE_NAME: name,
+        let labels = json!({ENDPOINT_SLICE_MANAGED_BY: ENDPOINT_SLICE_CONTROLLER, SERVICE_NAME: name,
             crate::MANAGED_BY: crate::MANAGER});
         let metadata = json!({"namespace": namespace, "name": name, "labels": labels});
         let status = json!({"loadBalancer": {"ingress": [{"ip": NODE}]}});

@@ -1,5 +1,6 @@
 //! Creates a CertificateSigningRequest and waits for the certificate.
 
+use isopod_api::keys::PREVIOUS_CERTIFICATE;
 use isopod_backoff::Backoff;
 use isopod_pki::{Identity, Leaf, possession};
 use k8s_openapi::ByteString;
@@ -64,7 +65,7 @@ pub async fn request_replacement(
     let (request, key_pem) = isopod_pki::certificate_request(identity)?;
     // Without a usable key there is no proof, and approval only takes longer.
     let proof = previous.and_then(|previous| possession::prove(previous, request.as_bytes()).ok());
-    let annotations = proof.map(|proof| [(possession::ANNOTATION.to_owned(), proof)].into());
+    let annotations = proof.map(|proof| PREVIOUS_CERTIFICATE.entries(&proof));
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
     let object = CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some("csr-".to_owned()), annotations, ..ObjectMeta::default() },

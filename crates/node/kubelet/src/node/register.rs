@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::json;
+use isopod_api::keys::LOCAL_VOLUMES;
 use isopod_backoff::Backoff;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
 use kube::Api;
@@ -41,7 +42,7 @@ fn annotations(kubelet: &Kubelet) -> BTreeMap<String, String> {
     let mut out = BTreeMap::from([
         ("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned()),
         // For the provisioner of the class `local`.
-        ("isopod.io/local-volumes".to_owned(), volumes),
+        (LOCAL_VOLUMES.to_owned(), volumes),
     ]);
     if kubelet.config.external_cloud_provider {
         out.insert(PROVIDED_IPS.to_owned(), kubelet.host_ips().join(","));

@@ -1,7 +1,7 @@
 //! Type checks of `hostPath` volumes.
 //!
 //! A path is resolved once and checked through its file descriptor. The container gets exactly that file or directory,
-//! because the runtime receives its device and inode and mounts nothing else; see [`isopod_cri::MOUNT_IDENTITIES`].
+//! because the runtime receives its device and inode and mounts nothing else; see [`isopod_api::keys::MOUNT_IDENTITIES`].
 
 use std::fs;
 use std::io;

@@ -5,7 +5,8 @@
 //! sets a condition on the claim before a pod gets the volume, and the provisioner moves that to the PV.
 
 use isopod_api::json;
-use isopod_api::local_directory::{CREATED_CONDITION, DirectoryState, is_reported};
+use isopod_api::keys::DIRECTORY_CREATED;
+use isopod_api::local_directory::{DirectoryState, is_reported};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::Api;
@@ -45,7 +46,7 @@ pub(super) async fn report(
     let metadata = &claim.metadata;
     let claims: Api<PersistentVolumeClaim> =
         Api::namespaced(client.clone(), metadata.namespace.as_deref().unwrap_or_default());
-    let condition = json!({"type": CREATED_CONDITION, "status": "True"});
+    let condition = json!({"type": DIRECTORY_CREATED, "status": "True"});
     let patch = json!({"metadata": {"uid": metadata.uid}, "status": {"conditions": [condition]}});
     let name = metadata.name.clone().unwrap_or_default();
     let patched = claims.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
@@ -55,7 +56,7 @@ pub(super) async fn report(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_api::local_directory::ANNOTATION;
+    use isopod_api::keys::DIRECTORY;
     use isopod_api::object::typed;
 
     #[test]
@@ -70,10 +71,10 @@ mod tests {
             // The node's clock is far behind.
             (None, false, 9000, false),
         ] {
-            let annotations = state.map_or(json!({}), |state| json!({ANNOTATION: state}));
+            let annotations = state.map_or(json!({}), |state| json!({DIRECTORY: state}));
             let metadata = json!({"creationTimestamp": at(created).to_string(), "annotations": annotations});
             let volume = typed(&json!({"metadata": metadata})).unwrap();
-            let condition = if is_reported { CREATED_CONDITION } else { "Resizing" };
+            let condition = if is_reported { DIRECTORY_CREATED } else { "Resizing" };
             let claim =
                 typed(&json!({"status": {"conditions": [{"type": condition, "status": "True"}]}})).unwrap();
             assert_eq!(

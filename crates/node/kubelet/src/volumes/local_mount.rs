@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use isopod_api::keys::IGNORE_FS_GROUP;
 use isopod_kubelet_core::csi::{growth, size_known};
 use isopod_kubelet_core::{resources, volumes};
 use jiff::Timestamp;
@@ -189,7 +190,7 @@ impl LocalMount<'_> {
     /// The pod's `fsGroup`, unless the volume ignores it, as one does that was a `hostPath` volume before an import.
     fn fs_group(&self) -> Option<u32> {
         let annotations = self.volume.metadata.annotations.as_ref();
-        let ignores = annotations.and_then(|all| all.get("isopod.io/ignore-fs-group"));
+        let ignores = annotations.and_then(|all| all.get(IGNORE_FS_GROUP));
         ownership::fs_group(self.pod).filter(|_| ignores.is_none_or(|value| value != "true"))
     }
 

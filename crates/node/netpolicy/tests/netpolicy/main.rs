@@ -3,9 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 
 use async_trait::async_trait;
+use isopod_api::keys::{NETWORK_POLICY_PEERS_MANAGER, POD_LABELS};
+use isopod_api::well_known::ENDPOINT_SLICE_MANAGED_BY;
 use isopod_client::{EventRecorder, Informers};
-use isopod_controller_manager_core::endpointslice::MANAGED_BY;
-use isopod_controller_manager_core::network_policy_peers::{CONTROLLER, POD_LABELS};
 use isopod_cri::{PodNetwork, PodNetworkRequest};
 use isopod_netpolicy::{Config, Policies, Sandbox};
 use isopod_testkit::fake_api::FakeApi;
@@ -53,7 +53,8 @@ fn put_peers(api: &FakeApi, pod: usize, ips: &[String]) {
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
         let labels = json!({"app": PODS[pod]}).to_string();
         let metadata = json!({"name": format!("{}-{family}", PODS[pod]), "namespace": "ns",
-            "labels": {MANAGED_BY: CONTROLLER}, "annotations": {POD_LABELS: labels}});
+            "labels": {ENDPOINT_SLICE_MANAGED_BY: NETWORK_POLICY_PEERS_MANAGER},
+            "annotations": {POD_LABELS.name: labels}});
         let ports = json!([{"name": "http", "port": 8080, "protocol": "TCP"}]);
         api.put(
             "apis/discovery.k8s.io/v1/endpointslices",

@@ -1,7 +1,7 @@
 //! WireGuard between nodes that share no link: pod traffic is encrypted and traverses NAT.
 //!
 //! Every node generates a key when it first needs one, and publishes the public key in the Node annotation
-//! [`ANNOTATION`]. [`ways`](crate::ways) decides which nodes are peers. Both ends send a keepalive every
+//! [`WIREGUARD`]. [`ways`](crate::ways) decides which nodes are peers. Both ends send a keepalive every
 //! [`KEEPALIVE_SECONDS`], which keeps NAT mappings open and restores the tunnel after a partition.
 
 mod kernel;
@@ -9,6 +9,7 @@ mod key;
 
 use crate::{Error, links, overlay};
 use ipnet::IpNet;
+use isopod_api::keys::WIREGUARD;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, Patch, PatchParams};
 use rtnetlink::{Handle, LinkUnspec, LinkWireguard};
@@ -25,8 +26,6 @@ use key::Secret;
 pub(crate) const LINK: &str = "isopod-wg";
 /// The listening UDP port, next to VXLAN's. WireGuard's usual port may be in use by the administrator.
 pub const PORT: u16 = 8473;
-/// The Node annotation that describes the node's WireGuard peer.
-pub const ANNOTATION: &str = "isopod.dev/wireguard";
 /// The private key file, in the format that `wg` reads.
 pub(crate) const KEY_FILE: &str = "wireguard.key";
 /// The last known endpoints of nodes behind NAT, so that after a restart this node can contact them first.
@@ -69,7 +68,7 @@ pub(crate) struct WireguardAnnotation {
 
 impl WireguardAnnotation {
     pub(crate) fn of(node: &Node) -> Option<Self> {
-        serde_json::from_str(node.metadata.annotations.as_ref()?.get(ANNOTATION)?).ok()
+        serde_json::from_str(WIREGUARD.get(node.metadata.annotations.as_ref()?)?).ok()
     }
 }
 
@@ -133,7 +132,8 @@ impl Wireguard {
             return Ok(());
         }
         let text = wanted.map(|end| serde_json::to_string(&end).expect("text and numbers"));
-        let patch = serde_json::json!({"metadata": {"annotations": {ANNOTATION: text}}});
+        let annotations = serde_json::json!({WIREGUARD.legacy: text, WIREGUARD.name: null});
+        let patch = serde_json::json!({"metadata": {"annotations": annotations}});
         let nodes: Api<Node> = Api::all(self.config.client.clone());
         let patched = nodes.patch_metadata(node, &PatchParams::default(), &Patch::Merge(patch)).await;
         patched.map(drop).map_err(Error::Publish)
@@ -234,4 +234,24 @@ async fn make(handle: &Handle) -> bool {
         tracing::debug!(%error, "failed to create kernel WireGuard link");
     }
     made.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wireguard_peer_is_read_from_either_spelling_of_its_annotation() {
+        let peer = WireguardAnnotation {
+            public_key: Key([7; 32]),
+            endpoint: ([192, 0, 2, 1], PORT).into(),
+            hidden: None,
+        };
+        for key in ["isopod.io/wireguard", "isopod.dev/wireguard"] {
+            let mut node = Node::default();
+            node.metadata.annotations =
+                Some([(key.to_owned(), serde_json::to_string(&peer).unwrap())].into());
+            assert_eq!(WireguardAnnotation::of(&node).as_ref(), Some(&peer), "{key}");
+        }
+    }
 }

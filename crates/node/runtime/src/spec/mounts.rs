@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-use isopod_cri::MOUNT_IDENTITIES;
+use isopod_api::keys::MOUNT_IDENTITIES;
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, Mount, MountPropagation};
 use serde_json::{Value, json};
 
@@ -117,9 +117,9 @@ pub(super) fn mounts(
 
 /// The device and inode of each mount source that the kubelet checked, by container path.
 fn identities(container: &ContainerConfig) -> Result<BTreeMap<String, (u64, u64)>, Error> {
-    match container.annotations.get(MOUNT_IDENTITIES) {
+    match MOUNT_IDENTITIES.get(&container.annotations) {
         Some(text) => serde_json::from_str(text)
-            .map_err(|e| Error::Invalid(format!("annotation {MOUNT_IDENTITIES}: {e}"))),
+            .map_err(|e| Error::Invalid(format!("annotation {}: {e}", MOUNT_IDENTITIES.name))),
         None => Ok(BTreeMap::new()),
     }
 }
@@ -229,5 +229,19 @@ pub(super) fn rootfs_propagation(input: &Input<'_>) -> Option<&'static str> {
         Some(if input.legacy_shim { "slave" } else { "rslave" })
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_identities_are_read_from_either_spelling_of_their_annotation() {
+        for key in ["isopod.io/mount-identities", "isopod.dev/mount-identities"] {
+            let annotations = [(key.to_owned(), r#"{"/data": [1, 2]}"#.to_owned())].into();
+            let container = ContainerConfig { annotations, ..ContainerConfig::default() };
+            assert_eq!(identities(&container).unwrap()["/data"], (1, 2), "{key}");
+        }
     }
 }

@@ -208,7 +208,7 @@ async fn mount_source_replaced_after_its_check_is_refused() {
             });
         }
         let identities = serde_json::json!({"/c": identity("checked"), "/f": identity("file")});
-        config.annotations.insert(isopod_cri::MOUNT_IDENTITIES.into(), identities.to_string());
+        config.annotations.insert(isopod_api::keys::MOUNT_IDENTITIES.name.into(), identities.to_string());
         let security = config.linux.as_mut().unwrap().security_context.as_mut().unwrap();
         security.privileged = true;
         config

@@ -106,7 +106,7 @@ fn checked(mut config: ContainerConfig) -> ContainerConfig {
     let first = &config.mounts[0];
     let found = fs::metadata(&first.host_path).unwrap();
     let identities = serde_json::json!({&first.container_path: (found.dev(), found.ino())});
-    config.annotations.insert(isopod_cri::MOUNT_IDENTITIES.into(), identities.to_string());
+    config.annotations.insert(isopod_api::keys::MOUNT_IDENTITIES.name.into(), identities.to_string());
     config
 }
 
