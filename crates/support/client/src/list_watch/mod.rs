@@ -8,31 +8,30 @@
 //!
 //! [`ListWatch`] yields raw JSON, so that it is compiled once rather than per kind; [`Watch`] decodes typed objects.
 
+mod event;
 mod freshness;
 mod read;
+mod response;
+mod typed;
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::time::Duration;
 
-use futures::{AsyncBufRead, AsyncBufReadExt};
-use isopod_api::codec::outline;
 use isopod_backoff::Backoff;
-use kube::Resource;
 use kube::api::{ListParams, WatchParams};
-use kube::core::{Request, Status};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
+use kube::core::Request;
 use tokio::time::Instant;
 
 use crate::failure_log::{FailureLog, is_connection_failure};
 use crate::recovery::{Remedy, Requests};
 use freshness::{Monitor, is_older};
+use response::{ListBody, Open, unversioned};
 
+pub use event::Event;
 pub use freshness::Freshness;
 pub use read::Document;
 pub(crate) use read::read;
+pub use typed::Watch;
 
 /// Objects per page of a list.
 const PAGE_SIZE: u32 = 500;
@@ -54,40 +53,6 @@ const WATCH_DURATION_MIN: Duration = Duration::from_secs(1);
 /// A failed list or watch. The next call retries.
 pub type Error = Box<kube::Error>;
 
-/// A list or watch event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event<T> {
-    /// A list begins. Objects that it does not contain were deleted.
-    Listing,
-    /// An object of the list.
-    Listed(T),
-    /// The list is complete.
-    Complete,
-    /// An object is new or has changed.
-    Changed(T),
-    /// An object is gone; this was its last state.
-    Deleted(T),
-}
-
-impl Event<Document> {
-    /// Decodes the event's object.
-    ///
-    /// # Errors
-    /// When the JSON does not decode as `K`.
-    pub(crate) fn parse<K: DeserializeOwned>(&self) -> serde_json::Result<Event<K>> {
-        // Decode from text, as the client does for responses: another deserializer would instantiate all the code
-        // again.
-        let parse = |document: &Document| read::read(document.text());
-        Ok(match self {
-            Event::Listing => Event::Listing,
-            Event::Complete => Event::Complete,
-            Event::Listed(document) => Event::Listed(parse(document)?),
-            Event::Changed(document) => Event::Changed(parse(document)?),
-            Event::Deleted(document) => Event::Deleted(parse(document)?),
-        })
-    }
-}
-
 /// Which objects are watched; empty selectors match all.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selectors {
@@ -103,18 +68,6 @@ enum State {
     /// Everything up to this resource version was delivered.
     Listed(String),
     Watching(Open),
-}
-
-/// An open watch.
-struct Open {
-    /// The last resource version received.
-    version: String,
-    lines: Pin<Box<dyn AsyncBufRead + Send>>,
-    /// The incomplete next line.
-    line: Vec<u8>,
-    opened: Instant,
-    /// When the last line arrived.
-    heard: Instant,
 }
 
 /// List and watch of one resource.
@@ -134,62 +87,6 @@ pub struct ListWatch {
     is_unverified: bool,
     requests: Requests,
     monitor: Option<Monitor>,
-}
-
-#[derive(Deserialize)]
-struct ListMeta {
-    #[serde(default, rename = "resourceVersion")]
-    resource_version: Option<String>,
-    #[serde(default, rename = "continue")]
-    token: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Page<'t> {
-    metadata: ListMeta,
-    #[serde(borrow, default)]
-    items: Option<Vec<&'t RawValue>>,
-}
-
-/// One page of a list.
-struct ListBody {
-    metadata: ListMeta,
-    items: Vec<Document>,
-}
-
-impl ListBody {
-    fn of(text: &str) -> Result<Self, Error> {
-        let Page { metadata, items } = parse(text)?;
-        let items = items.into_iter().flatten().map(|item| Document::of(item.get()).0);
-        Ok(Self { metadata, items: items.collect() })
-    }
-}
-
-/// An event of a watch.
-struct Line<'t> {
-    kind: String,
-    object: &'t str,
-}
-
-impl<'t> Line<'t> {
-    fn of(line: &'t [u8]) -> Result<Self, Error> {
-        let text = str::from_utf8(line).map_err(malformed)?;
-        let field =
-            |name| outline::field(text, name).ok_or_else(|| malformed(format!("watch event has no {name}")));
-        Ok(Line { kind: parse(field("type")?)?, object: field("object")? })
-    }
-}
-
-fn parse<'t, T: Deserialize<'t>>(text: &'t str) -> Result<T, Error> {
-    serde_json::from_str(text).map_err(|error| Box::new(kube::Error::SerdeError(error)))
-}
-
-fn malformed(why: impl std::fmt::Display) -> Error {
-    Box::new(kube::Error::SerdeError(serde::de::Error::custom(why)))
-}
-
-fn unversioned() -> Error {
-    malformed("the API server returned no resourceVersion")
 }
 
 /// Fails a request that takes longer than `limit`.
@@ -483,7 +380,7 @@ impl ListWatch {
         let State::Watching(open) = &mut self.state else { return Ok(()) };
         let line = std::mem::take(&mut open.line);
         open.heard = Instant::now();
-        match Line::of(&line).and_then(|line| open.event(line)) {
+        match open.event(&line) {
             Ok(event) => {
                 self.events.extend(event);
                 self.confirm();
@@ -495,100 +392,6 @@ impl ListWatch {
                     self.state = State::Unlisted;
                 }
                 Err(error)
-            }
-        }
-    }
-}
-
-impl Open {
-    fn deadline(&self, timeout: Duration) -> Instant {
-        (self.opened + timeout + GRACE).min(self.heard + SILENCE_MAX)
-    }
-
-    /// Reads up to the end of a line; false at the end of the watch.
-    async fn read(&mut self) -> Result<bool, Error> {
-        let read = self.lines.read_until(b'\n', &mut self.line).await;
-        read.map_err(|error| Box::new(kube::Error::ReadEvents(error)))?;
-        // A line cut off by a broken connection is sent again.
-        Ok(self.line.ends_with(b"\n"))
-    }
-
-    fn event(&mut self, line: Line<'_>) -> Result<Option<Event<Document>>, Error> {
-        if line.kind == "ERROR" {
-            let status: Status = parse(line.object)?;
-            return Err(Box::new(kube::Error::Api(Box::new(status))));
-        }
-        let (object, version) = Document::of(line.object);
-        self.version = version.filter(|version| !version.is_empty()).ok_or_else(unversioned)?;
-        Ok(match line.kind.as_str() {
-            "ADDED" | "MODIFIED" => Some(Event::Changed(object)),
-            "DELETED" => Some(Event::Deleted(object)),
-            // A bookmark carries only the resource version.
-            _ => None,
-        })
-    }
-}
-
-/// List and watch of typed objects.
-pub struct Watch<K> {
-    documents: ListWatch,
-    /// The single watched object, if the current list has returned it.
-    listed: Option<K>,
-}
-
-impl<K: Resource<DynamicType = ()> + DeserializeOwned> Watch<K> {
-    /// All objects of the kind.
-    pub fn all(client: kube::Client) -> Self {
-        Self::new(client, None, Selectors::default())
-    }
-
-    /// The object with this name, in this namespace if the kind is namespaced.
-    pub fn object(client: kube::Client, namespace: Option<&str>, name: &str) -> Self {
-        let fields = Some(format!("metadata.name={name}"));
-        Self::new(client, namespace, Selectors { fields, ..Selectors::default() })
-    }
-
-    fn new(client: kube::Client, namespace: Option<&str>, selectors: Selectors) -> Self {
-        let documents = ListWatch::new(client, K::url_path(&(), namespace), selectors);
-        Self { documents, listed: None }
-    }
-
-    /// Returns the next event. Cancel safe.
-    ///
-    /// # Errors
-    /// When a list or watch fails, or an object cannot be decoded. The next call retries after a back-off.
-    pub async fn next(&mut self) -> Result<Event<K>, Error> {
-        let event = self.documents.next().await?;
-        event.parse().map_err(|error| {
-            let error = Box::new(kube::Error::SerdeError(error));
-            self.documents.restart(&error);
-            error
-        })
-    }
-
-    /// The next state of the one object that is watched; `None` when there is none.
-    ///
-    /// # Errors
-    /// As [`Watch::next`].
-    pub async fn state(&mut self) -> Result<Option<K>, Error> {
-        loop {
-            match self.next().await? {
-                Event::Listing => self.listed = None,
-                Event::Listed(object) => self.listed = Some(object),
-                Event::Complete => return Ok(self.listed.take()),
-                Event::Changed(object) => return Ok(Some(object)),
-                Event::Deleted(_) => return Ok(None),
-            }
-        }
-    }
-
-    /// Waits until the watched object satisfies `wanted`, retrying on errors.
-    pub async fn until(&mut self, wanted: impl Fn(&K) -> bool) -> K {
-        loop {
-            if let Ok(Some(object)) = self.state().await
-                && wanted(&object)
-            {
-                return object;
             }
         }
     }

@@ -1,0 +1,71 @@
+//! Decodes the events of a [`ListWatch`] into typed objects, for callers that need no informer's store.
+
+use kube::Resource;
+use serde::de::DeserializeOwned;
+
+use super::{Error, Event, ListWatch, Selectors};
+
+/// List and watch of typed objects.
+pub struct Watch<K> {
+    pub(super) documents: ListWatch,
+    /// The single watched object, if the current list has returned it.
+    listed: Option<K>,
+}
+
+impl<K: Resource<DynamicType = ()> + DeserializeOwned> Watch<K> {
+    /// All objects of the kind.
+    pub fn all(client: kube::Client) -> Self {
+        Self::new(client, None, Selectors::default())
+    }
+
+    /// The object with this name, in this namespace if the kind is namespaced.
+    pub fn object(client: kube::Client, namespace: Option<&str>, name: &str) -> Self {
+        let fields = Some(format!("metadata.name={name}"));
+        Self::new(client, namespace, Selectors { fields, ..Selectors::default() })
+    }
+
+    fn new(client: kube::Client, namespace: Option<&str>, selectors: Selectors) -> Self {
+        let documents = ListWatch::new(client, K::url_path(&(), namespace), selectors);
+        Self { documents, listed: None }
+    }
+
+    /// Returns the next event. Cancel safe.
+    ///
+    /// # Errors
+    /// When a list or watch fails, or an object cannot be decoded. The next call retries after a back-off.
+    pub async fn next(&mut self) -> Result<Event<K>, Error> {
+        let event = self.documents.next().await?;
+        event.parse().map_err(|error| {
+            let error = Box::new(kube::Error::SerdeError(error));
+            self.documents.restart(&error);
+            error
+        })
+    }
+
+    /// The next state of the one object that is watched; `None` when there is none.
+    ///
+    /// # Errors
+    /// As [`Watch::next`].
+    pub async fn state(&mut self) -> Result<Option<K>, Error> {
+        loop {
+            match self.next().await? {
+                Event::Listing => self.listed = None,
+                Event::Listed(object) => self.listed = Some(object),
+                Event::Complete => return Ok(self.listed.take()),
+                Event::Changed(object) => return Ok(Some(object)),
+                Event::Deleted(_) => return Ok(None),
+            }
+        }
+    }
+
+    /// Waits until the watched object satisfies `wanted`, retrying on errors.
+    pub async fn until(&mut self, wanted: impl Fn(&K) -> bool) -> K {
+        loop {
+            if let Ok(Some(object)) = self.state().await
+                && wanted(&object)
+            {
+                return object;
+            }
+        }
+    }
+}
