@@ -88,13 +88,7 @@ impl Error {
     /// The error message followed by those of its sources.
     #[must_use]
     pub fn report(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = std::error::Error::source(self);
-        while let Some(error) = cause {
-            text = format!("{text}: {error}");
-            cause = error.source();
-        }
-        text
+        isopod_api::error_chain::with_causes(self)
     }
 }
 

@@ -168,13 +168,7 @@ impl Error {
     /// The message with those of all causes.
     #[must_use]
     pub fn report(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = std::error::Error::source(self);
-        while let Some(error) = cause {
-            text = format!("{text}: {error}");
-            cause = error.source();
-        }
-        text
+        isopod_api::error_chain::with_causes(self)
     }
 }
 

@@ -13,6 +13,7 @@ pub mod convert;
 pub mod defaults;
 pub mod devices;
 pub mod duration;
+pub mod error_chain;
 pub mod facts;
 pub mod field;
 #[cfg(any(test, feature = "fuzzing"))]

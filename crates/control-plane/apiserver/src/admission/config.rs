@@ -242,7 +242,7 @@ fn names() -> Vec<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::webhook::error_chain;
+    use isopod_api::error_chain::with_causes;
 
     #[test]
     fn admission_plugin_names_are_unique() {
@@ -288,7 +288,7 @@ mod tests {
             let (path, mut config) = (directory.path().join("admission.yaml"), Config::default());
             std::fs::write(&path, text).expect("written");
             config.read_file(&path).map_or_else(
-                |error| error_chain(&error),
+                |error| with_causes(&error),
                 |()| format!("qps {}", config.settings.event_limits[0].qps),
             )
         };

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::path::Path as File;
 use std::time::Duration;
 
+use isopod_api::error_chain::with_causes;
 use isopod_api::field::{Error as Fault, ErrorList, Path, aggregate};
 use isopod_api::{Value, duration, names, yaml};
 use serde::Deserialize;
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use super::conditions::Condition;
 use super::configured::{Entry, Error, Kind};
 use super::webhook::Webhook;
-use crate::webhook::{ResponseCache, Reviewer, error_chain};
+use crate::webhook::{ResponseCache, Reviewer};
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// Versions of SubjectAccessReview that can be sent.
@@ -240,7 +241,7 @@ fn reviewer(given: &Connection, timeout: Duration, path: &Path, faults: &mut Err
         "KubeConfigFile" => match Reviewer::new(file, timeout) {
             Ok(reviewer) => return Some(reviewer),
             Err(error) => {
-                let why = error_chain(&error);
+                let why = with_causes(&error);
                 Fault::invalid(&at, given.kube_config_file.as_str(), format!("error loading file: {why}"))
             }
         },

@@ -209,12 +209,6 @@ fn ca_bundle(config: &Value) -> Result<Option<Vec<u8>>, base64::DecodeError> {
     bundle.map(|bundle| STANDARD.decode(bundle)).transpose()
 }
 
-/// An error with its causes, in one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
-}
-
 /// The message that upstream's client gives for an error response.
 fn refusal(status: StatusCode, body: &[u8]) -> Failure {
     match status.as_u16() {

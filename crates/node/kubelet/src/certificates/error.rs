@@ -54,13 +54,7 @@ pub enum Error {
 impl Error {
     /// The message, followed by those of all its sources.
     pub(super) fn report(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = std::error::Error::source(self);
-        while let Some(error) = cause {
-            text = format!("{text}: {error}");
-            cause = error.source();
-        }
-        text
+        isopod_api::error_chain::with_causes(self)
     }
 }
 

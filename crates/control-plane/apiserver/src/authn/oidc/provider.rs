@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use isopod_api::error_chain::with_causes;
 use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -44,6 +45,7 @@ pub(super) enum SignatureError {
 /// A failure to fetch an issuer's discovery document or keys.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
+    // reqwest's own message does not say what went wrong.
     #[error("{}", with_causes(.0))]
     Request(reqwest::Error),
     #[error("{url}: {status}")]
@@ -58,12 +60,6 @@ pub(super) enum FetchError {
     IssuerMismatch { expected: String, actual: String },
     #[error("the discovery document has no jwks_uri")]
     NoJwksUri,
-}
-
-/// Appends the chain of causes, because reqwest's own message does not say what went wrong.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let chain = std::iter::successors(Some(error), |&error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Fetches and caches an issuer's signing keys.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use isopod_api::error_chain::with_causes;
 use jiff::Timestamp;
 use reqwest::header::{
     ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName,
@@ -286,14 +287,7 @@ impl Host {
 
     /// A transport failure. The URL is dropped, since it may contain the secrets of a storage service.
     pub(super) fn unreachable(&self, error: reqwest::Error) -> Failure {
-        let error = error.without_url();
-        let mut message = error.to_string();
-        let mut source = std::error::Error::source(&error);
-        while let Some(cause) = source {
-            message = format!("{message}: {cause}");
-            source = cause.source();
-        }
-        self.failure(Kind::Unreachable, message)
+        self.failure(Kind::Unreachable, with_causes(&error.without_url()))
     }
 
     /// The failure for an error response, with the registry's message if there is one.
