@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 
 use crate::meta::{Meta, controller_ref};
 use crate::plan::{Action, Object, Plan, Step, Tolerate};
-use crate::template::{equal, fnv32a, safe_encode};
+use crate::template::{equal, hash_json};
 
 /// Label of pods with the hash or name of their revision.
 pub const REVISION_HASH: &str = "controller-revision-hash";
@@ -28,11 +28,7 @@ pub fn data(template: &PodTemplateSpec) -> Value {
 
 /// Hash of a revision's data.
 pub fn hash(data: &Value, collisions: Option<i32>) -> String {
-    let mut bytes = data.to_json();
-    if let Some(count) = collisions {
-        bytes.extend_from_slice(&count.to_le_bytes());
-    }
-    safe_encode(&fnv32a(&bytes).to_string())
+    hash_json(data.to_json(), collisions)
 }
 
 /// The template that a revision stores.

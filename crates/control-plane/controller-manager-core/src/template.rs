@@ -4,6 +4,8 @@
 //! upstream's, since an existing ReplicaSet is recognised by its template and never by its hash.
 
 use isopod_api::Value;
+use isopod_api::fnv::fnv32a;
+use isopod_api::names::SUFFIX_ALPHABET;
 use isopod_api::object::value_of;
 use isopod_api::schema::Node;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -12,21 +14,18 @@ use serde::Serialize;
 /// Label that tells the ReplicaSets of a Deployment apart.
 pub const POD_TEMPLATE_HASH: &str = "pod-template-hash";
 
-const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
-
-/// FNV-1a, 32 bits.
-pub fn fnv32a(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
-}
-
 /// Encodes a number's decimal digits in an alphabet that cannot form words.
 pub fn safe_encode(text: &str) -> String {
-    text.bytes().map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()])).collect()
+    text.bytes().map(|byte| char::from(SUFFIX_ALPHABET[usize::from(byte) % SUFFIX_ALPHABET.len()])).collect()
 }
 
 /// Hash of a value, with the count of collisions met so far.
 pub fn hash<T: Serialize>(value: &T, collisions: Option<i32>) -> String {
-    let mut bytes = serde_json::to_vec(value).expect("a typed object is always JSON");
+    hash_json(serde_json::to_vec(value).expect("a typed object is always JSON"), collisions)
+}
+
+/// Hash of JSON text, with the count of collisions met so far.
+pub(crate) fn hash_json(mut bytes: Vec<u8>, collisions: Option<i32>) -> String {
     if let Some(count) = collisions {
         bytes.extend_from_slice(&count.to_le_bytes());
     }
@@ -115,7 +114,7 @@ mod tests {
         let a = template(json!({"spec":{"containers":[{"name":"a","image":"b"}]}}));
         assert_eq!(hash(&a, None), hash(&a.clone(), None));
         assert_ne!(hash(&a, None), hash(&a, Some(1)));
-        assert!(hash(&a, None).bytes().all(|byte| ALPHABET.contains(&byte)));
+        assert!(hash(&a, None).bytes().all(|byte| SUFFIX_ALPHABET.contains(&byte)));
     }
 
     #[test]

@@ -22,8 +22,7 @@ impl<T> Default for Names<T> {
 
 /// The shard of a name. Names chosen to collide slow down updates, not requests.
 fn part(name: &str) -> usize {
-    let hash =
-        name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    let hash = isopod_api::fnv::fnv32a(name.as_bytes());
     (hash ^ hash >> 16) as usize % PARTS
 }
 

@@ -4,13 +4,8 @@
 //! upstream's since v1.31, so that either kubelet keeps the other's containers. FNV-1a is enough, because a collision
 //! can only affect the pod's own author.
 
+use isopod_api::fnv::{fnv32a, fnv64a};
 use k8s_openapi::api::core::v1::Container;
-
-/// FNV-1a over bytes.
-#[must_use]
-pub fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
-}
 
 /// A hash of the fields whose change restarts a running container: 32-bit FNV-1a over Go's dump of the bytes of a JSON
 /// object.
@@ -19,7 +14,7 @@ pub fn container(c: &Container) -> u64 {
     let json = isopod_api::json!({"image": c.image.as_deref().unwrap_or_default(), "name": c.name.as_str()});
     let bytes: Vec<String> = json.to_string().bytes().map(|byte| byte.to_string()).collect();
     let dump = format!("([]uint8)[{}]", bytes.join(" "));
-    dump.bytes().fold(0x811c_9dc5, |h: u32, b| (h ^ u32::from(b)).wrapping_mul(0x0100_0193)).into()
+    fnv32a(dump.as_bytes()).into()
 }
 
 /// Whether a container whose hash is `recorded` was made from another spec. Zero means that none was recorded.
@@ -30,7 +25,7 @@ pub fn is_outdated(recorded: u64, c: &Container) -> bool {
 
 /// The hash that earlier releases of isopod recorded.
 fn legacy(c: &Container) -> u64 {
-    fnv1a(format!("{}\0{}", c.name, c.image.as_deref().unwrap_or_default()).as_bytes()).max(1)
+    fnv64a(format!("{}\0{}", c.name, c.image.as_deref().unwrap_or_default()).as_bytes()).max(1)
 }
 
 #[cfg(test)]
@@ -46,7 +41,7 @@ mod tests {
         };
         let (old, new) = (spec("foo/image:v1"), spec("foo/image:v2"));
         assert_eq!(container(&old), 0x8e45_cbd0);
-        for recorded in [container(&old), fnv1a(b"test_container\0foo/image:v1")] {
+        for recorded in [container(&old), fnv64a(b"test_container\0foo/image:v1")] {
             assert!(!is_outdated(recorded, &old) && is_outdated(recorded, &new));
         }
         assert!(!is_outdated(0, &new));

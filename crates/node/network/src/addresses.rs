@@ -99,9 +99,7 @@ impl Lease {
 /// bytes. Uses FNV-1a, because the name must be stable across versions.
 #[must_use]
 pub fn link_name(sandbox_id: &str) -> String {
-    let hash = sandbox_id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let hash = isopod_api::fnv::fnv64a(sandbox_id.as_bytes());
     format!("isopod{:09x}", hash >> 28)
 }
 

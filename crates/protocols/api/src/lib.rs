@@ -16,6 +16,7 @@ pub mod duration;
 pub mod error_chain;
 pub mod facts;
 pub mod field;
+pub mod fnv;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 pub mod identity;

@@ -5,6 +5,7 @@
 //! an object that fails both; this way an invalid object costs no writes.
 
 use isopod_api::Value;
+use isopod_api::names::SUFFIX_ALPHABET;
 use isopod_api::object::child_mut;
 use isopod_api::status::{Reason, Status};
 use isopod_apiserver_core::admission::AdmissionPhase;
@@ -16,8 +17,6 @@ use super::write::{AFTER_MUTATION, Part, Write, name_of};
 use crate::layers::{Operation, Rollbacks};
 use crate::limits;
 
-/// Characters of generated suffixes: no vowels, and no digits that look like them.
-const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LEN: usize = 5;
 /// Longest prefix kept of `generateName`.
 const PREFIX_MAX: usize = 63 - SUFFIX_LEN;

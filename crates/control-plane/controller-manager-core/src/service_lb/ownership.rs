@@ -5,13 +5,12 @@
 
 use std::net::IpAddr;
 
+use isopod_api::fnv::fnv32a;
 use isopod_api::keys::NODE_ADDRESSES;
 use isopod_api::{Value, json};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-
-use crate::template::fnv32a;
 
 /// What the condition records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -75,7 +75,7 @@ struct Memory {
 }
 
 fn hash(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+    isopod_api::fnv::fnv32a(text.as_bytes())
 }
 
 /// A map as `spew` prints it.
