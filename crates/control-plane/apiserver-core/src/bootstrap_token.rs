@@ -12,6 +12,5 @@ pub const EXTRA_KEY: &str = "authentication.kubernetes.io/credential-id";
 pub fn credential_id(secret_uid: &str, token_secret: &[u8]) -> String {
     let digest =
         Sha256::new().chain_update(secret_uid).chain_update(".").chain_update(token_secret).finalize();
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("BootstrapTokenSHA256={hex}")
+    format!("BootstrapTokenSHA256={digest:x}")
 }

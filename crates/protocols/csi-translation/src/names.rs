@@ -33,7 +33,7 @@ pub fn inline_handle(uid: &str, volume: &str) -> String {
 /// SHA-256 in hexadecimal digits, for names that may be part of a path.
 #[must_use]
 pub fn digest(text: &str) -> String {
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{:x}", Sha256::digest(text))
 }
 
 #[cfg(test)]

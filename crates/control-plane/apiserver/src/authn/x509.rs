@@ -97,7 +97,7 @@ fn subject_of(chain: &[CertificateDer<'static>]) -> Result<Subject, Authenticati
         [Some(uid)] if !uid.is_empty() => uid.clone(),
         _ => return Err(AuthenticationError("x509: expected one UID that is a non-empty string".into())),
     };
-    let hex: String = Sha256::digest(leaf).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = format!("{:x}", Sha256::digest(leaf));
     let subject = Subject {
         // Go keeps the last of several, so that is the one that approvers and signers have checked.
         common_name: name.iter_common_name().last().and_then(text).unwrap_or_default(),

@@ -54,7 +54,7 @@ pub(super) fn overlaps_built_in(registry: &Registry, definition: &Value) -> bool
 
 fn digest(definition: &Value) -> String {
     let text = format!("{} {}", definition["metadata"]["uid"], definition["spec"]);
-    sha2::Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{:x}", sha2::Sha256::digest(text))
 }
 
 fn name(value: &Value) -> Name {

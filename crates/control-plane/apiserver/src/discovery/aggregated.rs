@@ -81,7 +81,7 @@ fn make(aggregator: &Aggregator, served: &Served, prefix: &str, version: &str) -
     let value = json!({"kind": "APIGroupDiscoveryList",
         "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {}, "items": items});
     let body = Bytes::from(value.to_string());
-    let etag = sha2::Sha512::digest(&body).iter().map(|b| format!("{b:02X}")).collect();
+    let etag = format!("{:X}", sha2::Sha512::digest(&body));
     Document { body, etag }
 }
 

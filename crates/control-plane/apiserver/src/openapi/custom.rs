@@ -35,7 +35,7 @@ pub(super) fn fingerprint(served: &Served, only: Option<(&str, &str)>) -> String
         any = true;
         hash.update(format!("{} {} ", resource.facts.plural, resource.form.basis()));
     }
-    if any { hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect() } else { String::new() }
+    if any { format!("{:x}", hash.finalize()) } else { String::new() }
 }
 
 /// The models of a custom resource: its objects, and lists of them.

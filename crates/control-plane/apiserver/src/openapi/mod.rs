@@ -46,7 +46,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str])
 fn hash(place: &str, definitions: &str) -> String {
     let built = env!("CARGO_PKG_VERSION");
     let digest = sha2::Sha512::digest(format!("{GIT_VERSION} {built} {place}{definitions}"));
-    digest.iter().map(|b| format!("{b:02X}")).collect()
+    format!("{digest:X}")
 }
 
 fn group_versions(server: &ApiServer) -> Vec<(Name, Name)> {

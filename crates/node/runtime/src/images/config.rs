@@ -98,7 +98,7 @@ impl ImageConfig {
                 None => diff_id.clone(),
                 Some(below) => {
                     let digest = Sha256::digest(format!("{below} {diff_id}").as_bytes());
-                    format!("sha256:{}", super::index::hex(&digest))
+                    format!("sha256:{digest:x}")
                 }
             };
             chain_ids.push(chain);

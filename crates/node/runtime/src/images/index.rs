@@ -327,7 +327,7 @@ impl ImageStore {
 
     /// Stores a blob, and returns its digest.
     pub(crate) fn write_blob(&self, bytes: &[u8]) -> Result<String, Error> {
-        let hex = hex(&Sha256::digest(bytes));
+        let hex = format!("{:x}", Sha256::digest(bytes));
         let path = self.root.join("images/blobs/sha256").join(&hex);
         if !path.exists() {
             write_atomically(&path, bytes)?;
@@ -343,7 +343,7 @@ impl ImageStore {
         }
         let path = self.root.join("images/blobs/sha256").join(hex_wanted);
         let bytes = std::fs::read(&path).what(|| format!("read {}", path.display()))?;
-        if hex(&Sha256::digest(&bytes)) != hex_wanted {
+        if format!("{:x}", Sha256::digest(&bytes)) != hex_wanted {
             return Err(Error::Invalid(format!("{} is corrupt: digest mismatch", path.display())));
         }
         Ok(bytes)
@@ -390,15 +390,6 @@ impl ImageStore {
         let dir = self.root.join("images/tmp");
         tempfile::tempfile_in(&dir).what(|| format!("create a file in {}", dir.display()))
     }
-}
-
-/// Lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut out, byte| {
-        let _ = write!(out, "{byte:02x}");
-        out
-    })
 }
 
 /// Replaces `path`: a crash leaves the old content or the new one.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use flate2::read::MultiGzDecoder;
 use sha2::{Digest, Sha256};
 
-use super::index::{LayerRecord, hex, remove_tree};
+use super::index::{LayerRecord, remove_tree};
 use super::lower::LowerLayers;
 use super::unpack::{LAYER_BYTES_MAX, unpack};
 use super::zstd::Frames;
@@ -33,7 +33,7 @@ impl<R: Read> DigestReader<R> {
     pub(crate) fn finish(mut self) -> std::io::Result<String> {
         let mut buffer = vec![0; 64 * 1024];
         while self.read(&mut buffer)? > 0 {}
-        Ok(format!("sha256:{}", hex(&self.hash.finalize())))
+        Ok(format!("sha256:{:x}", self.hash.finalize()))
     }
 }
 

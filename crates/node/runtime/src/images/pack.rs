@@ -6,7 +6,6 @@ use std::path::Path;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::index::hex;
 use super::{ImageConfig, ImageStore, parse_reference};
 use crate::error::{Context, Error};
 
@@ -58,7 +57,7 @@ pub fn pack_binary(store: &ImageStore, path: &Path, options: &PackOptions) -> Re
     std::io::Seek::rewind(&mut &layer).what(|| "read layer".to_owned())?;
     store.install_layer(&parsed.chain_ids(), &diff_id, &layer)?;
     // A digest of the image's configuration, in place of a registry's manifest digest.
-    let digest = hex(&Sha256::digest(&config_bytes));
+    let digest = format!("{:x}", Sha256::digest(&config_bytes));
     let digests = vec![format!("{}@sha256:{digest}", reference.name())];
     store.install_image(&config_bytes, &parsed, vec![reference.canonical()], digests, options.pinned)?;
     drop(busy);

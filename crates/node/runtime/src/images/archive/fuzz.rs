@@ -8,7 +8,6 @@ use tar::EntryType;
 
 use super::{Archive, blob_path, docker_images, oci_images};
 use crate::error::{Context, Error};
-use crate::images::index::hex;
 use crate::images::unpack::fuzz::{append, repair_checksums};
 use crate::images::{ImageConfig, ImageStore, parse_reference};
 
@@ -23,7 +22,7 @@ fn build(input: &mut Input<'_>) -> Vec<u8> {
         for (number, digest) in digests.iter().enumerate() {
             content = content.replace(&format!("${number}"), digest);
         }
-        let digest = format!("sha256:{}", hex(&Sha256::digest(&content)));
+        let digest = format!("sha256:{:x}", Sha256::digest(&content));
         let blob = blob_path(&digest);
         let path = ("path", if name.is_empty() { blob.as_bytes() } else { name });
         match kind {

@@ -14,7 +14,6 @@ use super::{Failure, Failures, Kind, Registry, retry};
 use crate::client::blocking;
 use crate::error::{Context, Error};
 use crate::images::config::Descriptor;
-use crate::images::index::hex;
 
 /// Limit on the transfers of one blob from one host; each may make progress and be interrupted again.
 const TRANSFERS_MAX: u32 = 100;
@@ -100,7 +99,7 @@ impl Host {
             partial.file.flush().await.map_err(failed)?;
             let failure = match outcome {
                 Ok(()) if partial.length == descriptor.size => {
-                    let digest = format!("sha256:{}", hex(&partial.hash.clone().finalize()));
+                    let digest = format!("sha256:{:x}", partial.hash.clone().finalize());
                     if digest == descriptor.digest {
                         return Ok(());
                     }

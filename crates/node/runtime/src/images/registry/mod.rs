@@ -28,7 +28,6 @@ use host::Host;
 pub use proxy::Proxies;
 
 use super::config::{Manifest, check_digest};
-use super::index::hex;
 use crate::error::Error;
 
 /// Limit on the nesting of image indexes.
@@ -128,7 +127,7 @@ impl Registry {
             let got = async {
                 let response = host.fetch(Method::GET, &path, MEDIA_TYPES, 0, is_last).await?;
                 let bytes = host.body(response).await?;
-                let digest = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
+                let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
                 match wanted {
                     Some(wanted) if wanted != digest => {
                         let message = format!("the manifest has digest {digest}, expected {wanted}");

@@ -79,7 +79,7 @@ fn descriptor(content: &str) -> Value {
 }
 
 fn digest(content: &str) -> String {
-    format!("sha256:{}", hex(&Sha256::digest(content)))
+    format!("sha256:{:x}", Sha256::digest(content))
 }
 
 /// The same JSON document, just over the limit.
