@@ -60,7 +60,7 @@ pub struct Head<'a> {
 impl<'a> Head<'a> {
     /// The host as a URL has it: an IPv6 address is in brackets.
     pub(crate) fn url_host(&self) -> Cow<'a, str> {
-        if self.host.contains(':') { format!("[{}]", self.host).into() } else { self.host.into() }
+        isopod_api::host_port::bracketed(self.host)
     }
 
     /// The path with the query.

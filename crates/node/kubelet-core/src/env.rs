@@ -115,7 +115,7 @@ pub fn services<'a>(list: impl Iterator<Item = &'a Service>) -> BTreeMap<String,
         let ports = spec.ports.as_deref().unwrap_or_default();
         let Some(first) = ports.first() else { continue };
         let prefix = variable(name);
-        let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
+        let host = isopod_api::host_port::bracketed(ip);
         out.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
         out.insert(format!("{prefix}_SERVICE_PORT"), first.port.to_string());
         for (i, p) in ports.iter().enumerate() {

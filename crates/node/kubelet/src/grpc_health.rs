@@ -25,8 +25,7 @@ const SERVING: i32 = 1;
 
 /// Asks the server at `ip:port` for the health of `service`.
 pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration) -> Outcome {
-    let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-    let address = format!("{host}:{port}");
+    let address = isopod_api::host_port::join(ip, port);
     let within = isopod_api::duration::format(limit);
     let connect_failed = || {
         Outcome::Failure(format!(

@@ -19,6 +19,7 @@ pub mod field;
 pub mod fnv;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+pub mod host_port;
 pub mod identity;
 pub mod keys;
 pub mod local_directory;

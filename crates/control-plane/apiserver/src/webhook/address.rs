@@ -48,8 +48,7 @@ impl Address {
     /// The same with the port, as in a URL.
     pub(super) fn authority(&self) -> String {
         let (Address::Host(_, port) | Address::Service(_, _, port)) = self;
-        let host = self.host();
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        isopod_api::host_port::join(&self.host(), port)
     }
 
     /// Connects through `egress`.

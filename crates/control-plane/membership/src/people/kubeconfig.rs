@@ -31,11 +31,7 @@ pub async fn address(client: &kube::Client) -> Result<String, Error> {
     let url = found.items.iter().find_map(|slice| {
         let host = slice.data["endpoints"][0]["addresses"][0].as_str()?;
         let port = slice.data["ports"][0]["port"].as_u64()?;
-        Some(if host.contains(':') {
-            format!("https://[{host}]:{port}")
-        } else {
-            format!("https://{host}:{port}")
-        })
+        Some(format!("https://{}", isopod_api::host_port::join(host, port)))
     });
     url.context("the API server's address is not known yet")
 }

@@ -1,6 +1,6 @@
 //! Table columns of Endpoints and EndpointSlices.
 
-use isopod_api::Value;
+use isopod_api::{Value, host_port};
 use jiff::Timestamp;
 
 use crate::kinds::columns::{Column, or, with_more};
@@ -24,14 +24,10 @@ pub(super) fn endpoints(endpoints: &Value, _: Timestamp) -> Vec<Value> {
             all.extend(ips().map(str::to_owned));
         }
         for port in ports {
-            all.extend(ips().map(|ip| host_port(ip, int_at(port, "port"))));
+            all.extend(ips().map(|ip| host_port::join(ip, int_at(port, "port"))));
         }
     }
     vec![with_more(&all, SHOWN_MAX).into()]
-}
-
-fn host_port(ip: &str, port: i64) -> String {
-    if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
 }
 
 pub(super) const ENDPOINT_SLICE: &[Column] = &[
