@@ -127,22 +127,9 @@ fn take(accepted: &mut Value, wanted: &Value, key: &str) {
 
 /// Sets a condition of a CRD. Its transition time changes only with its status.
 pub fn set_condition(definition: &mut Value, (ty, status, reason, message): &Condition, now: &Value) {
-    let conditions = child_mut(definition, "status").get_or_insert_with("conditions", || json!([]));
-    if !conditions.is_array() {
-        *conditions = json!([]);
-    }
-    let Some(conditions) = conditions.as_array_mut() else { return };
-    let mut new = json!({"type": ty, "status": status, "reason": reason, "message": message,
+    let condition = json!({"type": ty, "status": status, "reason": reason, "message": message,
         "lastTransitionTime": now});
-    match conditions.iter_mut().find(|condition| text(condition, "type") == *ty) {
-        Some(old) => {
-            if text(old, "status") == *status {
-                new["lastTransitionTime"] = old["lastTransitionTime"].clone();
-            }
-            *old = new;
-        }
-        None => conditions.push(new),
-    }
+    isopod_api::object::set_condition(definition, condition);
 }
 
 #[cfg(test)]

@@ -178,6 +178,25 @@ pub fn child_mut<'a>(value: &'a mut Value, key: &str) -> &'a mut Map {
     as_map(as_map(value).get_or_insert_with(key, || Value::Object(Map::new())))
 }
 
+/// Sets a condition in an object's status, in place of one of the same type. The transition time changes only with
+/// the condition's status.
+pub fn set_condition(object: &mut Value, mut condition: Value) {
+    let conditions = child_mut(object, "status").get_or_insert_with("conditions", || Value::Null);
+    if !conditions.is_array() {
+        *conditions = crate::json!([]);
+    }
+    let Some(conditions) = conditions.as_array_mut() else { return };
+    match conditions.iter_mut().find(|old| old["type"] == condition["type"]) {
+        Some(old) => {
+            if old["status"] == condition["status"] {
+                condition["lastTransitionTime"] = old["lastTransitionTime"].clone();
+            }
+            *old = condition;
+        }
+        None => conditions.push(condition),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,5 +220,19 @@ mod tests {
         assert_eq!(o.remove(&["spec", "a", "b"]), Some(json!(1)));
         o.set_meta("name", "");
         assert_eq!(o.name(), "");
+    }
+
+    #[test]
+    fn a_condition_keeps_its_transition_time_until_its_status_changes() {
+        fn condition(kind: &str, status: &str, reason: &str, time: &str) -> Value {
+            json!({"type": kind, "status": status, "reason": reason, "lastTransitionTime": time})
+        }
+        let mut object = json!({});
+        set_condition(&mut object, condition("A", "True", "First", "1"));
+        set_condition(&mut object, condition("B", "True", "First", "2"));
+        set_condition(&mut object, condition("A", "True", "Second", "3"));
+        set_condition(&mut object, condition("B", "False", "Second", "4"));
+        let want = vec![condition("A", "True", "Second", "1"), condition("B", "False", "Second", "4")];
+        assert_eq!(object["status"]["conditions"], Value::from(want));
     }
 }

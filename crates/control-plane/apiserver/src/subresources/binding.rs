@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use isopod_api::field::{Error, Path};
-use isopod_api::object::child_mut;
+use isopod_api::object::{child_mut, set_condition};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
@@ -17,22 +17,6 @@ use crate::registry::storage::ResponseFormat;
 use crate::registry::write::{Manager, Part, Write, name_of};
 use crate::respond::HandlerResult;
 use crate::server::ApiServer;
-
-/// Sets a condition of an object's status by its type; the transition time moves only with the status.
-pub(super) fn set_condition(object: &mut Value, mut condition: Value) {
-    let status = child_mut(object, "status");
-    let list = status.get_or_insert_with("conditions", || json!([]));
-    let Some(list) = list.as_array_mut() else { return };
-    match list.iter_mut().find(|c| c["type"] == condition["type"]) {
-        Some(old) => {
-            if old["status"] == condition["status"] {
-                condition["lastTransitionTime"] = old["lastTransitionTime"].clone();
-            }
-            *old = condition;
-        }
-        None => list.push(condition),
-    }
-}
 
 fn assigned(pod: &Value, binding: &Value, node: &str, ctx: &Ctx) -> Result<Value, Status> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();

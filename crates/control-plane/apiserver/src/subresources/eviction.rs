@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use isopod_api::object::child_mut;
+use isopod_api::object::{child_mut, set_condition};
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
-use super::binding::set_condition;
 use crate::body::RequestBody;
 use crate::context::{Ctx, timestamp};
 use crate::layers::{Objects as _, Operation};
