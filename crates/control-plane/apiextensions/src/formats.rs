@@ -5,6 +5,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
 
+use isopod_api::names::{is_dns1123_label, is_dns1123_subdomain};
 use regex::Regex;
 
 const NAMES: [&str; 27] = [
@@ -76,11 +77,8 @@ pub fn is_valid(format: &str, text: &str) -> bool {
         "isbn" => is_isbn10(text) || is_isbn13(text),
         "isbn10" => is_isbn10(text),
         "isbn13" => is_isbn13(text),
-        "k8sshortname" => text.len() <= 63 && pattern!("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$").is_match(text),
-        "k8slongname" => {
-            text.len() <= 253
-                && pattern!("^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$").is_match(text)
-        }
+        "k8sshortname" => is_dns1123_label(text).is_empty(),
+        "k8slongname" => is_dns1123_subdomain(text).is_empty(),
         "mac" => pattern!(
             "^(?:[0-9a-fA-F]{2}([:-]))(?:[0-9a-fA-F]{2}[:-]){4,18}[0-9a-fA-F]{2}$|^(?:[0-9a-fA-F]{4}\\.){2,9}[0-9a-fA-F]{4}$"
         )

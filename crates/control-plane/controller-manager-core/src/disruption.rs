@@ -142,20 +142,7 @@ pub fn reconcile(
 
 /// The PDB's selector as Go prints it.
 fn go_selector(budget: &PodDisruptionBudget) -> String {
-    let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
-        return "nil".to_owned();
-    };
-    let labels: Vec<_> =
-        selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},")).collect();
-    let expressions = selector.match_expressions.iter().flatten().map(|term| {
-        let values = term.values.as_deref().unwrap_or_default().join(" ");
-        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", term.key, term.operator)
-    });
-    format!(
-        "&LabelSelector{{MatchLabels:map[string]string{{{}}},MatchExpressions:[]LabelSelectorRequirement{{{}}},}}",
-        labels.concat(),
-        expressions.collect::<String>()
-    )
+    crate::labels::go_string(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()))
 }
 
 struct PodCounts {

@@ -1,4 +1,6 @@
-//! Matching typed label selectors.
+//! Matching and printing typed label selectors.
+//!
+//! [`isopod_api::selector::LabelSelector::of`] selects the same labels, but copies the selector first.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +35,21 @@ pub fn includes(labels: &BTreeMap<String, String>, selector: &BTreeMap<String, S
     selector.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
+/// Formats a selector as Go prints it in upstream's events.
+pub(crate) fn go_string(selector: Option<&LabelSelector>) -> String {
+    let Some(selector) = selector else { return "nil".to_owned() };
+    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
+    let terms = selector.match_expressions.iter().flatten().map(|term| {
+        let values = term.values.as_deref().unwrap_or_default().join(" ");
+        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", term.key, term.operator)
+    });
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{}}},MatchExpressions:[]LabelSelectorRequirement{{{}}},}}",
+        labels.collect::<String>(),
+        terms.collect::<String>()
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,6 +70,8 @@ mod tests {
         ] {
             let parsed: LabelSelector = serde_json::from_str(selector).unwrap();
             assert_eq!(matches(&parsed, &labels), want, "{selector}");
+            let converted = isopod_api::selector::LabelSelector::of(Some(&parsed));
+            assert_eq!(converted.matches(&labels), want, "{selector}");
         }
     }
 }

@@ -7,11 +7,11 @@ use k8s_openapi::api::autoscaling::v2::{
     ObjectMetricStatus, PodsMetricSource, PodsMetricStatus, ResourceMetricSource, ResourceMetricStatus,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::error::MetricsError;
 use super::query::{MetricsResponse, Samples};
 use super::replicas::{Recommendation, ReplicaCalculator, ReplicaError, milli};
+use crate::labels;
 
 /// The replica count that one metric proposes, and its status.
 pub(super) struct MetricProposal {
@@ -175,7 +175,7 @@ fn by_external(
     let fault = |within: &str, message| MetricFailure::new("FailedGetExternalMetric", within, message);
     let all = format!("failed to get {name} external metric value");
     let value = value(answer).map_err(|error| {
-        let selector = go_text(metric.selector.as_ref());
+        let selector = labels::go_string(metric.selector.as_ref());
         format!("unable to get external metric {}/{name}/{selector}: {error}", of.namespace)
     });
     let (wanted, current) = if let Some(amount) = &target.average_value {
@@ -269,20 +269,5 @@ fn amount_of(resource: &str, milli: i64) -> ApiQuantity {
 }
 
 fn external_name(metric: &MetricIdentifier) -> String {
-    format!("external metric {}({})", metric.name, go_text(metric.selector.as_ref()))
-}
-
-/// Formats a selector as upstream's events do.
-fn go_text(selector: Option<&LabelSelector>) -> String {
-    let Some(selector) = selector else { return "nil".to_owned() };
-    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
-    let terms = selector.match_expressions.iter().flatten().map(|term| {
-        let values = term.values.as_deref().unwrap_or_default().join(" ");
-        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", term.key, term.operator)
-    });
-    format!(
-        "&LabelSelector{{MatchLabels:map[string]string{{{}}},MatchExpressions:[]LabelSelectorRequirement{{{}}},}}",
-        labels.collect::<String>(),
-        terms.collect::<String>()
-    )
+    format!("external metric {}({})", metric.name, labels::go_string(metric.selector.as_ref()))
 }
