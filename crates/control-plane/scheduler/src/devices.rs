@@ -5,6 +5,7 @@ use crate::binding_conditions::{BindingFailed, has_failed, is_ready, waited};
 use crate::state::{Cancelled, State};
 use isopod_api::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
 use isopod_api::json;
+use isopod_client::api_error::is_conflict;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::devices::Grant;
@@ -47,10 +48,6 @@ pub(crate) enum DeviceError {
 /// `NAMESPACE/NAME` of an object in the pod's namespace.
 fn key(pod: &PodInfo, name: &str) -> String {
     format!("{}/{name}", pod.namespace())
-}
-
-fn is_conflict(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 
 impl Scheduler {

@@ -4,6 +4,7 @@ use crate::Scheduler;
 use crate::state::{Cancelled, State};
 use isopod_api::json;
 use isopod_api::volumes::{SELECTED_NODE, is_reserved_for};
+use isopod_client::api_error::is_conflict;
 use isopod_client::object_reference;
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::storage::{BindingError, VolumeAssignment};
@@ -24,10 +25,6 @@ pub(crate) enum VolumeError {
     Cancelled(#[from] Cancelled),
     #[error("binding volumes: context deadline exceeded")]
     Timeout,
-}
-
-fn is_conflict(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 
 /// The PV reserved for the claim. A reservation that an administrator made must outlast the claim, so it is not marked

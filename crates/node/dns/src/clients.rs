@@ -6,6 +6,7 @@
 
 use ipnet::IpNet;
 use isopod_client::Informer;
+use isopod_client::index_keys::node_ips;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -36,7 +37,7 @@ impl Clients {
     #[must_use]
     pub fn new(ranges: Vec<IpNet>, nodes: Option<Informer<Node>>) -> Self {
         if let Some(nodes) = &nodes {
-            nodes.add_index(BY_ADDRESS, node_addresses);
+            nodes.add_index(BY_ADDRESS, node_ips);
         }
         Self { ranges, nodes, local: Mutex::default() }
     }
@@ -55,12 +56,6 @@ impl Clients {
         cached.take_if(|(read, _)| read.elapsed() >= LOCAL_TTL);
         cached.get_or_insert_with(|| (Instant::now(), local_addresses())).1.contains(&client)
     }
-}
-
-/// In canonical form, without hostnames.
-fn node_addresses(node: &Node) -> Vec<String> {
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).map(|ip| ip.to_string()).collect()
 }
 
 fn local_addresses() -> Vec<IpAddr> {

@@ -6,15 +6,6 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The label that names an EndpointSlice's Service.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-
-/// `namespace/name` of the Service a slice belongs to.
-pub(crate) fn service_of(slice: &EndpointSlice) -> Option<String> {
-    let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
-    Some(format!("{}/{name}", slice.metadata.namespace.as_deref()?))
-}
-
 fn protocol(word: Option<&str>) -> &'static str {
     match word {
         Some("UDP") => "udp",

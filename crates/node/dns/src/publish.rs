@@ -10,7 +10,9 @@
 
 use crate::config::Config;
 use isopod_api::keys::DNS_MANAGER;
+use isopod_api::well_known::SERVICE_NAME;
 use isopod_backoff::Backoff;
+use isopod_client::api_error::is_conflict;
 use isopod_client::{Informers, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -252,7 +254,7 @@ impl Publisher<'_> {
             json!({"name": "dns-tcp", "port": at.port(), "protocol": "TCP"}),
         ];
         let mut metadata = json!({"name": name, "namespace": NAMESPACE, "labels": {
-            crate::convert::SERVICE_NAME: NAME,
+            SERVICE_NAME: NAME,
             MANAGED_BY: DNS_MANAGER,
         }});
         // The slice is garbage collected with its Node.
@@ -297,8 +299,4 @@ fn same(present: &EndpointSlice, wanted: &EndpointSlice) -> bool {
         && present.metadata.labels == wanted.metadata.labels
         && (wanted.metadata.owner_references.is_none()
             || present.metadata.owner_references == wanted.metadata.owner_references)
-}
-
-fn is_conflict(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 409)
 }

@@ -2,6 +2,7 @@
 
 use crate::convert;
 use crate::zone::Zone;
+use isopod_client::index_keys::service_of;
 use isopod_client::{Change, Informer, Informers, ObjectKey};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -31,7 +32,7 @@ pub(crate) fn start(informers: &Informers, zone: Arc<Zone>) -> Sources {
     let services = informers.get::<Service>();
     let slices = informers.get::<EndpointSlice>();
     let namespaces = informers.get::<Namespace>();
-    slices.add_index(BY_SERVICE, |slice: &EndpointSlice| convert::service_of(slice).into_iter().collect());
+    slices.add_index(BY_SERVICE, |slice: &EndpointSlice| service_of(slice).into_iter().collect());
     let refresh = {
         let (services, slices, zone) = (services.store(), slices.store(), zone.clone());
         move |name: &str| {
@@ -48,11 +49,11 @@ pub(crate) fn start(informers: &Informers, zone: Arc<Zone>) -> Sources {
     });
     slices.on_change(move |change| {
         if let Change::Updated { old, new } = change
-            && convert::service_of(old) != convert::service_of(new)
+            && service_of(old) != service_of(new)
         {
-            convert::service_of(old).iter().for_each(|name| refresh(name));
+            service_of(old).iter().for_each(|name| refresh(name));
         }
-        convert::service_of(change.object()).iter().for_each(|name| refresh(name));
+        service_of(change.object()).iter().for_each(|name| refresh(name));
     });
     namespaces.on_change(move |change| {
         zone.set_namespace(change.key().name(), !matches!(change, Change::Deleted(_)));

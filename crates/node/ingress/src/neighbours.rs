@@ -8,6 +8,7 @@
 
 use ipnet::IpNet;
 use isopod_client::Informer;
+use isopod_client::index_keys::node_ips;
 use k8s_openapi::api::core::v1::Node;
 use nix::sys::socket::{getsockopt, sockopt};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, SocketAddrV6};
@@ -19,13 +20,6 @@ const BY_ADDRESS: &str = "ingress-node-address";
 pub struct Neighbours {
     ranges: Vec<IpNet>,
     nodes: Informer<Node>,
-}
-
-fn addresses(node: &Node) -> Vec<String> {
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    // In canonical form, without hostnames.
-    let ips = addresses.filter_map(|address| address.address.parse::<IpAddr>().ok());
-    ips.map(|ip| ip.to_string()).collect()
 }
 
 /// Whether a connection was DNATed on this node. Always false without conntrack.
@@ -46,7 +40,7 @@ impl Neighbours {
     /// Allows the addresses in `ranges` and those of the cluster's nodes.
     #[must_use]
     pub fn new(ranges: Vec<IpNet>, nodes: Informer<Node>) -> Self {
-        nodes.add_index(BY_ADDRESS, addresses);
+        nodes.add_index(BY_ADDRESS, node_ips);
         Self { ranges, nodes }
     }
 

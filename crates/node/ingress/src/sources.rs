@@ -22,6 +22,7 @@ use crate::upstream::reach::{self, Reach};
 use crate::upstream::{Cluster, ServiceEndpoints, Upstreams};
 use crate::watches::{Watcher, Watches, resource};
 use ipnet::IpNet;
+use isopod_client::index_keys::service_of;
 use isopod_client::{Change, Informer, Informers, ObjectKey, Scope, Store};
 use isopod_ingress_core::{
     BasicAuth, CaBundle, CaKind, ClusterObjects, Item, Kind, Lookup, PasswordProblem, Secret as SecretName,
@@ -35,7 +36,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const BY_SERVICE: &str = "ingress-service";
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The older form of `loadBalancerSourceRanges`, as a comma-separated list.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The key of a CA bundle in a ConfigMap or Secret.
@@ -330,11 +330,6 @@ fn changes_access(change: &Change<Service>) -> bool {
             access_annotations(&service.metadata).next().is_some()
         }
     }
-}
-
-fn service_of(slice: &EndpointSlice) -> Option<String> {
-    let service = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
-    Some(format!("{}/{service}", slice.metadata.namespace.as_deref().unwrap_or_default()))
 }
 
 fn known(services: &Store<Service>, slices: &Store<EndpointSlice>, key: &ObjectKey) -> ServiceEndpoints {

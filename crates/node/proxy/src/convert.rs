@@ -12,8 +12,6 @@ use std::net::IpAddr;
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 /// Label of the slices of headless Services.
 const HEADLESS: &str = "service.kubernetes.io/headless";
-/// The label that names an EndpointSlice's Service.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The older form of `loadBalancerSourceRanges`, as a comma-separated list.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The zone label of a node.
@@ -184,12 +182,6 @@ pub(crate) fn is_ours(slice: &EndpointSlice) -> bool {
     !has(&slice.metadata.labels, OTHER_PROXY) && !has(&slice.metadata.labels, HEADLESS)
 }
 
-/// `namespace/name` of the Service a slice belongs to.
-pub(crate) fn service_of(slice: &EndpointSlice) -> Option<String> {
-    let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
-    Some(format!("{}/{name}", slice.metadata.namespace.as_deref()?))
-}
-
 /// Adds the endpoints of a slice, as seen from the node called `node_name`.
 pub(crate) fn endpoints(slice: &EndpointSlice, node_name: &str, node: &NodeInfo, out: &mut Vec<Endpoint>) {
     if slice.address_type == "FQDN" || !is_ours(slice) {
@@ -268,7 +260,7 @@ mod tests {
     #[test]
     fn endpoint_conversion_keeps_conditions_locality_and_hints() {
         let slice: EndpointSlice = serde_json::from_value(json!({
-            "metadata": {"name": "s-1", "namespace": "ns", "labels": {SERVICE_NAME: "s"}},
+            "metadata": {"name": "s-1", "namespace": "ns", "labels": {"kubernetes.io/service-name": "s"}},
             "addressType": "IPv4",
             "ports": [{"name": "", "port": 80}, {"name": "all"}],
             "endpoints": [
@@ -279,7 +271,7 @@ mod tests {
             ],
         }))
         .unwrap();
-        assert_eq!(service_of(&slice).as_deref(), Some("ns/s"));
+        assert_eq!(isopod_client::index_keys::service_of(&slice).as_deref(), Some("ns/s"));
         let node = NodeInfo { zone: Some("a".into()), ..NodeInfo::default() };
         let mut got = Vec::new();
         endpoints(&slice, "me", &node, &mut got);

@@ -9,6 +9,7 @@ use crate::local_dns;
 use crate::metrics::{ENDPOINT_CHANGES, SERVICE_CHANGES, TRIGGERS_MAX, Trigger};
 use crate::proxier::Proxier;
 use isopod_backoff::Backoff;
+use isopod_client::index_keys::service_of;
 use isopod_client::{
     Change, Clock, EventRecorder, EventType, Informer, Informers, ObjectKey, Scope, SystemClock,
     object_reference,
@@ -72,8 +73,7 @@ impl Sources {
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
         let nodes = informers.scoped::<Node>(Scope::fields(&format!("metadata.name={}", config.node_name)));
-        slices
-            .add_index(BY_SERVICE, |slice: &EndpointSlice| convert::service_of(slice).into_iter().collect());
+        slices.add_index(BY_SERVICE, |slice: &EndpointSlice| service_of(slice).into_iter().collect());
         let mark = {
             let (dirty, health) = (dirty.clone(), health.clone());
             move |names: &mut dyn Iterator<Item = String>| {
@@ -118,7 +118,7 @@ impl Sources {
                         triggers.push(trigger);
                     }
                 }
-                mark(&mut ours.filter_map(|slice| convert::service_of(slice)));
+                mark(&mut ours.filter_map(|slice| service_of(slice)));
             }
         });
         let mark_node = {

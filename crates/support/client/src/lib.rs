@@ -6,6 +6,7 @@
 //! - every queue is bounded, by a constant or by the number of existing objects;
 //! - reporting an event or a change never blocks the caller.
 
+pub mod api_error;
 pub mod clock;
 pub mod connect;
 pub mod event_correlator;
@@ -13,6 +14,7 @@ pub mod event_recorder;
 pub mod expectations;
 mod failure_log;
 pub mod in_process;
+pub mod index_keys;
 pub mod informer;
 pub mod informers;
 pub mod key;

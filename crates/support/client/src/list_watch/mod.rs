@@ -22,6 +22,7 @@ use kube::api::{ListParams, WatchParams};
 use kube::core::Request;
 use tokio::time::Instant;
 
+use crate::api_error::has_code;
 use crate::failure_log::{FailureLog, is_connection_failure};
 use crate::recovery::{Remedy, Requests};
 use freshness::{Monitor, is_older};
@@ -97,7 +98,7 @@ async fn within<T>(limit: Duration, request: impl Future<Output = kube::Result<T
 
 /// Whether the API server reports that the resource version has expired.
 fn is_gone(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 410)
+    has_code(error, 410)
 }
 
 impl ListWatch {
