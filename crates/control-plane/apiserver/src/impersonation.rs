@@ -11,10 +11,10 @@ use isopod_api::identity::{
 use isopod_api::names::{is_dns1123_label, is_dns1123_subdomain};
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
+use isopod_component_server::query::percent_decode;
 
 use crate::authz::attributes::forbidden;
 use crate::layers::{Attributes, Decision, Layers};
-use crate::request_info::percent_decode;
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 /// The extra key for the node that a service account token is bound to.

@@ -4,8 +4,9 @@ use isopod_api::codec::FieldValidation;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::selector::{FieldSelector, LabelSelector};
 use isopod_api::status::Status;
+use isopod_component_server::query::query_pairs;
 
-use crate::request_info::{parse_bool, query_pairs};
+use crate::request_info::parse_bool;
 
 /// The decoded query string.
 #[derive(Debug, Clone, Default)]

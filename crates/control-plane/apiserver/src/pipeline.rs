@@ -14,6 +14,7 @@ use isopod_api::selector::FieldSelector;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::InProcessIdentity;
+use isopod_component_server::query::query_pairs;
 use isopod_connection_limits::Activity;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,7 +26,7 @@ use crate::context::Ctx;
 use crate::flow::{self, Kind, Schema, Seat};
 use crate::layers::{Authenticated, Decision, PeerCertificates};
 use crate::metrics::observation::Observation;
-use crate::request_info::{RequestInfo, query_pairs};
+use crate::request_info::RequestInfo;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::{aggregator, impersonation, traces};

@@ -6,6 +6,7 @@
 
 use isopod_api::selector::FieldSelector;
 use isopod_apiserver_core::verb::Verb;
+use isopod_component_server::query::{percent_decode, query_pairs};
 
 /// The subject of a request, as authorization and routing see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -150,19 +151,6 @@ pub fn parse_bool(value: &str) -> bool {
 fn name_of_selector(text: &str) -> Option<String> {
     let selector = FieldSelector::parse(text).ok()?;
     selector.exact("metadata.name").map(str::to_owned)
-}
-
-/// Key and value pairs of a query string, percent- and plus-decoded, in order.
-pub fn query_pairs(query: &str) -> impl Iterator<Item = (String, String)> + '_ {
-    query.split('&').filter(|p| !p.is_empty()).map(|pair| {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (percent_decode(&key.replace('+', " ")), percent_decode(&value.replace('+', " ")))
-    })
-}
-
-/// Decodes `%XX`; malformed escapes stay as they are.
-pub fn percent_decode(text: &str) -> String {
-    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod delegated;
 mod health;
 mod introspection;
 pub mod plain;
+pub mod query;
 mod recent;
 pub mod zpages;
 

@@ -12,6 +12,7 @@ use http::{HeaderValue, Request, header};
 use hyper::upgrade::OnUpgrade;
 use isopod_api::status::Status;
 use isopod_apiserver_core::apiservices::is_available;
+use isopod_component_server::query::percent_decode;
 use isopod_traces::Span;
 use rand::seq::IndexedRandom as _;
 
@@ -22,7 +23,6 @@ use super::{Aggregator, GROUP, PLURAL};
 use crate::audit::PeerAddress;
 use crate::body::{Body, RequestBody};
 use crate::context::Ctx;
-use crate::request_info::percent_decode;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::tunnel::{self, proxy::add_client};

@@ -10,12 +10,12 @@ use async_trait::async_trait;
 use http::{HeaderMap, HeaderName};
 use isopod_api::identity::{GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
 use isopod_client::Clock;
+use isopod_component_server::query::percent_decode;
 use isopod_pki::tls::ClientTrust;
 
 use super::groups::with_authenticated_group;
 use super::x509::Verifier;
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCertificates};
-use crate::request_info::percent_decode;
 
 /// The names of front-proxy identity headers. For the username and UID the first header present wins; groups and extras
 /// are merged from all.

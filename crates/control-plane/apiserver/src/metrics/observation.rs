@@ -12,13 +12,14 @@ use http::request::Parts;
 use http::{Method, Response};
 use isopod_api::facts::ResourceFacts;
 use isopod_apiserver_core::verb::Verb;
+use isopod_component_server::query::query_pairs;
 use parking_lot::Mutex;
 
 use super::requests::{
     Counts, DURATION_BOUNDS, DryRun, RequestMetrics, Route, SIZE_BOUNDS, SLI_BOUNDS, WATCH_LIST_BOUNDS,
 };
 use crate::body::Body;
-use crate::request_info::{RequestInfo, query_pairs};
+use crate::request_info::RequestInfo;
 
 /// The metrics of requests that belong to no resource.
 pub(super) static NON_RESOURCE: LazyLock<RequestMetrics> = LazyLock::new(RequestMetrics::default);

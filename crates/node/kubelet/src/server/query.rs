@@ -1,21 +1,14 @@
 //! Query parameters of requests to the kubelet.
 
 use http::Request;
+use isopod_component_server::query::query_pairs;
 
 /// Query parameters.
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
     pub(crate) fn of<B>(request: &Request<B>) -> Self {
-        let text = request.uri().query().unwrap_or_default();
-        let decode = |s: &str| percent_decode(&s.replace('+', " "));
-        Self(
-            text.split('&')
-                .filter(|p| !p.is_empty())
-                .map(|p| p.split_once('=').unwrap_or((p, "")))
-                .map(|(k, v)| (decode(k), decode(v)))
-                .collect(),
-        )
+        Self(query_pairs(request.uri().query().unwrap_or_default()).collect())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
@@ -30,10 +23,6 @@ impl Query {
     pub(crate) fn flag(&self, names: &[&str]) -> bool {
         names.iter().any(|n| self.get(n).is_some_and(|v| !matches!(v, "" | "0" | "false")))
     }
-}
-
-pub(super) fn percent_decode(text: &str) -> String {
-    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use http::{Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use isopod_component_server::query::percent_decode;
 use nix::dir::{Dir, Type};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::Mode;
@@ -20,7 +21,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio_stream::StreamExt as _;
 use tokio_util::io::ReaderStream;
 
-use super::query::percent_decode;
 use super::response::{Body, answer, plain};
 
 /// The directory that is served.
