@@ -39,5 +39,5 @@ pub use kubeconfig::{Credentials, kubeconfig};
 pub use layout::{Config, Pki, apiserver_identity, ensure, leaf_stems};
 pub use leaf::{Identity, Leaf};
 pub use request::{RequestedNames, certificate_request, requested_names};
-pub use signing::{RequestedUsage, not_after};
+pub use signing::{RequestedUsage, certificate_pem, not_after};
 pub use tls_options::{TlsOptions, TlsOptionsError};

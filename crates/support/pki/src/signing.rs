@@ -106,7 +106,7 @@ impl Authority {
             &element(0xa3, &extensions(&names, usages, self.key_id(), subject.is_empty())),
         ]);
         let signature = [vec![0], key.sign(&body).map_err(failed)?].concat();
-        Ok(pem(&sequence(&[&body, &algorithm, &element(BIT_STRING, &signature)])))
+        Ok(certificate_pem(&sequence(&[&body, &algorithm, &element(BIT_STRING, &signature)])))
     }
 }
 
@@ -208,10 +208,11 @@ fn alternative_names(names: &RequestedNames) -> Vec<u8> {
     all
 }
 
-fn pem(certificate: &[u8]) -> String {
+/// A DER certificate in PEM.
+pub fn certificate_pem(der: &[u8]) -> String {
     // 48 bytes are one line of 64 characters.
-    let lines: Vec<String> = certificate.chunks(48).map(|line| STANDARD.encode(line)).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
 #[cfg(test)]
@@ -301,7 +302,7 @@ mod tests {
     fn a_request_with_a_wrong_signature_is_refused() {
         let (mut der, _) = request::parse(REQUEST.as_bytes()).unwrap();
         *der.last_mut().unwrap() ^= 1;
-        let forged = pem(&der).replace("CERTIFICATE", "CERTIFICATE REQUEST");
+        let forged = certificate_pem(&der).replace("CERTIFICATE", "CERTIFICATE REQUEST");
         let signed = authority(&KeyPair::generate().unwrap()).sign_request(
             &forged,
             &[],
@@ -312,5 +313,12 @@ mod tests {
             signed.unwrap_err().to_string(),
             "invalid certificate request: its signature cannot be verified"
         );
+    }
+
+    #[test]
+    fn pem_lines_have_64_characters() {
+        let want =
+            format!("-----BEGIN CERTIFICATE-----\n{}\nAA==\n-----END CERTIFICATE-----\n", "A".repeat(64));
+        assert_eq!(certificate_pem(&[0; 49]), want);
     }
 }

@@ -40,7 +40,7 @@ pub async fn address(client: &kube::Client) -> Result<String, Error> {
 pub fn kubeconfig(name: &str, login: &Login, cluster: &Cluster) -> String {
     let mut to = json!({"server": cluster.server});
     if !cluster.ca_certs.is_empty() {
-        let bundle: String = cluster.ca_certs.iter().map(|der| pem(der)).collect();
+        let bundle: String = cluster.ca_certs.iter().map(|der| isopod_pki::certificate_pem(der)).collect();
         to["certificate-authority-data"] = STANDARD.encode(bundle).into();
     }
     if let Some(name) = &cluster.tls_server_name {
@@ -57,12 +57,6 @@ pub fn kubeconfig(name: &str, login: &Login, cluster: &Cluster) -> String {
         "users": [{"name": name, "user": {"token": login.token}}],
         "contexts": [{"name": here, "context": context}],
     }))
-}
-
-fn pem(der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line) + "\n");
-    format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
 }
 
 #[cfg(test)]
