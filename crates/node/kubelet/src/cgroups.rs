@@ -25,7 +25,7 @@ use isopod_userns::Delegation;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::metrics::cgroup_operation;
-use crate::node::outer_cgroup::OuterCgroup;
+use crate::node::outer_cgroup::{OuterCgroup, field};
 pub(crate) use gauges::Gauges;
 use systemd::{Systemd, UnitChange};
 pub(crate) use units::stop_slices;
@@ -403,11 +403,6 @@ impl Cgroups {
         let entries = self.all_dirs(class).into_iter().flat_map(fs::read_dir).flatten().flatten();
         entries.filter_map(|entry| uid(entry.file_name().to_str()?)).collect()
     }
-}
-
-/// Reads one value from a flat keyed cgroup file.
-fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
 fn number(dir: &Path, file: &str) -> Option<u64> {

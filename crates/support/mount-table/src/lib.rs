@@ -92,6 +92,12 @@ fn unescape(mut field: &[u8]) -> PathBuf {
     }
 }
 
+/// The path of the block device `MAJOR:MINOR`, or these numbers for a filesystem without one.
+pub fn device_name(numbers: &str) -> String {
+    let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
+    link.file_name().map_or_else(|| numbers.to_owned(), |name| format!("/dev/{}", name.display()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::ffi::OsStr;
@@ -142,5 +148,11 @@ mod tests {
         let check = |path: &str| references(&table, Path::new(path));
         assert_eq!([check("/staged"), check("/data")], [[Path::new("/pod")], [Path::new("/bound")]]);
         assert!(check("/other").is_empty());
+    }
+
+    #[test]
+    fn a_filesystem_without_a_block_device_is_named_by_its_numbers() {
+        // Major number 0 is reserved for such filesystems.
+        assert_eq!(device_name("0:3"), "0:3");
     }
 }

@@ -63,8 +63,5 @@ fn disks(own: &Path, images: &Path, containers: Option<&Path>) -> Disks {
 
 /// The current and the maximum number of PIDs.
 fn pids() -> Option<(u64, u64)> {
-    let max: u64 = facts::pids_max()?;
-    let load = std::fs::read_to_string("/proc/loadavg").ok()?;
-    let used: u64 = load.split_whitespace().nth(3)?.split('/').nth(1)?.parse().ok()?;
-    Some((used, max))
+    Some((facts::pids_used()?, facts::pids_max()?))
 }

@@ -148,6 +148,11 @@ fn huge_page_name(kib: u64) -> String {
 
 type Resources = BTreeMap<String, Quantity>;
 
+/// The number of processes and threads.
+pub(crate) fn pids_used() -> Option<u64> {
+    text("/proc/loadavg").split_whitespace().nth(3)?.split('/').nth(1)?.parse().ok()
+}
+
 /// The kernel's limit on processes and threads.
 pub(crate) fn pids_max() -> Option<u64> {
     let files = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"];

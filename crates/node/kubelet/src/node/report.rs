@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use isopod_api::object::value_of;
+use isopod_api::patch::replacing_list;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
 use isopod_cri::v1;
@@ -361,19 +362,13 @@ fn changes(before: &Map, after: Map) -> Map {
         let value = match (before.get(&key), value) {
             (Some(known), value) if *known == value => continue,
             (Some(Value::Object(known)), Value::Object(value)) => Value::Object(changes(known, value)),
-            (Some(_), value) if key == "addresses" => replace(&value),
+            // Addresses merge by type, which breaks with two of one type.
+            (Some(_), value) if key == "addresses" => replacing_list(&value),
             (_, value) => value,
         };
         out.insert(key, value);
     }
     out
-}
-
-/// Addresses merge by type, which breaks with two of one type, so the list is replaced.
-fn replace(list: &Value) -> Value {
-    let mut out = vec![json!({"$patch": "replace"})];
-    out.extend(list.as_array().into_iter().flatten().cloned());
-    Value::Array(out)
 }
 
 #[cfg(test)]

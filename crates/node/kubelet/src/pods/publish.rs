@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::object::value_of;
+use isopod_api::patch::replacing_list;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
 use isopod_kubelet_core::conditions::{RESIZE, is_kubelets};
@@ -143,7 +144,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
             // Merged by type: conditions that others write stay as they are.
             "conditions" => conditions(from.conditions.as_deref(), to.conditions.as_deref()),
             // These lists merge by IP, so they are replaced as a whole.
-            "podIPs" | "hostIPs" if old.contains_key(key) => replace(value),
+            "podIPs" | "hostIPs" if old.contains_key(key) => replacing_list(value),
             _ => value.clone(),
         };
         if key.as_str() != "conditions" || patch.as_array().is_some_and(|list| !list.is_empty()) {
@@ -178,12 +179,6 @@ fn conditions(from: Option<&[PodCondition]>, to: Option<&[PodCondition]>) -> Val
         from.iter().filter(|o| RESIZE.contains(&o.type_.as_str()) && !to.iter().any(|c| c.type_ == o.type_));
     let gone = gone.map(|o| json!({"$patch": "delete", "type": o.type_}));
     Value::Array(changed.chain(gone).collect())
-}
-
-fn replace(list: &Value) -> Value {
-    let mut out = vec![json!({"$patch": "replace"})];
-    out.extend(list.as_array().into_iter().flatten().cloned());
-    Value::Array(out)
 }
 
 #[cfg(test)]

@@ -403,7 +403,7 @@ fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk) -> Value {
         },
         "systemContainers": system_containers(kubelet, now),
         "fs": disk(now, node_disk),
-        "rlimit": {"time": now.to_string(), "maxpid": facts::pids_max(), "curproc": processes()},
+        "rlimit": {"time": now.to_string(), "maxpid": facts::pids_max(), "curproc": facts::pids_used()},
     })
 }
 
@@ -413,17 +413,6 @@ fn boot_time(now: Timestamp) -> String {
     #[allow(clippy::cast_possible_truncation, reason = "uptimes are far below 2^63 seconds")]
     let span = SignedDuration::from_secs(seconds as i64);
     now.checked_sub(span).unwrap_or(now).to_string()
-}
-
-fn processes() -> Option<u64> {
-    fs::read_to_string(Path::new("/proc/loadavg"))
-        .ok()?
-        .split_whitespace()
-        .nth(3)?
-        .split('/')
-        .nth(1)?
-        .parse()
-        .ok()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use isopod_cri::v1::{ContainerMetrics, LinuxContainerResources, Metric, PodSandboxMetrics, UInt64Value};
+use isopod_mount_table::device_name;
 use nix::sys::stat::{major, minor};
 
 use cgroup_files::CgroupFiles;
@@ -150,12 +151,6 @@ impl Series {
             }
         }
     }
-}
-
-/// The path of the block device `MAJOR:MINOR`, or these numbers for a filesystem without one.
-fn device_name(numbers: &str) -> String {
-    let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
-    link.file_name().map_or_else(|| numbers.to_owned(), |name| format!("/dev/{}", name.display()))
 }
 
 impl Inner {

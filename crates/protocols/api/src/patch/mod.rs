@@ -4,6 +4,8 @@ mod json;
 mod merge;
 mod strategic;
 
+use crate::Value;
+
 pub use json::{json_patch, json_patch_operations};
 pub use merge::merge_patch;
 pub use strategic::strategic_merge_patch;
@@ -22,4 +24,22 @@ pub enum PatchError {
         "the server rejected our request due to an error in our request: testing value {0} failed: test failed"
     )]
     TestFailed(String),
+}
+
+/// The part of a strategic merge patch that replaces a list, which would otherwise be merged by key.
+pub fn replacing_list(list: &Value) -> Value {
+    let mut items = vec![crate::json!({"$patch": "replace"})];
+    items.extend(list.as_array().into_iter().flatten().cloned());
+    Value::Array(items)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacing_list_begins_with_the_directive() {
+        let want = crate::json!([{"$patch": "replace"}, {"ip": "::1"}]);
+        assert_eq!(replacing_list(&crate::json!([{"ip": "::1"}])), want);
+    }
 }

@@ -16,6 +16,7 @@ use http::{Response, StatusCode};
 use isopod_kubelet_core::numa::topology::{Level, Topology};
 use isopod_kubelet_core::spec;
 use isopod_metrics::{Exposition, Labels, Type};
+use isopod_mount_table::device_name;
 use jiff::Timestamp;
 
 use super::measure::{self, PodUse};
@@ -99,12 +100,6 @@ fn add_pod(kubelet: &Kubelet, mut pod: PodUse, subjects: &mut Vec<Subject>) {
         let named = of(&c.name, &c.group, &c.image, &c.id);
         subjects.push(Subject { used, started_at: c.started_at, limits: c.limits, layer, ..named });
     }
-}
-
-/// The path of the block device `MAJOR:MINOR`, or these numbers for a file system without one.
-fn device_name(numbers: &str) -> String {
-    let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
-    link.file_name().map_or_else(|| numbers.to_owned(), |name| format!("/dev/{}", name.display()))
 }
 
 fn write_machine(out: &mut Exposition, kubelet: &Kubelet) {
