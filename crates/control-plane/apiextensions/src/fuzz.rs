@@ -141,17 +141,6 @@ mod tests {
 
     #[test]
     fn random_schemas_do_not_panic() {
-        seeds().iter().for_each(|seed| schemas(seed));
-        let mut state = 1u64;
-        for _ in 0..20_000 {
-            let input: Vec<u8> = (0..200)
-                .map(|_| {
-                    state =
-                        state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                    (state >> 33) as u8
-                })
-                .collect();
-            schemas(&input);
-        }
+        isopod_fuzzing::run_random(TARGETS, "schemas", std::iter::repeat_n(200, 20_000));
     }
 }

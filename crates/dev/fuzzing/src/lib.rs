@@ -7,7 +7,7 @@ mod mutation;
 mod scratch;
 
 pub use input::{Input, piece};
-pub use mutation::run_mutations;
+pub use mutation::{run_mutations, run_mutations_with_words, run_random};
 pub use scratch::{Scratch, temporary_directory};
 
 /// A fuzz target: its name, a function that panics only if an invariant is violated, and its seed inputs.

@@ -22,6 +22,11 @@ impl Random {
 struct Panics(BTreeMap<String, Vec<u8>>);
 
 impl Panics {
+    fn assert_none(&self, name: &str) {
+        let found: Vec<_> = self.0.iter().map(|(text, input)| format!("{text}: {input:?}")).collect();
+        assert!(found.is_empty(), "{name}: {found:#?}");
+    }
+
     fn run(&mut self, target: fn(&[u8]), input: &[u8]) {
         let Err(panic) = std::panic::catch_unwind(|| target(input)) else { return };
         let text = panic.downcast_ref::<String>().cloned();
@@ -30,13 +35,18 @@ impl Panics {
     }
 }
 
-/// Changes an input: bytes, numbers at the edges, pieces left out, repeated, or of another input.
-fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
+/// Changes an input: bytes, numbers at the edges, pieces left out, repeated, or of another input, and `words`.
+fn mutate(random: &mut Random, corpus: &[Vec<u8>], words: &[&str]) -> Vec<u8> {
     let mut input = corpus[random.below(corpus.len())].clone();
     for _ in 0..1 + random.below(6) {
         let at = random.below(input.len() + 1);
         let longest = 1 + random.below(40);
         let length = random.below(longest).min(input.len() - at);
+        if !words.is_empty() && random.below(3) == 0 {
+            let word = words[random.below(words.len())];
+            input.splice(at..at + length.min(random.below(8)), word.bytes());
+            continue;
+        }
         match random.below(7) {
             0 => drop(input.drain(at..at + length)),
             1 => {
@@ -70,7 +80,15 @@ fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
 /// # Panics
 /// The target panics on an input.
 pub fn run_mutations(targets: &[Target], name: &str, count: usize) {
-    let &(_, target, seeds) = targets.iter().find(|(other, ..)| *other == name).expect("a target");
+    run_mutations_with_words(targets, name, count, &[]);
+}
+
+/// Like [`run_mutations`] for a text format: a third of the changes put in one of its tokens.
+///
+/// # Panics
+/// The target panics on an input.
+pub fn run_mutations_with_words(targets: &[Target], name: &str, count: usize, words: &[&str]) {
+    let (_, target, seeds) = find(targets, name);
     let mut corpus = seeds();
     let mut found = Panics::default();
     for seed in &corpus {
@@ -78,16 +96,64 @@ pub fn run_mutations(targets: &[Target], name: &str, count: usize) {
     }
     let mut random = Random(1);
     for round in 0..count {
-        let input = mutate(&mut random, &corpus);
+        let input = mutate(&mut random, &corpus, words);
         found.run(target, &input);
         // Mutations of mutations, too.
         if round % 8 == 0 && corpus.len() < 200 {
             corpus.push(input);
         }
     }
-    assert!(
-        found.0.is_empty(),
-        "{name}: {:#?}",
-        found.0.iter().map(|(text, input)| format!("{text}: {input:?}")).collect::<Vec<_>>()
-    );
+    found.assert_none(name);
+}
+
+/// Runs a target that reads its input as instructions on its seeds and on random bytes: one input for each of
+/// `lengths`, the same in every run.
+///
+/// # Panics
+/// The target panics on an input.
+pub fn run_random(targets: &[Target], name: &str, lengths: impl IntoIterator<Item = usize>) {
+    let (_, target, seeds) = find(targets, name);
+    let mut found = Panics::default();
+    for seed in seeds() {
+        found.run(target, &seed);
+    }
+    let mut state = 1u64;
+    let mut byte = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as u8
+    };
+    for length in lengths {
+        found.run(target, &(0..length).map(|_| byte()).collect::<Vec<_>>());
+    }
+    found.assert_none(name);
+}
+
+fn find(targets: &[Target], name: &str) -> Target {
+    *targets.iter().find(|(other, ..)| *other == name).expect("a target")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TARGETS: &[Target] = &[
+        ("word", |input| assert!(!input.windows(6).any(|part| part == b"$patch"), "found the word"), seeds),
+        ("length", |input| assert!(input.len() != 9, "found the length"), seeds),
+    ];
+
+    fn seeds() -> Vec<Vec<u8>> {
+        vec![b"seed".to_vec()]
+    }
+
+    #[test]
+    #[should_panic(expected = "found the word")]
+    fn mutations_contain_the_given_words() {
+        run_mutations_with_words(TARGETS, "word", 50, &["$patch"]);
+    }
+
+    #[test]
+    #[should_panic(expected = "found the length")]
+    fn random_inputs_have_the_given_lengths() {
+        run_random(TARGETS, "length", [3, 9]);
+    }
 }

@@ -170,19 +170,6 @@ fn text_seeds() -> Vec<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// splitmix64.
-    struct Random(u64);
-
-    impl Random {
-        fn below(&mut self, below: usize) -> usize {
-            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut z = self.0;
-            z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            ((z ^ (z >> 31)) % below.max(1) as u64) as usize
-        }
-    }
-
     /// Tokens with special meaning to some parser.
     const WORDS: &[&str] = &[
         "null",
@@ -217,52 +204,8 @@ mod tests {
         "\n",
     ];
 
-    fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
-        let mut input = corpus[random.below(corpus.len())].clone();
-        for _ in 0..1 + random.below(5) {
-            let at = random.below(input.len() + 1);
-            let until = (at + random.below(20)).min(input.len());
-            match random.below(6) {
-                0 => drop(input.drain(at..until)),
-                1 => {
-                    let piece = input[at..until].to_vec();
-                    input.splice(at..at, piece);
-                }
-                2 | 3 => {
-                    let word = WORDS[random.below(WORDS.len())];
-                    input.splice(at..until.min(at + random.below(8)), word.bytes());
-                }
-                _ => {
-                    if let Some(byte) = input.get_mut(at) {
-                        *byte = random.below(256) as u8;
-                    }
-                }
-            }
-        }
-        input.truncate(4096);
-        input
-    }
-
-    /// Runs a target on its seeds and a few thousand deterministic mutations.
     fn run(name: &str, count: usize) {
-        let (_, target, seeds) = TARGETS.iter().find(|(other, ..)| *other == name).expect("a target");
-        let mut corpus = seeds();
-        let mut random = Random(1);
-        let mut found = std::collections::BTreeMap::new();
-        for round in 0..corpus.len() + count {
-            let input = match corpus.get(round) {
-                Some(seed) if round < seeds().len() => seed.clone(),
-                _ => mutate(&mut random, &corpus),
-            };
-            if let Err(panic) = std::panic::catch_unwind(|| target(&input)) {
-                let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-                found.entry(text).or_insert_with(|| String::from_utf8_lossy(&input).into_owned());
-            }
-            if round % 8 == 0 && corpus.len() < 200 {
-                corpus.push(input);
-            }
-        }
-        assert!(found.is_empty(), "{name}: {found:#?}");
+        isopod_fuzzing::run_mutations_with_words(TARGETS, name, count, WORDS);
     }
 
     #[test]

@@ -117,38 +117,15 @@ fn websocket_seeds() -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
-    /// A seed with some bytes changed, left out or put in.
-    fn mutated(seeds: fn() -> Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
-        let changes = proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0..4u8), 0..6);
-        (proptest::sample::select(seeds()), changes).prop_map(|(mut input, changes)| {
-            for (at, byte, change) in changes {
-                let at = at.index(input.len() + 1);
-                match change {
-                    0 => input.insert(at, byte),
-                    1 => input.truncate(at),
-                    _ if at < input.len() => input[at] = byte,
-                    _ => {}
-                }
-            }
-            input
-        })
+    #[test]
+    fn fuzzed_spdy_frames_do_not_panic() {
+        isopod_fuzzing::run_mutations(TARGETS, "spdy", 1000);
     }
 
-    proptest! {
-        #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
-
-        #[test]
-        fn fuzzed_spdy_frames_do_not_panic(input in mutated(spdy_seeds)) {
-            spdy(&input);
-        }
-
-        #[test]
-        fn fuzzed_websocket_messages_do_not_panic(input in mutated(websocket_seeds)) {
-            websocket(&input);
-        }
+    #[test]
+    fn fuzzed_websocket_messages_do_not_panic() {
+        isopod_fuzzing::run_mutations(TARGETS, "websocket", 1000);
     }
 }

@@ -74,15 +74,6 @@ mod tests {
 
     #[test]
     fn fuzzed_expressions_do_not_panic() {
-        seeds().iter().for_each(|seed| expressions(seed));
-        let mut state = 1u64;
-        for number in 0..30_000 {
-            let next = |_| {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                (state >> 33) as u8
-            };
-            let input: Vec<u8> = (0..3 + number % 12).map(next).collect();
-            expressions(&input);
-        }
+        isopod_fuzzing::run_random(TARGETS, "expressions", (0..30_000).map(|number| 3 + number % 12));
     }
 }
