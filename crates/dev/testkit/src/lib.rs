@@ -42,4 +42,4 @@ pub use reexec::CurrentTest;
 pub use refusals::{refuse_netfilter, without_io_uring, without_netfilter};
 pub use saved::{Saved, saved};
 pub use shared::{published_manifests, shared};
-pub use wait::{eventually, until};
+pub use wait::{eventually, until, until_reloaded};

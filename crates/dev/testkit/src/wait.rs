@@ -26,3 +26,16 @@ pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Result<T>
 pub fn eventually(what: &str, limit: Duration, mut look: impl FnMut() -> bool) -> Result<()> {
     until(what, limit, || if look() { Ok(()) } else { bail!("still not so") })
 }
+
+/// Polls `holds` until a component has reloaded its changed certificate, key or CA files.
+///
+/// # Panics
+/// That takes more than 30 seconds.
+pub async fn until_reloaded(holds: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), wait).await.expect("the files are reloaded");
+}

@@ -160,13 +160,3 @@ impl Peer {
         tokio_rustls::TlsAcceptor::from(tls).accept(stream).await.ok()
     }
 }
-
-/// Waits until changed files have been reloaded.
-pub(crate) async fn eventually(holds: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !holds().await {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(30), wait).await.expect("the files are reloaded");
-}

@@ -282,7 +282,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_replaced_ca_and_client_certificate_apply_to_new_connections() {
-        use crate::authn::tests_support::{Peer, eventually};
+        use crate::authn::tests_support::Peer;
         let (directory, old, new) = (tempfile::tempdir().unwrap(), Peer::new(), Peer::new());
         old.write(directory.path());
         let text = "current-context: c\ncontexts: [{name: c, context: {cluster: a, user: u}}]\n\
@@ -298,7 +298,7 @@ mod tests {
         };
         assert!(reaches(&old).await && !reaches(&new).await);
         new.write(directory.path());
-        eventually(async || reaches(&new).await).await;
+        isopod_testkit::until_reloaded(async || reaches(&new).await).await;
         assert!(!reaches(&old).await);
     }
 }

@@ -216,11 +216,6 @@ mod tests {
         let (connection, arguments) = (Connection::new(&config).unwrap(), json!({}));
         assert!(connection.post("filter", &arguments).await.is_err());
         write(&new);
-        let reloaded = async {
-            while connection.post("filter", &arguments).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), reloaded).await.unwrap();
+        isopod_testkit::until_reloaded(async || connection.post("filter", &arguments).await.is_ok()).await;
     }
 }

@@ -119,7 +119,7 @@ async fn the_issuer_is_verified_against_the_current_ca_file() {
     let token = token(&key, &issuer.url, &json!({}));
     assert!(issuers.authenticate(&token, now()).await.is_err());
     std::fs::write(&file, &issuer.authority).unwrap();
-    crate::authn::tests_support::eventually(async || issuers.authenticate(&token, now()).await.is_ok()).await;
+    isopod_testkit::until_reloaded(async || issuers.authenticate(&token, now()).await.is_ok()).await;
 }
 
 #[tokio::test]
