@@ -202,16 +202,18 @@ fn redis(directory: &Path) -> Result<std::path::PathBuf> {
 
 /// Adds the libraries that programs of unpacked packages load.
 pub(crate) fn with_libraries(mut image: Image, root: &Path, programs: &[&str]) -> Result<Image> {
+    let libraries = format!("/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let loaders = if cfg!(target_arch = "x86_64") { "/lib64" } else { "/lib" };
     for binary in programs {
-        let paths = format!("{0}/usr/lib/x86_64-linux-gnu:{0}/lib/x86_64-linux-gnu", root.display());
+        let paths = format!("{0}/usr{libraries}:{0}{libraries}", root.display());
         let listed =
             run_ok(std::process::Command::new("ldd").env("LD_LIBRARY_PATH", paths).arg(root.join(binary)))?;
         for library in listed.lines().filter_map(|l| l.split_whitespace().find(|w| w.starts_with('/'))) {
             let name = Path::new(library).file_name().context("a library")?.to_string_lossy().into_owned();
             let to = if name.starts_with("ld-linux") {
-                format!("/lib64/{name}")
+                format!("{loaders}/{name}")
             } else {
-                format!("/lib/x86_64-linux-gnu/{name}")
+                format!("{libraries}/{name}")
             };
             image = image.copy(&Path::new(library).canonicalize()?, &to)?;
         }

@@ -12,6 +12,8 @@ use isopod_runtime::{Config, Runtime};
 use sha2::{Digest, Sha256};
 
 pub(crate) const IMAGE: &str = "docker.io/library/busybox:test";
+/// This machine's architecture, as images name it.
+const ARCHITECTURE: &str = if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" };
 
 /// A runtime that is purged when the test ends, however it ends.
 pub(crate) struct Node {
@@ -263,7 +265,7 @@ pub(crate) fn image_parts() -> (Vec<u8>, Vec<u8>, String) {
     let second = second.into_inner().unwrap();
     let digest = |bytes: &[u8]| format!("{:x}", Sha256::digest(bytes));
     let config = serde_json::json!({
-        "architecture": "amd64", "os": "linux",
+        "architecture": ARCHITECTURE, "os": "linux",
         "config": {"Env": ["PATH=/bin", "FROM_IMAGE=yes"], "Cmd": ["sh"], "WorkingDir": "/work/dir",
             "Volumes": {"/srv/data/": {}, "/srv/none": {}}},
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", digest(&first)), format!("sha256:{}", digest(&second))]},

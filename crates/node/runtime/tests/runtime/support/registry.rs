@@ -82,7 +82,7 @@ pub(crate) fn index(manifest: &str) -> String {
         "schemaVersion": 2, "mediaType": OCI_INDEX,
         "manifests": [
             {"mediaType": OCI_MANIFEST, "digest": sha(b"other"), "size": 1, "platform": {"os": "linux", "architecture": "s390x"}},
-            {"mediaType": OCI_MANIFEST, "digest": sha(manifest.as_bytes()), "size": manifest.len(), "platform": {"os": "linux", "architecture": "amd64"}},
+            {"mediaType": OCI_MANIFEST, "digest": sha(manifest.as_bytes()), "size": manifest.len(), "platform": {"os": "linux", "architecture": super::ARCHITECTURE}},
         ],
     })
     .to_string()
