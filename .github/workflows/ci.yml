@@ -1,3 +1,4 @@
+# Runs for every change and for a release; see "Continuous integration" in CONTRIBUTING.md.
 name: CI
 
 on:
@@ -9,44 +10,70 @@ on:
 permissions:
   contents: read
 
-jobs:
-  scripts:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 10
-    steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
-        with:
-          persist-credentials: false
-      - name: Install actionlint
-        run: |
-          go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
-          echo "$(go env GOPATH)/bin" >> "$GITHUB_PATH"
-      - run: make lint-scripts
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-  docs:
+jobs:
+  check:
+    name: ${{ matrix.targets }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {targets: lint, cache: lint}
+          - {targets: licences audit}
+          - {targets: lint-scripts docs}
     runs-on: ubuntu-24.04
-    timeout-minutes: 15
+    timeout-minutes: 45
+    container: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-      - run: cargo install --locked --debug mdbook --version 0.5.2
-      - run: make docs
+      - uses: ./.github/actions/setup
+        with:
+          cache: ${{ matrix.cache }}
+      - run: make --keep-going ${{ matrix.targets }}
 
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    # The tests need root on Debian. They create namespaces and cgroups, and mount overlayfs below /tmp.
+    name: ${{ matrix.target }} (${{ matrix.runner }})
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-crates, test-e2e]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    # The tests need root on Debian. They create namespaces and cgroups, and mount overlayfs below /tmp and /var/tmp.
     container:
       image: rust:1.95.0-bookworm
-      options: --privileged --init --cgroupns=host --volume /tmp
+      options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
-      - run: rustup component add rustfmt clippy && apt-get update
-      - run: make test
-      - run: make audit
+      - uses: ./.github/actions/setup
+        with:
+          cache: test
+      - run: make ${{ matrix.target }}
+
+  # Builds the release binary, and starts a cluster with the repository's own action.
+  action:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+        with:
+          cache: release
+      - run: scripts/install-deps test
+      - run: make build
       # This use also makes actionlint check action.yml.
       - uses: ./
         with:
