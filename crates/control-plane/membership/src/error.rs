@@ -1,7 +1,7 @@
 //! Errors from joining a cluster or remaining a member of it.
 
 use isopod_client::connect::ConnectError;
-use isopod_kubelet::certificates;
+use isopod_client::node_certificate;
 
 /// An error from joining or managing membership, naming the operation that failed.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum Error {
     Keys(#[from] isopod_pki::Error),
     /// The node's client certificate could not be obtained.
     #[error(transparent)]
-    Certificate(#[from] certificates::Error),
+    Certificate(#[from] node_certificate::Error),
     /// The client for the API servers could not be set up.
     #[error(transparent)]
     Connect(#[from] ConnectError),

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use isopod_client::node_certificate::CaBundles;
 use isopod_client::{Servers, Watch};
-use isopod_kubelet::certificates::CaBundles;
 use isopod_pki::tls::ClientTrust;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::discovery::v1::EndpointSlice;

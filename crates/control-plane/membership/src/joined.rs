@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use isopod_client::Servers;
-use isopod_kubelet::certificates::{self, Purpose};
+use isopod_client::node_certificate::{self, Purpose};
 use isopod_pki::{Identity, Leaf};
 use k8s_openapi::api::core::v1::ConfigMap;
 use rand::seq::IndexedRandom;
@@ -102,7 +102,7 @@ async fn become_node(join: &Join, node: &str, data_dir: &Path, kubelet_dir: &Pat
 
 /// The node's client certificate and key, if it has them.
 pub(crate) fn stored_certificate(kubelet_dir: &Path) -> Option<Leaf> {
-    let pem = std::fs::read_to_string(kubelet_dir.join(certificates::CLIENT_FILE)).ok()?;
+    let pem = std::fs::read_to_string(kubelet_dir.join(node_certificate::CLIENT_FILE)).ok()?;
     isopod_pki::not_after(pem.as_bytes())?;
     Some(Leaf { certificate_pem: pem.clone(), key_pem: pem })
 }
@@ -130,8 +130,8 @@ pub(crate) async fn certify(
     config.auth_info.token = Some(token.bearer().into());
     let client = Servers::new(config)?.client();
     let identity = Identity::client(&format!("system:node:{}", joined.node), Some("system:nodes"));
-    let leaf = certificates::request_replacement(&client, Purpose::Client, &identity, previous).await?;
-    certificates::keep(&kubelet_dir.join(certificates::CLIENT_FILE), &leaf)?;
+    let leaf = node_certificate::request_replacement(&client, Purpose::Client, &identity, previous).await?;
+    node_certificate::keep(&kubelet_dir.join(node_certificate::CLIENT_FILE), &leaf)?;
     // Written last, since it marks the join as complete.
     joined.write(data_dir)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::keys::SERVING_CA_PREFIX;
-use isopod_kubelet::certificates::CaBundles;
+use isopod_client::node_certificate::CaBundles;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{ObjectMeta, Patch, PatchParams};

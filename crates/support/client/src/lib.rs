@@ -23,6 +23,7 @@ mod kubeconfig;
 mod kubeconfig_tls;
 pub mod leader_election;
 pub mod list_watch;
+pub mod node_certificate;
 pub mod recovery;
 mod request_metrics;
 pub mod servers;

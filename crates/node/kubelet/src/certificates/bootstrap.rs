@@ -11,13 +11,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use http::Request;
 use isopod_backoff::Backoff;
+use isopod_client::node_certificate::{self, CLIENT_FILE, Purpose, keep, request};
 use isopod_client::{Component, read_kubeconfig};
 use isopod_pki::Identity;
 use kube::client::Body;
 use kube::config::AuthInfo;
 use tokio_util::sync::CancellationToken;
 
-use super::{Error, Purpose, client, keep, request};
+use super::{Error, client};
 use crate::api_outage::is_outage;
 
 /// Retry delays while the API server is unreachable.
@@ -104,7 +105,7 @@ impl Kubeconfigs {
                 tracing::warn!(error = report, "TLS bootstrapping failed, retrying");
                 logged = report;
             }
-            let is_down = matches!(&error, Error::Api { source, .. } if is_outage(source));
+            let is_down = matches!(&error, Error::Request(node_certificate::Error::Api { source, .. }) if is_outage(source));
             tokio::time::sleep(if is_down { outage.next_delay() } else { failure.next_delay() }).await;
         }
     }
@@ -115,7 +116,7 @@ impl Kubeconfigs {
         let client = isopod_client::from_kubeconfig_as(bootstrap, Component::Kubelet).await?;
         let identity = Identity::client(&format!("system:node:{}", self.node), Some("system:nodes"));
         let leaf = request(&client, Purpose::Client, &identity).await?;
-        let path = self.directory.join(client::FILE);
+        let path = self.directory.join(CLIENT_FILE);
         keep(&path, &leaf)?;
         let path = Some(path.to_string_lossy().into_owned());
         let own = AuthInfo { client_certificate: path.clone(), client_key: path, ..AuthInfo::default() };
@@ -181,7 +182,7 @@ mod tests {
         write(&issued(Duration::ZERO));
         assert!(!is_needed().await, "valid");
         write(&issued(2 * HOUR));
-        keep(&dir.path().join(client::FILE), &issued(Duration::ZERO)).unwrap();
+        keep(&dir.path().join(CLIENT_FILE), &issued(Duration::ZERO)).unwrap();
         assert!(!is_needed().await, "expired, but renewed");
     }
 }

@@ -1,7 +1,7 @@
 //! The kubelet's client certificate for the API server.
 
 use super::error::unusable;
-use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
+use super::{CLIENT_FILE, Certificate, CertificateRotator, Error, Purpose, Signers, newer};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_client::{Clock, Component, KubeconfigTls, Servers, SystemClock, read_kubeconfig};
@@ -9,9 +9,6 @@ use isopod_pki::{Identity, Leaf};
 use kube::config::{AuthInfo, KubeConfigOptions};
 use std::path::Path;
 use tokio_util::sync::CancellationToken;
-
-/// File name of the certificate and key.
-pub const FILE: &str = "kubelet-client-current.pem";
 
 /// Builds an API client whose certificate is renewed until `shutdown`.
 pub(super) async fn rotating(
@@ -40,7 +37,7 @@ pub fn connect(
     signers: Signers,
     shutdown: CancellationToken,
 ) -> Result<Servers, Error> {
-    let path = directory.join(FILE);
+    let path = directory.join(CLIENT_FILE);
     let current = current(given, &path).ok_or_else(|| Error::Missing { path: path.clone() })?;
     Component::Kubelet.identify(&mut config);
     let servers = Servers::new(config)?;
@@ -63,7 +60,9 @@ pub fn connect(
 pub(super) async fn is_valid(kubeconfig: &Path, directory: &Path) -> bool {
     match load(kubeconfig).await.and_then(|config| kubeconfig_certificate(&config)) {
         Ok(None) => true,
-        Ok(given) => current(given, &directory.join(FILE)).is_some_and(|it| it.not_after > SystemClock.now()),
+        Ok(given) => {
+            current(given, &directory.join(CLIENT_FILE)).is_some_and(|it| it.not_after > SystemClock.now())
+        }
         Err(_) => false,
     }
 }

@@ -32,23 +32,9 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// An API request failed.
-    #[error("{operation}")]
-    Api {
-        /// The failed operation.
-        operation: &'static str,
-        /// The client's error.
-        #[source]
-        source: kube::Error,
-    },
-    /// The CSR was denied, failed, or was not approved in time.
-    #[error("request {request} {answer}")]
-    NotIssued {
-        /// The name of the CSR.
-        request: String,
-        /// The outcome.
-        answer: String,
-    },
+    /// The cluster did not issue a certificate.
+    #[error(transparent)]
+    Request(#[from] isopod_client::node_certificate::Error),
 }
 
 impl Error {

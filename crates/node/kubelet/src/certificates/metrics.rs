@@ -7,7 +7,7 @@ use isopod_metrics::{Gauge, IntCounter, Sampler, Target};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::request::Purpose;
+use super::Purpose;
 
 isopod_metrics::metrics! {
     target = Kubelet;

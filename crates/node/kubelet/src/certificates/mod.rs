@@ -6,17 +6,17 @@ mod bootstrap;
 mod client;
 mod error;
 mod metrics;
-mod request;
 mod serving;
 
 pub use bootstrap::{Kubeconfigs, no_client};
-pub use client::{FILE as CLIENT_FILE, connect};
+pub use client::connect;
 pub use error::Error;
-pub use request::{Purpose, request, request_replacement};
+pub use isopod_client::node_certificate::{CLIENT_FILE, CaBundles, Purpose};
 pub use serving::{FILE as SERVING_FILE, Serving, keep_serving, keep_serving_in, self_signed};
 
 use error::unusable;
 use isopod_backoff::Backoff;
+use isopod_client::node_certificate::{keep, request};
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::{Identity, Leaf};
 use jiff::{SignedDuration, Timestamp};
@@ -109,15 +109,6 @@ impl Certificate {
 /// Returns the certificate that expires later.
 fn newer(given: Option<Certificate>, kept: Option<Certificate>) -> Option<Certificate> {
     given.into_iter().chain(kept).max_by_key(|certificate| certificate.not_after)
-}
-
-/// The cluster's CA bundles. The first certificate of each is the signing CA.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CaBundles {
-    /// The client CAs that the API server and the kubelet trust.
-    pub client: String,
-    /// The CAs of the API server's and the kubelets' serving certificates.
-    pub serving: String,
 }
 
 /// The current CA bundles, if the caller tracks them.
@@ -225,16 +216,6 @@ impl CertificateRotator {
         take(&leaf)?;
         Certificate::of(leaf, self.purpose)
     }
-}
-
-/// Writes a certificate and its key into one file, as upstream's kubelet does. A symlink stays one.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn keep(path: &Path, leaf: &Leaf) -> Result<(), Error> {
-    let text = format!("{}{}", leaf.certificate_pem, leaf.key_pem);
-    let file = std::fs::read_link(path).map_or_else(|_| path.to_owned(), |to| path.with_file_name(to));
-    Ok(isopod_pki::write_private(&file, text.as_bytes())?)
 }
 
 /// Makes the names of missing certificates symlinks, in a directory that upstream's kubelet may use later. That kubelet

@@ -1,4 +1,4 @@
-//! Creates a CertificateSigningRequest and waits for the certificate.
+//! Requests and stores a node's certificates, for the kubelet and for an agent that joins before its kubelet runs.
 
 use isopod_api::keys::PREVIOUS_CERTIFICATE;
 use isopod_backoff::Backoff;
@@ -7,16 +7,52 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
+use std::path::Path;
 use std::time::Duration;
 use tracing::info;
 
-use super::Error;
+/// File name of the client certificate and its key.
+pub const CLIENT_FILE: &str = "kubelet-client-current.pem";
 
 /// Initial and maximum interval between polls of a CSR, and the overall timeout. Automatic approval is immediate, but
 /// manual approval is slow.
 const POLL: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_secs(2);
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// Why a certificate could not be obtained or stored.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A key cannot be created or stored.
+    #[error(transparent)]
+    Keys(#[from] isopod_pki::Error),
+    /// An API request failed.
+    #[error("{operation}")]
+    Api {
+        /// The failed operation.
+        operation: &'static str,
+        /// The client's error.
+        #[source]
+        source: kube::Error,
+    },
+    /// The CSR was denied, failed, or was not approved in time.
+    #[error("request {request} {answer}")]
+    NotIssued {
+        /// The name of the CSR.
+        request: String,
+        /// The outcome.
+        answer: String,
+    },
+}
+
+/// The cluster's CA bundles. The first certificate of each is the signing CA.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CaBundles {
+    /// The client CAs that the API server and the kubelet trust.
+    pub client: String,
+    /// The CAs of the API server's and the kubelets' serving certificates.
+    pub serving: String,
+}
 
 /// What a kubelet certificate is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,4 +142,14 @@ pub async fn request_replacement(
     };
     let answered = tokio::time::timeout(ISSUE_TIMEOUT, answered).await;
     answered.map_err(|_| answer("waits: nobody has approved and signed it".into()))?
+}
+
+/// Writes a certificate and its key into one file, as upstream's kubelet does. A symlink stays one.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn keep(path: &Path, leaf: &Leaf) -> Result<(), Error> {
+    let text = format!("{}{}", leaf.certificate_pem, leaf.key_pem);
+    let file = std::fs::read_link(path).map_or_else(|_| path.to_owned(), |to| path.with_file_name(to));
+    Ok(isopod_pki::write_private(&file, text.as_bytes())?)
 }
