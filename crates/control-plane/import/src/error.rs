@@ -47,7 +47,7 @@ pub enum Error {
     Refused(String),
     /// A volume cannot be read or copied.
     #[error(transparent)]
-    Volume(#[from] isopod_local_snapshot::Error),
+    Volume(#[from] isopod_tree_copy::Error),
     /// The new image store cannot be created.
     #[error(transparent)]
     Images(#[from] isopod_runtime::Error),

@@ -113,7 +113,7 @@ impl Plan {
         }
         for volume in &volumes {
             progress(&format!("copying the volume {}", volume.label));
-            isopod_local_snapshot::copy_tree(&volume.from, &volume.to)?;
+            isopod_tree_copy::copy_tree(&volume.from, &volume.to)?;
         }
         if !images.names().is_empty() {
             progress("unpacking the images");

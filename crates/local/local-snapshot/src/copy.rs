@@ -7,9 +7,12 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use crate::error::{Context, Error, invalid};
+use isopod_tree_copy::{
+    Entry, Kind, Overlays, Source, SourceFile, Totals, Writer, content, invalid, open_directory, walk,
+};
+
+use crate::error::{Context, Error};
 use crate::layout::{self, LOWER, NODES, ROOT};
-use crate::tree::{Entry, Kind, Source, SourceFile, Totals, Writer, content, open_directory, walk};
 use crate::{Progress, overlay};
 
 /// Smaller files are copied about as fast as they are linked.
@@ -114,7 +117,7 @@ impl CopyPlan {
 
 impl NodePlan {
     fn measure(nodes: &Path, name: &str, totals: &mut Totals) -> Result<Self, Error> {
-        let source = Source::node(&nodes.join(name));
+        let source = node_source(&nodes.join(name));
         let (mut own_bytes, mut overlays, mut linked) = (0, BTreeMap::new(), BTreeSet::new());
         walk(&source, &mut |entry, file| {
             totals.add(entry);
@@ -165,6 +168,16 @@ impl NodePlan {
         })?;
         writer.finish().context("write", &root)
     }
+}
+
+/// What a snapshot keeps of the root filesystem of the node with this directory.
+fn node_source(dir: &Path) -> Source {
+    let overlays = Overlays {
+        lower: dir.join(LOWER),
+        is_root: layout::is_volume,
+        xattr_prefix: overlay::xattr_prefix(),
+    };
+    Source { root: dir.join(ROOT), overlays: Some(overlays), is_left_out: layout::is_transient }
 }
 
 /// The volume of a file that is worth sharing.

@@ -54,6 +54,12 @@ pub enum Error {
     },
 }
 
+impl From<isopod_tree_copy::Error> for Error {
+    fn from(isopod_tree_copy::Error { action, path, source }: isopod_tree_copy::Error) -> Self {
+        Self::Io { action, path, source }
+    }
+}
+
 impl Error {
     pub(crate) fn damaged(path: &Path, reason: impl ToString) -> Self {
         Self::Damaged { path: path.to_owned(), reason: reason.to_string() }
@@ -69,9 +75,4 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, Error> {
         self.map_err(|error| Error::Io { action, path: path.to_owned(), source: error.into() })
     }
-}
-
-/// An error for content that no snapshot can have.
-pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }

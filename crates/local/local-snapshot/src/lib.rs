@@ -15,17 +15,16 @@ mod overlay;
 mod store;
 #[cfg(test)]
 mod tests;
-mod tree;
 
 pub use archive::Archive;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use archive::fuzz;
 pub use copy::{CopyPlan, Method};
 pub use error::Error;
+pub use isopod_tree_copy::{Totals, link_tree};
 pub use manifest::Manifest;
 pub use overlay::mount_volumes;
 pub use store::{Draft, Snapshot, Snapshots};
-pub use tree::{Totals, copy_tree, link_tree, measure_tree};
 
 /// Receives the bytes that are done and their total. An error ends the operation.
 pub type Progress<'a> = dyn FnMut(u64, u64) -> std::io::Result<()> + 'a;

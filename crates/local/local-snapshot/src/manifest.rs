@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use isopod_tree_copy::Totals;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::store::is_valid_name;
-use crate::tree::Totals;
 
 /// The format of snapshots, as directories and as files.
 pub(crate) const VERSION: u32 = 1;

@@ -8,12 +8,12 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use isopod_tree_copy::{open_beneath, open_directory};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
 use crate::error::{Context, Error};
 use crate::layout::{self, LOWER, ROOT, WORK};
-use crate::tree::{open_beneath, open_directory};
 
 /// Mounts the overlays of the node with this directory, if it has any, in the caller's mount namespace. Call it before
 /// anything else is mounted in the node's root.

@@ -133,6 +133,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-streaming"
         | "isopod-netfilter"
         | "isopod-mount-table"
+        | "isopod-tree-copy"
         | "isopod-userns"
         | "isopod-dir-tree" => 2,
         // It follows the files of a kubeconfig with `pki`.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use isopod_fuzzing::{Input, Scratch, Target, piece};
+use isopod_tree_copy::{Entry, Kind, Metadata, Totals};
 use sha2::{Digest, Sha256};
 
 use super::records::{Decoder, Encoder};
@@ -16,7 +17,6 @@ use super::{Archive, MAGIC};
 use crate::error::Error;
 use crate::manifest::{Manifest, VERSION};
 use crate::store::Snapshots;
-use crate::tree::{Entry, Kind, Metadata, Totals};
 
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[("clusters", clusters, seeds)];

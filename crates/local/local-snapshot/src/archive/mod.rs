@@ -23,14 +23,14 @@ use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use isopod_atomic_file::Options;
+use isopod_tree_copy::{Entry, Kind, Source, Totals, Writer, content, invalid, walk};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use crate::error::{Context, Error, invalid};
+use crate::error::{Context, Error};
 use crate::layout::{self, IMAGES, MANIFEST, NODES, ROOT};
 use crate::manifest::{Manifest, VERSION};
 use crate::store::{Draft, Snapshot};
-use crate::tree::{Entry, Kind, Source, Totals, Writer, content, walk};
 use crate::{Progress, copy};
 use records::{Decoder, Encoder};
 

@@ -16,9 +16,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-use crate::error::invalid;
-use crate::tree::content::{self, CHUNK_BYTES};
-use crate::tree::{Entry, Kind, Metadata, is_portable_xattr};
+use isopod_tree_copy::content::{self, CHUNK_BYTES};
+use isopod_tree_copy::{Entry, Kind, Metadata, invalid, is_portable_xattr};
 
 /// Enough for the deepest tree with the longest names.
 const PATH_BYTES_MAX: usize = 64 << 10;

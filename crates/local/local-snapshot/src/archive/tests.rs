@@ -4,7 +4,8 @@ use std::fs;
 
 use super::*;
 use crate::tests::{Fixture, assert_links_and_holes, listing, manifest, put};
-use crate::tree::Metadata;
+
+use isopod_tree_copy::Metadata;
 
 fn import(fixture: &Fixture, file: &Path) -> Result<(), Error> {
     let archive = Archive::open(file, &mut |_, _| Ok(()))?;

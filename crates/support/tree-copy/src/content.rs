@@ -10,20 +10,16 @@ use rustix::fs::{Mode, OFlags, SeekFrom, copy_file_range, ioctl_ficlone, seek};
 use rustix::io::Errno;
 
 /// The most that is copied between two reports of progress, and so held in memory.
-pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
+pub const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Whether files in this directory can share their blocks, as on XFS and Btrfs.
-pub(crate) fn has_reflinks(dir: &Path) -> bool {
+pub fn has_reflinks(dir: &Path) -> bool {
     let unnamed = || rustix::fs::open(dir, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR);
     unnamed().and_then(|to| ioctl_ficlone(to, unnamed()?)).is_ok()
 }
 
 /// Calls `each` with the parts of the first `size` bytes that are not holes, in pieces of at most [`CHUNK_BYTES`].
-pub(crate) fn chunks(
-    file: &File,
-    size: u64,
-    each: &mut dyn FnMut(Range<u64>) -> io::Result<()>,
-) -> io::Result<()> {
+pub fn chunks(file: &File, size: u64, each: &mut dyn FnMut(Range<u64>) -> io::Result<()>) -> io::Result<()> {
     let mut at = 0;
     while at < size {
         at = match seek(file, SeekFrom::Data(at)) {
@@ -41,14 +37,14 @@ pub(crate) fn chunks(
 }
 
 /// Reads one of the [`chunks`].
-pub(crate) fn read(file: &File, chunk: &Range<u64>) -> io::Result<Vec<u8>> {
+pub fn read(file: &File, chunk: &Range<u64>) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; (chunk.end - chunk.start) as usize];
     file.read_exact_at(&mut bytes, chunk.start)?;
     Ok(bytes)
 }
 
 /// Fills the empty file `to`, by reflink if possible. `copied` receives the length of each piece that was written.
-pub(crate) fn copy(from: &File, to: &File, copied: &mut dyn FnMut(u64) -> io::Result<()>) -> io::Result<()> {
+pub fn copy(from: &File, to: &File, copied: &mut dyn FnMut(u64) -> io::Result<()>) -> io::Result<()> {
     if ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }

@@ -3,7 +3,10 @@
 //! Copying, exporting and importing all [read](walk) or [write](Writer) such a sequence. It keeps owners, modes,
 //! modification times, extended attributes, hard links and holes. Sockets and device nodes are left out.
 
-pub(crate) mod content;
+#![warn(missing_docs)]
+
+pub mod content;
+mod error;
 mod read;
 mod write;
 
@@ -14,9 +17,10 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Context, Error};
-pub(crate) use read::{Source, SourceFile, walk};
-pub(crate) use write::Writer;
+use error::Context;
+pub use error::{Error, invalid};
+pub use read::{Overlays, Source, SourceFile, Visitor, walk};
+pub use write::Writer;
 
 /// The deepest nesting. A copy keeps three descriptors open per level, and a process usually has 1,024.
 const DEPTH_MAX: usize = 256;
@@ -26,41 +30,56 @@ const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::
 
 /// One name in a tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// Relative to the root, whose own path is empty.
-    pub(crate) path: PathBuf,
-    pub(crate) kind: Kind,
-    pub(crate) metadata: Metadata,
+    pub path: PathBuf,
+    /// What it is.
+    pub kind: Kind,
+    /// Its owner, mode, time and extended attributes.
+    pub metadata: Metadata,
 }
 
+/// The type of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// A directory.
     Directory,
+    /// A regular file.
     File {
+        /// Its length, holes included.
         size: u64,
     },
+    /// A symbolic link.
     Symlink {
+        /// Its content.
         target: PathBuf,
     },
     /// Another name of the earlier entry with this path.
     HardLink {
+        /// Relative to the root.
         target: PathBuf,
     },
+    /// A named pipe.
     Fifo,
     /// The character device 0/0, with which an image layer deletes a file.
     Whiteout,
 }
 
+/// What is kept of an inode besides its content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Metadata {
+pub struct Metadata {
     /// Permission, setuid, setgid and sticky bits.
-    pub(crate) mode: u32,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
-    pub(crate) modified_seconds: i64,
-    pub(crate) modified_nanos: u32,
+    pub mode: u32,
+    /// The owner.
+    pub uid: u32,
+    /// The group.
+    pub gid: u32,
+    /// The modification time, since the Unix epoch.
+    pub modified_seconds: i64,
+    /// The fraction of its second.
+    pub modified_nanos: u32,
     /// Names and values, only of files and directories.
-    pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// The size of a tree, which is the same on every filesystem.
@@ -73,7 +92,8 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub(crate) fn add(&mut self, entry: &Entry) {
+    /// Counts an entry.
+    pub fn add(&mut self, entry: &Entry) {
         self.entries += 1;
         if let Kind::File { size } = entry.kind {
             self.bytes = self.bytes.saturating_add(size);
@@ -81,13 +101,13 @@ impl Totals {
     }
 
     /// The disk space for this many entries with `data_bytes` in them.
-    pub(crate) fn disk_bytes(self, data_bytes: u64) -> u64 {
+    pub fn disk_bytes(self, data_bytes: u64) -> u64 {
         self.entries.saturating_mul(ENTRY_BYTES).saturating_add(data_bytes)
     }
 }
 
 /// Whether an extended attribute belongs to the file. Others, such as SELinux labels, belong to the host.
-pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
+pub fn is_portable_xattr(name: &[u8]) -> bool {
     const NAMES: [&[u8]; 4] = [
         b"security.capability",
         b"system.posix_acl_access",
@@ -97,12 +117,13 @@ pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
     name.starts_with(b"user.") || NAMES.contains(&name)
 }
 
-pub(crate) fn open_directory(path: &Path) -> io::Result<OwnedFd> {
+/// Opens a directory, following symlinks.
+pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     Ok(rustix::fs::open(path, DIRECTORY, Mode::empty())?)
 }
 
 /// Opens a directory below `dir`, or `dir` itself for an empty path, without following symlinks.
-pub(crate) fn open_beneath(dir: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
+pub fn open_beneath(dir: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     Ok(openat2(dir, path, DIRECTORY, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?)
 }

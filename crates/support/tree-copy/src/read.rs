@@ -2,8 +2,8 @@
 //!
 //! Everything is opened relative to its parent's descriptor, and no symlink is followed.
 //!
-//! The volumes of a copied node may be [overlays](crate::overlay), which are mounted only in that node's namespace. They
-//! are merged here as the kernel does: by whiteouts, opaque directories and redirects.
+//! Parts of a tree may be [overlays](Overlays) that are mounted only in another namespace. They are merged here as the
+//! kernel does: by whiteouts, opaque directories and redirects.
 
 use std::collections::{BTreeMap, HashMap, hash_map};
 use std::ffi::{OsStr, OsString};
@@ -20,7 +20,6 @@ use rustix::io::Errno;
 
 use super::{DEPTH_MAX, Entry, Kind, Metadata, is_portable_xattr, open_beneath, open_directory};
 use crate::error::{Context, Error, invalid};
-use crate::{layout, overlay};
 
 /// Linux's limit for a value and for a list of names (`XATTR_SIZE_MAX`, `XATTR_LIST_MAX`).
 const XATTR_BYTES_MAX: usize = 64 * 1024;
@@ -28,45 +27,52 @@ const XATTR_BYTES_MAX: usize = 64 * 1024;
 const BLOCK_BYTES: u64 = 512;
 
 /// A tree to read.
-pub(crate) struct Source {
-    pub(crate) root: PathBuf,
-    /// The lower directories of the tree's volumes, under the same paths. It need not exist.
-    lower: Option<PathBuf>,
-    is_left_out: fn(&Path) -> bool,
+pub struct Source {
+    /// Its directory.
+    pub root: PathBuf,
+    /// Set if some of its directories may be the upper directories of overlays.
+    pub overlays: Option<Overlays>,
+    /// Whether to skip a path, which is relative to the root.
+    pub is_left_out: fn(&Path) -> bool,
+}
+
+/// The overlays in a tree.
+pub struct Overlays {
+    /// Has their lower directories, under the same paths. It need not exist.
+    pub lower: PathBuf,
+    /// Whether a directory may be the root of an overlay.
+    pub is_root: fn(&Path) -> bool,
+    /// The prefix of the extended attributes in which they keep their state.
+    pub xattr_prefix: &'static str,
 }
 
 impl Source {
     /// All of a directory.
-    pub(crate) fn plain(root: &Path) -> Self {
-        Self { root: root.to_owned(), lower: None, is_left_out: |_| false }
-    }
-
-    /// What a snapshot keeps of the root filesystem of the node with this directory.
-    pub(crate) fn node(dir: &Path) -> Self {
-        let lower = Some(dir.join(layout::LOWER));
-        Self { root: dir.join(layout::ROOT), lower, is_left_out: layout::is_transient }
+    pub fn plain(root: &Path) -> Self {
+        Self { root: root.to_owned(), overlays: None, is_left_out: |_| false }
     }
 }
 
 /// The open file of a [`Kind::File`].
-pub(crate) struct SourceFile<'a> {
-    pub(crate) file: File,
+pub struct SourceFile<'a> {
+    /// Open for reading.
+    pub file: File,
     /// The directory in which it has the entry's name.
     pub(crate) parent: BorrowedFd<'a>,
     /// Its size without holes.
-    pub(crate) data_bytes: u64,
+    pub data_bytes: u64,
     /// It is in a lower directory, and so never changes.
-    pub(crate) is_lower: bool,
+    pub is_lower: bool,
 }
 
 /// Receives each entry, with its content if it is a file.
-pub(crate) type Visitor<'a> = dyn FnMut(&Entry, Option<&SourceFile<'_>>) -> io::Result<()> + 'a;
+pub type Visitor<'a> = dyn FnMut(&Entry, Option<&SourceFile<'_>>) -> io::Result<()> + 'a;
 
 /// Calls `visit` for the root and everything below it.
-pub(crate) fn walk(source: &Source, visit: &mut Visitor<'_>) -> Result<(), Error> {
+pub fn walk(source: &Source, visit: &mut Visitor<'_>) -> Result<(), Error> {
     let root = open_directory(&source.root).context("open", &source.root)?;
-    let lower = match &source.lower {
-        Some(path) => optional(open_directory(path)).context("open", path)?,
+    let lower = match &source.overlays {
+        Some(Overlays { lower, .. }) => optional(open_directory(lower)).context("open", lower)?,
         None => None,
     };
     let mut walker = Walker {
@@ -145,12 +151,19 @@ impl Walker<'_, '_> {
             let lower = Lower { root: above.root, merged: merged.as_ref().map(AsFd::as_fd) };
             return self.directory(dir.as_fd(), Some(lower), depth);
         }
-        let root = match self.lower {
-            Some(all) if layout::is_volume(&self.path) => optional(open_beneath(all, &self.path))?,
+        let root = match (self.lower, &self.source.overlays) {
+            (Some(all), Some(overlays)) if (overlays.is_root)(&self.path) => {
+                optional(open_beneath(all, &self.path))?
+            }
             _ => None,
         };
         let lower = root.as_ref().map(AsFd::as_fd).map(|root| Lower { root, merged: Some(root) });
         self.directory(dir.as_fd(), lower, depth)
+    }
+
+    /// The prefix of the extended attributes that are an overlay's own.
+    fn xattr_prefix(&self) -> &'static str {
+        self.source.overlays.as_ref().map_or("", |overlays| overlays.xattr_prefix)
     }
 
     /// The lower directory of an upper one, which may have been renamed or replaced.
@@ -160,8 +173,8 @@ impl Walker<'_, '_> {
         name: &OsStr,
         above: Lower<'_>,
     ) -> io::Result<Option<OwnedFd>> {
-        let mut mark =
-            |suffix: &str| self.xattr(dir, format!("{}{suffix}", overlay::xattr_prefix()).as_bytes());
+        let prefix = self.xattr_prefix();
+        let mut mark = |suffix: &str| self.xattr(dir, format!("{prefix}{suffix}").as_bytes());
         if mark("opaque")?.is_some_and(|value| value == b"y") {
             return Ok(None);
         }
@@ -244,7 +257,7 @@ impl Walker<'_, '_> {
         };
         let mut xattrs = Vec::new();
         for name in names.split(|byte| *byte == 0) {
-            if is_portable_xattr(name) && !(in_overlay && overlay::is_own_xattr(name)) {
+            if is_portable_xattr(name) && !(in_overlay && name.starts_with(self.xattr_prefix().as_bytes())) {
                 xattrs.extend(self.xattr(file, name)?.map(|value| (name.to_vec(), value)));
             }
         }

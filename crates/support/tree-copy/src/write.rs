@@ -21,7 +21,7 @@ use super::{DEPTH_MAX, Entry, Kind, Metadata, SourceFile, open_beneath, open_dir
 use crate::error::invalid;
 
 /// Writes one tree.
-pub(crate) struct Writer {
+pub struct Writer {
     root: OwnedFd,
     root_metadata: Option<Metadata>,
     /// The directories from the root down to the last entry.
@@ -37,22 +37,18 @@ struct OpenDirectory {
 
 impl Writer {
     /// Creates the root directory.
-    pub(crate) fn create(root: &Path) -> io::Result<Self> {
+    pub fn create(root: &Path) -> io::Result<Self> {
         std::fs::DirBuilder::new().mode(0o700).create(root)?;
         Self::open(root)
     }
 
     /// Writes into an existing directory.
-    pub(crate) fn open(root: &Path) -> io::Result<Self> {
+    pub fn open(root: &Path) -> io::Result<Self> {
         Ok(Self { root: open_directory(root)?, root_metadata: None, open: Vec::new() })
     }
 
     /// Creates an entry. `fill` writes the content if it is a file.
-    pub(crate) fn add(
-        &mut self,
-        entry: &Entry,
-        fill: &mut dyn FnMut(&File) -> io::Result<()>,
-    ) -> io::Result<()> {
+    pub fn add(&mut self, entry: &Entry, fill: &mut dyn FnMut(&File) -> io::Result<()>) -> io::Result<()> {
         let Entry { path, kind, metadata } = entry;
         if path.as_os_str().is_empty() {
             self.root_metadata = Some(metadata.clone());
@@ -93,13 +89,13 @@ impl Writer {
     }
 
     /// Creates an entry as a hard link to its source. Returns false if the filesystem cannot do that.
-    pub(crate) fn link(&mut self, entry: &Entry, source: &SourceFile<'_>) -> io::Result<bool> {
+    pub fn link(&mut self, entry: &Entry, source: &SourceFile<'_>) -> io::Result<bool> {
         let name = self.go_to_parent(&entry.path)?;
         source.link_into(self.current(), name)
     }
 
     /// Completes the directories that are still open.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         while let Some(done) = self.open.pop() {
             apply(done.dir.as_fd(), &done.metadata)?;
         }
@@ -125,7 +121,7 @@ impl Writer {
 
 impl SourceFile<'_> {
     /// Links the file into `dir` under its own name. Returns false if the filesystem cannot do that.
-    pub(crate) fn link_into(&self, dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<bool> {
+    pub fn link_into(&self, dir: BorrowedFd<'_>, name: &OsStr) -> io::Result<bool> {
         match linkat(self.parent, name, dir, name, AtFlags::empty()) {
             Err(Errno::MLINK | Errno::XDEV | Errno::PERM) => Ok(false),
             linked => Ok(linked.map(|()| true)?),
