@@ -50,18 +50,20 @@ pub enum Error {
     Volume(#[from] isopod_tree_copy::Error),
     /// The new image store cannot be created.
     #[error(transparent)]
-    Images(#[from] isopod_runtime::Error),
+    Images(Box<dyn std::error::Error + Send + Sync>),
     /// A file of the data directory cannot be written.
     #[error(transparent)]
     Write(#[from] isopod_pki::Error),
 }
 
 impl Error {
-    pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    /// Adds the operation and the file to an I/O error.
+    pub fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { operation, path: path.to_owned(), source }
     }
 
-    pub(crate) fn damaged(path: &Path, reason: impl ToString) -> Self {
+    /// The error for a file with invalid content.
+    pub fn damaged(path: &Path, reason: impl ToString) -> Self {
         Self::Damaged { path: path.to_owned(), reason: reason.to_string() }
     }
 }

@@ -11,9 +11,9 @@
 
 mod addons;
 mod cluster;
-pub mod containerd;
 mod credentials;
 mod error;
+mod images;
 pub mod k3s;
 pub mod kubeadm;
 mod objects;
@@ -28,6 +28,7 @@ mod write;
 pub use cluster::{Cluster, DataFile, Settings};
 pub use credentials::{Ca, Credentials, ServiceAccountKeys};
 pub use error::Error;
+pub use images::{SkippedImage, SourceImages};
 pub use objects::Objects;
 pub use plan::Plan;
 pub use remnants::Uninstaller;

@@ -9,8 +9,8 @@ use jiff::Timestamp;
 
 use crate::addons::{self, SYSTEM};
 use crate::cluster::{Cluster, DataFile};
-use crate::containerd::Images;
 use crate::error::Error;
+use crate::images::SourceImages;
 use crate::volumes::{self, Volume};
 use crate::{remnants, running};
 
@@ -20,15 +20,22 @@ pub struct Plan {
     pub cluster: Cluster,
     pub(crate) data_dir: PathBuf,
     pub(crate) volumes: Vec<Volume>,
-    pub(crate) images: Images,
+    /// `None` if there are none to import.
+    pub(crate) images: Option<Box<dyn SourceImages>>,
 }
 
 impl Plan {
     /// Plans the import of a cluster into `data_dir`. Writes nothing.
+    /// `read_images` lists the images below containerd's root directory.
     ///
     /// # Errors
     /// The objects are another cluster's or a later version's, a CA has expired, or a volume cannot be read.
-    pub fn new(mut cluster: Cluster, data_dir: &Path, now: Timestamp) -> Result<Self, Error> {
+    pub fn new<I: SourceImages + 'static>(
+        mut cluster: Cluster,
+        data_dir: &Path,
+        now: Timestamp,
+        read_images: impl FnOnce(&Path) -> Result<I, Error>,
+    ) -> Result<Self, Error> {
         cluster.credentials.check(now)?;
         check_same_cluster(&cluster)?;
         let node = own_node(&cluster)?;
@@ -62,12 +69,15 @@ impl Plan {
             notes.push(format!("The keys that other programs have in the datastore, below: {prefixes}."));
         }
         // Unlike objects and volumes, images can be had again.
-        let images = containerd_root.as_deref().map(Images::read).transpose().unwrap_or_else(|error| {
+        let images = containerd_root.as_deref().map(read_images).transpose().unwrap_or_else(|error| {
             notes.push(format!("Images, which are pulled again: {error}."));
             None
         });
-        let images = images.unwrap_or_default();
-        notes.extend(images.skipped().iter().map(|(name, why)| format!("The image {name}: {why}.")));
+        let skipped = images.iter().flat_map(|images| images.skipped());
+        notes.extend(skipped.map(|(name, why)| format!("The image {name}: {why}.")));
+        let images = images
+            .filter(|images| images.count() > 0)
+            .map(|images| Box::new(images) as Box<dyn SourceImages>);
         let remnants = remnants::notes(&cluster);
         cluster.not_carried_over.extend(remnants);
         Ok(Self { cluster, data_dir: data_dir.to_owned(), volumes, images })

@@ -37,8 +37,8 @@ impl Plan {
                 volume.from.display()
             )?;
         }
-        if let (Some(root), count @ 1..) = (&cluster.containerd_root, self.images.names().len()) {
-            writeln!(f, "  {count} images, from {}", root.display())?;
+        if let (Some(root), Some(images)) = (&cluster.containerd_root, &self.images) {
+            writeln!(f, "  {} images, from {}", images.count(), root.display())?;
         }
         for file in cluster.files.iter().filter(|file| !file.path.starts_with(Path::new("pki"))) {
             writeln!(f, "  file {}", file.path.display())?;

@@ -7,7 +7,6 @@ use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use isopod_runtime::images::ImageStore;
 use nix::sys::statvfs::statvfs;
 
 use crate::error::Error;
@@ -115,9 +114,9 @@ impl Plan {
             progress(&format!("copying the volume {}", volume.label));
             isopod_tree_copy::copy_tree(&volume.from, &volume.to)?;
         }
-        if !images.names().is_empty() {
+        if let Some(images) = images {
             progress("unpacking the images");
-            for (name, why) in images.install(&ImageStore::open(runtime_dir)?) {
+            for (name, why) in images.unpack(runtime_dir)? {
                 progress(&format!(
                     "warning: failed to import the image {name}, which will be pulled again: {why}"
                 ));

@@ -8,6 +8,7 @@ use crate::flags::Directories;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use isopod_client::{Clock, SystemClock};
+use isopod_containerd_images::Images;
 use isopod_import::{Cluster, Plan, Root, k3s, kubeadm};
 use std::path::PathBuf;
 
@@ -64,7 +65,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     let data_dir = &args.directories.data_dir;
     data_dir::require_entry(data_dir)?;
     isopod_import::check_target(data_dir)?;
-    let mut plan = Plan::new(read(args)?, data_dir, SystemClock.now())?;
+    let mut plan = Plan::new(read(args)?, data_dir, SystemClock.now(), Images::read)?;
     let config = settings::complete(&mut plan.cluster, data_dir, &args.without)?;
     println!("{plan}");
     plan.check_space()?;

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use isopod_import::containerd::Images;
+use isopod_containerd_images::Images;
+use isopod_import::SourceImages;
 use isopod_runtime::images::ImageStore;
 use isopod_testkit::{busybox, run_ok, until};
 

@@ -4,14 +4,15 @@
 //! layer's chain ID to a key in the overlayfs snapshotter's own database, which has the number of its directory.
 //! An image that cannot be read is reported and does not stop the import, since the kubelet pulls what is missing.
 
+#![warn(missing_docs)]
+
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use isopod_etcd::bbolt::{BboltError, Bucket, Database};
+use isopod_import::{Error, SkippedImage, SourceImages};
 use isopod_runtime::images::{ContentStore, ImageStore, StoredImage};
-
-use crate::error::Error;
 
 const METADATA: &str = "io.containerd.metadata.v1.bolt/meta.db";
 const BLOBS: &str = "io.containerd.content.v1.content/blobs";
@@ -21,9 +22,6 @@ const KUBERNETES: [&str; 2] = ["v1", "k8s.io"];
 const PINNED_LABEL: &str = "io.cri-containerd.pinned";
 /// The prefix of a blob's label that names the registry it was pulled from.
 const SOURCE_LABEL: &str = "containerd.io/distribution.source.";
-
-/// An image's name, and why it is not imported.
-pub type SkippedImage = (String, String);
 
 /// The images of a containerd.
 #[derive(Debug, Default)]
@@ -72,11 +70,6 @@ impl Images {
         self.complete.iter().map(|(record, _)| record.names[0].as_str()).collect()
     }
 
-    /// The images of which a part is missing or damaged.
-    pub fn skipped(&self) -> &[SkippedImage] {
-        &self.skipped
-    }
-
     /// Unpacks the images into a store. Returns those that failed, as with a damaged layer or a full disk.
     #[must_use]
     pub fn install(&self, store: &ImageStore) -> Vec<SkippedImage> {
@@ -85,6 +78,21 @@ impl Images {
             Some((record.names[0].clone(), error.to_string()))
         };
         self.complete.iter().filter_map(failure).collect()
+    }
+}
+
+impl SourceImages for Images {
+    fn count(&self) -> usize {
+        self.complete.len()
+    }
+
+    fn skipped(&self) -> &[SkippedImage] {
+        &self.skipped
+    }
+
+    fn unpack(&self, runtime_dir: &Path) -> Result<Vec<SkippedImage>, Error> {
+        let store = ImageStore::open(runtime_dir).map_err(|error| Error::Images(error.into()))?;
+        Ok(self.install(&store))
     }
 }
 
