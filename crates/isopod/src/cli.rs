@@ -41,9 +41,9 @@ pub(crate) enum Command {
     /// Deploy a sample Deployment and Service and verify that requests reach the pods
     Demo(crate::demo::DemoArgs),
     /// Write a directory for KUBEBUILDER_ASSETS, so that envtest suites run on isopod
-    Envtest(crate::parts::envtest::EnvtestArgs),
+    Envtest(crate::components::envtest::EnvtestArgs),
     /// Write certificates and kubeconfigs for a standalone kubelet and kube-proxy
-    NodeFiles(crate::parts::node_files::NodeFilesArgs),
+    NodeFiles(crate::components::node_files::NodeFilesArgs),
     /// List and renew this server's certificates, and rotate the cluster's CAs
     Certificate(crate::certificates::command::CertificateArgs),
     /// Print the admin kubeconfig, for use outside this machine or container
@@ -63,21 +63,21 @@ pub(crate) enum Command {
     /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails
     Upgrade(crate::upgrade::UpgradeArgs),
     /// Run etcd as a standalone component
-    Etcd(crate::parts::etcd::Flags),
+    Etcd(crate::components::etcd::Flags),
     /// Inspect and restore etcd snapshots, from isopod or upstream etcd
-    Etcdutl(crate::parts::etcdutl::Flags),
+    Etcdutl(crate::components::etcdutl::Flags),
     /// Run kube-apiserver as a standalone component
-    KubeApiserver(ParsedFlags<crate::parts::apiserver::Flags>),
+    KubeApiserver(ParsedFlags<crate::components::apiserver::Flags>),
     /// Run kube-scheduler as a standalone component
-    KubeScheduler(ParsedFlags<crate::parts::scheduler::Flags>),
+    KubeScheduler(ParsedFlags<crate::components::scheduler::Flags>),
     /// Run kube-controller-manager as a standalone component
-    KubeControllerManager(ParsedFlags<crate::parts::controller_manager::Flags>),
+    KubeControllerManager(ParsedFlags<crate::components::controller_manager::Flags>),
     /// Run the kubelet as a standalone component
-    Kubelet(Box<ParsedFlags<crate::parts::kubelet::Flags>>),
+    Kubelet(Box<ParsedFlags<crate::components::kubelet::Flags>>),
     /// Run kube-proxy as a standalone component
-    KubeProxy(ParsedFlags<crate::parts::proxy::Flags>),
+    KubeProxy(ParsedFlags<crate::components::proxy::Flags>),
     /// Run the container runtime as a standalone CRI service, for any kubelet
-    Runtime(crate::parts::runtime::Flags),
+    Runtime(crate::components::runtime::Flags),
     /// Print a shell completion script for bash, zsh or fish
     Completion(crate::manual::CompletionArgs),
     /// Print the release, the commit and the Kubernetes version

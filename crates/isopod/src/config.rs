@@ -5,8 +5,8 @@ mod quota;
 mod remembered;
 mod tokens;
 
+use crate::components::kubelet::config_file::KubeletFile;
 use crate::flags::{Overlay, ParsedFlags, ServerArgs, component_args, config_file, proxy_mode};
-use crate::parts::kubelet_file::KubeletFile;
 use addresses::{by_family, nth, ranges};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ipnet::IpNet;

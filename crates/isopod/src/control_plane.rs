@@ -5,10 +5,10 @@
 
 use crate::certificates::{self, ServedCertificates};
 use crate::cluster;
+use crate::components::controller_manager::certificate_signer::SigningCas;
+use crate::components::controller_manager::token_signer::Signer;
+use crate::components::feature_gates;
 use crate::config::{Config, ExternalEtcd, Quota};
-use crate::parts::certificate_signer::SigningCas;
-use crate::parts::feature_gates;
-use crate::parts::token_signer::Signer;
 use crate::readers::Readers;
 use crate::snapshot;
 use anyhow::{Context, Result};
@@ -113,8 +113,13 @@ async fn store(
 }
 
 async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
-    crate::parts::etcd_client(&etcd.servers, etcd.ca.as_deref(), etcd.cert.as_deref(), etcd.key.as_deref())
-        .await
+    crate::components::etcd_client(
+        &etcd.servers,
+        etcd.ca.as_deref(),
+        etcd.cert.as_deref(),
+        etcd.key.as_deref(),
+    )
+    .await
 }
 
 fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {

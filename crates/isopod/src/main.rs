@@ -15,6 +15,7 @@ mod check;
 mod cli;
 mod cluster;
 mod cluster_info;
+mod components;
 mod config;
 mod console;
 mod container;
@@ -35,7 +36,6 @@ mod manual;
 mod memory;
 mod monitoring;
 mod node_ip;
-mod parts;
 mod process;
 mod readers;
 #[cfg(test)]
@@ -61,8 +61,8 @@ use anyhow::{Context, Result};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
+use components::upstream::{self, TranslatedArguments};
 use nix::sys::prctl::set_thp_disable;
-use parts::upstream::{self, TranslatedArguments};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -77,7 +77,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const LEFT_OVER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Program names, usually symlinks, under which the binary runs a standalone component.
-const PARTS: [&str; 7] = [
+const COMPONENTS: [&str; 7] = [
     "etcd",
     "etcdutl",
     "kube-apiserver",
@@ -91,8 +91,8 @@ const PARTS: [&str; 7] = [
 /// argument.
 fn called(arguments: &[OsString]) -> (Option<OsString>, usize) {
     let program = arguments.first().map(Path::new).and_then(Path::file_name);
-    match program.filter(|name| PARTS.iter().any(|part| *name == *part)) {
-        Some(part) => (Some(part.to_owned()), 1),
+    match program.filter(|name| COMPONENTS.iter().any(|component| *name == *component)) {
+        Some(component) => (Some(component.to_owned()), 1),
         None => (arguments.get(1).cloned(), 2),
     }
 }
@@ -103,13 +103,14 @@ fn parse(
     arguments: Vec<OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<(Cli, TranslatedArguments), clap::Error> {
-    let (part, head) = called(&arguments);
-    let mut arguments = match &part {
-        Some(part) if part == "etcd" => parts::etcd::with_environment(arguments, variables),
+    let (component, head) = called(&arguments);
+    let mut arguments = match &component {
+        Some(component) if component == "etcd" => components::etcd::with_environment(arguments, variables),
         _ => arguments,
     };
     let mut command = Cli::command().multicall(head == 1);
-    let own = part.as_deref().and_then(OsStr::to_str).and_then(|part| command.find_subcommand(part));
+    let own =
+        component.as_deref().and_then(OsStr::to_str).and_then(|component| command.find_subcommand(component));
     if let Some(own) = own {
         rootless::add_data_dir(own, &mut arguments, head);
     }
@@ -179,8 +180,8 @@ async fn run(command: Command) -> Result<()> {
         Command::Console(args) => console::run(args).await,
         Command::Top(args) => top::run(args).await,
         Command::Demo(args) => demo::run(args).await,
-        Command::Envtest(args) => parts::envtest::run(&args),
-        Command::NodeFiles(args) => parts::node_files::run(args),
+        Command::Envtest(args) => components::envtest::run(&args),
+        Command::NodeFiles(args) => components::node_files::run(args),
         Command::Certificate(args) => certificates::command::run(args).await,
         Command::Kubeconfig(args) => kubeconfig::run(args).await,
         Command::Cluster(_) => unreachable!("it starts before there is a runtime"),
@@ -189,14 +190,14 @@ async fn run(command: Command) -> Result<()> {
         Command::User(args) => cluster::user_command::run(args).await,
         Command::Snapshot(args) => snapshot::command::run(args).await,
         Command::Upgrade(args) => upgrade::run(args).await,
-        Command::Etcd(flags) => parts::etcd::run(flags).await,
-        Command::Etcdutl(flags) => parts::etcdutl::run(flags),
-        Command::KubeApiserver(flags) => parts::apiserver::run(flags).await,
-        Command::KubeScheduler(flags) => parts::scheduler::run(flags.args).await,
-        Command::KubeControllerManager(flags) => parts::controller_manager::run(flags.args).await,
-        Command::Kubelet(flags) => parts::kubelet::run(flags.args).await,
-        Command::KubeProxy(flags) => parts::proxy::run(flags.args).await,
-        Command::Runtime(flags) => parts::runtime::run(flags).await,
+        Command::Etcd(flags) => components::etcd::run(flags).await,
+        Command::Etcdutl(flags) => components::etcdutl::run(flags),
+        Command::KubeApiserver(flags) => components::apiserver::run(flags).await,
+        Command::KubeScheduler(flags) => components::scheduler::run(flags.args).await,
+        Command::KubeControllerManager(flags) => components::controller_manager::run(flags.args).await,
+        Command::Kubelet(flags) => components::kubelet::run(flags.args).await,
+        Command::KubeProxy(flags) => components::proxy::run(flags.args).await,
+        Command::Runtime(flags) => components::runtime::run(flags).await,
         Command::DemoServer(flags) => demo::serve(flags).await,
         Command::Completion(args) => {
             manual::completion(&args, Cli::command());
@@ -322,11 +323,12 @@ mod tests {
             let help = parse(arguments, std::iter::empty()).expect_err("help").to_string();
             help.lines().find(|line| line.starts_with("Usage: ")).expect("a usage").to_owned()
         };
-        for part in PARTS {
-            let (apart, within) = (usage(&[&format!("/usr/bin/{part}")]), usage(&["/usr/bin/isopod", part]));
-            assert!(apart.starts_with(&format!("Usage: {part} ")), "{apart}");
-            assert!(!apart[7 + part.len()..].contains(part), "{apart}");
-            assert!(within.starts_with(&format!("Usage: isopod {part} ")), "{within}");
+        for component in COMPONENTS {
+            let (apart, within) =
+                (usage(&[&format!("/usr/bin/{component}")]), usage(&["/usr/bin/isopod", component]));
+            assert!(apart.starts_with(&format!("Usage: {component} ")), "{apart}");
+            assert!(!apart[7 + component.len()..].contains(component), "{apart}");
+            assert!(within.starts_with(&format!("Usage: isopod {component} ")), "{within}");
         }
     }
 

@@ -3,11 +3,11 @@
 use super::dns::{ClusterDns, Role};
 use super::ingress::Ingress;
 use super::saved_flags::SavedFlags;
+use crate::components::kubelet::config_file::KubeletFile;
 use crate::flags::config_file::NodeCommand;
 use crate::flags::{
     ComponentFlags, Directories, LogFlags, NodeFlags, NodeNetworkFlags, ParsedFlags, WorkerFlags,
 };
-use crate::parts::kubelet_file::KubeletFile;
 use crate::{data_dir, process};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
@@ -133,7 +133,7 @@ fn node(
         max_pods: args.worker.node.registration.max_pods,
         flags: args.worker.node.clone(),
         components: args.components.clone(),
-        tuning: crate::parts::kubelet_tuning::Tuning::default(),
+        tuning: crate::components::kubelet::tuning::Tuning::default(),
         is_standalone_kubelet: false,
     })
 }
@@ -145,7 +145,7 @@ pub(crate) async fn run(mut flags: ParsedFlags<AgentArgs>) -> Result<()> {
     crate::flags::component_args::expand_node(&mut flags, &mut notes)?;
     notes.iter().for_each(|note| warn!("{note}"));
     let kubelet = KubeletFile::merge(&mut flags)?;
-    crate::parts::upstream::log_config_file(flags.args.config.as_deref());
+    crate::components::upstream::log_config_file(flags.args.config.as_deref());
     let ended = run_node(&flags.args, &kubelet, saved).await;
     ended.map_err(|error| anyhow!(flags.locations.annotate(crate::output::format_error(&error))))
 }

@@ -18,12 +18,12 @@ pub(crate) use ingress::Ingress;
 pub(crate) use other_runtime::{recorded as external_runtime, start_on};
 pub(crate) use pod_network::NodeNetwork;
 
+use crate::components::kubelet::config_file::KubeletFile;
+use crate::components::kubelet::tuning::Tuning;
 use crate::config::{Config, everywhere};
 use crate::control_plane::ControlPlane;
 use crate::data_dir::RUNTIME;
 use crate::flags::{ComponentFlags, NodeFlags, Overlay};
-use crate::parts::kubelet_file::KubeletFile;
-use crate::parts::kubelet_tuning::Tuning;
 use anyhow::{Context, Result};
 use dns::{ClusterDns, Role};
 use ipnet::IpNet;

@@ -7,8 +7,8 @@
 use super::config_file::{self, NodeCommand};
 use super::values::declarations;
 use super::{ApiFlags, ParsedFlags, ProxyFlags, ServerArgs};
-use crate::parts::oidc_flags::OidcFlags;
-use crate::parts::upstream;
+use crate::components::apiserver::oidc_flags::OidcFlags;
+use crate::components::upstream;
 use anyhow::{Result, anyhow, ensure};
 use clap::{Arg, Args};
 

@@ -3,8 +3,8 @@
 
 use super::values::{declarations, has_type, names_of};
 use super::{CommaSeparated, ComponentFlags, DefaultFile, FlagValues, NodeFlags, ParsedFlags, ServerArgs};
+use crate::components::upstream::k3s::K3sFlags;
 use crate::flag_file::{self, SettingLocations};
-use crate::parts::upstream::k3s::K3sFlags;
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Arg, ArgAction, Args, Command};
 use isopod_api::yaml::{self, Document};

@@ -3,7 +3,7 @@
 use super::disable::PackagedComponent;
 use super::kubeconfig::KubeconfigFlags;
 use super::{ApiFlags, CommaSeparated, Directories, LogFlags, NodeFlags, NodeNetworkFlags, Switch};
-use crate::parts::oidc_flags::OidcFlags;
+use crate::components::apiserver::oidc_flags::OidcFlags;
 use crate::snapshot::SnapshotFlags;
 use anyhow::{Context, Result};
 use clap::Args;

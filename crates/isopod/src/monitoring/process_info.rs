@@ -1,6 +1,6 @@
 //! Tells the components of this process their version, flags and feature gates.
 
-use crate::parts::feature_gates;
+use crate::components::feature_gates;
 use isopod_metrics::ProcessInfo;
 use std::collections::BTreeMap;
 

@@ -108,7 +108,8 @@ pub(super) struct Bucket {
 impl Bucket {
     pub(super) fn place(self, credentials: Credentials) -> Result<SnapshotLocation> {
         let region = self.region.unwrap_or_else(|| "us-east-1".to_owned());
-        let read = |path: PathBuf| crate::parts::tls_files::TlsFile::new("s3-endpoint-ca", &path).bundle();
+        let read =
+            |path: PathBuf| crate::components::tls_files::TlsFile::new("s3-endpoint-ca", &path).bundle();
         let location = Location {
             endpoint: self.endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")),
             bucket: self.bucket,

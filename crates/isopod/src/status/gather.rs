@@ -122,7 +122,8 @@ async fn corruption_alarms(data_dir: &Path) -> Result<Vec<String>> {
     let file = |name: &str| data_dir.join("pki").join(name);
     let [ca, cert, key] = ["etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key"].map(file);
     let store =
-        crate::parts::etcd_client(&[LOCAL_MEMBER.to_owned()], Some(&ca), Some(&cert), Some(&key)).await?;
+        crate::components::etcd_client(&[LOCAL_MEMBER.to_owned()], Some(&ca), Some(&cert), Some(&key))
+            .await?;
     Ok(store.status().await?.errors.into_iter().filter(|error| error.contains("alarm:CORRUPT")).collect())
 }
 

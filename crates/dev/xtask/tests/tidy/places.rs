@@ -39,7 +39,7 @@ fn the_contributing_table_of_locations_matches_the_sources() {
             .components()
             .any(|part| part.as_os_str() == "src" || part.as_os_str() == "facts");
         // Upstream's flags are named after upstream's controllers.
-        in_product && !path.parent().is_some_and(|folder| folder.ends_with("parts/upstream"))
+        in_product && !path.parent().is_some_and(|folder| folder.ends_with("components/upstream"))
     });
     let sources: Vec<(PathBuf, String)> = sources
         .into_iter()

@@ -30,7 +30,7 @@ pub(crate) struct TranslatedArguments {
 }
 
 /// Components that accept upstream's flags through the table.
-const PARTS: [&str; 6] =
+const COMPONENTS: [&str; 6] =
     ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
 
 /// Removes undeclared upstream flags from a command line whose first `head` words name the program and the component.
@@ -41,7 +41,7 @@ pub(crate) fn translate(
     head: usize,
 ) -> Result<TranslatedArguments> {
     let part = command.get_name().to_owned();
-    if !PARTS.contains(&part.as_str()) {
+    if !COMPONENTS.contains(&part.as_str()) {
         let mut notes = Vec::new();
         if k3s::COMMANDS.contains(&part.as_str()) {
             arguments = k3s::translate(command, arguments, head, &mut notes)?;
@@ -179,7 +179,7 @@ fn check(command: &Command, place: &str, word: &str) -> Result<()> {
 
 /// What a component prints if its command line asks for the version. kubeadm and kwokctl parse upstream's format.
 pub(crate) fn requested_version(part: Option<&OsStr>, arguments: &[OsString]) -> Option<String> {
-    let part = PARTS.into_iter().find(|name| part.is_some_and(|part| part == *name))?;
+    let part = COMPONENTS.into_iter().find(|name| part.is_some_and(|part| part == *name))?;
     let asks = |word: &OsString| match word.to_str().and_then(flag) {
         Some(("version", value)) => value.map_or(Some(true), boolean) == Some(true),
         _ => false,
@@ -217,7 +217,7 @@ mod tests {
     /// A declared flag would shadow its entry in the table.
     #[test]
     fn the_flag_table_omits_flags_that_components_declare() {
-        for name in PARTS {
+        for name in COMPONENTS {
             let (command, table) = (part(name), Table::of(name));
             assert!(table.names().count() > 20, "{name}");
             let twice = table.names().filter(|flag| !Table::is_shared(flag) && own(&command, flag).is_some());

@@ -69,7 +69,8 @@ mod tests {
             ["/events#127.0.0.1:1;127.0.0.1:2", "/pods#127.0.0.1:1", "apps/*#127.0.0.1:2;127.0.0.1:1"];
         let overrides = given.map(|text| EtcdOverride::parse(text).expect("valid"));
         // A client connects only when it is used.
-        let client = async |servers: &[String]| super::super::etcd_client(servers, None, None, None).await;
+        let client =
+            async |servers: &[String]| crate::components::etcd_client(servers, None, None, None).await;
         let all = connect(&overrides, client).await.expect("clients");
         assert!(Arc::ptr_eq(&all[0].store, &all[2].store) && !Arc::ptr_eq(&all[0].store, &all[1].store));
     }

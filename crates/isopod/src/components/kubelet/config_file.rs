@@ -3,8 +3,8 @@
 //! The file is translated to flags as for `isopod kubelet`. Those that the command has too are merged into its own,
 //! which take precedence. The others are kept in a [`KubeletFile`]. Every field that has no effect yields a warning.
 
-use super::kubelet_tuning::Tuning;
-use super::upstream;
+use super::tuning::Tuning;
+use crate::components::upstream;
 use crate::flags::component_args;
 use crate::flags::config_file::{self, NodeCommand};
 use crate::flags::{FlagValues, NodeFlags, ParsedFlags, TlsFlags};

@@ -1,6 +1,6 @@
 //! Upstream's `--oidc-*` flags: shorthand for an `AuthenticationConfiguration` with one issuer.
 
-use super::tls_files::TlsFile;
+use crate::components::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_api::{Value, json};
@@ -53,7 +53,7 @@ impl OidcFlags {
         if let Some(unknown) = self.oidc_signing_algs.iter().find(|a| !ALGORITHMS.contains(&a.as_str())) {
             bail!("--oidc-signing-algs: {unknown:?} must be one of {}", ALGORITHMS.join(", "));
         }
-        let ca = self.oidc_ca_file.as_deref().filter(|path| !super::is_empty(path));
+        let ca = self.oidc_ca_file.as_deref().filter(|path| !crate::components::is_empty(path));
         let ca = ca.map(|path| TlsFile::new("oidc-ca-file", path).bundle()).transpose()?;
         let configuration = self.configuration(url, client, ca.as_ref())?;
         let issuers = match &ca {

@@ -3,8 +3,8 @@
 //! envtest starts only etcd and the API server, and holds the only key that signs client certificates, so controllers,
 //! scheduler and simulated nodes use in-process clients.
 
+use crate::components::controller_manager::token_signer::Signer;
 use crate::control_plane::{component, controller_clients};
-use crate::parts::token_signer::Signer;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
@@ -31,7 +31,7 @@ const NODES_POLL: Duration = Duration::from_millis(5);
 
 /// What runs beside the API server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::parts) struct Components {
+pub(in crate::components) struct Components {
     /// As for the controller manager's `--controllers`; empty for none.
     controllers: Vec<String>,
     scheduler: bool,
@@ -41,9 +41,9 @@ pub(in crate::parts) struct Components {
 
 impl Components {
     /// Parses the flag's value.
-    pub(in crate::parts) fn parse(text: &str) -> Result<Self> {
+    pub(in crate::components) fn parse(text: &str) -> Result<Self> {
         let mut components = Self::default();
-        let word = match crate::parts::upstream::boolean(text) {
+        let word = match crate::components::upstream::boolean(text) {
             Some(true) => "all",
             Some(false) => "",
             None => text,
@@ -82,7 +82,7 @@ impl Components {
     }
 
     /// Adapts the API server's configuration, after its flags have been applied.
-    pub(in crate::parts) fn configure(&self, config: &mut isopod_apiserver::Config) {
+    pub(in crate::components) fn configure(&self, config: &mut isopod_apiserver::Config) {
         let admission = &mut config.admission;
         let unwanted = EXTRA_PLUGINS.map(str::to_owned).into_iter();
         admission.disabled.extend(unwanted.filter(|plugin| !admission.enabled.contains(plugin)));
@@ -93,7 +93,7 @@ impl Components {
 
     /// Starts the components on an API server that is ready, and returns when pods can be scheduled on the simulated
     /// nodes. `tokens` signs those of service account token Secrets.
-    pub(in crate::parts) async fn start(
+    pub(in crate::components) async fn start(
         &self,
         api: &Arc<ApiServer>,
         api_config: &isopod_apiserver::Config,

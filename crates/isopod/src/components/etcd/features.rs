@@ -75,7 +75,7 @@ impl Features {
     fn is_on(&self, name: &str) -> Result<bool> {
         let mut on = false;
         for pair in self.feature_gates.iter().filter(|pair| !pair.is_empty()) {
-            let (gate, value) = super::feature_gates::switch(pair)?;
+            let (gate, value) = crate::components::feature_gates::switch(pair)?;
             match GATES.iter().find(|known| known.name == gate) {
                 None => {
                     let names: Vec<&str> = GATES.iter().map(|gate| gate.name).collect();

@@ -1,12 +1,15 @@
 //! `isopod kube-controller-manager`.
 
-use super::certificate_signer::SigningCas;
+mod api_server_names;
+pub(crate) mod certificate_signer;
+pub(crate) mod token_signer;
+
 use super::election::ElectionFlags;
 use super::feature_gates;
 use super::serving::{self, ServingFlags};
 use super::tls_files::TlsFile;
-use super::token_signer::Signer;
 use anyhow::{Context, Result, bail};
+use certificate_signer::SigningCas;
 use clap::Args;
 use isopod_apiserver::Gate;
 use isopod_apiserver::authn::ServiceAccountTokens;
@@ -18,6 +21,7 @@ use isopod_pki::Authority;
 use isopod_pki::reload::Reloading;
 use std::path::PathBuf;
 use std::sync::Arc;
+use token_signer::Signer;
 
 /// Upstream's port for health checks and metrics.
 pub(super) const PORT: u16 = 10257;
@@ -242,7 +246,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let config = Config {
         controllers: without_collector.into_iter().chain(flags.controllers).collect(),
         standalone: true,
-        api_server_lookup: Some(super::api_server_names::lookup(flags.kubeconfig.clone())),
+        api_server_lookup: Some(api_server_names::lookup(flags.kubeconfig.clone())),
         leader_elect: flags.election.config(ElectionSettings::default(), leader_election)?,
         allocate_node_cidrs: flags.allocate_node_cidrs,
         cluster_cidrs: flags.cluster_cidr,

@@ -87,7 +87,7 @@ impl<'a> Table<'a> {
 
     /// Whether the flag's entry is shared by several components, some of which may declare it.
     pub(super) fn is_shared(name: &str) -> bool {
-        super::PARTS.iter().filter(|part| Table::of(part).flag(name).is_some()).count() > 1
+        super::COMPONENTS.iter().filter(|part| Table::of(part).flag(name).is_some()).count() > 1
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn every_table_entry_has_a_reason_and_consistent_handling() {
-        for part in super::super::PARTS {
+        for part in super::super::COMPONENTS {
             let table = Table::of(part);
             for flag in table.0.values() {
                 assert!(!flag.reason.is_empty(), "{part}: {}", flag.name);

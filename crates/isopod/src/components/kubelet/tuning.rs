@@ -1,10 +1,10 @@
 //! Upstream kubelet flags that only `isopod kubelet` has, on top of the common node flags. A server or agent takes them
 //! from `--kubelet-config`.
 
-use super::kubelet_host::HostFlags;
-use super::kubelet_placing::Placing;
-use super::kubelet_resources::Resources;
-use super::kubelet_shutdown::Shutdown;
+use super::host::HostFlags;
+use super::resource_managers::Placing;
+use super::resources::Resources;
+use super::shutdown::Shutdown;
 use anyhow::Result;
 use clap::Args;
 use isopod_api::quantity::Quantity;

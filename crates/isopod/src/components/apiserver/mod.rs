@@ -1,12 +1,15 @@
 //! `isopod kube-apiserver`.
 
+mod etcd_overrides;
+pub(crate) mod oidc_flags;
+
 use super::envtest::Components;
-use super::etcd_overrides::{self, EtcdOverride};
 use super::serving_certificate::CertificateSource;
 use super::tls_files::{self, TlsFile};
 use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use etcd_overrides::EtcdOverride;
 use isopod_apiserver::authn::{IdentityHeaders, ServiceAccountTokens};
 use isopod_apiserver::egress::Egress;
 use isopod_apiserver::{ApiServer, Controllers};
@@ -150,7 +153,7 @@ pub(crate) struct Flags {
     #[arg(long, value_parser = Components::parse, value_name = "LIST", help_heading = "API server")]
     envtest: Option<Components>,
     #[command(flatten)]
-    oidc: super::oidc_flags::OidcFlags,
+    oidc: oidc_flags::OidcFlags,
     #[command(flatten)]
     api: crate::flags::ApiFlags,
 }

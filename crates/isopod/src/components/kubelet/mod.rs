@@ -3,8 +3,14 @@
 //! Without a kubeconfig it runs in standalone mode, as upstream: it has static pods and no HTTPS server, whose requests
 //! only an API server could authorize.
 
-use super::kubelet_root::Root;
-use super::kubelet_tuning::Tuning;
+pub(crate) mod config_file;
+mod host;
+mod resource_managers;
+mod resources;
+mod root;
+mod shutdown;
+pub(crate) mod tuning;
+
 use super::tls_files::TlsFile;
 use crate::agent::{self, Node};
 use crate::flags::{ComponentFlags, WorkerFlags};
@@ -15,12 +21,14 @@ use isopod_kubelet::certificates::{self, Kubeconfigs};
 use isopod_kubelet::{Standalone, Tls};
 use isopod_pki::Leaf;
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
+use root::Root;
 use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tuning::Tuning;
 
 /// Upstream's flags that are supported, and `--run-dir` and `--cluster-cidr` for the built-in runtime and network.
 #[derive(Args, Debug, Clone)]

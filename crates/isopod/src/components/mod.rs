@@ -1,34 +1,23 @@
 //! Standalone components, each in its own process and with upstream's flag names.
+//!
+//! Each folder is one subcommand, except for [`upstream`], which translates upstream's flags and files for all of them.
+//! The files beside the folders have flags that several components share.
 
-mod api_server_names;
 pub(crate) mod apiserver;
-pub(crate) mod certificate_signer;
 pub(crate) mod controller_manager;
 mod election;
 pub(crate) mod envtest;
 pub(crate) mod etcd;
-mod etcd_features;
-mod etcd_overrides;
-mod etcd_tls;
 pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
 pub(crate) mod kubelet;
-pub(crate) mod kubelet_file;
-mod kubelet_host;
-mod kubelet_placing;
-mod kubelet_resources;
-mod kubelet_root;
-mod kubelet_shutdown;
-pub(crate) mod kubelet_tuning;
 pub(crate) mod node_files;
-pub(crate) mod oidc_flags;
 pub(crate) mod proxy;
 pub(crate) mod runtime;
 pub(crate) mod scheduler;
 pub(crate) mod serving;
 mod serving_certificate;
 pub(crate) mod tls_files;
-pub(crate) mod token_signer;
 pub(crate) mod upstream;
 
 use crate::flag_file::text as read;

@@ -1,5 +1,8 @@
 //! `isopod etcd`. As upstream, it uses renewed certificates without a restart, which `kubeadm upgrade` relies on.
 
+mod features;
+mod tls;
+
 use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -96,7 +99,7 @@ pub(crate) struct Flags {
     #[arg(value_name = "BOOL", help_heading = "TLS")]
     client_cert_auth: bool,
     #[command(flatten)]
-    tls: super::etcd_tls::EtcdTlsFlags,
+    tls: tls::EtcdTlsFlags,
     /// Total size of keys and values above which writes are rejected; 0 means 2 GiB
     #[arg(long, default_value_t = 0, value_name = "BYTES", help_heading = "Storage and limits")]
     quota_backend_bytes: u64,
@@ -123,7 +126,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 128, value_name = "N", help_heading = "Storage and limits")]
     max_txn_ops: usize,
     #[command(flatten)]
-    features: super::etcd_features::Features,
+    features: features::Features,
 }
 
 /// The address in a URL, and whether it asks for TLS.
