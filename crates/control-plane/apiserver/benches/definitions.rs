@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt as _;
 use isopod_api::{Value, json};
+use isopod_figures::{Table, Unit};
 use support::Caller;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -42,13 +43,18 @@ fn resident_mib() -> f64 {
     pages.split(' ').nth(1).unwrap().parse::<f64>().unwrap() * 4096.0 / f64::from(1 << 20)
 }
 
+fn report(what: &str, value: f64, unit: Unit) {
+    Table::Crds.row(what).result(value, unit).report();
+}
+
 /// Reads a response with gzip accepted, as Go's clients do, without decompressing it.
 async fn timed(caller: &Caller, when: &str, uri: &str) {
     let request = http::Request::get(uri).header("accept-encoding", "gzip");
     let request = request.body(kube::client::Body::empty()).unwrap();
     let start = Instant::now();
     let bytes = caller.0.send(request).await.unwrap().into_body().collect().await.unwrap().to_bytes();
-    println!("{uri}, {when}: {:.1} ms, {} bytes", start.elapsed().as_secs_f64() * 1e3, bytes.len());
+    report(&format!("GET `{uri}`, {when}"), start.elapsed().as_secs_f64() * 1e3, Unit::Milliseconds);
+    println!("  {} bytes", bytes.len());
 }
 
 const DOCUMENTS: [&str; 5] =
@@ -65,12 +71,12 @@ async fn objects(caller: &Caller, what: &str, uri: &str, spec: &str) {
         };
         assert_eq!(caller.post(uri, &object).await.code, 201);
     }
-    println!("{what}, created: {:.0}/s", OBJECTS as f64 / start.elapsed().as_secs_f64());
+    report(&format!("{what} created"), OBJECTS as f64 / start.elapsed().as_secs_f64(), Unit::PerSecond);
     let start = Instant::now();
     for _ in 0..50 {
         assert_eq!(caller.get(uri).await.code, 200);
     }
-    println!("{what}, lists of {OBJECTS}: {:.0}/s", 50.0 / start.elapsed().as_secs_f64());
+    report(&format!("lists of {OBJECTS} {what}"), 50.0 / start.elapsed().as_secs_f64(), Unit::PerSecond);
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -92,12 +98,13 @@ async fn main() {
     }
     took.sort();
     let ms = |at: usize| took[at].as_secs_f64() * 1e3;
-    println!("create to Established: p50 {:.1} ms, p99 {:.1} ms", ms(COUNT / 2), ms(COUNT * 99 / 100));
-    println!("{COUNT} definitions: {:.0} MiB", resident_mib() - before);
+    report("from create to Established, p50", ms(COUNT / 2), Unit::Milliseconds);
+    report("from create to Established, p99", ms(COUNT * 99 / 100), Unit::Milliseconds);
+    report("memory, including the store's history", resident_mib() - before, Unit::Mebibytes);
     for uri in DOCUMENTS {
         timed(&caller, "for the first time", uri).await;
     }
-    println!("the same once all documents have been made: {:.0} MiB", resident_mib() - before);
+    report("memory after those requests", resident_mib() - before, Unit::Mebibytes);
     let description = json!({"spec": {"versions": [{"name": "v1", "served": true, "storage": true, "schema":
         {"openAPIV3Schema": {"type": "object", "description": "changed"}}}]}});
     let changed = format!("{DEFINITIONS}/kind1s.g1.example.com");

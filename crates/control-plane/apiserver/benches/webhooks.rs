@@ -12,6 +12,7 @@ mod support;
 use std::time::Instant;
 
 use isopod_api::json;
+use isopod_figures::{Table, Unit};
 use server::{Hook, allow, patch};
 use support::Caller;
 
@@ -50,7 +51,8 @@ async fn main() {
         let configuration = json!({"metadata": {"name": "one"}, "webhooks": [webhook]});
         assert_eq!(caller.post(&uri, &configuration).await.code, 201);
         let with = creates(&caller, &format!("one {kind} webhook")).await;
-        println!("one {kind} webhook costs {:.0} us a request", with - without);
+        let row = Table::Webhooks.row(format!("a {kind} webhook"));
+        row.column("Overhead per request", with - without, Unit::Microseconds).report();
         caller.delete(&format!("{uri}/one"), &json!(null)).await;
     }
     server.stop();

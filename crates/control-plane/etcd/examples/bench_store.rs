@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use isopod_etcd::{Config, Engine, InitialCluster, Listeners, open, open_member, serve, serve_peers};
+use isopod_figures::{Table, Unit};
 use isopod_kv::{PutRequest, RangeRequest, Store, WatchCreateRequest, grpc};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -26,7 +27,7 @@ const MEMORY_KEYS: usize = 150_000;
 
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
     if let [verb, dir, address] = &args[..] {
         return if verb == "fill" {
             fill(Path::new(dir)).await
@@ -327,7 +328,8 @@ async fn restart(dir: &Path) -> Result<(), Failure> {
     while !is_ready(address).await {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    println!("{:<44}{:>14}", "ready again after, ms", started.elapsed().as_millis());
+    let row = Table::StoreRecovery.row("recovery after `kill -9`, a million values of 1 KiB, one member");
+    row.result(started.elapsed().as_secs_f64(), Unit::Seconds).report();
     serving.kill().await?;
     Ok(())
 }

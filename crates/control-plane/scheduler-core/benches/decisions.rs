@@ -5,6 +5,7 @@
 
 mod shapes;
 
+use isopod_figures::{Table, Unit, number};
 use isopod_scheduler_core::plugins::{ProfileOptions, profile};
 use isopod_scheduler_core::preemption::preempt;
 use isopod_scheduler_core::{Cache, Outcome, PodInfo, Profile, schedule};
@@ -83,11 +84,12 @@ fn measure(shape: &Shape) {
     let before = world.make_all(&shape.before);
     world.place_all(before);
     let report = |what: &str, rate: f64| {
-        println!("scheduler, {} nodes, {what}: {rate:.0} pods/s (budget {})", shape.nodes, shape.budget);
+        let row = Table::Decisions.row(format!("{what}, {} nodes", number(shape.nodes as f64)));
+        row.column("Decisions", rate, Unit::PerSecond).at_least(shape.budget as f64).report();
     };
     if let Some(preemptor) = &shape.beside {
         let preemptors = (0..PREEMPTORS).map(|_| world.make("sched-1", preemptor, 10)).collect();
-        report("pods that others make room for", world.place_all(preemptors));
+        report("preemption needed for every pod", world.place_all(preemptors));
     }
     let measured = world.make_all(&shape.measured);
     report(shape.name, world.place_all(measured));

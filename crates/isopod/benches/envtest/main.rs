@@ -8,6 +8,7 @@
 mod plane;
 
 use anyhow::{Result, ensure};
+use isopod_figures::{Table, Unit};
 use isopod_testkit::{product, run_ok};
 use plane::ControlPlane;
 use std::path::Path;
@@ -26,13 +27,14 @@ struct Start {
     /// The value of `ISOPOD_ENVTEST`; upstream is measured only without one.
     components: &'static str,
     pause: fn(Duration) -> Duration,
-    budget: &'static str,
+    /// The most milliseconds, and the least ratio to upstream's time.
+    budget: Option<(f64, f64)>,
 }
 
 const STARTS: [Start; 3] = [
-    Start { what: "start to healthy", components: "", pause: brief, budget: "budget 100 ms and 30×" },
-    Start { what: "with controllers, scheduler and a node", components: "all", pause: brief, budget: "" },
-    Start { what: "with envtest's health checks", components: "", pause: as_envtest, budget: "" },
+    Start { what: "start to healthy", components: "", pause: brief, budget: Some((100.0, 30.0)) },
+    Start { what: "with controllers, scheduler and a node", components: "all", pause: brief, budget: None },
+    Start { what: "with envtest's health checks", components: "", pause: as_envtest, budget: None },
 ];
 
 /// Short enough to measure within 2 %, and long enough to leave the CPU to a slow server.
@@ -69,19 +71,21 @@ fn measure(assets: &Path, start: &Start) -> Result<[f64; 2]> {
     Ok([started, begin.elapsed()].map(|time| time.as_secs_f64() * 1e3))
 }
 
-/// Prints the median of each program's rounds, and their ratio.
-fn report(what: &str, rounds: &[Vec<[f64; 2]>], column: usize, budget: &str) {
+/// Reports the median of each program's rounds, and their ratio.
+fn report(what: &str, rounds: &[Vec<[f64; 2]>], column: usize, budget: Option<(f64, f64)>) {
     let median = |rounds: &Vec<[f64; 2]>| {
         let mut times: Vec<f64> = rounds.iter().map(|round| round[column]).collect();
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]
     };
     let times: Vec<f64> = rounds.iter().map(median).collect();
-    let mut cells: String = times.iter().map(|time| format!("{time:>12.1}")).collect();
+    let (budget_ms, budget_ratio) = budget.unzip();
+    let mut row = Table::Envtest.row(what).column("isopod", times[0], Unit::Milliseconds).at_most(budget_ms);
     if let [ours, theirs] = times[..] {
-        cells += &format!("{:>7.1}×", theirs / ours);
+        row = row.column("Upstream", theirs, Unit::Milliseconds);
+        row = row.column("Ratio", theirs / ours, Unit::Times).at_least(budget_ratio);
     }
-    println!("{what:<40}{cells:<32}   {budget}");
+    row.report();
 }
 
 fn compare(is_alone: bool) -> Result<()> {
@@ -93,8 +97,7 @@ fn compare(is_alone: bool) -> Result<()> {
         link_upstream(&programs[1])?;
         print!("upstream: {}", run_ok(Command::new(programs[1].join("kube-apiserver")).arg("--version"))?);
     }
-    println!("envtest, in ms, on {} cores", std::thread::available_parallelism()?);
-    println!("{:<40}{:>12}{:>12}{:>8}", "", "isopod", "upstream", "ratio");
+    println!("envtest, on {} cores", std::thread::available_parallelism()?);
     for (number, start) in STARTS.iter().enumerate() {
         let programs = if start.components.is_empty() { &programs[..] } else { &programs[..1] };
         let mut rounds = vec![Vec::new(); programs.len()];
@@ -105,7 +108,7 @@ fn compare(is_alone: bool) -> Result<()> {
         }
         report(start.what, &rounds, 0, start.budget);
         if number + 1 == STARTS.len() {
-            report("stop", &rounds, 1, "");
+            report("stop", &rounds, 1, None);
         }
     }
     Ok(())

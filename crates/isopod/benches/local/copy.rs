@@ -1,7 +1,8 @@
 //! The time from `cluster create --from` until all pods of the copy are Ready.
 
-use crate::{Machine, RUNS, median, report};
+use crate::{Machine, RUNS, median};
 use anyhow::{Context, Result, bail};
+use isopod_figures::{Table, Unit};
 use isopod_testkit::{busybox, run_ok};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -85,8 +86,9 @@ pub(crate) fn measure(machine: &Machine) -> Result<()> {
     let saved = wait_for_pods(machine, "original", &BTreeSet::new())?;
     let begin = Instant::now();
     machine.isopod("cluster save original prepared")?;
-    let what = format!("{PODS} pods and a 1 GB volume");
-    report(&format!("saving {what}"), &format!("{} ms", begin.elapsed().as_millis()), "–");
+    let row = Table::LocalCopy
+        .row(format!("saving a cluster with {PODS} running pods and a 1 GB volume (one run)"));
+    row.result(begin.elapsed().as_secs_f64() * 1e3, Unit::Milliseconds).report();
     machine.isopod("cluster delete original")?;
     let time = median(|| {
         let begin = Instant::now();
@@ -96,6 +98,7 @@ pub(crate) fn measure(machine: &Machine) -> Result<()> {
         machine.isopod("cluster delete copy")?;
         Ok(time)
     })?;
-    report(&format!("a copy with {what}, all pods Ready (median of {RUNS})"), &time, "3 s");
+    let row = Table::LocalCopy.row(format!("a copy of it, until all pods are Ready (median of {RUNS})"));
+    row.result(time, Unit::Milliseconds).at_most(3_000.0).report();
     Ok(())
 }

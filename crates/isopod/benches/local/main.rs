@@ -6,6 +6,7 @@
 mod copy;
 
 use anyhow::{Context, Result};
+use isopod_figures::{Headline, Table, Unit};
 use isopod_testkit::{Host, Lan, run_ok, sandbox};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -60,22 +61,19 @@ impl Drop for Machine {
     }
 }
 
-fn report(what: &str, measured: &str, budget: &str) {
-    println!("{what:<72} {measured:>10}   budget {budget}");
-}
-
-fn median(mut run: impl FnMut() -> Result<Duration>) -> Result<String> {
+/// The median time of a step, in milliseconds.
+fn median(mut run: impl FnMut() -> Result<Duration>) -> Result<f64> {
     let mut times = (0..RUNS).map(|_| run()).collect::<Result<Vec<_>>>()?;
     times.sort();
-    Ok(format!("{} ms", times[RUNS / 2].as_millis()))
+    Ok(times[RUNS / 2].as_secs_f64() * 1e3)
 }
 
 /// `cluster create` returns when all nodes are Ready and DNS answers.
 fn create(machine: &Machine) -> Result<()> {
-    for (what, flags, budget) in [
-        ("one node", "--agents=0", "–"),
-        ("a server and two agents", "--agents=2", "1 s"),
-        ("three servers", "--servers=3", "1 s"),
+    for (what, flags, budget_ms, headline) in [
+        ("one node", "--agents=0", None, None),
+        ("a server and two agents", "--agents=2", Some(1_000.0), Some(Headline::LocalCluster)),
+        ("three servers", "--servers=3", Some(1_000.0), None),
     ] {
         let time = median(|| {
             let begin = Instant::now();
@@ -84,7 +82,12 @@ fn create(machine: &Machine) -> Result<()> {
             machine.isopod("cluster delete timed")?;
             Ok(time)
         })?;
-        report(&format!("{what} Ready, DNS listening (median of {RUNS})"), &time, budget);
+        Table::LocalStart
+            .row(what)
+            .result(time, Unit::Milliseconds)
+            .at_most(budget_ms)
+            .headline(headline)
+            .report();
     }
     Ok(())
 }
@@ -95,8 +98,8 @@ fn idle(machine: &Machine) -> Result<()> {
         machine.isopod(&format!("cluster create idle-{index}"))?;
     }
     std::thread::sleep(SETTLE);
-    let mebibytes = format!("{} MiB", pss_kib()? / 1024);
-    report(&format!("{IDLE_CLUSTERS} idle one-node clusters, PSS of all processes"), &mebibytes, "1536 MiB");
+    let row = Table::LocalIdle.row(format!("memory of {IDLE_CLUSTERS} idle one-node clusters (PSS)"));
+    row.result(pss_kib()? as f64 / 1024.0, Unit::Mebibytes).at_most(1_536.0).report();
     Ok(())
 }
 

@@ -28,8 +28,8 @@ const GZIP: (&str, &str) = ("accept-encoding", "gzip");
 /// A workload whose rate is measured.
 pub(crate) struct Load {
     pub(crate) what: &'static str,
-    /// The budget as a multiple of upstream's rate, if there is one.
-    pub(crate) budget: Option<u32>,
+    /// How many times less CPU time than upstream's is wanted.
+    pub(crate) budget: Option<f64>,
     /// Operations per round.
     pub(crate) times: usize,
     pub(crate) run: fn(Client, usize) -> BoxFuture<'static, Result<f64>>,
@@ -38,13 +38,13 @@ pub(crate) struct Load {
 pub(crate) const LOADS: [Load; 7] = [
     Load {
         what: "GET a pod, 64 at once",
-        budget: Some(10),
+        budget: Some(20.0),
         times: GETS,
         run: |client, _| Box::pin(gets(client)),
     },
     Load {
         what: "LIST of 10,000 pods, 4 at once",
-        budget: None,
+        budget: Some(20.0),
         times: LISTS,
         run: |client, _| Box::pin(lists(client, JSON)),
     },
@@ -68,13 +68,13 @@ pub(crate) const LOADS: [Load; 7] = [
     },
     Load {
         what: "create a pod, 64 at once",
-        budget: Some(5),
+        budget: Some(10.0),
         times: CREATES,
         run: |client, round| Box::pin(creates(client, round)),
     },
     Load {
         what: "events of pods to 100 watchers",
-        budget: Some(5),
+        budget: None,
         times: WATCHERS * EVENTS,
         run: |client, round| Box::pin(events(client, round)),
     },

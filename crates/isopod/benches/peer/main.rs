@@ -12,6 +12,7 @@ mod server;
 mod wire;
 
 use anyhow::{Context, Result};
+use isopod_figures::{Headline, Row, Table, Unit};
 use load::{LOADS, Load};
 use server::{Server, ours, programs};
 use std::time::Duration;
@@ -36,12 +37,11 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Prints isopod's value, upstream's, and their ratio.
-fn beside(values: &[f64], ratio: fn(f64, f64) -> f64) {
-    values.iter().for_each(|value| print!("{value:>12.1}"));
-    if let [ours, theirs] = values {
-        print!("{:>8}", format!("{:.1}×", ratio(*ours, *theirs)));
-    }
+/// Adds isopod's value and, if upstream was measured, its value and how many times larger that is.
+fn beside(row: Row, columns: [&str; 3], values: &[f64], unit: Unit) -> Row {
+    let row = row.column(columns[0], values[0], unit);
+    let [ours, theirs] = *values else { return row };
+    row.column(columns[1], theirs, unit).column(columns[2], theirs / ours, Unit::Times)
 }
 
 /// One round of a measurement: the rate, and the server's CPU time per operation in µs.
@@ -60,11 +60,7 @@ async fn compare(words: &[String]) -> Result<()> {
     for program in &programs {
         println!("{}: {}", program.name, program.version()?);
     }
-    println!("per second, on {} cores shared with the client", std::thread::available_parallelism()?);
-    println!(
-        "{:<40}{:>12}{:>12}{:>8}   CPU for each in µs, in the same order",
-        "", "isopod", "upstream", "ratio"
-    );
+    println!("on {} cores shared with the client", std::thread::available_parallelism()?);
     let mut servers = Vec::new();
     for program in &programs {
         let server = Server::start(program).await.with_context(|| program.name.to_owned())?;
@@ -93,19 +89,27 @@ async fn compare(words: &[String]) -> Result<()> {
     }
     for (number, load) in loads.iter().enumerate() {
         let of_all = |at: usize| taken.iter().map(|taken| taken.loads[number][at]).collect::<Vec<_>>();
-        print!("{:<40}", load.what);
-        beside(&of_all(0), |ours, theirs| ours / theirs);
-        beside(&of_all(1), |ours, theirs| theirs / ours);
-        println!("{}", load.budget.map(|times| format!("   budget {times}×")).unwrap_or_default());
+        let mut row = Table::ApiServer.row(load.what);
+        for (column, rate) in ["isopod", "Upstream"].into_iter().zip(of_all(0)) {
+            row = row.column(column, rate, Unit::PerSecond);
+        }
+        let columns = ["isopod, CPU time each", "Upstream, CPU time each", "CPU ratio"];
+        beside(row, columns, &of_all(1), Unit::Microseconds)
+            .at_least(load.budget.filter(|_| !alone))
+            .report();
     }
-    let print = |what: &str, figure: fn(&Measurements) -> f64| {
-        print!("{what:<40}");
-        beside(&taken.iter().map(figure).collect::<Vec<_>>(), |ours, theirs| theirs / ours);
-        println!();
+    // The README's figures are ratios over all loads.
+    let is_whole = !alone && words.is_empty();
+    let report = |what: &str, unit, headline: Option<Headline>, figure: fn(&Measurements) -> f64| {
+        let values: Vec<f64> = taken.iter().map(figure).collect();
+        let row = beside(Table::ApiServerTotals.row(what), ["isopod", "Upstream", "Ratio"], &values, unit);
+        row.headline(headline.filter(|_| is_whole)).report();
     };
-    print("seconds of CPU for all, with the store", |taken| taken.cpu_seconds);
-    print("MiB resident when empty", |taken| taken.empty_mib);
-    print("MiB resident after all of it", |taken| taken.full_mib);
+    report("CPU time", Unit::Seconds, Some(Headline::CpuRatio), |taken| taken.cpu_seconds);
+    report("resident memory, empty", Unit::Mebibytes, None, |taken| taken.empty_mib);
+    report("resident memory, after the run", Unit::Mebibytes, Some(Headline::MemoryRatio), |taken| {
+        taken.full_mib
+    });
     Ok(())
 }
 

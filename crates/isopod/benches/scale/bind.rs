@@ -9,6 +9,7 @@ use crate::reflector::{Change, follow};
 use crate::report::Report;
 use crate::stats::Counter;
 use anyhow::Result;
+use isopod_figures::Unit;
 use prost::Message;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const REPLICAS: usize = 100;
 /// Keeps the events within the burst that EventRateLimit allows a namespace.
 const NAMESPACES: usize = 10;
 /// How many times sooner than upstream the last pod is to be bound.
-const BUDGET_RATIO: u32 = 40;
+const BUDGET_RATIO: f64 = 40.0;
 
 pub(crate) async fn run(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let deployments = cluster.nodes.div_ceil(NODES_PER_DEPLOYMENT);
@@ -62,23 +63,31 @@ pub(crate) async fn run(cluster: &Cluster, report: &mut Report) -> Result<()> {
     cluster.send_all((0..deployments).map(create)).await?;
     cluster.wait("pods to be bound", || pods.saturating_sub(bound.get())).await?;
     let used = cluster.since(&mark)?;
-    report.add_with_ratio("bound: time until the last pod", used.seconds, "s", BUDGET_RATIO);
-    report.add("bound: CPU per pod", used.cpu_seconds * 1e3 / pods as f64, "ms");
-    report.add("bound: CPU of the client per pod", used.client_cpu_seconds * 1e3 / pods as f64, "ms");
+    report.add_with_ratio("bound: time until the last pod", used.seconds, Unit::Seconds, BUDGET_RATIO);
+    report.add("bound: CPU per pod", used.cpu_seconds * 1e3 / pods as f64, Unit::Milliseconds);
+    report.add(
+        "bound: CPU of the client per pod",
+        used.client_cpu_seconds * 1e3 / pods as f64,
+        Unit::Milliseconds,
+    );
     let after = cluster.report_memory(report, "bound", None)?;
-    report.add("bound: memory per pod", kib_each(&before, &after, pods), "KiB");
+    report.add("bound: memory per pod", kib_each(&before, &after, pods), Unit::Kibibytes);
 
     let (events, last) = cluster.await_events().await?;
-    report.add("events: number", events.saturating_sub(events_before) as f64, "");
-    report.add("events: time until the last", (last - mark.at).as_secs_f64(), "s");
-    report.add("events: CPU per pod, in all", cluster.since(&mark)?.cpu_seconds * 1e3 / pods as f64, "ms");
+    report.add("events: number", events.saturating_sub(events_before) as f64, Unit::Count);
+    report.add("events: time until the last", (last - mark.at).as_secs_f64(), Unit::Seconds);
+    report.add(
+        "events: CPU per pod, in all",
+        cluster.since(&mark)?.cpu_seconds * 1e3 / pods as f64,
+        Unit::Milliseconds,
+    );
 
     tokio::time::sleep(cluster.options.window).await;
     let after = cluster.report_memory(report, "at rest", None)?;
     report.add_with_budget(
         "at rest: memory per pod",
         kib_each(&before, &after, pods),
-        "KiB",
+        Unit::Kibibytes,
         Some(POD_BUDGET_KIB),
     );
     Ok(())

@@ -7,6 +7,7 @@ use crate::objects;
 use crate::report::Report;
 use crate::stats::percentile_ms;
 use anyhow::{Context, Result};
+use isopod_figures::Unit;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -77,17 +78,22 @@ pub(crate) async fn run(
     let mut add = |name: &str, value: f64, unit, budget| {
         report.add_with_budget(format!("{phase}: {name}"), value, unit, budget);
     };
-    add("pods started and deleted", startups.len() as f64 / used.seconds, "/s", None);
-    add("writes, p50", percentile_ms(&mut samples.writes, 50), "ms", None);
-    add("writes, p99", percentile_ms(&mut samples.writes, 99), "ms", Some(LATENCY_BUDGET_MS));
-    add("single reads, p99", percentile_ms(&mut samples.reads, 99), "ms", Some(LATENCY_BUDGET_MS));
-    add("pod startup, p50", percentile_ms(&mut startups, 50), "ms", None);
-    add("pod startup, p99", percentile_ms(&mut startups, 99), "ms", Some(STARTUP_BUDGET_MS));
-    add("CPU", used.cpu_seconds / used.seconds, "cores", None);
-    add("CPU of the clients", used.client_cpu_seconds / used.seconds, "cores", None);
-    add("peak memory", cluster.plane.usage()?.peak_mib, "MiB", None);
-    add("longest Lease gap", samples.lease_gap_max.as_secs_f64(), "s", None);
-    add("failed requests", samples.failures as f64, "", None);
+    add("pods started and deleted", startups.len() as f64 / used.seconds, Unit::PerSecond, None);
+    add("writes, p50", percentile_ms(&mut samples.writes, 50), Unit::Milliseconds, None);
+    add("writes, p99", percentile_ms(&mut samples.writes, 99), Unit::Milliseconds, Some(LATENCY_BUDGET_MS));
+    add(
+        "single reads, p99",
+        percentile_ms(&mut samples.reads, 99),
+        Unit::Milliseconds,
+        Some(LATENCY_BUDGET_MS),
+    );
+    add("pod startup, p50", percentile_ms(&mut startups, 50), Unit::Milliseconds, None);
+    add("pod startup, p99", percentile_ms(&mut startups, 99), Unit::Milliseconds, Some(STARTUP_BUDGET_MS));
+    add("CPU", used.cpu_seconds / used.seconds, Unit::Cores, None);
+    add("CPU of the clients", used.client_cpu_seconds / used.seconds, Unit::Cores, None);
+    add("peak memory", cluster.plane.usage()?.peak_mib, Unit::Mebibytes, None);
+    add("longest Lease gap", samples.lease_gap_max.as_secs_f64(), Unit::Seconds, None);
+    add("failed requests", samples.failures as f64, Unit::Count, None);
     if samples.failures > 0 {
         eprintln!("    last failed request: {}", cluster.stats.last_failure());
     }

@@ -7,6 +7,7 @@ use crate::stats::Stats;
 use crate::{Options, kubelet, objects, wire};
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
+use isopod_figures::Unit;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -237,8 +238,13 @@ impl Cluster {
         budget: Option<f64>,
     ) -> Result<Usage> {
         let usage = self.plane.usage()?;
-        report.add_with_budget(format!("{phase}: memory, resident"), usage.resident_mib, "MiB", budget);
-        report.add(format!("{phase}: memory, anonymous"), usage.anonymous_mib, "MiB");
+        report.add_with_budget(
+            format!("{phase}: memory, resident"),
+            usage.resident_mib,
+            Unit::Mebibytes,
+            budget,
+        );
+        report.add(format!("{phase}: memory, anonymous"), usage.anonymous_mib, Unit::Mebibytes);
         Ok(usage)
     }
 }

@@ -8,6 +8,7 @@ use crate::report::Report;
 use crate::stats::percentile_ms;
 use crate::workload::Workload;
 use anyhow::Result;
+use isopod_figures::Unit;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -41,10 +42,10 @@ pub(crate) async fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()
     report.add_with_budget(
         "end: nodes ever marked NotReady",
         cluster.stats.marked_not_ready.get() as f64,
-        "",
+        Unit::Count,
         Some(0.0),
     );
-    report.add("end: events", cluster.await_events().await?.0 as f64, "");
+    report.add("end: events", cluster.await_events().await?.0 as f64, Unit::Count);
     Ok(())
 }
 
@@ -54,42 +55,50 @@ async fn fill(cluster: &Cluster, workload: &Workload, report: &mut Report) -> Re
     let mark = cluster.mark()?;
     cluster.start_kubelets().await?;
     let used = cluster.since(&mark)?;
-    report.add("nodes: time until all are schedulable", used.seconds, "s");
+    report.add("nodes: time until all are schedulable", used.seconds, Unit::Seconds);
     let with_nodes = cluster.report_memory(report, "nodes", None)?;
-    report.add("nodes: memory per node", kib_each(&empty, &with_nodes, cluster.nodes), "KiB");
+    report.add("nodes: memory per node", kib_each(&empty, &with_nodes, cluster.nodes), Unit::Kibibytes);
 
     let mark = cluster.mark()?;
     workload.prepare(cluster).await?;
     let used = cluster.since(&mark)?;
-    report.add("Services, ConfigMaps and Secrets: time", used.seconds, "s");
+    report.add("Services, ConfigMaps and Secrets: time", used.seconds, Unit::Seconds);
 
     cluster.stats.take();
     let (mark, pods) = (cluster.mark()?, workload.pods());
     workload.create(cluster).await?;
     let (used, mut samples) = (cluster.since(&mark)?, cluster.stats.take());
-    report.add("pods: time until all run", used.seconds, "s");
-    report.add("pods: kubelets' writes, p99", percentile_ms(&mut samples.writes, 99), "ms");
-    report.add("pods: longest Lease gap", samples.lease_gap_max.as_secs_f64(), "s");
-    report.add("pods: failed requests", samples.failures as f64, "");
+    report.add("pods: time until all run", used.seconds, Unit::Seconds);
+    report.add("pods: kubelets' writes, p99", percentile_ms(&mut samples.writes, 99), Unit::Milliseconds);
+    report.add("pods: longest Lease gap", samples.lease_gap_max.as_secs_f64(), Unit::Seconds);
+    report.add("pods: failed requests", samples.failures as f64, Unit::Count);
     if samples.failures > 0 {
         eprintln!("    last failed request: {}", cluster.stats.last_failure());
     }
-    report.add("pods: watches of the kubelets", cluster.stats.watches.get() as f64, "");
+    report.add("pods: watches of the kubelets", cluster.stats.watches.get() as f64, Unit::Count);
     let events = cluster.await_events().await.map(|(count, last)| {
-        report.add("pods: events", count as f64, "");
-        report.add("pods: time until the last event", (last - mark.at).as_secs_f64(), "s");
+        report.add("pods: events", count as f64, Unit::Count);
+        report.add("pods: time until the last event", (last - mark.at).as_secs_f64(), Unit::Seconds);
     });
     report.check("events", events);
     let used = cluster.since(&mark)?;
-    report.add("pods: CPU per pod, with its events", used.cpu_seconds * 1e3 / pods as f64, "ms");
-    report.add("pods: CPU of the clients per pod", used.client_cpu_seconds * 1e3 / pods as f64, "ms");
+    report.add(
+        "pods: CPU per pod, with its events",
+        used.cpu_seconds * 1e3 / pods as f64,
+        Unit::Milliseconds,
+    );
+    report.add(
+        "pods: CPU of the clients per pod",
+        used.client_cpu_seconds * 1e3 / pods as f64,
+        Unit::Milliseconds,
+    );
     let with_pods = cluster.report_memory(report, "pods", Some(MEMORY_BUDGET_MIB))?;
-    report.add("pods: peak memory", with_pods.peak_mib, "MiB");
+    report.add("pods: peak memory", with_pods.peak_mib, Unit::Mebibytes);
     // It includes the pod's share of Deployments, ReplicaSets, events and watches.
     report.add_with_budget(
         "pods: memory per pod",
         kib_each(&with_nodes, &with_pods, pods),
-        "KiB",
+        Unit::Kibibytes,
         Some(POD_BUDGET_KIB),
     );
     Ok(())
@@ -102,10 +111,10 @@ async fn steady(cluster: &Cluster, report: &mut Report) -> Result<()> {
     report.add_with_budget(
         "steady: CPU",
         used.cpu_seconds / used.seconds,
-        "cores",
+        Unit::Cores,
         Some(STEADY_BUDGET_CORES),
     );
-    report.add("steady: CPU of the clients", used.client_cpu_seconds / used.seconds, "cores");
+    report.add("steady: CPU of the clients", used.client_cpu_seconds / used.seconds, Unit::Cores);
     cluster.report_memory(report, "steady", Some(MEMORY_BUDGET_MIB))?;
     if after.len() > 1 {
         for ((name, before), (_, after)) in before.iter().zip(&after) {
@@ -131,9 +140,14 @@ async fn lists(cluster: &Cluster, workload: &Workload, report: &mut Report) -> R
         let began = Instant::now();
         cluster.admin.drain(path, accept).await?;
         let milliseconds = began.elapsed().as_secs_f64() * 1e3;
-        report.add_with_budget(format!("LIST: {what}"), milliseconds, "ms", Some(LIST_BUDGET_MS));
+        report.add_with_budget(
+            format!("LIST: {what}"),
+            milliseconds,
+            Unit::Milliseconds,
+            Some(LIST_BUDGET_MS),
+        );
     }
-    report.add("LIST: peak memory", cluster.plane.usage()?.peak_mib, "MiB");
+    report.add("LIST: peak memory", cluster.plane.usage()?.peak_mib, Unit::Mebibytes);
     Ok(())
 }
 
@@ -147,7 +161,7 @@ async fn restart(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     report.add(
         format!("restart: time to stop on {}", cluster.options.stop_signal),
         began.elapsed().as_secs_f64(),
-        "s",
+        Unit::Seconds,
     );
     let cluster = &*cluster;
     let ready = async { cluster.plane.await_ready().await.map(|()| began.elapsed()) };
@@ -168,19 +182,28 @@ async fn restart(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
         }
     };
     let (ready, served) = tokio::join!(ready, served);
-    report.add("restart: time until /readyz succeeds", ready?.as_secs_f64(), "s");
+    report.add("restart: time until /readyz succeeds", ready?.as_secs_f64(), Unit::Seconds);
     let served = served.map(|served| {
         let budget = Some(RESTART_BUDGET_SECONDS);
-        report.add_with_budget("restart: time until all nodes are served", served.as_secs_f64(), "s", budget);
+        report.add_with_budget(
+            "restart: time until all nodes are served",
+            served.as_secs_f64(),
+            Unit::Seconds,
+            budget,
+        );
     });
     // The controllers start after the API, and may only then mark nodes.
     sleep(cluster.options.window).await;
-    report.add("restart: longest Lease gap", stats.take().lease_gap_max.as_secs_f64(), "s");
+    report.add("restart: longest Lease gap", stats.take().lease_gap_max.as_secs_f64(), Unit::Seconds);
     let marked = stats.marked_not_ready.get() - not_ready;
-    report.add_with_budget("restart: nodes marked NotReady", marked as f64, "", Some(0.0));
-    report.add("restart: watches that had to list again", (stats.relists.get() - relists) as f64, "");
+    report.add_with_budget("restart: nodes marked NotReady", marked as f64, Unit::Count, Some(0.0));
+    report.add(
+        "restart: watches that had to list again",
+        (stats.relists.get() - relists) as f64,
+        Unit::Count,
+    );
     let usage = cluster.report_memory(report, "restart", None)?;
-    report.add("restart: peak memory", usage.peak_mib, "MiB");
+    report.add("restart: peak memory", usage.peak_mib, Unit::Mebibytes);
     served
 }
 
@@ -195,8 +218,8 @@ async fn change(
     let result = work.await;
     let used = cluster.since(&mark)?;
     let result = result.map(|pods| {
-        report.add(format!("{phase}: time for {pods} pods"), used.seconds, "s");
-        report.add(format!("{phase}: CPU per pod"), used.cpu_seconds * 1e3 / pods as f64, "ms");
+        report.add(format!("{phase}: time for {pods} pods"), used.seconds, Unit::Seconds);
+        report.add(format!("{phase}: CPU per pod"), used.cpu_seconds * 1e3 / pods as f64, Unit::Milliseconds);
     });
     report.check(phase, result);
     Ok(())

@@ -38,6 +38,7 @@ mod report;
 #[path = "../peer/server.rs"]
 mod server;
 mod stats;
+mod tables;
 #[allow(dead_code, reason = "the simulated clients use its connections, and little of its client")]
 #[path = "../wire/mod.rs"]
 mod wire;
@@ -170,6 +171,7 @@ async fn run(scenarios: &[Scenario], options: Options) -> Result<()> {
         };
         let (mut divisor, mut options) = (options.divisor.unwrap_or(divisor), options);
         let mut ours = measure(scenario, topology, divisor, options).await;
+        tables::record(scenario, divisor, &ours);
         if !options.alone && matches!(scenario, Scenario::Load | Scenario::Bind) {
             if matches!(scenario, Scenario::Load) && divisor < UPSTREAM_DIVISOR {
                 (divisor, options.window) = (UPSTREAM_DIVISOR, options.window / 2);
@@ -178,6 +180,7 @@ async fn run(scenarios: &[Scenario], options: Options) -> Result<()> {
             }
             let theirs = measure(scenario, Topology::Upstream, divisor, options).await;
             ours.compare(&theirs, divisor);
+            tables::record_comparison(scenario, divisor, &ours, &theirs);
             reports.push(theirs);
         }
         reports.push(ours);

@@ -8,6 +8,7 @@ use crate::stats::Counter;
 use crate::workload::Workload;
 use crate::{churn, objects};
 use anyhow::{Context, Result, ensure};
+use isopod_figures::Unit;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ pub(crate) async fn run(cluster: &Cluster, report: &mut Report) -> Result<()> {
     report.add_with_budget(
         "end: nodes ever marked NotReady",
         cluster.stats.marked_not_ready.get() as f64,
-        "",
+        Unit::Count,
         Some(0.0),
     );
     Ok(())
@@ -67,8 +68,8 @@ async fn list_loop(cluster: &Cluster, namespaces: &[String], report: &mut Report
         }
     });
     let result = churn::run(cluster, namespaces, "list loop", report).await;
-    report.add("list loop: lists completed", lists.get() as f64, "");
-    report.add("list loop: lists refused or failed", failures.get() as f64, "");
+    report.add("list loop: lists completed", lists.get() as f64, Unit::Count);
+    report.add("list loop: lists refused or failed", failures.get() as f64, Unit::Count);
     result
 }
 
@@ -105,7 +106,7 @@ async fn stalled_watchers(cluster: &Cluster, namespaces: &[String], report: &mut
         });
     }
     cluster.wait("watches to be opened", || watchers - opened.get()).await?;
-    report.add("stalled watchers: number", watchers as f64, "");
+    report.add("stalled watchers: number", watchers as f64, Unit::Count);
     churn::run(cluster, namespaces, "stalled watchers", report).await
 }
 
@@ -114,7 +115,7 @@ async fn large_pods(cluster: &Cluster, namespaces: &[String], report: &mut Repor
     let pods = format!("/api/v1/namespaces/{}/pods", namespaces[0]);
     let page = cluster.admin.get(&format!("{pods}?limit=1&labelSelector=name%3Ddeployment-0")).await?;
     let usual_bytes = serde_json::from_slice::<Value>(&page)?["items"][0].to_string().len();
-    report.add("large pods: JSON of a usual pod", usual_bytes as f64 / 1024.0, "KiB");
+    report.add("large pods: JSON of a usual pod", usual_bytes as f64 / 1024.0, Unit::Kibibytes);
     let variables = usual_bytes * (LARGE_FACTOR - 1) / VARIABLE_BYTES;
     let api = Arc::new(cluster.tenant("large", Role::Tool)?);
     let create = |number: usize| {
@@ -129,12 +130,12 @@ async fn large_pods(cluster: &Cluster, namespaces: &[String], report: &mut Repor
     };
     let (created, result) =
         tokio::join!(churn::paced(cluster, create), churn::run(cluster, namespaces, "large pods", report));
-    report.add("large pods: number", created.iter().flatten().count() as f64, "");
+    report.add("large pods: number", created.iter().flatten().count() as f64, Unit::Count);
     created.into_iter().collect::<Result<()>>()?;
     report.add(
         "large pods: JSON of one",
         cluster.admin.get(&format!("{pods}/large-0")).await?.len() as f64 / 1024.0,
-        "KiB",
+        Unit::Kibibytes,
     );
     result
 }

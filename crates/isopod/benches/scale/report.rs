@@ -1,13 +1,15 @@
 //! Prints each figure as soon as it is measured, and compares two runs.
 
 use anyhow::Result;
+use isopod_figures::{Unit, number};
 
-struct Figure {
+pub(crate) struct Figure {
     name: String,
-    value: f64,
-    unit: &'static str,
+    pub(crate) value: f64,
+    pub(crate) unit: Unit,
+    pub(crate) budget: Option<f64>,
     /// The budget as a multiple by which upstream's value is larger.
-    ratio_budget: Option<u32>,
+    pub(crate) ratio_budget: Option<f64>,
 }
 
 /// The figures of one run.
@@ -18,22 +20,12 @@ pub(crate) struct Report {
     failures: usize,
 }
 
-fn number(value: f64) -> String {
-    let decimals = match value.abs() {
-        size if size >= 100.0 || value.fract() == 0.0 => 0,
-        size if size >= 10.0 => 1,
-        size if size >= 0.1 => 2,
-        _ => 3,
-    };
-    format!("{value:.decimals$}")
-}
-
 impl Report {
     pub(crate) fn new(has_budgets: bool) -> Self {
         Self { figures: Vec::new(), has_budgets, failures: 0 }
     }
 
-    pub(crate) fn add(&mut self, name: impl Into<String>, value: f64, unit: &'static str) {
+    pub(crate) fn add(&mut self, name: impl Into<String>, value: f64, unit: Unit) {
         self.add_with_budget(name, value, unit, None);
     }
 
@@ -41,20 +33,22 @@ impl Report {
         &mut self,
         name: impl Into<String>,
         value: f64,
-        unit: &'static str,
+        unit: Unit,
         budget: Option<f64>,
     ) {
         let name = name.into();
-        let budget = budget.filter(|_| self.has_budgets).map(|budget| {
+        let budget = budget.filter(|_| self.has_budgets);
+        let verdict = budget.map(|budget| {
             format!("budget {}{}", number(budget), if value > budget { ", missed" } else { "" })
         });
-        let line = format!("  {name:<58}{:>10} {unit:<6}{}", number(value), budget.unwrap_or_default());
+        let line =
+            format!("  {name:<58}{:>10}{:<7}{}", number(value), unit.suffix(), verdict.unwrap_or_default());
         println!("{}", line.trim_end());
-        self.figures.push(Figure { name, value, unit, ratio_budget: None });
+        self.figures.push(Figure { name, value, unit, budget, ratio_budget: None });
     }
 
     /// Adds a figure whose budget is relative to upstream's value.
-    pub(crate) fn add_with_ratio(&mut self, name: &str, value: f64, unit: &'static str, times: u32) {
+    pub(crate) fn add_with_ratio(&mut self, name: &str, value: f64, unit: Unit, times: f64) {
         self.add(name, value, unit);
         if let Some(figure) = self.figures.last_mut() {
             figure.ratio_budget = self.has_budgets.then_some(times);
@@ -69,6 +63,10 @@ impl Report {
         }
     }
 
+    pub(crate) fn figure(&self, name: &str) -> Option<&Figure> {
+        self.figures.iter().find(|figure| figure.name == name)
+    }
+
     pub(crate) fn has_failures(&self) -> bool {
         self.failures > 0
     }
@@ -76,15 +74,15 @@ impl Report {
     /// Prints the figures that both runs have.
     pub(crate) fn compare(&self, upstream: &Report, divisor: usize) {
         println!("\n{:<60}{:>10}{:>10}{:>16}", format!("at 1/{divisor}"), "isopod", "upstream", "ratio");
-        for Figure { name, value, unit, ratio_budget } in &self.figures {
-            let Some(theirs) = upstream.figures.iter().find(|figure| figure.name == *name) else { continue };
+        for Figure { name, value, unit, ratio_budget, .. } in &self.figures {
+            let Some(theirs) = upstream.figure(name) else { continue };
             let ratio = match *value > 0.0 && theirs.value > 0.0 {
                 true => format!("{:.1}×", theirs.value / value),
                 false => String::new(),
             };
             let budget = ratio_budget.map(|times| format!("   budget {times}×")).unwrap_or_default();
             let (ours, theirs) = (number(*value), number(theirs.value));
-            let line = format!("  {name:<58}{ours:>10}{theirs:>10} {unit:<6}{ratio:>9}{budget}");
+            let line = format!("  {name:<58}{ours:>10}{theirs:>10}{:<7}{ratio:>9}{budget}", unit.suffix());
             println!("{}", line.trim_end());
         }
     }

@@ -14,6 +14,7 @@ mod shapes;
 mod wire;
 
 use anyhow::{Context, Result, ensure};
+use isopod_figures::{Table, Unit, number};
 use shapes::{Pods, Shape};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
@@ -88,15 +89,14 @@ async fn measure(shape: &Shape) -> Result<()> {
     let used = Usage::of(server.process.id())?;
     let bound = load::bind(&client, &shape.measured, "measured", shape.beside.as_ref()).await?;
     let now = Usage::of(server.process.id())?;
-    println!(
-        "scheduler, {} nodes, {}: {:.0} pods/s bound, p50 {:.0} ms, p99 {:.0} ms, {:.0} µs of CPU each",
-        shape.nodes,
-        shape.name,
-        bound.rate,
-        bound.p50.as_secs_f64() * 1e3,
-        bound.p99.as_secs_f64() * 1e3,
-        (now.cpu_seconds - used.cpu_seconds) * 1e6 / bound.pods as f64,
-    );
+    let cpu_micros = (now.cpu_seconds - used.cpu_seconds) * 1e6 / bound.pods as f64;
+    Table::Scheduler
+        .row(format!("{}, {} nodes", shape.name, number(shape.nodes as f64)))
+        .column("Pods bound", bound.rate, Unit::PerSecond)
+        .column("Latency, p50", bound.p50.as_secs_f64() * 1e3, Unit::Milliseconds)
+        .column("Latency, p99", bound.p99.as_secs_f64() * 1e3, Unit::Milliseconds)
+        .column("CPU time per pod", cpu_micros, Unit::Microseconds)
+        .report();
     Ok(())
 }
 

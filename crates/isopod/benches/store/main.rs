@@ -12,6 +12,7 @@ mod load;
 
 use anyhow::{Context, Result};
 use group::{Group, Program};
+use isopod_figures::{Row, Table, Unit};
 use load::Load;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,18 +27,21 @@ const ELECTIONS: usize = 5;
 /// Keys whose memory is measured.
 const MEMORY_KEYS: usize = 1_000_000;
 
-/// What is measured, and the ratio that is wanted with one member and with three.
-const LOADS: [(Load, &str, &str); 10] = [
-    (Load::Puts(1), "2×", "1.5×"),
-    (Load::Puts(100), "2×", "1.5×"),
-    (Load::Puts(1000), "2×", "1.5×"),
-    (Load::Ranges { clients: 1, serializable: false }, "3×", "–"),
-    (Load::Ranges { clients: 100, serializable: false }, "3×", "–"),
-    (Load::Ranges { clients: 1, serializable: true }, "3×", "–"),
-    (Load::Ranges { clients: 100, serializable: true }, "3×", "–"),
-    (Load::Lists(10), "3×", "–"),
-    (Load::Mixed(100), "–", "–"),
-    (Load::FanOut(500), "–", "–"),
+/// The ratio to etcd's rate that is wanted from 100 clients on.
+const RATIO_BUDGET: Option<f64> = Some(3.0);
+
+/// What is measured, and its budget.
+const LOADS: [(Load, Option<f64>); 10] = [
+    (Load::Puts(1), None),
+    (Load::Puts(100), RATIO_BUDGET),
+    (Load::Puts(1000), RATIO_BUDGET),
+    (Load::Ranges { clients: 1, serializable: false }, None),
+    (Load::Ranges { clients: 100, serializable: false }, RATIO_BUDGET),
+    (Load::Ranges { clients: 1, serializable: true }, None),
+    (Load::Ranges { clients: 100, serializable: true }, RATIO_BUDGET),
+    (Load::Lists(10), None),
+    (Load::Mixed(100), RATIO_BUDGET),
+    (Load::FanOut(500), RATIO_BUDGET),
 ];
 
 fn programs() -> Result<[Program; 2]> {
@@ -54,18 +58,20 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-fn line(what: &str, ours: f64, theirs: f64, ratio: f64, wanted: &str) {
-    println!("{what:<46}{ours:>12.0}{theirs:>12.0}{:>8}   wanted {wanted}", format!("{ratio:.1}×"));
+/// Adds isopod's value, etcd's, and their ratio.
+fn beside(row: Row, ours: f64, theirs: f64, unit: Unit) -> Row {
+    row.column("isopod", ours, unit).column("etcd", theirs, unit).column("Ratio", ours / theirs, Unit::Times)
 }
 
 async fn rates(programs: &[Program; 2], members: usize, words: &[String]) -> Result<()> {
-    println!("\n{members} member(s){:>58}{:>8}", "isopod      etcd", "ratio");
+    println!("\n{members} member(s)");
+    let table = if members == 1 { Table::Store } else { Table::StoreOfThree };
     let groups = [Group::start(&programs[0], members).await?, Group::start(&programs[1], members).await?];
     for group in &groups {
         load::prepare(group).await?;
     }
     let chosen = |load: &Load| words.is_empty() || words.iter().any(|word| load.to_string().contains(word));
-    for (load, one, three) in LOADS.into_iter().filter(|(load, ..)| chosen(load)) {
+    for (load, budget) in LOADS.into_iter().filter(|(load, ..)| chosen(load)) {
         let mut rates = [Vec::new(), Vec::new()];
         for _ in 0..ROUNDS {
             for (group, rates) in groups.iter().zip(&mut rates) {
@@ -73,7 +79,7 @@ async fn rates(programs: &[Program; 2], members: usize, words: &[String]) -> Res
             }
         }
         let [ours, theirs] = rates.map(median);
-        line(&load.to_string(), ours, theirs, ours / theirs, if members == 1 { one } else { three });
+        beside(table.row(load.to_string()), ours, theirs, Unit::PerSecond).at_least(budget).report();
     }
     Ok(())
 }
@@ -86,9 +92,9 @@ async fn memory(programs: &[Program; 2]) -> Result<()> {
         load::fill(&group, MEMORY_KEYS).await?;
         resident.push((group.resident()? - before) / 1e6);
     }
-    let ratio = resident[0] / resident[1];
     println!();
-    line("MB resident for a million keys of 250 bytes", resident[0], resident[1], ratio, "0.5×");
+    let row = Table::StoreResources.row("memory for a million keys of 250 bytes, one member");
+    beside(row, resident[0], resident[1], Unit::Megabytes).at_most(0.5).report();
     Ok(())
 }
 
@@ -146,7 +152,8 @@ async fn compare(words: &[String]) -> Result<()> {
     memory(&programs).await?;
     checks(&programs).await?;
     let [ours, theirs] = [election(&programs[0]).await?, election(&programs[1]).await?];
-    line("ms from a leader's death to the next write", ours, theirs, ours / theirs, "–");
+    let row = Table::StoreResources.row("failover: from the leader's exit to the next write, three members");
+    beside(row, ours, theirs, Unit::Milliseconds).report();
     Ok(())
 }
 

@@ -2,14 +2,15 @@
 //!
 //! The published manifests have fewer CRDs than are measured, so they are installed again under other API groups.
 
-use crate::Report;
-use crate::node::{IMAGE, memory, wait};
+use crate::node::{IMAGE, report_memory, wait};
 use anyhow::{Result, ensure};
 use isopod_api::{Value, json};
+use isopod_figures::Table;
 use isopod_testkit::{Cluster, published_manifests};
 
 const PODS: usize = 40;
 const CRDS: usize = 90;
+const BUDGET_MIB: f64 = 100.0;
 /// Time for the controllers to discover the new resources, and for the server to release memory.
 const SETTLE_SECONDS: u64 = 30;
 
@@ -38,12 +39,12 @@ fn copied(crd: &Value, copy: usize) -> Value {
 }
 
 /// Measures after the installation, while the history of its writes is not compacted yet, and after a restart.
-pub(crate) fn memory_with_crds(mut cluster: Cluster, report: &mut Report) -> Result<()> {
+pub(crate) fn memory_with_crds(mut cluster: Cluster) -> Result<()> {
     let (image, replicas) = (format!("--image={IMAGE}"), format!("--replicas={PODS}"));
     cluster.kubectl(&["create", "deployment", "pods", &image, &replicas, "--", "sleep", "36000"])?;
     cluster.kubectl(&["rollout", "status", "deployment/pods", "--timeout=300s"])?;
     wait(SETTLE_SECONDS);
-    report.add(format!("{PODS} pods, resident memory"), memory(cluster.pid()?)?, "–");
+    report_memory(&cluster, Table::NodeWithCrds, &format!("{PODS} pods"), None, None)?;
 
     let published = published()?;
     let copy = |number: usize| copied(&published[number % published.len()], number / published.len());
@@ -56,12 +57,11 @@ pub(crate) fn memory_with_crds(mut cluster: Cluster, report: &mut Report) -> Res
     cluster.kubectl(&["wait", "--for=condition=Established", "--timeout=300s", "crd", "--all"])?;
     wait(SETTLE_SECONDS);
     let what = format!("{PODS} pods, {CRDS} CRDs of {:.1} MiB", list.len() as f64 / f64::from(1 << 20));
-    report.add(format!("{what}, resident memory"), memory(cluster.pid()?)?, "100 MiB");
+    report_memory(&cluster, Table::NodeWithCrds, &what, Some(BUDGET_MIB), None)?;
 
     cluster.terminate()?;
     cluster.launch()?;
     cluster.wait_ready()?;
     wait(SETTLE_SECONDS);
-    report.add(format!("{what}, after a restart"), memory(cluster.pid()?)?, "100 MiB");
-    Ok(())
+    report_memory(&cluster, Table::NodeWithCrds, "the same after a restart", Some(BUDGET_MIB), None)
 }

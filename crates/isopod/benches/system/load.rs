@@ -1,9 +1,10 @@
 //! The load generator: concurrent requests with kube-rs (HTTP/1.1 over TLS, with a client certificate).
 
+use crate::millis;
 use crate::node::IMAGE;
-use crate::{Report, millis};
 use anyhow::{Context, Result, bail};
 use futures::{StreamExt, stream};
+use isopod_figures::{Table, Unit};
 use isopod_testkit::{Cluster, run_ok};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod};
 use kube::Api;
@@ -32,18 +33,20 @@ pub(crate) fn command(cluster: &Cluster, what: &str) -> Command {
     command
 }
 
+/// Runs a measurement inside the cluster's network, and returns the numbers that it prints.
+pub(crate) fn figures<const N: usize>(cluster: &Cluster, what: &str) -> Result<[f64; N]> {
+    let output = run_ok(command(cluster, what).arg(cluster.kubeconfig()))?;
+    let numbers = output.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>()?;
+    numbers.try_into().ok().with_context(|| format!("expected {N} numbers in {output:?}"))
+}
+
 /// Rates of the API server.
-pub(crate) fn rates(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let output = run_ok(command(cluster, "rates").arg(cluster.kubeconfig()))?;
-    for line in output.lines() {
-        let (what, figure) = line.split_once('\t').context("two columns")?;
-        let budget = match what {
-            w if w.starts_with("GET") => "10 × upstream",
-            w if w.starts_with("LIST") => "none",
-            _ => "5 × upstream",
-        };
-        report.add(format!("{what}, kube-rs, {CONCURRENCY} at once"), figure, budget);
-    }
+pub(crate) fn rates(cluster: &Cluster) -> Result<()> {
+    let [created, got, listed] = figures(cluster, "rates")?;
+    let report = |what: &str, rate| Table::Requests.row(what).result(rate, Unit::PerSecond).report();
+    report("create a ConfigMap, synced before its response", created);
+    report("GET a ConfigMap", got);
+    report(&format!("LIST of {} ConfigMaps", isopod_figures::number(CREATES as f64)), listed);
     Ok(())
 }
 
@@ -89,7 +92,7 @@ fn running(pod: &Pod) -> bool {
     statuses.iter().any(|s| s.state.as_ref().is_some_and(|s| s.running.is_some()))
 }
 
-/// Starts pods one after the other; prints the percentiles.
+/// Starts pods one after the other; prints p50 and p99 in milliseconds.
 async fn pods(client: kube::Client) -> Result<()> {
     let api: Api<Pod> = Api::namespaced(client, "default");
     let mut watch = api.watch(&WatchParams::default(), "0").await?.boxed();
@@ -118,8 +121,7 @@ async fn pods(client: kube::Client) -> Result<()> {
         times.push(began[&name].elapsed());
     }
     times.sort();
-    println!("pod created to container running, {PODS} pods, p50\t{}", millis(times[PODS / 2]));
-    println!("pod created to container running, {PODS} pods, p99\t{}", millis(times[PODS * 99 / 100]));
+    println!("{} {}", millis(times[PODS / 2]), millis(times[PODS * 99 / 100]));
     for number in 0..PODS {
         api.delete(&format!("start-{number}"), &DeleteParams::default().grace_period(0)).await?;
     }
@@ -155,7 +157,6 @@ async fn measure(client: kube::Client) -> Result<()> {
         }
     })
     .await?;
-    println!("create ConfigMap, each durable before its answer\t{created:.0}/s");
     let text = |path: String| {
         let client = client.clone();
         async move {
@@ -165,9 +166,8 @@ async fn measure(client: kube::Client) -> Result<()> {
     };
     let got =
         rate(GETS, |n| text(format!("/api/v1/namespaces/{NAMESPACE}/configmaps/c-{}", n % CREATES))).await?;
-    println!("GET ConfigMap\t{got:.0}/s");
     let listed = rate(LISTS, |_| text(format!("/api/v1/namespaces/{NAMESPACE}/configmaps"))).await?;
-    println!("LIST {CREATES} ConfigMaps\t{listed:.1}/s");
+    println!("{created} {got} {listed}");
     Api::<Namespace>::all(client).delete(NAMESPACE, &DeleteParams::default()).await?;
     Ok(())
 }

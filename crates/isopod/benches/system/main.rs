@@ -9,34 +9,16 @@ mod load;
 mod node;
 
 use anyhow::{Context, Result};
+use isopod_figures::{Headline, Table, Unit};
 use isopod_testkit::{Cluster, ClusterOptions, busybox};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-
-/// One line of the report.
-struct Figure {
-    what: String,
-    measured: String,
-    budget: &'static str,
-}
-
-/// The report.
-#[derive(Default)]
-pub(crate) struct Report(Vec<Figure>);
-
-impl Report {
-    pub(crate) fn add(&mut self, what: impl Into<String>, measured: impl Into<String>, budget: &'static str) {
-        let figure = Figure { what: what.into(), measured: measured.into(), budget };
-        println!("{:<58} {:>28}   budget {}", figure.what, figure.measured, figure.budget);
-        self.0.push(figure);
-    }
-}
 
 pub(crate) fn binary() -> &'static Path {
     isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
 }
 
-fn start_times(report: &mut Report) -> Result<()> {
+fn start_times() -> Result<()> {
     let mut cold = Vec::new();
     let mut warm = Vec::new();
     for _ in 0..5 {
@@ -49,12 +31,13 @@ fn start_times(report: &mut Report) -> Result<()> {
             cluster.terminate()?;
         }
     }
-    report.add(
-        "start to node Ready, empty data directory (median of 5)",
-        millis(median(&mut cold)),
-        "150 ms",
-    );
-    report.add("start to node Ready, warm (median of 5)", millis(median(&mut warm)), "0.5 s");
+    let row = Table::Node.row("startup to node Ready, empty data directory (median of 5)");
+    row.result(millis(median(&mut cold)), Unit::Milliseconds)
+        .at_most(150.0)
+        .headline(Headline::Startup)
+        .report();
+    let row = Table::Node.row("startup to node Ready, warm (median of 5)");
+    row.result(millis(median(&mut warm)), Unit::Milliseconds).at_most(500.0).report();
     Ok(())
 }
 
@@ -69,16 +52,20 @@ fn median(times: &mut [Duration]) -> Duration {
     times[times.len() / 2]
 }
 
-pub(crate) fn millis(time: Duration) -> String {
-    format!("{:.0} ms", time.as_secs_f64() * 1000.0)
+pub(crate) fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
 }
 
-fn size(report: &mut Report) -> Result<()> {
+fn size() -> Result<()> {
     // What cargo builds for tests and benchmarks keeps its symbols; what `make build` makes does not.
     let stripped = tempfile::NamedTempFile::new()?;
     isopod_testkit::run_ok(std::process::Command::new("strip").arg("-o").arg(stripped.path()).arg(binary()))?;
     let bytes = std::fs::metadata(stripped.path()).context("the binary")?.len();
-    report.add("binary, static", format!("{:.1} MB", bytes as f64 / 1e6), "55 MB, for that of `make deb`");
+    Table::Node
+        .row("size of the static binary")
+        .result(bytes as f64 / 1e6, Unit::Megabytes)
+        .at_most(55.0)
+        .report();
     Ok(())
 }
 
@@ -94,23 +81,22 @@ fn main() -> Result<()> {
         let kubeconfig = PathBuf::from(arguments.get(3).context("a kubeconfig")?);
         return load::inside(&arguments[2], &kubeconfig);
     }
-    let mut report = Report::default();
     println!("isopod on {} cores; server and client share them", std::thread::available_parallelism()?);
     if arguments.iter().any(|argument| argument == "metrics") {
-        return node::metrics(&with_images()?, &mut report);
+        return node::metrics(&with_images()?);
     }
     if arguments.iter().any(|argument| argument == "crds") {
-        return crds::memory_with_crds(with_images()?, &mut report);
+        return crds::memory_with_crds(with_images()?);
     }
-    size(&mut report)?;
-    start_times(&mut report)?;
+    size()?;
+    start_times()?;
     let cluster = with_images()?;
-    node::idle(&cluster, &mut report)?;
-    node::pod_start(&cluster, &mut report)?;
+    node::idle(&cluster)?;
+    node::pod_start(&cluster)?;
     if arguments.iter().any(|argument| argument == "node") {
         return Ok(());
     }
-    load::rates(&cluster, &mut report)?;
-    node::metrics(&cluster, &mut report)?;
+    load::rates(&cluster)?;
+    node::metrics(&cluster)?;
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Resource usage of a node, and pod startup latency.
 
-use crate::{Report, load};
+use crate::load;
 use anyhow::{Context, Result, ensure};
+use isopod_figures::{Headline, Table, Unit};
 use isopod_testkit::Cluster;
 use serde_json::Value;
 use std::time::Duration;
@@ -33,33 +34,51 @@ fn field(path: &str, name: &str) -> Result<u64> {
     Ok(line.trim_start_matches(':').split_whitespace().next().context("a number")?.parse()?)
 }
 
-/// Resident memory and its anonymous part. The rest is the executable.
-pub(crate) fn memory(pid: u32) -> Result<String> {
-    let mebibytes = |name| field(&format!("/proc/{pid}/status"), name).map(|kib| kib as f64 / 1024.0);
-    Ok(format!("{:.1} MiB, {:.1} anonymous", mebibytes("VmRSS")?, mebibytes("RssAnon")?))
+/// Reports the server's resident memory and its anonymous part. The rest is the executable.
+pub(crate) fn report_memory(
+    cluster: &Cluster,
+    table: Table,
+    what: &str,
+    budget_mib: Option<f64>,
+    headline: Option<Headline>,
+) -> Result<()> {
+    let status = format!("/proc/{}/status", cluster.pid()?);
+    let mebibytes = |name| field(&status, name).map(|kib| kib as f64 / 1024.0);
+    let (resident, anonymous) = (mebibytes("VmRSS")?, mebibytes("RssAnon")?);
+    let row = table.row(format!("{what}: resident memory")).result(resident, Unit::Mebibytes);
+    row.at_most(budget_mib).headline(headline).report();
+    table.row(format!("{what}: its anonymous part")).result(anonymous, Unit::Mebibytes).report();
+    Ok(())
 }
 
 /// Memory, CPU and disk writes of an idle server.
-pub(crate) fn idle(cluster: &Cluster, report: &mut Report) -> Result<()> {
+pub(crate) fn idle(cluster: &Cluster) -> Result<()> {
     wait(SETTLE_SECONDS);
     let pid = cluster.pid()?;
     let (cpu, written) = (cpu_seconds(pid)?, field(&format!("/proc/{pid}/io"), "write_bytes")?);
     wait(IDLE_SECONDS);
     let cpu = (cpu_seconds(pid)? - cpu) / IDLE_SECONDS as f64 * 100.0;
     let written = (field(&format!("/proc/{pid}/io"), "write_bytes")? - written) * 3600 / IDLE_SECONDS;
-    report.add("idle, resident memory", memory(pid)?, "40 MiB");
-    report.add(format!("idle, CPU over {IDLE_SECONDS} s"), format!("{cpu:.2} % of a core"), "0.05 %");
-    report.add("idle, disk writes", format!("{:.1} MB an hour", written as f64 / 1e6), "1 MB an hour");
+    report_memory(cluster, Table::Node, "idle", Some(40.0), Some(Headline::IdleMemory))?;
+    Table::Node
+        .row(format!("idle: CPU over {IDLE_SECONDS} s"))
+        .result(cpu, Unit::PercentOfCore)
+        .at_most(0.05)
+        .report();
+    Table::Node
+        .row("idle: disk writes")
+        .result(written as f64 / 1e6, Unit::MegabytesPerHour)
+        .at_most(1.0)
+        .report();
     Ok(())
 }
 
 /// From the creation of a pod to the moment a client sees its container running.
-pub(crate) fn pod_start(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let output = isopod_testkit::run_ok(load::command(cluster, "pods").arg(cluster.kubeconfig()))?;
-    for line in output.lines() {
-        let (what, figure) = line.split_once('\t').context("two columns")?;
-        report.add(what, figure, if what.contains("p50") { "50 ms" } else { "100 ms" });
-    }
+pub(crate) fn pod_start(cluster: &Cluster) -> Result<()> {
+    let [p50, p99] = load::figures(cluster, "pods")?;
+    let row = Table::Node.row("pod startup latency, p50").result(p50, Unit::Milliseconds);
+    row.at_most(50.0).headline(Headline::PodStartup).report();
+    Table::Node.row("pod startup latency, p99").result(p99, Unit::Milliseconds).at_most(100.0).report();
     Ok(())
 }
 
@@ -70,7 +89,7 @@ const ASKED_SECONDS: u64 = 15;
 const QUESTIONS: u64 = 10;
 
 /// The extra cost of serving metrics for many pods, compared with the same pods without requests.
-pub(crate) fn metrics(cluster: &Cluster, report: &mut Report) -> Result<()> {
+pub(crate) fn metrics(cluster: &Cluster) -> Result<()> {
     let image = format!("--image={IMAGE}");
     let replicas = format!("--replicas={CROWD}");
     cluster.kubectl(&["create", "deployment", "crowd", &image, &replicas, "--", "sleep", "36000"])?;
@@ -90,17 +109,13 @@ pub(crate) fn metrics(cluster: &Cluster, report: &mut Report) -> Result<()> {
         wait(ASKED_SECONDS);
     }
     let (quiet, asked) = (share(begin, quiet), share(quiet, cpu_seconds(pid)?));
-    report.add(
-        format!("{CROWD} pods, CPU while nobody asks for metrics"),
-        format!("{quiet:.2} % of a core"),
-        "–",
-    );
-    report.add(
-        format!("metrics of {CROWD} pods every {ASKED_SECONDS} s, CPU"),
-        format!("{:.2} % of a core", asked - quiet),
-        "0.1 %",
-    );
-    scrapes(cluster, report)?;
+    Table::Metrics
+        .row(format!("{CROWD} pods: CPU without scraping"))
+        .result(quiet, Unit::PercentOfCore)
+        .report();
+    let what = format!("{CROWD} pods: additional CPU for resource metrics every {ASKED_SECONDS} s");
+    Table::Metrics.row(what).result(asked - quiet, Unit::PercentOfCore).at_most(0.1).report();
+    scrapes(cluster)?;
     cluster.kubectl(&["delete", "deployment", "crowd", "--cascade=foreground"])?;
     Ok(())
 }
@@ -114,7 +129,7 @@ const SCRAPED: [&str; 5] =
 const SCRAPES: u32 = 50;
 
 /// The CPU time of a scrape of a full node. Scrapes are a second apart, so that CPU caches are cold.
-fn scrapes(cluster: &Cluster, report: &mut Report) -> Result<()> {
+fn scrapes(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["scale", "deployment/crowd", &format!("--replicas={FULL_NODE}")])?;
     cluster.kubectl(&["rollout", "status", "deployment/crowd", "--timeout=300s"])?;
     cluster.kubectl(&["create", "serviceaccount", "scraper"])?;
@@ -126,7 +141,7 @@ fn scrapes(cluster: &Cluster, report: &mut Report) -> Result<()> {
         cluster.kubectl(&["get", "nodes", "-o", "jsonpath={.items[0].status.addresses[0].address}"])?;
     let pid = cluster.pid()?;
     for (what, paths, budget) in
-        [("all metrics paths", &SCRAPED[..], "20 ms"), ("/stats/summary", &["stats/summary"][..], "–")]
+        [("all metrics paths", &SCRAPED[..], Some(20.0)), ("`/stats/summary`", &["stats/summary"][..], None)]
     {
         let scrape = || {
             let mut curl = cluster.host.command("curl");
@@ -151,7 +166,8 @@ fn scrapes(cluster: &Cluster, report: &mut Report) -> Result<()> {
             wait(1);
         }
         let millis = (cpu_seconds(pid)? - begin) * 1000.0 / f64::from(SCRAPES);
-        report.add(format!("scrape of {FULL_NODE} pods, {what}, CPU"), format!("{millis:.1} ms"), budget);
+        let row = Table::Metrics.row(format!("{FULL_NODE} pods: CPU time of a scrape of {what}"));
+        row.result(millis, Unit::Milliseconds).at_most(budget).report();
     }
     Ok(())
 }

@@ -8,6 +8,7 @@
 //! `cargo test -p isopod-ingress --bench ingress` runs a minimal smoke test. Names after `--` select scenarios, as in
 //! `-- isopod`; a number sets the requests per round, which is useful for profiling.
 
+use isopod_figures::Unit;
 use isopod_ingress::{Limits, StubLookup, bare, bare_without_fast_path};
 use isopod_ingress_core::{ClusterObjects, INGRESS_CONTROLLER, Item, Table, evaluate};
 use isopod_testkit::netns::{isolated, run};
@@ -196,24 +197,28 @@ fn compare(packages: &Packages) {
         }
     }
     println!("{CLIENTS} clients, HTTP/1.1, median of {rounds}");
-    println!("  {:<10} {:>10} {:>24}", "", "requests/s", "CPU per request, µs");
-    for ((name, ..), rates, costs) in &mut ways {
+    let row = |what: &str| isopod_figures::Table::Ingress.row(what);
+    for ((name, _, worker), rates, costs) in &mut ways {
         rates.sort_by(f64::total_cmp);
         costs.sort_by(f64::total_cmp);
-        println!("  {name:<10} {:>10.0} {:>24.1}", rates[rounds / 2], costs[rounds / 2]);
+        let rate = row(name).column("Requests", rates[rounds / 2], Unit::PerSecond);
+        match worker {
+            Worker::Nobody => rate.report(),
+            _ => rate.column("CPU time per request", costs[rounds / 2], Unit::Microseconds).report(),
+        }
     }
-    println!("  budget: as many as nginx");
     let medians = |scenario: &str| {
         let (_, rates, costs) = ways.iter().find(|((name, ..), ..)| *name == scenario)?;
         Some((rates[rounds / 2], costs[rounds / 2]))
     };
-    if let (Some((fast_rate, fast_cost)), Some((hyper_rate, hyper_cost))) =
-        (medians("isopod"), medians("hyper"))
-    {
-        println!("fast path (isopod) relative to hyper");
-        println!("  requests per second      {:.2}×", fast_rate / hyper_rate);
-        println!("  requests per CPU second  {:.2}×", hyper_cost / fast_cost);
-        println!("  budget: more than 1.20×");
+    for (other, budget) in [("nginx", 1.0), ("hyper", 1.2)] {
+        if let (Some((rate, cost)), Some((other_rate, other_cost))) = (medians("isopod"), medians(other)) {
+            row(&format!("isopod relative to {other}"))
+                .column("Requests", rate / other_rate, Unit::Times)
+                .at_least(budget)
+                .column("CPU time per request", cost / other_cost, Unit::Times)
+                .report();
+        }
     }
     drop(nginx);
     let _ = std::fs::remove_dir_all(&directory);

@@ -4,6 +4,7 @@
 //!
 //! `cargo test -p isopod-ingress --bench ingresses` runs a minimal smoke test.
 
+use isopod_figures::{Table, Unit};
 use isopod_ingress::Config;
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::isolated;
@@ -124,12 +125,11 @@ fn measure((count, rounds): (usize, usize)) {
         .collect();
     changes.sort();
     println!("{count} Ingresses, each with a host and a Service");
-    println!("  from the controller's start to all served  {:>8.1} ms", all.as_secs_f64() * 1e3);
-    println!(
-        "  one changes, median of {rounds}                {:>8.1} ms",
-        changes[rounds / 2].as_secs_f64() * 1e3
-    );
-    println!("  memory, with what the fake API took to list  {memory_mib:>6.1} MiB");
+    let report = |what: &str, value, unit| Table::Ingresses.row(what).result(value, unit).report();
+    report("from controller start until all are served", all.as_secs_f64(), Unit::Seconds);
+    let change_ms = changes[rounds / 2].as_secs_f64() * 1e3;
+    report(&format!("latency of a change to one (median of {rounds})"), change_ms, Unit::Milliseconds);
+    report("memory, with what the fake API server took to list them", memory_mib, Unit::Mebibytes);
     stop.cancel();
     let _ = runtime.block_on(running);
 }

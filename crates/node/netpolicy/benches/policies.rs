@@ -1,6 +1,7 @@
 //! Benchmarks network policies that select 1,000 pods, 100 of them local, in a separate network namespace: adding or
 //! removing a remote pod, changing a policy, and a full sync. Needs root. Asserts nothing.
 
+use isopod_figures::{Table, Unit};
 use isopod_netpolicy::Kernel;
 use isopod_netpolicy_core::{Pod, Ruleset};
 use isopod_proxy_core::input::Family;
@@ -52,8 +53,9 @@ impl World {
             tokio::time::sleep(PAUSE).await;
         }
         times.sort();
-        let [p50, p99] = [50, 99].map(|p| times[times.len() * p / 100]);
-        println!("network policies, {PODS} pods: {what}: p50 {p50:.2?} p99 {p99:.2?}");
+        let [p50, p99] = [50, 99].map(|p| times[times.len() * p / 100].as_secs_f64() * 1e3);
+        let row = Table::NetworkPolicies.row(what);
+        row.column("p50", p50, Unit::Milliseconds).column("p99", p99, Unit::Milliseconds).report();
     }
 }
 
@@ -66,9 +68,9 @@ fn main() {
                 world.rules.set_pod(key(n), Some(pod(n)));
             }
             world.put_policy(80);
-            world.measure("all afresh", |world, _| world.rules.forget()).await;
+            world.measure("full sync", |world, _| world.rules.forget()).await;
             world
-                .measure("one pod elsewhere comes or goes", |world, n| {
+                .measure("a pod on another node is added or removed", |world, n| {
                     world.rules.set_pod(key("new"), (n % 2 == 0).then(|| pod(PODS)));
                 })
                 .await;

@@ -6,6 +6,7 @@
 //! An argument selects one measurement, as in `-- requests`: `connections`, `requests`, `stream` or `open`.
 //! `cargo test -p isopod-proxy --bench forward` runs a minimal smoke test.
 
+use isopod_figures::{Table, Unit};
 use isopod_proxy::{Config, Mode};
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, isolated};
@@ -313,11 +314,13 @@ fn measure(
         let of = |other: &[f64]| median(&mut own.iter().zip(other).map(|(own, other)| own / other));
         let (of_direct, of_peer) = (of(&rates[0]), of(&rates[ways.len() - 1]));
         let median = median(&mut own.iter().copied());
-        let budget = if way.name == FORWARDING { " (budget 1)" } else { "" };
-        println!(
-            "kube-proxy {what}, {:<10} {median:>9.0} {unit}/s  {of_direct:.2} of direct, {of_peer:.2} of HAProxy{budget}",
-            way.name
-        );
+        Table::Forwarding
+            .row(format!("{unit}, {}", way.name))
+            .column("Rate", median, Unit::PerSecond)
+            .column("Relative to direct", of_direct, Unit::Times)
+            .column("Relative to HAProxy", of_peer, Unit::Times)
+            .at_least((way.name == FORWARDING).then_some(1.0))
+            .report();
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! `cargo test -p isopod-proxy --bench services` runs a minimal smoke test.
 
+use isopod_figures::{Table, Unit};
 use isopod_proxy::{Config, Mode};
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::isolated;
@@ -72,8 +73,11 @@ async fn changes(mode: Mode, what: &str, count: u16, change: impl Fn(u16)) {
         times.push(round(|| change(i)).await);
     }
     times.sort();
-    let [p50, p99] = [50, 99].map(|p| times[times.len() * p / 100]);
-    println!("kube-proxy {mode}, {what}: p50 {p50:.2?} p99 {p99:.2?} (budget 1 ms)");
+    for (percentile, budget_ms) in [(50, Some(1.0)), (99, None)] {
+        let millis = times[times.len() * percentile / 100].as_secs_f64() * 1e3;
+        let row = Table::Services.row(format!("{what}, p{percentile}"));
+        row.column(&mode.to_string(), millis, Unit::Milliseconds).at_most(budget_ms).report();
+    }
 }
 
 fn main() {
@@ -102,14 +106,20 @@ fn main() {
                 let proxy = isopod_proxy::run(config, api.client(), shutdown.clone());
                 let (send, receive) = tokio::sync::oneshot::channel();
                 let first = round(|| drop(send.send(tokio::spawn(proxy)))).await;
-                println!("kube-proxy {mode}, {services} Services of {endpoints} endpoints: {first:.1?} (budget 0.5 s)");
-                changes(mode, "one endpoint comes or goes", count, |i| {
+                let row = Table::Services.row(format!("{endpoints} endpoints each: full sync"));
+                row.column(&mode.to_string(), first.as_secs_f64(), Unit::Seconds).at_most(0.5).report();
+                changes(mode, &format!("{endpoints} endpoints each: add or remove one"), count, |i| {
                     put_endpoints(&api, i / 2 * 97 % services, endpoints + 1 - (i % 2) as u8)
                 })
                 .await;
-                changes(mode, "the first endpoint comes, the last goes", count, |i| {
-                    put_endpoints(&api, i / 2 * 97 % services, (i % 2) as u8);
-                })
+                changes(
+                    mode,
+                    &format!("{endpoints} endpoints each: add the first or remove the last"),
+                    count,
+                    |i| {
+                        put_endpoints(&api, i / 2 * 97 % services, (i % 2) as u8);
+                    },
+                )
                 .await;
                 shutdown.cancel();
                 let proxy = receive.await.expect("the proxy's task");

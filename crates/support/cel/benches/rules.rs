@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use isopod_api::json;
 use isopod_cel::{Budget, Environment, Sizes, Type, Value, Variables, limits};
+use isopod_figures::{Table, Unit};
 
 /// A short rule, and two of those that Gateway API has.
 const RULES: [(&str, &str); 3] = [
@@ -38,10 +39,11 @@ impl Sizes for Unknown {
     }
 }
 
-fn timed(what: &str, times: u32, mut run: impl FnMut()) {
+/// The mean time of a call, in microseconds.
+fn timed(times: u32, mut run: impl FnMut()) -> f64 {
     let start = Instant::now();
     (0..times).for_each(|_| run());
-    println!("  {what}: {:.2} µs", start.elapsed().as_secs_f64() * 1e6 / f64::from(times));
+    start.elapsed().as_secs_f64() * 1e6 / f64::from(times)
 }
 
 fn main() {
@@ -55,12 +57,18 @@ fn main() {
         let mut budget = Budget::new(limits::PER_CALL);
         let result = program.evaluate(&given, &mut budget);
         println!("{name}: {result:?} for {} units", limits::PER_CALL - budget.left());
-        timed("compiled in", TIMES / 10, || drop(black_box(environment.compile(rule, &[]))));
-        timed("estimated in", TIMES / 10, || {
+        let compile = timed(TIMES / 10, || drop(black_box(environment.compile(rule, &[]))));
+        let estimate = timed(TIMES / 10, || {
             black_box(program.cost(&Unknown));
         });
-        timed("evaluated in", TIMES, || {
+        let evaluate = timed(TIMES, || {
             drop(black_box(program.evaluate(&given, &mut Budget::new(limits::PER_CALL))));
         });
+        Table::CelRules
+            .row(name)
+            .column("Compile", compile, Unit::Microseconds)
+            .column("Estimate the cost", estimate, Unit::Microseconds)
+            .column("Evaluate", evaluate, Unit::Microseconds)
+            .report();
     }
 }
