@@ -125,11 +125,12 @@ test-vm:
 audit:
 	$(CARGO) deny check advisories
 
-bench: build
+# BENCH selects benchmarks, and BUILD describes another binary in ISOPOD; see docs/performance.md.
+bench: $(if $(ISOPOD),deps,build)
+	@[ -z "$(ISOPOD)" ] || [ -n "$$BUILD" ] || { echo "set BUILD to say how ISOPOD was built, e.g. BUILD='with PGO'" >&2; exit 1; }
 	@scripts/install-deps test
-	@scripts/install-peer
-	$(CARGO) bench --workspace --bench system --bench local --bench scheduler --bench peer --bench scale --bench envtest --bench store --bench services --bench forward --bench ingress --bench ingresses --bench policies --bench definitions --bench webhooks --bench rules --bench decisions
-	$(CARGO) run --release --package isopod-etcd --example bench_store -- $(or $(CARGO_TARGET_DIR),target)
+	$(if $(if $(BENCH),$(filter peer% scale% envtest%,$(BENCH)),all),@scripts/install-peer)
+	CARGO='$(CARGO)' scripts/bench $(or $(ISOPOD),$(BIN)) $(BENCH)
 
 clean:
 	$(CARGO) clean

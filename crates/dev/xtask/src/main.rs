@@ -1,5 +1,6 @@
 //! Developer tasks: `cargo xtask <task>`.
 
+mod figures;
 mod import_api;
 mod import_metrics;
 mod import_proto;
@@ -7,12 +8,13 @@ mod import_proto;
 fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     match args.next().as_deref() {
+        Some("figures") => figures::run(args),
         Some("import-api") => import_api::run(args),
         Some("import-metrics") => import_metrics::run(args),
         Some("import-proto") => import_proto::run(args),
         Some(other) => {
-            anyhow::bail!("unknown task {other:?}; tasks: import-api, import-metrics, import-proto")
+            anyhow::bail!("unknown task {other:?}; tasks: figures, import-api, import-metrics, import-proto")
         }
-        None => anyhow::bail!("usage: cargo xtask import-api|import-metrics|import-proto …"),
+        None => anyhow::bail!("usage: cargo xtask figures|import-api|import-metrics|import-proto …"),
     }
 }
