@@ -3,6 +3,7 @@
 mod bad_input;
 mod machine;
 mod restart;
+mod tutorial;
 
 use crate::{binary, control_plane, sandbox};
 use anyhow::{Result, ensure};

@@ -5,7 +5,7 @@
 
 mod high_availability;
 mod machine;
-mod page;
+pub(crate) mod page;
 mod single_server;
 
 use crate::BUSYBOX;

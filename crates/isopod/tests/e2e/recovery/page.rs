@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 
 /// The `sh` blocks between a heading and the next one, of which there must be `N`.
-pub(super) fn commands<const N: usize>(page: &str, heading: &str) -> Result<[String; N]> {
+pub(crate) fn commands<const N: usize>(page: &str, heading: &str) -> Result<[String; N]> {
     let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).context(path)?;
     let (_, rest) =
