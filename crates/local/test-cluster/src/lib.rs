@@ -1,16 +1,34 @@
 //! Gives a kube-rs test a Kubernetes cluster of its own. It needs the `isopod` program; see docs/ci.md.
 //!
+//! # Examples
+//!
+//! A cluster of two nodes, which is deleted when it is dropped:
+//!
 //! ```no_run
 //! use isopod_test_cluster::TestCluster;
 //! use k8s_openapi::api::core::v1::Node;
+//! use kube::api::{Api, ListParams, ResourceExt};
 //!
 //! # async fn test() -> Result<(), Box<dyn std::error::Error>> {
-//! let cluster = TestCluster::builder().agents(2).start()?;
-//! let nodes = kube::Api::<Node>::all(cluster.client().await?);
-//! assert_eq!(nodes.list(&Default::default()).await?.items.len(), 3);
+//! let cluster = TestCluster::builder().agents(1).start()?;
+//! let nodes = Api::<Node>::all(cluster.client().await?).list(&ListParams::default()).await?;
+//! let names: Vec<String> = nodes.iter().map(ResourceExt::name_any).collect();
+//! assert_eq!(names, ["agent-1", "server-1"]);
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! A missing program is an error, so no test passes without its cluster:
+//!
+//! ```
+//! use isopod_test_cluster::{Error, TestCluster};
+//!
+//! let error = TestCluster::builder().program("/absent/isopod").start().unwrap_err();
+//! assert!(matches!(error, Error::Run { .. }));
+//! assert_eq!(error.to_string(), "failed to run /absent/isopod");
+//! ```
+//!
+//! # Cleanup
 //!
 //! The cluster belongs to an `isopod cluster run` whose command waits for the end of a pipe from the test. The kernel
 //! closes that pipe however the test process ends, so the cluster is deleted even if no destructor runs.

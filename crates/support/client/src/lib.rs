@@ -5,6 +5,66 @@
 //! - only this crate can attach an in-process identity to a request ([`in_process`]);
 //! - every queue is bounded, by a constant or by the number of existing objects;
 //! - reporting an event or a change never blocks the caller.
+//!
+//! # Examples
+//!
+//! A controller reads objects from an informer's cache, and takes the keys of those that changed from a work queue.
+//! Its `client` is any [`kube::Client`], such as that of [`from_kubeconfig`]; here the API server is a fake.
+//!
+//! ```
+//! use isopod_client::{Informers, ObjectKey, WorkQueue};
+//! use k8s_openapi::api::core::v1::ConfigMap;
+//! use tokio_util::sync::CancellationToken;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() {
+//! # let api = isopod_testkit::fake_api::FakeApi::default();
+//! # api.put("api/v1/configmaps", serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap",
+//! #     "metadata": {"namespace": "shop", "name": "settings"}, "data": {"color": "blue"}}));
+//! # let client = api.client();
+//! let shutdown = CancellationToken::new();
+//! let informers = Informers::new(client, shutdown.clone());
+//! let config_maps = informers.get::<ConfigMap>();
+//!
+//! let queue: WorkQueue<ObjectKey> = WorkQueue::new("example");
+//! let changed = queue.clone();
+//! config_maps.on_change(move |change| changed.add(change.key()));
+//! config_maps.wait_synced().await;
+//!
+//! let key = queue.get().await.unwrap();
+//! assert_eq!(key.as_str(), "shop/settings");
+//! let config_map = config_maps.store().get(&key).unwrap();
+//! assert_eq!(config_map.data.as_ref().unwrap()["color"], "blue");
+//! queue.done(&key);
+//! shutdown.cancel();
+//! # }
+//! ```
+//!
+//! The queue holds a key once, however often it is added, and retries a failed one after a back-off:
+//!
+//! ```
+//! use isopod_client::WorkQueue;
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() {
+//! let queue: WorkQueue<&str> = WorkQueue::new("retries");
+//! queue.add("web");
+//! queue.add("web");
+//! assert_eq!(queue.len(), 1);
+//!
+//! // The first attempt fails.
+//! let key = queue.get().await.unwrap();
+//! queue.add_rate_limited(key);
+//! queue.done(&key);
+//!
+//! // The second succeeds.
+//! assert_eq!(queue.get().await, Some("web"));
+//! assert_eq!(queue.num_requeues(&key), 1);
+//! queue.forget(&key);
+//! queue.done(&key);
+//! assert!(queue.is_empty());
+//! # }
+//! ```
 
 pub mod api_error;
 pub mod clock;
