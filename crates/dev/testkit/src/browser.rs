@@ -96,22 +96,22 @@ impl Browser {
         Ok(value)
     }
 
-    fn ask(&self, path: &str, body: Value) -> Result<Value> {
+    fn session_command(&self, path: &str, body: Value) -> Result<Value> {
         self.send("POST", &format!("{}{path}", self.session), Some(body))
     }
 
     /// Goes to an address.
     pub fn open(&self, url: &str) -> Result<()> {
-        self.ask("/url", json!({"url": url})).map(drop)
+        self.session_command("/url", json!({"url": url})).map(drop)
     }
 
     /// Runs a function body in the page, and awaits a returned promise.
     pub fn script(&self, body: &str, arguments: &[Value]) -> Result<Value> {
-        self.ask("/execute/sync", json!({"script": body, "args": arguments}))
+        self.session_command("/execute/sync", json!({"script": body, "args": arguments}))
     }
 
     fn find(&self, xpath: &str) -> Result<String> {
-        let found = self.ask("/element", json!({"using": "xpath", "value": xpath}));
+        let found = self.session_command("/element", json!({"using": "xpath", "value": xpath}));
         let found = found.with_context(|| {
             let text = self.script("return document.body.innerText", &[]);
             format!("{xpath} is not on the page: {}", text.unwrap_or_default())
@@ -120,7 +120,7 @@ impl Browser {
     }
 
     /// Waits for an element.
-    pub fn see(&self, xpath: &str) -> Result<()> {
+    pub fn wait_for_element(&self, xpath: &str) -> Result<()> {
         self.find(xpath).map(drop)
     }
 
@@ -129,33 +129,33 @@ impl Browser {
         // A page that is just being drawn may put another in its place.
         until("the click", FIND_TIME_MAX, || {
             let element = self.find(xpath)?;
-            self.ask(&format!("/element/{element}/click"), json!({})).map(drop)
+            self.session_command(&format!("/element/{element}/click"), json!({})).map(drop)
         })
     }
 
     /// Writes into a field, in place of what is there.
     pub fn write(&self, xpath: &str, text: &str) -> Result<()> {
         let element = self.find(xpath)?;
-        self.ask(&format!("/element/{element}/clear"), json!({}))?;
-        self.ask(&format!("/element/{element}/value"), json!({"text": text})).map(drop)
+        self.session_command(&format!("/element/{element}/clear"), json!({}))?;
+        self.session_command(&format!("/element/{element}/value"), json!({"text": text})).map(drop)
     }
 
-    fn tell(&self, command: &str, parameters: Value) -> Result<()> {
-        self.ask("/goog/cdp/execute", json!({"cmd": command, "params": parameters})).map(drop)
+    fn devtools_command(&self, command: &str, parameters: Value) -> Result<()> {
+        self.session_command("/goog/cdp/execute", json!({"cmd": command, "params": parameters})).map(drop)
     }
 
     /// Sets the viewport size and the preferred color scheme.
     pub fn screen(&self, (width, height): (u32, u32), dark: bool) -> Result<()> {
         let is_phone = width < 600;
         let size = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": is_phone});
-        self.tell("Emulation.setDeviceMetricsOverride", size)?;
+        self.devtools_command("Emulation.setDeviceMetricsOverride", size)?;
         let scheme = if dark { "dark" } else { "light" };
         let features = json!([{"name": "prefers-color-scheme", "value": scheme}]);
-        self.tell("Emulation.setEmulatedMedia", json!({"features": features}))
+        self.devtools_command("Emulation.setEmulatedMedia", json!({"features": features}))
     }
 
     /// Saves a screenshot as a PNG file.
-    pub fn picture(&self, file: &Path) -> Result<()> {
+    pub fn screenshot(&self, file: &Path) -> Result<()> {
         let shown = self.send("GET", &format!("{}/screenshot", self.session), None)?;
         let bytes = BASE64.decode(shown.as_str().context("no picture")?)?;
         std::fs::write(file, bytes).with_context(|| file.display().to_string())
@@ -167,7 +167,7 @@ impl Browser {
             [json!({"type": "keyDown", "value": key}), json!({"type": "keyUp", "value": key})]
         });
         let keyboard = json!({"type": "key", "id": "keyboard", "actions": keys.collect::<Vec<_>>()});
-        self.ask("/actions", json!({"actions": [keyboard]})).map(drop)
+        self.session_command("/actions", json!({"actions": [keyboard]})).map(drop)
     }
 }
 

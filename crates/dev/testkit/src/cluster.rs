@@ -84,7 +84,7 @@ impl Cluster {
     pub fn log(&self) -> PathBuf {
         self.directory.path().join("server.log")
     }
-    fn place(&self) -> [std::ffi::OsString; 4] {
+    fn directory_flags(&self) -> [std::ffi::OsString; 4] {
         ["--data-dir".into(), self.data_dir().into(), "--run-dir".into(), self.run_dir().into()]
     }
 
@@ -99,7 +99,7 @@ impl Cluster {
     }
 
     /// Uses another binary for future starts, as after an upgrade. Running processes are unaffected.
-    pub fn exchange_binary(&mut self, binary: &Path) {
+    pub fn replace_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
 
@@ -107,7 +107,7 @@ impl Cluster {
     pub fn launch(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log()).context("open the log")?;
         let mut command = self.binary_command();
-        command.arg("server").args(self.place()).arg("--node-name").arg("node-1").args(&self.flags);
+        command.arg("server").args(self.directory_flags()).arg("--node-name").arg("node-1").args(&self.flags);
         // As on a minimal host. No test needs a public CA, so nothing may fail for lack of one.
         command.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
         let child = command
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Runs the server and its clients in another network namespace from now on. Returns the previous one.
-    pub fn exchange_namespace(&mut self, name: &str) -> String {
+    pub fn replace_namespace(&mut self, name: &str) -> String {
         name.clone_into(&mut self.kubectl.host.namespace);
         std::mem::replace(&mut self.host.namespace, name.to_owned())
     }
@@ -181,7 +181,7 @@ impl Cluster {
     /// An isopod command, with this cluster's location flags after the subcommand.
     pub fn isopod_command(&self, subcommand: &[&str], arguments: &[&str]) -> Command {
         let mut command = self.binary_command();
-        command.arg(subcommand[0]).args(self.place()).args(&subcommand[1..]).args(arguments);
+        command.arg(subcommand[0]).args(self.directory_flags()).args(&subcommand[1..]).args(arguments);
         command.env("HOME", self.directory.path());
         match subcommand[0] {
             // As people have it by then, since `up` tells them to.

@@ -32,14 +32,14 @@ pub struct Driver {
 }
 
 /// What all node services can do but for taking over `fsGroup`.
-const ABLE: [Capability; 4] = [
+const CAPABILITIES: [Capability; 4] = [
     Capability::StageUnstageVolume,
     Capability::GetVolumeStats,
     Capability::ExpandVolume,
     Capability::SingleNodeMultiWriter,
 ];
 
-type Done = Result<Vec<u8>, Status>;
+type RpcResult = Result<Vec<u8>, Status>;
 
 impl Driver {
     /// The command that runs [`Driver::run`] in another process, whose program passes its arguments on.
@@ -78,7 +78,7 @@ impl Driver {
         });
         let service = serve_plugin(&endpoint, answer)?;
         let log = self.clone();
-        let told = move |status| log.note("Registered", &format!("{status:?}"));
+        let told = move |status| log.record_call("Registered", &format!("{status:?}"));
         let registrar = registrar(CSI_PLUGIN, &self.name, &endpoint.to_string_lossy(), &["1.0.0"], told);
         Ok([service, serve_plugin(&registry.join(format!("{}-reg.sock", self.name)), registrar)?])
     }
@@ -99,18 +99,18 @@ impl Driver {
         text.lines().map(str::to_owned).collect()
     }
 
-    fn note(&self, method: &str, request: &str) {
+    fn record_call(&self, method: &str, request: &str) {
         let line = format!("{method} {}\n", request.replace('\n', " "));
         let file = fs::File::options().create(true).append(true).open(self.state.join("calls"));
         file.and_then(|mut file| file.write_all(line.as_bytes()))
             .expect("the driver's directory can be written");
     }
 
-    async fn answer(&self, call: &str, message: &[u8]) -> Done {
+    async fn answer(&self, call: &str, message: &[u8]) -> RpcResult {
         let method = call.rsplit('/').next().unwrap_or_default();
         let how = fs::read_to_string(self.state.join("fail").join(method)).unwrap_or_default();
         if how != "die" && !how.is_empty() {
-            self.note(method, &how);
+            self.record_call(method, &how);
             if how == "hang" {
                 std::future::pending::<()>().await;
             }
@@ -124,7 +124,7 @@ impl Driver {
         done
     }
 
-    fn perform(&self, call: &str, method: &str, message: &[u8]) -> Done {
+    fn perform(&self, call: &str, method: &str, message: &[u8]) -> RpcResult {
         let empty = || Ok(Vec::new());
         match call {
             NODE_GET_INFO => {
@@ -141,7 +141,8 @@ impl Driver {
                 let unable = fs::read_to_string(self.state.join("unable")).unwrap_or_default();
                 let more = fs::read_to_string(self.state.join("able")).unwrap_or_default();
                 let more = more.split_whitespace().filter_map(|number| number.parse().ok());
-                let able = ABLE.iter().map(|c| *c as i32).filter(|c| !unable.contains(&c.to_string()));
+                let able =
+                    CAPABILITIES.iter().map(|c| *c as i32).filter(|c| !unable.contains(&c.to_string()));
                 let able = able.chain(more);
                 let capabilities = able.map(|r#type| NodeServiceCapability { rpc: Some(Rpc { r#type }) });
                 Ok(NodeGetCapabilitiesResponse { capabilities: capabilities.collect() }.encode_to_vec())
@@ -154,7 +155,7 @@ impl Driver {
                 let target = Path::new(&r.staging_target_path);
                 match selinux_context(r.volume_capability.as_ref()) {
                     Some(option) => in_memory(target, option),
-                    None => place(&self.volume(&r.volume_id)?, target, false),
+                    None => bind_mount(&self.volume(&r.volume_id)?, target, false),
                 }
                 .and_then(|()| empty())
             }
@@ -162,7 +163,7 @@ impl Driver {
                 let r: NodePublishVolumeRequest = self.read(method, message)?;
                 let target = Path::new(&r.target_path);
                 if is_block(r.volume_capability.as_ref()) {
-                    return place(Path::new("/dev/null"), target, false).and_then(|()| empty());
+                    return bind_mount(Path::new("/dev/null"), target, false).and_then(|()| empty());
                 }
                 let staged = Path::new(&r.staging_target_path);
                 let source = if r.staging_target_path.is_empty() {
@@ -170,15 +171,15 @@ impl Driver {
                 } else {
                     staged.to_owned()
                 };
-                place(&source, target, r.readonly).and_then(|()| empty())
+                bind_mount(&source, target, r.readonly).and_then(|()| empty())
             }
             NODE_UNPUBLISH_VOLUME => {
                 let r: NodeUnpublishVolumeRequest = self.read(method, message)?;
-                displace(Path::new(&r.target_path)).and_then(|()| empty())
+                unmount(Path::new(&r.target_path)).and_then(|()| empty())
             }
             NODE_UNSTAGE_VOLUME => {
                 let r: NodeUnstageVolumeRequest = self.read(method, message)?;
-                displace(Path::new(&r.staging_target_path)).and_then(|()| empty())
+                unmount(Path::new(&r.staging_target_path)).and_then(|()| empty())
             }
             NODE_EXPAND_VOLUME => {
                 let r: NodeExpandVolumeRequest = self.read(method, message)?;
@@ -208,7 +209,7 @@ impl Driver {
         message: &[u8],
     ) -> Result<M, Status> {
         let request = M::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        self.note(method, &format!("{request:?}"));
+        self.record_call(method, &format!("{request:?}"));
         Ok(request)
     }
 
@@ -248,7 +249,7 @@ fn is_mounted(path: &Path) -> bool {
 }
 
 /// Makes `source` visible at `target`, once.
-fn place(source: &Path, target: &Path, read_only: bool) -> Result<(), Status> {
+fn bind_mount(source: &Path, target: &Path, read_only: bool) -> Result<(), Status> {
     if is_mounted(target) {
         return Ok(());
     }
@@ -261,7 +262,7 @@ fn place(source: &Path, target: &Path, read_only: bool) -> Result<(), Status> {
 }
 
 /// Takes that back, also if it never was.
-fn displace(target: &Path) -> Result<(), Status> {
+fn unmount(target: &Path) -> Result<(), Status> {
     if is_mounted(target) {
         umount2(target, MntFlags::empty()).map_err(failed)?;
     }

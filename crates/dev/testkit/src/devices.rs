@@ -27,10 +27,10 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::plugin::{PluginServer, StreamingMethod, registrar, serve_plugin, serve_telling_plugin};
+use crate::plugin::{PluginServer, StreamingMethod, registrar, serve_plugin, serve_streaming_plugin};
 
 /// How long the kubelet may take to answer.
-const ANSWER: Duration = Duration::from_secs(30);
+const KUBELET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A device plugin for one resource.
 pub struct DevicePlugin {
@@ -71,7 +71,7 @@ impl DevicePlugin {
             Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message))));
         let _within = self.runtime.enter();
         let told = StreamingMethod::new(LIST_AND_WATCH, &self.state.devices, list);
-        let server = serve_telling_plugin(&path, answer, told)
+        let server = serve_streaming_plugin(&path, answer, told)
             .with_context(|| format!("listen on {}", path.display()))?;
         *self.server.lock().unwrap_or_else(PoisonError::into_inner) = Some(server);
         Ok(())
@@ -87,7 +87,7 @@ impl DevicePlugin {
             options: None,
         };
         let kubelet = Socket::new(&self.directory.join("kubelet.sock"));
-        self.runtime.block_on(kubelet.call::<_, Empty>(REGISTER, &request, ANSWER))?;
+        self.runtime.block_on(kubelet.call::<_, Empty>(REGISTER, &request, KUBELET_TIMEOUT))?;
         Ok(())
     }
 
@@ -107,7 +107,7 @@ impl DevicePlugin {
     pub fn pod_resources(&self) -> Result<ListPodResourcesResponse> {
         let kubelet = self.directory.parent().context("a directory above")?;
         let socket = Socket::new(&kubelet.join("pod-resources/kubelet.sock"));
-        Ok(self.runtime.block_on(socket.call(LIST, &Empty {}, ANSWER))?)
+        Ok(self.runtime.block_on(socket.call(LIST, &Empty {}, KUBELET_TIMEOUT))?)
     }
 }
 
@@ -206,7 +206,7 @@ impl DraDriver {
         let servers = {
             let _within = runtime.enter();
             let told = StreamingMethod::new(WATCH_RESOURCES, &state.fault, health);
-            let node = serve_telling_plugin(&endpoint, answer, told)?;
+            let node = serve_streaming_plugin(&endpoint, answer, told)?;
             [node, serve_plugin(&kubelet.join("plugins_registry").join(format!("{name}-reg.sock")), info)?]
         };
         Ok(DraDriver { runtime, state, description, _servers: servers })

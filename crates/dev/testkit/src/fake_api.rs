@@ -167,18 +167,18 @@ impl State {
             object["metadata"]["uid"] = json!(format!("uid-{}", self.revision));
         }
         self.objects.insert(key.clone(), object.clone());
-        self.tell(key, json!({"type": kind, "object": object}));
+        self.notify_watchers(key, json!({"type": kind, "object": object}));
         object
     }
 
     fn delete(&mut self, key: &Key) -> Option<Value> {
         let object = self.objects.remove(key)?;
         self.revision += 1;
-        self.tell(key.clone(), json!({"type": "DELETED", "object": object}));
+        self.notify_watchers(key.clone(), json!({"type": "DELETED", "object": object}));
         Some(object)
     }
 
-    fn tell(&mut self, key: Key, event: Value) {
+    fn notify_watchers(&mut self, key: Key, event: Value) {
         self.watchers.retain(|(resource, only, sender)| {
             let concerned = *resource == key.0 && only.as_ref().is_none_or(|name| *name == key.2);
             !concerned || sender.try_send(event.clone()).is_ok()

@@ -37,23 +37,23 @@ pub struct KmsPlugin {
 }
 
 /// What it notes beside each thing that it encrypts, and wants to see again.
-const NOTE: (&str, &[u8]) = ("version.example.com", b"1");
+const ANNOTATION: (&str, &[u8]) = ("version.example.com", b"1");
 
-fn mix(key: &str, bytes: &[u8]) -> Vec<u8> {
+fn xor_with_key(key: &str, bytes: &[u8]) -> Vec<u8> {
     let key = key.bytes().cycle();
     bytes.iter().zip(key).map(|(byte, key)| byte ^ key ^ 0x5a).collect()
 }
 
 fn answer(key: &str, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     let bad = |error: prost::DecodeError| Status::invalid_argument(error.to_string());
-    let note = BTreeMap::from([(NOTE.0.to_owned(), NOTE.1.to_vec())]);
+    let note = BTreeMap::from([(ANNOTATION.0.to_owned(), ANNOTATION.1.to_vec())]);
     match call {
         STATUS => {
             let (version, healthz) = ("v2".to_owned(), "ok".to_owned());
             Ok(StatusResponse { version, healthz, key_id: key.to_owned() }.encode_to_vec())
         }
         ENCRYPT => {
-            let ciphertext = mix(key, &EncryptRequest::decode(message).map_err(bad)?.plaintext);
+            let ciphertext = xor_with_key(key, &EncryptRequest::decode(message).map_err(bad)?.plaintext);
             Ok(EncryptResponse { ciphertext, key_id: key.to_owned(), annotations: note }.encode_to_vec())
         }
         DECRYPT => {
@@ -61,7 +61,7 @@ fn answer(key: &str, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
             if asked.annotations != note {
                 return Err(Status::invalid_argument("it did not encrypt this"));
             }
-            Ok(DecryptResponse { plaintext: mix(&asked.key_id, &asked.ciphertext) }.encode_to_vec())
+            Ok(DecryptResponse { plaintext: xor_with_key(&asked.key_id, &asked.ciphertext) }.encode_to_vec())
         }
         other => Err(Status::unimplemented(other)),
     }

@@ -56,7 +56,7 @@ impl Lan {
     }
 
     /// Adds a host on a network of its own. The bridge's namespace is the router between it and the others.
-    pub fn distant_host(&mut self) -> Result<Host> {
+    pub fn routed_host(&mut self) -> Result<Host> {
         let (number, port) = self.number();
         let gateway = format!("192.168.{number}.1");
         let addresses = (Ipv4Addr::new(192, 168, number, 2), ipv6(number, 2));
@@ -67,8 +67,8 @@ impl Lan {
     }
 
     /// Adds a host behind NAT: it reaches the others from the router's address, and they cannot reach it.
-    pub fn hidden_host(&mut self) -> Result<Host> {
-        let host = self.distant_host()?;
+    pub fn host_behind_nat(&mut self) -> Result<Host> {
+        let host = self.routed_host()?;
         let network = format!("{}/24", Ipv4Addr::from_bits(host.address.to_bits() & !0xff));
         let translate = format!("ip saddr {network} oifname \"br0\" masquerade");
         let keep_out = format!("ip daddr {network} ct state new drop");

@@ -53,7 +53,7 @@ impl StreamingMethod {
 }
 
 /// Like [`serve_plugin`], for a plugin with a server-streaming method.
-pub fn serve_telling_plugin(
+pub fn serve_streaming_plugin(
     path: &Path,
     answer: UnaryHandler,
     told: StreamingMethod,
@@ -62,13 +62,13 @@ pub fn serve_telling_plugin(
     let serving = async move {
         let mut clients = tokio::task::JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
-            clients.spawn(attend(stream, answer.clone(), told.clone()));
+            clients.spawn(serve_connection(stream, answer.clone(), told.clone()));
         }
     };
     Ok(PluginServer(tokio::spawn(serving).abort_handle()))
 }
 
-async fn attend(stream: UnixStream, answer: UnaryHandler, told: StreamingMethod) {
+async fn serve_connection(stream: UnixStream, answer: UnaryHandler, told: StreamingMethod) {
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (answer, told) = (answer.clone(), told.clone());
         async move {

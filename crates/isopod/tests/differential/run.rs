@@ -159,7 +159,7 @@ async fn settle([ours, theirs]: &mut [Side<'_>; 2], now: &Situation) -> Result<(
     let (mut last, mut changed): (Option<[NormalForm; 2]>, _) = (None, start);
     loop {
         let (one, other) = try_join(ours.poll(now), theirs.poll(now)).await?;
-        let awaited = [one.awaited(now), other.awaited(now)];
+        let awaited = [one.pending_timer(now), other.pending_timer(now)];
         let forms = [one.normal_form(&ours.masks), other.normal_form(&theirs.masks)];
         let differences = forms[0].differences(&forms[1]);
         if last.as_ref() != Some(&forms) || awaited != [None, None] {

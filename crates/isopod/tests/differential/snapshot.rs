@@ -76,7 +76,7 @@ impl Snapshot {
     }
 
     /// What is still due after a timer, during which nothing changes.
-    pub(crate) fn awaited(&self, now: &Situation) -> Option<&'static str> {
+    pub(crate) fn pending_timer(&self, now: &Situation) -> Option<&'static str> {
         let first = self.all("nodes").first()?;
         let taints = |node: &Value| items(&node["spec"]["taints"]).len();
         if taints(first) != if now.node_lost { 3 } else { 0 }
@@ -189,7 +189,7 @@ impl Masks {
             remove(&mut object, pointer);
         }
         self.mask(&mut object, &generation);
-        unrepeatable(resource, &mut object);
+        remove_nondeterministic_fields(resource, &mut object);
         object
     }
 
@@ -230,7 +230,7 @@ fn remove(object: &mut Value, pointer: &str) {
 }
 
 /// Removes the fields that differ between two runs of upstream, or between its v1.34 and v1.36.
-fn unrepeatable(resource: &str, object: &mut Value) {
+fn remove_nondeterministic_fields(resource: &str, object: &mut Value) {
     // A ControllerRevision copies it from its DaemonSet.
     remove(object, &format!("/metadata/annotations/{TOUCHED}"));
     if object["metadata"]["annotations"] == json!({}) {

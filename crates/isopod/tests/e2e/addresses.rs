@@ -8,7 +8,7 @@ use serde_json::json;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const CONTAINERS: &str = "jsonpath={.items[*].status.containerStatuses[*].containerID}";
 
 fn ip(host: &Host, line: &str) -> Result<String> {
@@ -24,7 +24,7 @@ fn lease(host: &Host, address: &str) -> Result<()> {
 
 /// Waits until a field of an object, given as `KIND/NAME`, has a value.
 fn becomes(cluster: &Cluster, object: &str, path: &str, want: &str) -> Result<()> {
-    until(&format!("{path} of {object} is {want}"), PATIENCE, || {
+    until(&format!("{path} of {object} is {want}"), TIMEOUT, || {
         let found =
             cluster.kubectl(&["get", object, "--request-timeout=5s", &format!("-ojsonpath={path}")])?;
         ensure!(found == want, "it is {found}\n{}", cluster.log_tail());
@@ -49,7 +49,7 @@ fn serve_on(cluster: &Cluster, node: &str) -> Result<()> {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": node},
         "spec": {"selector": {"on": node}, "ports": [{"port": 80, "targetPort": 8080}]}});
     let list = json!({"apiVersion": "v1", "kind": "List", "items": [pod, service]});
-    until("the pod is created", PATIENCE, || cluster.apply(&list.to_string()))?;
+    until("the pod is created", TIMEOUT, || cluster.apply(&list.to_string()))?;
     becomes(cluster, &format!("pod/{node}"), "{.status.phase}", "Running")
 }
 
@@ -59,7 +59,7 @@ fn reaches(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
     let script = format!(
         "echo | timeout 2 nc 10.43.0.1 443 && timeout 2 wget -qO- http://{to}.default.svc.cluster.local/"
     );
-    until(&format!("{from} reaches the API server and {to}"), PATIENCE, || {
+    until(&format!("{from} reaches the API server and {to}"), TIMEOUT, || {
         cluster.kubectl(&["exec", from, "--request-timeout=10s", "--", "sh", "-c", &script]).map(drop)
     })
 }
@@ -122,7 +122,7 @@ fn a_server_works_without_a_network_and_follows_one_that_appears() -> Result<()>
     // An address that returns within 5 s causes no restart, unless the test's machine is too slow for that.
     let begin = Instant::now();
     ip(&host, "address flush dev eth0")?;
-    until("the loss is noticed", PATIENCE, || {
+    until("the loss is noticed", TIMEOUT, || {
         ensure!(std::fs::read_to_string(cluster.log())?.contains("has lost a node IP"));
         Ok(())
     })?;
@@ -131,7 +131,7 @@ fn a_server_works_without_a_network_and_follows_one_that_appears() -> Result<()>
     // A further address is neither the node IP nor one of --nodeport-addresses.
     ip(&host, "address add 192.168.77.51/32 dev eth0")?;
     for port in [30080, 31000] {
-        until("the node IP has the port", PATIENCE, || curl(&[&format!("http://192.168.77.50:{port}/")]))?;
+        until("the node IP has the port", TIMEOUT, || curl(&[&format!("http://192.168.77.50:{port}/")]))?;
         ensure!(curl(&[&format!("http://192.168.77.51:{port}/")]).is_err(), "port {port}");
     }
 
@@ -153,7 +153,7 @@ fn an_ipv6_cluster_works_on_a_machine_with_ipv4_only() -> Result<()> {
     cluster.launch()?;
     cluster.wait_ready()?;
     has_api_servers(&cluster, "100:0:0:1::1")?;
-    until("the kubernetes Service answers", PATIENCE, || {
+    until("the kubernetes Service answers", TIMEOUT, || {
         run_ok(cluster.host.command("curl").args(["-sSfk", "-m3", "https://[fd43::1]/readyz"])).map(drop)
     })
 }
@@ -208,7 +208,7 @@ fn agents_and_their_only_server_change_addresses() -> Result<()> {
     has_api_servers(&cluster, "192.168.77.50")?;
     reaches(&cluster, "node-2", "node-1")?;
     println!("the agent had found its server after {:?}", begin.elapsed());
-    until("the agent has saved the server's address", PATIENCE, || {
+    until("the agent has saved the server's address", TIMEOUT, || {
         let saved = std::fs::read_to_string(agent.directory.join("data/agent.json"))?;
         ensure!(saved.contains("https://192.168.77.50:6443") && !saved.contains(&url), "{saved}");
         Ok(())

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use isopod_testkit::{Finished, Kubectl, run, until};
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `kubectl apply` of a manifest that may be refused.
 pub(crate) fn apply(cluster: &Kubectl, manifest: &str) -> Result<Finished> {
@@ -57,7 +57,7 @@ fn limits_by_parameters(cluster: &Kubectl) -> Result<()> {
     cluster.kubectl(&["create", "deployment", "web", "--image=web:1", "--replicas=3"])?;
     let denied = "ValidatingAdmissionPolicy 'replicas.example.com' with binding 'replicas-default.example.com' denied request: no more than 3 replicas";
     let many = ["create", "deployment", "many", "--image=web:1", "--replicas=4"];
-    until("too many replicas are refused", SOON, || {
+    until("too many replicas are refused", TIMEOUT, || {
         let refused = cluster.kubectl_try(&[&many[..], &["--dry-run=server"]].concat())?;
         ensure!(!refused.ok && refused.err.contains(denied), "{refused:?}");
         Ok(())
@@ -75,7 +75,7 @@ fn limits_by_parameters(cluster: &Kubectl) -> Result<()> {
         "-p",
         softer,
     ])?;
-    until("too many replicas are warned of", SOON, || {
+    until("too many replicas are warned of", TIMEOUT, || {
         let warned = cluster.kubectl_try(&[&many[..], &["--dry-run=server"]].concat())?;
         ensure!(
             warned.ok
@@ -120,7 +120,7 @@ fn additions(cluster: &Kubectl) -> Result<()> {
     let told = apply(cluster, SIDECAR)?;
     ensure!(told.ok && told.err.is_empty(), "{told:?}");
     let parts = "jsonpath={.spec.initContainers[0].name} {.spec.initContainers[0].args} {.metadata.labels}";
-    until("pods get a sidecar", SOON, || {
+    until("pods get a sidecar", TIMEOUT, || {
         let pod = cluster.kubectl(&["run", "x", "--image=web:1", "--dry-run=server", "-o", parts])?;
         ensure!(pod == r#"mesh-proxy ["proxy","sidecar"] {"example.com/mesh":"on","run":"x"}"#, "{pod}");
         Ok(())
@@ -144,7 +144,7 @@ fn expressions_that_do_not_fit(cluster: &Kubectl) -> Result<()> {
     ensure!(!cut.ok && cut.err.contains("spec.validations[0].expression: Invalid value: "), "{cut:?}");
     cluster.apply(WRONG)?;
     let warnings = "jsonpath={range .status.typeChecking.expressionWarnings[*]}{.fieldRef}: {.warning}{end}";
-    until("type checking warnings are reported", SOON, || {
+    until("type checking warnings are reported", TIMEOUT, || {
         let told =
             cluster.kubectl(&["get", "validatingadmissionpolicy", "wrong.example.com", "-o", warnings])?;
         let start = "spec.validations[0].expression: apps/v1, Kind=Deployment: ERROR: ";

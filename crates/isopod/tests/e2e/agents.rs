@@ -110,7 +110,7 @@ fn an_agent_joins_from_another_network() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
-    let host = cluster.lan.distant_host()?;
+    let host = cluster.lan.routed_host()?;
     let _agent = Agent::join(&cluster, host, "node-2", &image(&cluster)?)?;
     eventually("node-2 is Ready", MINUTE, || is_ready(&cluster, "node-2"))?;
     let pods = [("one", "node-1"), ("two", "node-2")];
@@ -140,7 +140,7 @@ fn an_agent_joins_from_another_network() -> Result<()> {
 fn an_agent_joins_from_behind_nat() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
-    let host = cluster.lan.hidden_host()?;
+    let host = cluster.lan.host_behind_nat()?;
     let kubelet = format!("{}:10250", host.address);
     let _agent = Agent::join(&cluster, host, "node-2", &image(&cluster)?)?;
     eventually("node-2 is Ready", MINUTE, || is_ready(&cluster, "node-2"))?;

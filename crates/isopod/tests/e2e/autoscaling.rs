@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use isopod_testkit::until;
 use std::time::Duration;
 
-const MINUTES: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
 fn an_hpa_scales_a_deployment_up_and_down_with_cpu_load() -> Result<()> {
@@ -31,7 +31,7 @@ spec:
     ))?;
     k(&["autoscale", "deployment", "mill", "--cpu=50%", "--min=1", "--max=3"])?;
     let replicas = |wanted: &'static str| {
-        until("the number of replicas follows the load", MINUTES, || {
+        until("the number of replicas follows the load", TIMEOUT, || {
             let told = k(&["get", "deployment", "mill", "-o", "jsonpath={.spec.replicas}"])?;
             ensure!(told == wanted, "{told} replicas; {}", k(&["describe", "hpa", "mill"])?);
             Ok(())

@@ -54,15 +54,15 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
     let url = address(&cluster)?;
     let browser = Browser::start(&cluster.lan.host()?)?;
     browser.open(&url)?;
-    browser.see("//span[@class='user' and .='kubernetes-admin']")?;
+    browser.wait_for_element("//span[@class='user' and .='kubernetes-admin']")?;
     let shown = browser.script("return location.href", &[])?;
     ensure!(shown.as_str().is_some_and(|shown| !shown.contains("token")), "{shown}");
 
     // From the first page to the line that says why.
     browser.click("//section[h2='Failing pods']//a[starts-with(., 'broken-')]")?;
-    browser.see("//dd[contains(., 'exit code 3')]")?;
+    browser.wait_for_element("//dd[contains(., 'exit code 3')]")?;
     browser.click("//article//a[.='Log']")?;
-    browser.see(
+    browser.wait_for_element(
         "//div[@role='log']//div[contains(., 'no database: <img src=x') and contains(., '<b>bold</b>')]",
     )?;
 
@@ -71,35 +71,36 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
         browser.open(&format!("{base}#/show/deployments.apps/shop/web{tab}"))
     };
     page("")?;
-    browser.see("//li[contains(., '<b>bold</b>')]")?;
+    browser.wait_for_element("//li[contains(., '<b>bold</b>')]")?;
     let markup =
         "return document.title.includes('taken') || document.querySelectorAll('main b, main img').length";
     ensure!(browser.script(markup, &[])? == 0, "text has become markup");
     browser.click(&button("Scale"))?;
     browser.write("//input[@id='replicas']", "3")?;
     browser.click(&answer("Scale"))?;
-    browser.see("//dd[contains(., '3 of 3 ready')]")?;
+    browser.wait_for_element("//dd[contains(., '3 of 3 ready')]")?;
     browser.click(&button("Roll back"))?;
     browser.click(&answer("Roll back"))?;
-    browser.see(&format!("//dd[.='{BUSYBOX}']"))?;
-    browser.see("//dd[contains(., '3 of 3 ready')]")?;
+    browser.wait_for_element(&format!("//dd[.='{BUSYBOX}']"))?;
+    browser.wait_for_element("//dd[contains(., '3 of 3 ready')]")?;
 
     // The logs of all pods, in colour, and those of a pod that starts later.
     page("/logs")?;
     let ready = |count: u32| {
-        browser
-            .see(&format!("//div[@role='log'][count(.//span[@class='coloured' and .='ready']) >= {count}]"))
+        browser.wait_for_element(&format!(
+            "//div[@role='log'][count(.//span[@class='coloured' and .='ready']) >= {count}]"
+        ))
     };
     ready(3)?;
     browser.write("//input[@aria-label='Find lines']", "READY on")?;
-    browser.see("//div[@role='log'][.//mark and not(contains(., 'starting'))]")?;
+    browser.wait_for_element("//div[@role='log'][.//mark and not(contains(., 'starting'))]")?;
     cluster.kubectl(&["-n", "shop", "scale", "deployment/web", "--replicas=4"])?;
     cluster.kubectl(&["-n", "shop", "rollout", "status", "deployment/web", "--timeout=60s"])?;
     ready(4)?;
 
     page("/yaml")?;
-    browser.see("//div[contains(@class, 'cm-lineNumbers')]/div[.='3']")?;
-    browser.see("//span[contains(@class, 'tok-propertyName') and .='apiVersion']")?;
+    browser.wait_for_element("//div[contains(@class, 'cm-lineNumbers')]/div[.='3']")?;
+    browser.wait_for_element("//span[contains(@class, 'tok-propertyName') and .='apiVersion']")?;
     // Selects a text and types over it.
     let replace = |old: &str, new: &str| {
         let select = "return import('/console/vendor/codemirror.mjs').then(({ EditorView }) => { \
@@ -110,15 +111,16 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
         browser.press(new)
     };
     replace("labels", "lables")?;
-    browser.see("//span[contains(@class, 'cm-lintRange-error') and .='lables']")?;
-    browser.see("//ul[@class='problems']//button[contains(., 'Did you mean \"labels\"?')]")?;
+    browser.wait_for_element("//span[contains(@class, 'cm-lintRange-error') and .='lables']")?;
+    browser.wait_for_element("//ul[@class='problems']//button[contains(., 'Did you mean \"labels\"?')]")?;
     replace("lables", "labels")?;
     replace("front", "back")?;
     browser.click(&button("Review changes"))?;
-    browser.see("//dialog//li[contains(., '.metadata.labels.tier') and contains(., 'kubectl')]")?;
-    browser.see("//dialog//div[@class='added' and contains(., 'tier: back')]")?;
+    browser
+        .wait_for_element("//dialog//li[contains(., '.metadata.labels.tier') and contains(., 'kubectl')]")?;
+    browser.wait_for_element("//dialog//div[@class='added' and contains(., 'tier: back')]")?;
     browser.click(&answer("Take over and save"))?;
-    browser.see("//div[@class='notice']/p[.='web is saved']")?;
+    browser.wait_for_element("//div[@class='notice']/p[.='web is saved']")?;
     let label = cluster.kubectl(&[
         "-n",
         "shop",
@@ -133,9 +135,11 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
     let pod = cluster.kubectl(&["-n", "shop", "get", "pods", "-l", "app=web", "-o", "name"])?;
     let pod = pod.lines().next().and_then(|line| line.split('/').next_back()).unwrap_or_default();
     browser.open(&format!("{}#/show/pods/shop/{pod}/terminal", url.split('#').next().unwrap_or_default()))?;
-    browser.see("//div[contains(@class, 'xterm-rows')]/div[contains(., '/ #')]")?;
+    browser.wait_for_element("//div[contains(@class, 'xterm-rows')]/div[contains(., '/ #')]")?;
     browser.press("echo $((6*7)) $IMAGE_NAME\u{E007}")?;
-    browser.see(&format!("//div[contains(@class, 'xterm-rows')]/div[contains(., '42 {BUSYBOX}')]"))?;
+    browser.wait_for_element(&format!(
+        "//div[contains(@class, 'xterm-rows')]/div[contains(., '42 {BUSYBOX}')]"
+    ))?;
     // The Content Security Policy would block the libraries' own way to add styles.
     let styled = "return getComputedStyle(document.querySelector('.xterm-rows')).fontSize";
     ensure!(browser.script(styled, &[])? == "13px", "the terminal has no styles");
@@ -143,8 +147,8 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
     // A user without permission sees the server's error message.
     let token = cluster.kubectl(&["-n", "shop", "create", "token", "guest"])?;
     browser.open(&format!("{}#token={}", url.split('#').next().unwrap_or_default(), token.trim()))?;
-    browser.see("//span[@class='user' and .='system:serviceaccount:shop:guest']")?;
-    browser.see("//p[contains(., 'pods is forbidden: User \"system:serviceaccount:shop:guest\" cannot list resource \"pods\"')]")?;
+    browser.wait_for_element("//span[@class='user' and .='system:serviceaccount:shop:guest']")?;
+    browser.wait_for_element("//p[contains(., 'pods is forbidden: User \"system:serviceaccount:shop:guest\" cannot list resource \"pods\"')]")?;
 
     let glance = cluster.isopod(&["top"], &[])?;
     for wanted in ["1 of 1 nodes ready", "node-1", "shop/broken-", "LATEST EVENTS"] {
@@ -159,7 +163,7 @@ fn console_script_checks_pass_and_top_restores_the_terminal() -> Result<()> {
     let mut cluster = control_plane()?;
     let browser = Browser::start(&cluster.lan.host()?)?;
     browser.open(&address(&cluster)?)?;
-    browser.see("//h1")?;
+    browser.wait_for_element("//h1")?;
     let body = format!("return (async () => {{ {} }})()", include_str!("console.js"));
     let faults = browser.script(&body, &[])?;
     ensure!(faults == json!([]), "{faults:#}");

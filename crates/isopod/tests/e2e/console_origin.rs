@@ -52,17 +52,17 @@ fn a_proxied_pod_page_works_and_cannot_read_the_console_token() -> Result<()> {
     let browser = Browser::start(&cluster.host)?;
 
     browser.open(&format!("{PROXY}/console/#token={token}"))?;
-    browser.see(USER)?;
+    browser.wait_for_element(USER)?;
     browser.script("location.hash = '#/list/pods'", &[])?;
-    browser.see("//main//a[.='app']")?;
+    browser.wait_for_element("//main//a[.='app']")?;
     browser.script("location.href = arguments[0]", &[json!(page)])?;
-    browser.see("//body[contains(., 'works')]")?;
+    browser.wait_for_element("//body[contains(., 'works')]")?;
     let readable = browser.script(READABLE, &[])?.to_string();
     ensure!(readable.contains("isopod.login") && !readable.contains(token), "{readable}");
     let registered = browser.script(REGISTERS, &[])?.to_string();
     ensure!(registered.contains("403"), "{registered}");
     browser.script("history.back()", &[])?;
-    browser.see(USER)?;
+    browser.wait_for_element(USER)?;
     ensure!(browser.script(HAS_TOKEN, &[])? == true, "the way back has lost the login");
 
     login_survives_a_reload_and_not_a_logout(&browser, direct, token)?;
@@ -79,19 +79,19 @@ fn login_survives_a_reload_and_not_a_logout(browser: &Browser, console: &str, to
     // Leaves the page, so that what is seen next belongs to a new document.
     let reload = || browser.script("document.body.replaceChildren(); location.reload()", &[]);
     browser.open(&format!("{console}#token={token}"))?;
-    browser.see(USER)?;
+    browser.wait_for_element(USER)?;
     browser.open(&format!("{console}#/show/pods/default/app"))?;
     browser.click("//main//button[normalize-space()='Delete']")?;
-    browser.see("//dialog[@open]")?;
+    browser.wait_for_element("//dialog[@open]")?;
     browser.open(&format!("{console}#/list/pods"))?;
-    browser.see("//body[not(.//dialog[@open])]//main//a[.='app']")?;
+    browser.wait_for_element("//body[not(.//dialog[@open])]//main//a[.='app']")?;
     reload()?;
     browser.click("//button[@title='Log out']")?;
-    browser.see("//main[@class='login']")?;
+    browser.wait_for_element("//main[@class='login']")?;
     // The entry before the reload still has the token.
     browser.open(&format!("{PROXY}/version"))?;
     browser.script("history.go(-2)", &[])?;
-    browser.see("//main[@class='login']")?;
+    browser.wait_for_element("//main[@class='login']")?;
     ensure!(browser.script(HAS_TOKEN, &[])? == false, "the history has undone the logout");
     Ok(())
 }

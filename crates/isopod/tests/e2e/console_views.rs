@@ -55,45 +55,45 @@ fn the_console_shows_custom_resources_and_fits_every_screen_size() -> Result<()>
     let url = address(&cluster)?;
     let browser = Browser::start(&cluster.lan.host()?)?;
     browser.open(&url)?;
-    browser.see("//span[@class='user' and .='kubernetes-admin']")?;
+    browser.wait_for_element("//span[@class='user' and .='kubernetes-admin']")?;
     let base = url.split('#').next().unwrap_or_default();
     let page = |at: &str| browser.open(&format!("{base}#/{at}"));
 
     // A kind that nobody has told the console of, by the columns that its definition gives it.
     browser.click("//nav[@id='pages']//a[.='Custom resources']")?;
-    browser.see("//main[.//td/a[.='Ships']][not(.//td/a[.='Pods'])]")?;
+    browser.wait_for_element("//main[.//td/a[.='Ships']][not(.//td/a[.='Pods'])]")?;
     page("resources")?;
-    browser.see("//h1[.='All resources']")?;
+    browser.wait_for_element("//h1[.='All resources']")?;
     browser.write("//input[@type='search']", "ship")?;
     browser.click("//main//td/a[.='Ships']")?;
     for title in ["Harbour", "Masts"] {
-        browser.see(&format!("//div[@role='columnheader' and .='{title}']"))?;
+        browser.wait_for_element(&format!("//div[@role='columnheader' and .='{title}']"))?;
     }
-    browser.see("//div[@role='row'][.//a[.='anna']][div[@data-title='Harbour' and .='Wismar']][div[@data-title='Masts' and .='3']]")?;
+    browser.wait_for_element("//div[@role='row'][.//a[.='anna']][div[@data-title='Harbour' and .='Wismar']][div[@data-title='Masts' and .='3']]")?;
 
     page("show/services/default/front")?;
     let leads = |address: &str, pod: &str, state: &str| {
         format!("//section[h2='Endpoints']//tr[td='{address}'][td='8080/TCP'][td='{state}'][td/a[.='{pod}']]")
     };
-    browser.see(&leads("10.42.0.7", "front-a", "Ready"))?;
-    browser.see(&leads("10.42.0.8", "front-b", "Not ready"))?;
+    browser.wait_for_element(&leads("10.42.0.7", "front-a", "Ready"))?;
+    browser.wait_for_element(&leads("10.42.0.8", "front-b", "Not ready"))?;
 
     // Who may do what: the user, and somebody else.
     page("access")?;
-    browser.see("//section[h2[starts-with(., 'What you may do')]]//tr[td='everything']")?;
+    browser.wait_for_element("//section[h2[starts-with(., 'What you may do')]]//tr[td='everything']")?;
     for (user, said) in [("", "Yes"), ("jane", "No")] {
         browser.write("//input[@name='user']", user)?;
         browser.click("//main//button[.='Ask']")?;
-        browser.see(&format!("//p[@role='status'][span='{said}'][contains(., '{user}')]"))?;
+        browser.wait_for_element(&format!("//p[@role='status'][span='{said}'][contains(., '{user}')]"))?;
     }
 
     // From a list to an object without a mouse.
     page("list/deployments.apps")?;
-    browser.see("//div[@role='grid']//a[.='web']")?;
+    browser.wait_for_element("//div[@role='grid']//a[.='web']")?;
     browser.press("/")?;
     browser.press(&format!("web{TAB}{TAB}{DOWN}{ENTER}"))?;
-    browser.see("//h1[.='web']")?;
-    browser.see("//dd[contains(., '0 of 2 ready')]")?;
+    browser.wait_for_element("//h1[.='web']")?;
+    browser.wait_for_element("//dd[contains(., '0 of 2 ready')]")?;
     screens(&browser, base)
 }
 
@@ -115,11 +115,11 @@ fn screens(browser: &Browser, base: &str) -> Result<()> {
             browser.screen(size, dark)?;
             for (name, at, content) in pages {
                 browser.open(&format!("{base}#/{at}"))?;
-                browser.see(content).with_context(|| format!("{name} on a {screen}"))?;
-                browser.see("//main[not(@aria-busy)]")?;
+                browser.wait_for_element(content).with_context(|| format!("{name} on a {screen}"))?;
+                browser.wait_for_element("//main[not(@aria-busy)]")?;
                 let faults = browser.script(body, &[json!(dark)])?;
                 let scheme = if dark { "dark" } else { "light" };
-                browser.picture(&pictures.join(format!("{screen}-{scheme}-{name}.png")))?;
+                browser.screenshot(&pictures.join(format!("{screen}-{scheme}-{name}.png")))?;
                 ensure!(faults == json!([]), "{name} on a {screen}, {scheme}: {faults:#}");
             }
         }
@@ -128,11 +128,11 @@ fn screens(browser: &Browser, base: &str) -> Result<()> {
     browser.screen((390, 844), false)?;
     browser.click("//header//button[@aria-label='Pages']")?;
     browser.click("//nav[@id='pages']//a[.='Nodes']")?;
-    browser.see("//h1[.='Nodes']")
+    browser.wait_for_element("//h1[.='Nodes']")
 }
 
 /// A Deployment with all that its picture shows, one that crashes, and a Service with a mistyped selector.
-fn shop() -> Value {
+fn sample_application() -> Value {
     let deployment = |name: &str, command: &str| {
         let container = json!({"name": "main", "image": BUSYBOX, "command": ["sh", "-c", command],
             "resources": {"limits": {"memory": "64Mi"}}});
@@ -155,16 +155,17 @@ fn shop() -> Value {
 fn the_console_finds_a_workload_and_shows_its_topology_and_metrics() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
-    cluster.apply(&shop().to_string())?;
+    cluster.apply(&sample_application().to_string())?;
     let url = address(&cluster)?;
     let browser = Browser::start(&cluster.lan.host()?)?;
     browser.open(&url)?;
-    browser.see("//section[h2='Failing pods']//span[.='container main exited with code 3']")?;
+    browser.wait_for_element("//section[h2='Failing pods']//span[.='container main exited with code 3']")?;
     let search = |query: &str, name: &str, kind: &str| {
         browser.press(&format!("/{query}"))?;
-        browser.see(&format!("//dialog//a[@aria-selected='true'][span='{name}'][span='{kind}']"))?;
+        browser
+            .wait_for_element(&format!("//dialog//a[@aria-selected='true'][span='{name}'][span='{kind}']"))?;
         browser.press(&ENTER.to_string())?;
-        browser.see(&format!("//h1[.='{name}']"))
+        browser.wait_for_element(&format!("//h1[.='{name}']"))
     };
 
     search("deploy web", "web", "Deployment")?;
@@ -175,28 +176,33 @@ fn the_console_finds_a_workload_and_shows_its_topology_and_metrics() -> Result<(
         ("Volumes", "Secret keys"),
         ("Nodes", "Node node-1 (Ready)"),
     ] {
-        browser.see(&format!("//div[@aria-label='{column}']//a[starts-with(@title, '{title}')]"))?;
+        browser
+            .wait_for_element(&format!("//div[@aria-label='{column}']//a[starts-with(@title, '{title}')]"))?;
     }
-    browser.see("//div[@class='topology']/*[local-name()='svg'][count(*)=4]")?;
-    browser.see("//div[@role='row']/div[@data-title='Memory' and contains(., 'iB')]")?;
+    browser.wait_for_element("//div[@class='topology']/*[local-name()='svg'][count(*)=4]")?;
+    browser.wait_for_element("//div[@role='row']/div[@data-title='Memory' and contains(., 'iB')]")?;
     browser.click("//div[@aria-label='Pods']//a")?;
-    browser.see("//h1[starts-with(., 'web-')]")?;
-    browser.see("//figcaption[span='Memory'][contains(., '% of 64 MiB limit')]")?;
+    browser.wait_for_element("//h1[starts-with(., 'web-')]")?;
+    browser.wait_for_element("//figcaption[span='Memory'][contains(., '% of 64 MiB limit')]")?;
 
     search("broken", "broken", "Deployment")?;
-    browser.see("//p[contains(., 'is not running because container main exited with code 3')]")?;
+    browser
+        .wait_for_element("//p[contains(., 'is not running because container main exited with code 3')]")?;
 
     search("svc typo", "typo", "Service")?;
-    browser.see("//p[contains(., 'no pod matches its selector app=wbe') and contains(., 'has app=web')]")?;
+    browser.wait_for_element(
+        "//p[contains(., 'no pod matches its selector app=wbe') and contains(., 'has app=web')]",
+    )?;
     cluster.kubectl(&["patch", "service", "typo", "-p", r#"{"spec":{"selector":{"app":"web"}}}"#])?;
-    browser
-        .see("//main[.//a[@title='Service typo (1 endpoint)']][not(.//p[contains(., 'no endpoints')])]")?;
+    browser.wait_for_element(
+        "//main[.//a[@title='Service typo (1 endpoint)']][not(.//p[contains(., 'no endpoints')])]",
+    )?;
 
     browser.click("//nav[@id='pages']//a[.='Configuration']")?;
     browser.click("//main//nav/a[.='Secrets']")?;
     browser.click("//div[@role='grid']//a[.='keys']")?;
     browser.click("//article[not(contains(., 'sesame'))]//button[.='Show']")?;
-    browser.see("//pre[.='sesame']")
+    browser.wait_for_element("//pre[.='sesame']")
 }
 
 /// Browsers break off what they load when an address appears or goes, as happens with every pod on the machine they run on.
@@ -222,7 +228,7 @@ fn the_console_loads_while_host_addresses_change() -> Result<()> {
             ensure!(is_ours, "a page of the browser: {title}");
             Ok(())
         })?;
-        browser.see("//span[@class='user' and .='kubernetes-admin']")?;
+        browser.wait_for_element("//span[@class='user' and .='kubernetes-admin']")?;
         ensure!(change.wait()?.success(), "the change of the network");
     }
     Ok(())

@@ -38,7 +38,7 @@ fn slice(driver: &str) -> Value {
 }
 
 /// Waits until a pod reports why it is unschedulable.
-fn waits(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
+fn wait_until_unschedulable(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
     until("the pod reports what it waits for", MINUTE, || {
         let path = "jsonpath={.status.conditions[?(@.type==\"PodScheduled\")].message}";
         let why = cluster.kubectl(&["get", "pod", name, "-o", path])?;
@@ -53,7 +53,7 @@ fn ready(cluster: &Cluster, name: &str) -> Result<String> {
 }
 
 /// Waits until the first pod tells how its device is: resource, device, health and message.
-fn tells_health(cluster: &Cluster, wanted: &str) -> Result<()> {
+fn wait_for_device_health(cluster: &Cluster, wanted: &str) -> Result<()> {
     until("the pod tells how its device is", MINUTE, || {
         let path = "jsonpath={range .status.containerStatuses[0].allocatedResourcesStatus[0]}{.name} \
             {.resources[0].resourceID} {.resources[0].health} {.resources[0].message}{end}";
@@ -92,9 +92,9 @@ fn a_device_plugin_gives_its_devices_to_containers() -> Result<()> {
     let devices: Vec<_> = devices.flat_map(|of| &of.device_ids).collect();
     ensure!(devices == ["w2"], "{resources:?}");
 
-    tells_health(&cluster, "example.com/widget w2 Healthy ")?;
+    wait_for_device_health(&cluster, "example.com/widget w2 Healthy ")?;
     plugin.set_health("w2", false);
-    tells_health(&cluster, "example.com/widget w2 Unhealthy ")?;
+    wait_for_device_health(&cluster, "example.com/widget w2 Unhealthy ")?;
     plugin.set_health("w2", true);
 
     // Allocations survive a restart of the kubelet and the plugin.
@@ -150,15 +150,15 @@ fn a_dra_driver_prepares_the_resource_claims_of_pods() -> Result<()> {
     let claims_now = cluster.kubectl(&["get", "resourceclaims"])?;
     ensure!(claims_now.contains("first-gift-") && claims_now.contains("allocated,reserved"), "{claims_now}");
     let told_as = format!("claim:gift {name}/device=gift");
-    tells_health(&cluster, &format!("{told_as} Healthy "))?;
+    wait_for_device_health(&cluster, &format!("{told_as} Healthy "))?;
     driver.set_fault(Some("too hot"));
-    tells_health(&cluster, &format!("{told_as} Unhealthy too hot"))?;
+    wait_for_device_health(&cluster, &format!("{told_as} Unhealthy too hot"))?;
 
     cluster.apply(&pod("second", "GIFT", &claims))?;
-    waits(&cluster, "second", "0/1 nodes are available: 1 cannot allocate all claims.")?;
+    wait_until_unschedulable(&cluster, "second", "0/1 nodes are available: 1 cannot allocate all claims.")?;
     restart(&mut cluster)?;
     ensure!(driver.prepared() == 1, "the first pod goes on with its device");
-    tells_health(&cluster, &format!("{told_as} Unhealthy too hot"))?;
+    wait_for_device_health(&cluster, &format!("{told_as} Unhealthy too hot"))?;
     // As drivers do when they register, which the restart has them do.
     until("the slice of a driver that was not there is gone", MINUTE, || {
         let slices = cluster.kubectl(&["get", "resourceslices", "-o", "name"])?;
@@ -169,10 +169,10 @@ fn a_dra_driver_prepares_the_resource_claims_of_pods() -> Result<()> {
     cluster.kubectl(&["delete", "pod", "first"])?;
     ready(&cluster, "second")?;
     cluster.kubectl(&["delete", "pod", "second"])?;
-    all_is_given_back(&cluster, &driver)
+    wait_until_claims_are_released(&cluster, &driver)
 }
 
-fn all_is_given_back(cluster: &Cluster, driver: &DraDriver) -> Result<()> {
+fn wait_until_claims_are_released(cluster: &Cluster, driver: &DraDriver) -> Result<()> {
     until("everything is given back", MINUTE, || {
         let left = cluster.kubectl(&["get", "resourceclaims", "-o", "name"])?;
         ensure!(left.is_empty() && driver.prepared() == 0, "{left}{} prepared", driver.prepared());
@@ -189,7 +189,7 @@ fn a_device_class_backs_an_extended_resource() -> Result<()> {
     cluster.apply(&slice(&name).to_string())?;
     let one = |resource: &str| json!({"resources": {"limits": {resource: "1"}}});
     cluster.apply(&pod("first", "GIFT", &one("example.com/gift")))?;
-    waits(&cluster, "first", "0/1 nodes are available: 1 Insufficient example.com/gift.")?;
+    wait_until_unschedulable(&cluster, "first", "0/1 nodes are available: 1 Insufficient example.com/gift.")?;
     // Left by a scheduler that ended before it had bound the pod.
     let uid = cluster.kubectl(&["get", "pod", "first", "-o", "jsonpath={.metadata.uid}"])?;
     let mut stale = object("ResourceClaim", "stale", json!({}));
@@ -213,12 +213,12 @@ fn a_device_class_backs_an_extended_resource() -> Result<()> {
 
     // Every class has a name as a resource of its own.
     cluster.apply(&pod("second", "GIFT", &one("deviceclass.resource.kubernetes.io/gifts")))?;
-    waits(&cluster, "second", "0/1 nodes are available: 1 cannot allocate all claims.")?;
+    wait_until_unschedulable(&cluster, "second", "0/1 nodes are available: 1 cannot allocate all claims.")?;
     cluster.kubectl(&["delete", "pod", "first"])?;
     let told = ready(&cluster, "second")?;
     ensure!(told.starts_with(&name), "{told}");
     cluster.kubectl(&["delete", "pod", "second"])?;
-    all_is_given_back(&cluster, &driver)
+    wait_until_claims_are_released(&cluster, &driver)
 }
 
 /// What the conformance tests of these kinds do: every way to change an object, and its status.

@@ -9,9 +9,9 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// For states in which everything answers, however busy the machine is.
-const UNHURRIED: &str = "--timeout-seconds=30";
+const LONG_TIMEOUT_FLAG: &str = "--timeout-seconds=30";
 
 /// A firewall that rejects what it does not know.
 const REJECTING_TABLE: &str = "table inet host {
@@ -27,7 +27,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 
 /// Runs `isopod status` until its output has `wanted`, and prints how long that answer took.
 fn status_shows(mut status: Command, healthy: bool, wanted: &str) -> Result<Finished> {
-    until(wanted, PATIENCE, || {
+    until(wanted, TIMEOUT, || {
         let begin = Instant::now();
         let finished = run(&mut status, None)?;
         ensure!(finished.ok == healthy && finished.out.contains(wanted), "{}{}", finished.out, finished.err);
@@ -44,7 +44,7 @@ fn signal(name: &str, pid: u32) -> Result<()> {
 fn blocked_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
     sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
-    let status = || cluster.isopod_command(&["status"], &[UNHURRIED]);
+    let status = || cluster.isopod_command(&["status"], &[LONG_TIMEOUT_FLAG]);
     let shell = |line: &str| run_ok(cluster.host.command("sh").args(["-c", line]));
 
     // A requirement that only the runtime's checks know stops `up` before it starts anything.
@@ -85,7 +85,7 @@ fn blocked_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
         status: {conditions: [{type: DiskPressure, status: 'True'}]}}";
     cluster.apply(full)?;
     status_shows(status(), false, "nodes have DiskPressure and evict pods (full)")?;
-    until("the tests leave no link behind", PATIENCE, || {
+    until("the tests leave no link behind", TIMEOUT, || {
         let ports = shell("ip -br link show master isopod0")?;
         ensure!(ports.trim().is_empty(), "{ports}");
         Ok(())
@@ -113,7 +113,8 @@ fn up_succeeds_with_warnings_when_features_are_unavailable() -> Result<()> {
     let flags =
         ["--node-name=node-1", "--cni-conf-dir", &plugins.to_string_lossy(), "--cni-bin-dir", PLUGINS];
     contains(&cluster.isopod(&["up"], &flags)?, "pod traffic was not tested")?;
-    status_shows(cluster.isopod_command(&["status"], &[UNHURRIED]), true, "pod traffic not tested").map(drop)
+    status_shows(cluster.isopod_command(&["status"], &[LONG_TIMEOUT_FLAG]), true, "pod traffic not tested")
+        .map(drop)
 }
 
 #[test]
@@ -125,13 +126,13 @@ fn status_reports_on_healthy_degraded_and_unreachable_clusters() -> Result<()> {
     let (host, image) = (cluster.lan.host()?, busybox(crate::BUSYBOX)?.write(cluster.directory.path())?);
     let agent = Agent::join(&cluster, host, "node-3", &image)?;
     let status = |arguments: &[&str]| cluster.isopod_command(&["status"], arguments);
-    status_shows(status(&[UNHURRIED]), true, "nodes       3 of 3 Ready")?;
-    status_shows(status(&[UNHURRIED]), true, "members     2 of 2 healthy, quorum, leader node-")?;
+    status_shows(status(&[LONG_TIMEOUT_FLAG]), true, "nodes       3 of 3 Ready")?;
+    status_shows(status(&[LONG_TIMEOUT_FLAG]), true, "members     2 of 2 healthy, quorum, leader node-")?;
     let mut of_agent = agent.isopod("status");
-    of_agent.arg(UNHURRIED);
+    of_agent.arg(LONG_TIMEOUT_FLAG);
     status_shows(of_agent, true, "pod traffic 8 of 8 tests pass")?;
     let json: Value =
-        serde_json::from_str(&status_shows(status(&["-o", "json", UNHURRIED]), true, "node-2")?.out)?;
+        serde_json::from_str(&status_shows(status(&["-o", "json", LONG_TIMEOUT_FLAG]), true, "node-2")?.out)?;
     ensure!(json["healthy"] == true && json["quorum"] == true, "{json:#}");
     ensure!(
         json["store"]["quotaBytes"].is_u64() && json["certificates"][0]["notAfter"].is_string(),
@@ -212,7 +213,7 @@ fn the_support_bundle_has_no_secrets() -> Result<()> {
     std::fs::write(&config, format!("{text}token: planted-in-token\n{endpoint}\n"))?;
     cluster.apply(PLANTED_OBJECTS)?;
     let token = cluster.isopod(&["token"], &["create"])?;
-    until("the default service account exists", PATIENCE, || {
+    until("the default service account exists", TIMEOUT, || {
         cluster.kubectl(&["get", "serviceaccount/default"])
     })?;
     let jwt = cluster.kubectl(&["create", "token", "default"])?;
@@ -220,7 +221,7 @@ fn the_support_bundle_has_no_secrets() -> Result<()> {
     let log =
         format!("leaks {token} {jwt} planted-in-secret planted-in-config-map password=planted-in-log\n{key}");
     std::fs::write(cluster.data_dir().join("server.log"), log)?;
-    until("the Deployment has its pod", PATIENCE, || contains(&cluster.kubectl(&["get", "pods"])?, "shop-"))?;
+    until("the Deployment has its pod", TIMEOUT, || contains(&cluster.kubectl(&["get", "pods"])?, "shop-"))?;
 
     let unpack = |name: &str| -> Result<(String, String)> {
         let archive = directory.join(name);
@@ -257,7 +258,7 @@ fn the_support_bundle_has_no_secrets() -> Result<()> {
     ensure!(unpack("running.tar.gz").is_err(), "an existing file was overwritten");
 
     signal("KILL", cluster.pid()?)?;
-    until("the server has stopped", PATIENCE, || {
+    until("the server has stopped", TIMEOUT, || {
         contains(&run(&mut cluster.isopod_command(&["status"], &[]), None)?.err, "no server is running")
     })?;
     let (names, content) = unpack("stopped.tar.gz")?;

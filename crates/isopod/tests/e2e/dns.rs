@@ -9,7 +9,7 @@ use isopod_testkit::{Agent, Cluster, ClusterOptions, Host, busybox, run_ok, unti
 use std::time::Duration;
 
 /// A lost server's lease lasts 15 s, the controllers may have to elect a leader, and the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const NAME: &str = "kubernetes.default.svc.cluster.local";
 const CLUSTER_DNS: &str = "10.43.0.10";
 
@@ -29,9 +29,9 @@ fn join(cluster: &Cluster, host: &Host, name: &str, flags: &[&str]) -> Result<Ag
 fn run_pod(cluster: &Cluster, node: &str) -> Result<()> {
     let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "client"}, "spec": {
         "nodeName": node, "containers": [{"name": "c", "image": BUSYBOX, "command": ["sleep", "3600"]}]}});
-    until("the node has registered", PATIENCE, || cluster.kubectl(&["get", "node", node]))?;
-    until("the pod is created", PATIENCE, || cluster.apply(&pod.to_string()))?;
-    until("the pod resolves names", PATIENCE, || {
+    until("the node has registered", TIMEOUT, || cluster.kubectl(&["get", "node", node]))?;
+    until("the pod is created", TIMEOUT, || cluster.apply(&pod.to_string()))?;
+    until("the pod resolves names", TIMEOUT, || {
         cluster.kubectl(&["exec", "client", "--", "nslookup", NAME])
     })?;
     Ok(())
@@ -53,8 +53,8 @@ fn queries(host: &Host) -> Result<u64> {
     series.filter_map(|line| line.rsplit(' ').next()).map(|count| Ok(count.parse::<u64>()?)).sum()
 }
 
-fn answers_itself(host: &Host) -> Result<()> {
-    until("the node answers its own queries", PATIENCE, || {
+fn wait_for_local_answers(host: &Host) -> Result<()> {
+    until("the node answers its own queries", TIMEOUT, || {
         let before = queries(host)?;
         resolve(host, CLUSTER_DNS, "+notcp")?;
         resolve(host, CLUSTER_DNS, "+tcp")?;
@@ -70,7 +70,7 @@ fn published(cluster: &Cluster, servers: &[&str]) -> Result<()> {
             cluster.kubectl(&[&["get", "-o", &format!("jsonpath={{{path}}}")], arguments].concat())?;
         Ok(output.split_whitespace().map(ToOwned::to_owned).collect())
     };
-    until(&format!("the endpoints are those of {servers:?}"), PATIENCE, || {
+    until(&format!("the endpoints are those of {servers:?}"), TIMEOUT, || {
         for service in ["kube-dns", "ingress-80"] {
             let label = format!("kubernetes.io/service-name={service}");
             let slices = ["endpointslices", "-n", "kube-system", "-l", &label];
@@ -94,13 +94,13 @@ fn losing_a_server_breaks_no_lookup_and_expires_its_endpoints() -> Result<()> {
     let mut third = Server::join(&mut cluster, "node-3", token.trim())?;
     let ingress = "{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: web},
         spec: {ingressClassName: isopod, defaultBackend: {service: {name: web, port: {number: 80}}}}}";
-    until("the Ingress is created", PATIENCE, || cluster.apply(ingress))?;
+    until("the Ingress is created", TIMEOUT, || cluster.apply(ingress))?;
     let all = ["node-1", "node-2", "node-3"];
     published(&cluster, &all)?;
     let host = cluster.lan.host()?;
     let _agent = join(&cluster, &host, "node-4", &[])?;
     run_pod(&cluster, "node-4")?;
-    answers_itself(&host)?;
+    wait_for_local_answers(&host)?;
 
     // Were the queries spread over the servers, all 30 would pass once in 190,000 runs.
     third.kill();
@@ -109,7 +109,7 @@ fn losing_a_server_breaks_no_lookup_and_expires_its_endpoints() -> Result<()> {
     }
     published(&cluster, &all[..2])?;
     let before = queries(&host)?;
-    until("the pod resolves names", PATIENCE, || {
+    until("the pod resolves names", TIMEOUT, || {
         cluster.kubectl(&["exec", "client", "--", "nslookup", NAME])
     })?;
     ensure!(queries(&host)? > before, "the pod's query went to another node");
@@ -124,7 +124,7 @@ fn an_agent_serves_dns_in_userspace_mode_without_a_server_node() -> Result<()> {
     let mut cluster = start(&["--disable-agent"])?;
     let host = cluster.lan.host()?;
     let _agent = join(&cluster, &host, "node-2", &["--proxy-mode", "userspace"])?;
-    answers_itself(&host)?;
+    wait_for_local_answers(&host)?;
     run_pod(&cluster, "node-2")
 }
 
@@ -145,10 +145,10 @@ fn dns_with_cni_plugins_answers_nodes_but_not_external_clients() -> Result<()> {
         cluster.add_flag(flag);
     }
     cluster.launch()?;
-    until("the server has started", PATIENCE, || cluster.kubectl(&["get", "node", "node-1"]))?;
+    until("the server has started", TIMEOUT, || cluster.kubectl(&["get", "node", "node-1"]))?;
     let _agent = join(&cluster, &host, "node-2", &["--cni-conf-dir", &directory, "--node-ip", agent])?;
-    answers_itself(&host)?;
-    until("the server answers the agent's address", PATIENCE, || resolve(&host, server, "+notcp"))?;
+    wait_for_local_answers(&host)?;
+    until("the server answers the agent's address", TIMEOUT, || resolve(&host, server, "+notcp"))?;
     for node in [server, agent] {
         ensure!(resolve(&stranger, node, "+tcp").is_err(), "{node} is an open resolver");
     }

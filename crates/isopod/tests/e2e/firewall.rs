@@ -214,7 +214,7 @@ fn nodes_need_no_nft_binary_and_restore_flushed_tables() -> Result<()> {
     write_script(&isopod, &format!("PATH={} exec {} \"$@\"", programs.path().display(), binary().display()))?;
     let mut cluster = Cluster::start(&isopod, &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(directory.path())?)?;
-    let (server, distant, outside) = (cluster.host.clone(), cluster.lan.distant_host()?, cluster.lan.host()?);
+    let (server, distant, outside) = (cluster.host.clone(), cluster.lan.routed_host()?, cluster.lan.host()?);
     let _agent = deploy(&cluster, distant.clone())?;
     serve(&outside)?;
     let policy = |port: u16| {

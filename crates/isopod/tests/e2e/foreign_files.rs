@@ -7,7 +7,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::time::Duration;
 
-const OTHER: Option<u32> = Some(1234);
+const OTHER_UID: Option<u32> = Some(1234);
 
 #[test]
 fn a_server_refuses_addon_files_owned_by_another_user() -> Result<()> {
@@ -19,8 +19,8 @@ fn a_server_refuses_addon_files_owned_by_another_user() -> Result<()> {
         let namespace = format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: {name}}}\n");
         fs::write(addons.join(format!("{name}.yaml")), namespace)?;
     }
-    chown(addons.join("planted.yaml"), OTHER, OTHER)?;
-    chown(&addons, OTHER, OTHER)?;
+    chown(addons.join("planted.yaml"), OTHER_UID, OTHER_UID)?;
+    chown(&addons, OTHER_UID, OTHER_UID)?;
     for mode in [0o1777, 0o777] {
         fs::set_permissions(&data_dir, Permissions::from_mode(mode))?;
         let up = run(&mut cluster.isopod_command(&["up"], &["--no-context", "--disable-agent"]), None)?;

@@ -7,7 +7,7 @@ use serde_json::json;
 use std::process::Command;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn a_pod_that_fills_the_disk_is_evicted_and_writes_succeed_meanwhile() -> Result<()> {
@@ -39,7 +39,7 @@ fn a_pod_that_fills_the_disk_is_evicted_and_writes_succeed_meanwhile() -> Result
     };
     let is_evicted =
         || anyhow::Ok(cluster.kubectl(&["get", "pod/filler", "-ojsonpath={.status.reason}"])? == "Evicted");
-    until("the disk is full", PATIENCE, || {
+    until("the disk is full", TIMEOUT, || {
         ensure!(free_bytes()? < 1 << 20 || is_evicted()?);
         Ok(())
     })?;
@@ -56,7 +56,7 @@ fn a_pod_that_fills_the_disk_is_evicted_and_writes_succeed_meanwhile() -> Result
         ])?;
     }
     let mut writes = Vec::new();
-    until("the pod is evicted, and its volume removed", PATIENCE, || {
+    until("the pod is evicted, and its volume removed", TIMEOUT, || {
         writes.push(cluster.kubectl(&["create", "configmap", &format!("small-{}", writes.len())]));
         ensure!(is_evicted()? && free_bytes()? > 100 << 20);
         Ok(())
@@ -66,7 +66,7 @@ fn a_pod_that_fills_the_disk_is_evicted_and_writes_succeed_meanwhile() -> Result
     }
     cluster.kill()?;
     cluster.launch()?;
-    until("the writes are there after a crash", PATIENCE, || {
+    until("the writes are there after a crash", TIMEOUT, || {
         cluster.kubectl(&["get", "configmap", "large-4", "small-0"])
     })?;
     cluster.terminate()?;

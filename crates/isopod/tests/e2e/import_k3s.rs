@@ -25,7 +25,7 @@ cd /
 ";
 
 /// What a server that has run has besides `layout.sh`, and what an administrator has added.
-const USED: &str = r#"
+const USED_SERVER_SCRIPT: &str = r#"
 mkdir -p /var/lib/kubelet/pods/uid-app /var/log/pods/default_app_uid-app/app
 echo '{"policyName":"none"}' > /var/lib/kubelet/cpu_manager_state
 echo '2026-01-01T00:00:00Z stdout F from k3s' > /var/log/pods/default_app_uid-app/app/0.log
@@ -130,7 +130,7 @@ fn write_datastore(cluster: &Cluster) -> Result<()> {
         .map(drop)
 }
 
-fn everything_is_in_the_plan(plan: &str) -> Result<()> {
+fn check_plan(plan: &str) -> Result<()> {
     for text in [
         "file kubelet-config.yaml",
         "--default-local-storage-path",
@@ -149,7 +149,7 @@ fn everything_is_in_the_plan(plan: &str) -> Result<()> {
 }
 
 /// Waits until the container has started `count` times, and checks its volume, its network and its logs.
-fn the_pod_works(cluster: &Cluster, count: usize) -> Result<()> {
+fn check_pod(cluster: &Cluster, count: usize) -> Result<()> {
     let field = |path: &str| cluster.kubectl(&["get", "pod", "app", "-o", &format!("jsonpath={{{path}}}")]);
     until("the container runs, and its log is on the host", MINUTE, || {
         let logs = shell(cluster, &format!("cat {LOGS}/*.log"))?;
@@ -169,13 +169,13 @@ fn the_pod_works(cluster: &Cluster, count: usize) -> Result<()> {
 fn an_imported_cluster_survives_the_k3s_uninstaller() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
-    shell(&cluster, &[PRIVATE_PATHS, include_str!("compat/k3s/layout.sh"), USED].concat())?;
+    shell(&cluster, &[PRIVATE_PATHS, include_str!("compat/k3s/layout.sh"), USED_SERVER_SCRIPT].concat())?;
     write_datastore(&cluster)?;
-    everything_is_in_the_plan(&cluster.isopod(&["import", "k3s"], &[])?)?;
+    check_plan(&cluster.isopod(&["import", "k3s"], &[])?)?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
     cluster.launch()?;
     cluster.wait_ready()?;
-    the_pod_works(&cluster, 1)?;
+    check_pod(&cluster, 1)?;
     let config = ["--tls-server-name=api.example.org", "get", "--raw", "/api/v1/nodes/node-1/proxy/configz"];
     let config: Value = serde_json::from_str(&cluster.kubectl(&config)?)?;
     ensure!(config["kubeletconfig"]["containerLogMaxFiles"] == 7, "{config}");
@@ -184,7 +184,7 @@ fn an_imported_cluster_survives_the_k3s_uninstaller() -> Result<()> {
     shell(&cluster, UNINSTALL)?;
     // The container may end before the exec does.
     cluster.kubectl_try(&["exec", "app", "--", "touch", "/data/stop"])?;
-    the_pod_works(&cluster, 2)?;
+    check_pod(&cluster, 2)?;
 
     // As the plan advises.
     cluster.terminate()?;
@@ -192,7 +192,7 @@ fn an_imported_cluster_survives_the_k3s_uninstaller() -> Result<()> {
     cluster.wait_ready()?;
     let file = "/var/lib/kubelet/pods/uid-app/volumes/kubernetes.io~local-volume/pv-data/acme.json";
     ensure!(until("the host finds the volume", MINUTE, || Ok(fs::read_to_string(file)?))? == "keys\n");
-    the_pod_works(&cluster, 2)?;
+    check_pod(&cluster, 2)?;
     cluster.kubectl(&["delete", "pod", "app", "--timeout=60s"])?;
     until("the pod is torn down without the name of its network namespace", MINUTE, || {
         ensure!(!Path::new("/var/lib/kubelet/pods/uid-app").exists() && !Path::new(LOGS).exists());

@@ -15,9 +15,9 @@ use std::net::TcpStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-const MINUTES: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// Stands for the time of the question in an answer.
-const NOW: &str = "NOW";
+const TIMESTAMP_PLACEHOLDER: &str = "NOW";
 
 /// Answers by path and query, as they are before escaping.
 type MetricResponses = Arc<Mutex<BTreeMap<String, Value>>>;
@@ -53,7 +53,7 @@ impl Server {
         Ok(Server { answers, bundle })
     }
 
-    fn say(&self, path: &str, answer: Value) {
+    fn set_response(&self, path: &str, answer: Value) {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), answer);
     }
 
@@ -69,7 +69,7 @@ impl Server {
         let listed: Vec<_> = resources.iter().map(resource).collect();
         let group_version = format!("{group}/{version}");
         let list = json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": listed});
-        self.say(&format!("/apis/{group_version}"), list);
+        self.set_response(&format!("/apis/{group_version}"), list);
         let name = format!("{version}.{group}");
         let service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": name},
             "spec": {"group": group, "version": version, "groupPriorityMinimum": 100, "versionPriority": 100,
@@ -93,7 +93,9 @@ fn answer(stream: TcpStream, tls: Arc<rustls::ServerConfig>, answers: &MetricRes
     let place = unescaped(first.split(' ').nth(1).context("a path")?);
     let found = answers.lock().unwrap_or_else(PoisonError::into_inner).get(&place).cloned();
     let (status, body) = match found {
-        Some(body) => ("200 OK", body.to_string().replace(NOW, &jiff::Timestamp::now().to_string())),
+        Some(body) => {
+            ("200 OK", body.to_string().replace(TIMESTAMP_PLACEHOLDER, &jiff::Timestamp::now().to_string()))
+        }
         None => {
             let message = format!("nobody measures {place}");
             let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "NotFound",
@@ -135,7 +137,7 @@ fn workload(name: &str, metric: &Value) -> String {
 }
 
 fn replicas(cluster: &LocalCluster, name: &str, wanted: &str) -> Result<()> {
-    until(&format!("{name} has {wanted} replicas"), MINUTES, || {
+    until(&format!("{name} has {wanted} replicas"), TIMEOUT, || {
         let path = "jsonpath={.status.readyReplicas} of {.spec.replicas}";
         let told = cluster.kubectl(&["get", "deployment", name, "-o", path])?;
         let described = || cluster.kubectl(&["describe", "hpa", name]).unwrap_or_default();
@@ -165,17 +167,19 @@ fn hpas_scale_on_custom_and_external_metrics() -> Result<()> {
     let place =
         |group: &str, path: &str| format!("/apis/{group}.metrics.k8s.io/v1beta1/namespaces/default/{path}");
     let list = |items: Vec<Value>| json!({"kind": "MetricValueList", "metadata": {}, "items": items});
-    let value = |kind: &str, name: &str, value: u32| json!({"describedObject": {"kind": kind, "name": name}, "timestamp": NOW, "value": value.to_string()});
+    let value = |kind: &str, name: &str, value: u32| json!({"describedObject": {"kind": kind, "name": name}, "timestamp": TIMESTAMP_PLACEHOLDER, "value": value.to_string()});
     let rate = |pods: &[String], each| {
         let items = pods.iter().map(|pod| value("Pod", pod, each)).collect();
-        server.say(&place("custom", "pods/*/rate?labelSelector=app=by-pods"), list(items));
+        server.set_response(&place("custom", "pods/*/rate?labelSelector=app=by-pods"), list(items));
     };
-    let hits =
-        |all| server.say(&place("custom", "services/front/hits"), list(vec![value("Service", "front", all)]));
+    let hits = |all| {
+        server
+            .set_response(&place("custom", "services/front/hits"), list(vec![value("Service", "front", all)]))
+    };
     let queue = |parts: [u32; 2]| {
         let items =
-            parts.map(|part| json!({"metricName": "queue", "timestamp": NOW, "value": part.to_string()}));
-        server.say(&place("external", "queue?labelSelector=kind=mail"), list(items.into()));
+            parts.map(|part| json!({"metricName": "queue", "timestamp": TIMESTAMP_PLACEHOLDER, "value": part.to_string()}));
+        server.set_response(&place("external", "queue?labelSelector=kind=mail"), list(items.into()));
     };
     hits(90);
     queue([10, 20]);
@@ -195,7 +199,7 @@ fn hpas_scale_on_custom_and_external_metrics() -> Result<()> {
     for (name, metric) in &metrics {
         cluster.apply(&workload(name, metric))?;
     }
-    until("the first pod is there", MINUTES, || {
+    until("the first pod is there", TIMEOUT, || {
         let pods = pods(&cluster, "by-pods")?;
         ensure!(!pods[0].is_empty());
         rate(&pods, 30);
@@ -226,22 +230,24 @@ fn an_external_metrics_server_replaces_the_built_in_one() -> Result<()> {
         &json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}),
     ))?;
     let top = |what: &[&str]| cluster.kubectl(&[&["top"], what, &["--no-headers"]].concat());
-    until("isopod tells what its pods use", MINUTES, || top(&["pods", "-l", "app=web"]).map(drop))?;
+    until("isopod tells what its pods use", TIMEOUT, || top(&["pods", "-l", "app=web"]).map(drop))?;
 
     let usage = json!({"cpu": "4321m", "memory": "77Gi"});
     let measured = |name: &str| {
-        json!({"metadata": {"name": name, "namespace": "default"}, "timestamp": NOW, "window": "1s",
+        json!({"metadata": {"name": name, "namespace": "default"}, "timestamp": TIMESTAMP_PLACEHOLDER, "window": "1s",
         "usage": usage, "containers": [{"name": "main", "usage": usage}]})
     };
     let list = |kind: &str, name: &str| json!({"kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": {}, "items": [measured(name)]});
     let root = "/apis/metrics.k8s.io/v1beta1";
-    server.say(&format!("{root}/nodes"), list("NodeMetricsList", "server-1"));
+    server.set_response(&format!("{root}/nodes"), list("NodeMetricsList", "server-1"));
     let pod = pods(&cluster, "web")?.remove(0);
-    server
-        .say(&format!("{root}/namespaces/default/pods?labelSelector=app=web"), list("PodMetricsList", &pod));
+    server.set_response(
+        &format!("{root}/namespaces/default/pods?labelSelector=app=web"),
+        list("PodMetricsList", &pod),
+    );
     let resources = [("nodes", "NodeMetrics"), ("pods", "PodMetrics")];
     server.register(&cluster, "metrics.k8s.io", "v1beta1", &resources)?;
-    until("its figures are shown", MINUTES, || {
+    until("its figures are shown", TIMEOUT, || {
         let told = [top(&["nodes"])?, top(&["pods", "-l", "app=web"])?];
         ensure!(told.iter().all(|told| told.contains("4321m") && told.contains("78848Mi")), "{told:?}");
         Ok(())
@@ -254,7 +260,7 @@ fn an_external_metrics_server_replaces_the_built_in_one() -> Result<()> {
     };
     at_least(3)?;
     cluster.kubectl(&["delete", "apiservice", "v1beta1.metrics.k8s.io"])?;
-    until("isopod's own figures are back", MINUTES, || {
+    until("isopod's own figures are back", TIMEOUT, || {
         let told = top(&["pods", "-l", "app=web"])?;
         ensure!(told.lines().count() == 3 && !told.contains("4321m"), "{told}");
         Ok(())

@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, Cluster, ClusterOptions, Host, busybox, run_ok, until};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const MONITORS: &str = "servicemonitors.monitoring.coreos.com";
 const CRD: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
@@ -42,7 +42,7 @@ fn get(host: &Host, url: &str, token: &str) -> Result<(String, String)> {
 fn wait_for_addresses(cluster: &Cluster, service: &str, expected: &[&str]) -> Result<()> {
     let label = format!("kubernetes.io/service-name={service}");
     let path = "jsonpath={.items[*].endpoints[*].addresses[*]}";
-    until(&format!("{service} has the endpoints {expected:?}"), PATIENCE, || {
+    until(&format!("{service} has the endpoints {expected:?}"), TIMEOUT, || {
         let found =
             cluster.kubectl(&["-n", "kube-system", "get", "endpointslices", "-l", &label, "-o", path])?;
         let found: Vec<_> = found.split_whitespace().collect();
@@ -56,7 +56,7 @@ fn wait_until_closed(from: &Host, addresses: &[&str]) -> Result<()> {
         TARGETS.iter().flat_map(|target| addresses.iter().map(move |ip| (target, ip)))
     {
         let url = format!("{}/metrics", url.replace("HOST", address));
-        until(&format!("{url} is closed"), PATIENCE, || {
+        until(&format!("{url} is closed"), TIMEOUT, || {
             ensure!(get(from, &url, "")?.0 == "000");
             Ok(())
         })?;
@@ -80,7 +80,7 @@ fn scrape_targets_exist_while_the_crd_does_and_need_credentials() -> Result<()> 
     let token = cluster.kubectl(&["create", "token", "prometheus"])?.trim().to_owned();
     let other = cluster.kubectl(&["create", "token", "other"])?.trim().to_owned();
 
-    until("the agent has registered", PATIENCE, || cluster.kubectl(&["get", "node", "agent"]))?;
+    until("the agent has registered", TIMEOUT, || cluster.kubectl(&["get", "node", "agent"]))?;
     wait_until_closed(&host, &[server, agent])?;
     for (path, text) in [
         ("/metrics", "\nkubernetes_build_info{"),
@@ -102,7 +102,7 @@ fn scrape_targets_exist_while_the_crd_does_and_need_credentials() -> Result<()> 
         for address in addresses {
             let url = format!("{}/metrics", url.replace("HOST", address));
             ensure!(get(&host, &url, "")?.0 == "401" && get(&host, &url, &other)?.0 == "403", "{url}");
-            let body = until(&format!("{url} has {series}"), PATIENCE, || {
+            let body = until(&format!("{url} has {series}"), TIMEOUT, || {
                 let (code, body) = get(&host, &url, &token)?;
                 ensure!(code == "200" && body.contains(series), "{code} {body}");
                 Ok(body)
@@ -112,7 +112,7 @@ fn scrape_targets_exist_while_the_crd_does_and_need_credentials() -> Result<()> 
         }
     }
     // The ServiceMonitor for kube-proxy verifies the certificate with the CA that pods have.
-    until("kube-proxy has a monitor", PATIENCE, || {
+    until("kube-proxy has a monitor", TIMEOUT, || {
         cluster.kubectl(&["-n", "kube-system", "get", MONITORS, "kube-proxy"])
     })?;
     let ca = cluster.directory.path().join("ca.crt");

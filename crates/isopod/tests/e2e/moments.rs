@@ -11,11 +11,11 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn short_commands_print_once_and_pods_restart_whole() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
-    printed_once(&cluster)?;
-    restarted_whole(&cluster)
+    check_output_is_printed_once(&cluster)?;
+    check_restart_of_all_containers(&cluster)
 }
 
-fn printed_once(cluster: &Kubectl) -> Result<()> {
+fn check_output_is_printed_once(cluster: &Kubectl) -> Result<()> {
     let run = ["run", "short", "-i", "--rm", "--restart=Never", "--image", BUSYBOX, "--", "echo", "done"];
     let out = cluster.kubectl(&run)?;
     ensure!(out.lines().filter(|l| *l == "done").count() == 1, "{out:?}");
@@ -23,7 +23,7 @@ fn printed_once(cluster: &Kubectl) -> Result<()> {
 }
 
 /// `RestartAllContainers`, and variables from a file that an init container writes.
-fn restarted_whole(cluster: &Kubectl) -> Result<()> {
+fn check_restart_of_all_containers(cluster: &Kubectl) -> Result<()> {
     cluster.apply(&format!(
         r#"{{apiVersion: v1, kind: Pod, metadata: {{name: restarted}}, spec: {{restartPolicy: Never,
           volumes: [{{name: v, emptyDir: {{}}}}],

@@ -203,7 +203,7 @@ fn load_balancers(mode: &str) -> Result<()> {
     Ok(())
 }
 
-const BOTH: [&str; 4] =
+const DUAL_STACK_FLAGS: [&str; 4] =
     ["--cluster-cidr", "10.42.0.0/16,fd42::/48", "--service-cluster-ip-range", "10.43.0.0/16,fd43::/108"];
 
 #[test]
@@ -220,7 +220,7 @@ fn dual_stack_services_are_reachable_in_userspace_mode() -> Result<()> {
 
 /// Pods, Services, node ports, host ports and names in IPv4 and IPv6 at once.
 fn dual_stack(mode: &str) -> Result<()> {
-    let mut cluster = cluster_with(&[&BOTH[..], &["--proxy-mode", mode]].concat())?;
+    let mut cluster = cluster_with(&[&DUAL_STACK_FLAGS[..], &["--proxy-mode", mode]].concat())?;
     let host = cluster.host.clone();
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;

@@ -145,9 +145,9 @@ fn pods_of_a_stopped_node_are_replaced_on_another_node() -> Result<()> {
 /// A kubelet whose certificates are about to expire has others by then, and goes on without a restart.
 #[test]
 fn a_kubelet_renews_its_certificates() -> Result<()> {
-    const LIFE: Duration = Duration::from_secs(40);
+    const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(40);
     /// How long the API server remembers a certificate as good.
-    const REMEMBERED: Duration = Duration::from_secs(60);
+    const AUTHENTICATION_CACHE_TTL: Duration = Duration::from_secs(60);
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
     let start = isopod_client::Clock::now(&isopod_client::SystemClock);
@@ -156,12 +156,16 @@ fn a_kubelet_renews_its_certificates() -> Result<()> {
         let clients =
             isopod_pki::Authority::from_files(&pki.join("client-ca.crt"), &pki.join("client-ca.key"))?;
         let user = "system:node:node-2";
-        let leaf = clients.issue(&isopod_pki::Identity::client(user, Some("system:nodes")), LIFE, start)?;
+        let leaf = clients.issue(
+            &isopod_pki::Identity::client(user, Some("system:nodes")),
+            CERTIFICATE_LIFETIME,
+            start,
+        )?;
         let ca = std::fs::read_to_string(pki.join("serving-ca.crt"))?;
         let servers =
             isopod_pki::Authority::from_files(&pki.join("serving-ca.crt"), &pki.join("serving-ca.key"))?;
         let own = isopod_pki::Identity::server(user, [], [host.address.into()]);
-        let serving = servers.issue(&own, LIFE, start)?;
+        let serving = servers.issue(&own, CERTIFICATE_LIFETIME, start)?;
         isopod_pki::write_private(&directory.join("kubelet.crt"), serving.certificate_pem.as_bytes())?;
         isopod_pki::write_private(&directory.join("kubelet.key"), serving.key_pem.as_bytes())?;
         let credentials = isopod_pki::Credentials::Certificate(&leaf);
@@ -170,9 +174,9 @@ fn a_kubelet_renews_its_certificates() -> Result<()> {
     })?;
     for file in ["kubelet-client-current.pem", "kubelet-server-current.pem"] {
         let kept = node.directory.join("data/kubelet").join(file);
-        eventually("the certificate is renewed", LIFE, || kept.exists())?;
+        eventually("the certificate is renewed", CERTIFICATE_LIFETIME, || kept.exists())?;
     }
-    let until = start + LIFE + REMEMBERED;
+    let until = start + CERTIFICATE_LIFETIME + AUTHENTICATION_CACHE_TTL;
     eventually(
         "the node's lease is renewed after the first certificate's end",
         Duration::from_secs(180),

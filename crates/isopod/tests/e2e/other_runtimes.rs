@@ -62,7 +62,7 @@ spec:
 "#;
 
 /// What every runtime must do for them.
-pub(crate) fn pods_live(cluster: &Cluster) -> Result<()> {
+pub(crate) fn check_pod_life_cycle(cluster: &Cluster) -> Result<()> {
     let applied = run(&mut cluster.kubectl_command(&["apply", "-f", "-"]), Some(PODS))?;
     ensure!(applied.ok, "{applied:?}");
     let ready = cluster.kubectl(&["wait", "--for=condition=Ready", "pod/all", "--timeout=60s"]);
@@ -86,7 +86,7 @@ pub(crate) fn pods_live(cluster: &Cluster) -> Result<()> {
 fn pods_run_on_the_built_in_runtime_and_are_listed_over_cri() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
-    pods_live(&cluster)?;
+    check_pod_life_cycle(&cluster)?;
     // Whoever may open the socket sees what runs.
     cluster.kubectl(&["run", "seen", "--image", BUSYBOX, "--", "sleep", "1000"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/seen", "--timeout=60s"])?;
@@ -289,7 +289,8 @@ fn pods_run_on_containerd() -> Result<()> {
             runtime.is_ok_and(|runtime| runtime.starts_with(&format!("containerd://{number}.")))
         });
         let ready = ["wait", "--for=condition=Ready", "node/node-1", "--timeout=60s"];
-        let result = result.and_then(|()| cluster.kubectl(&ready)).and_then(|_| pods_live(&cluster));
+        let result =
+            result.and_then(|()| cluster.kubectl(&ready)).and_then(|_| check_pod_life_cycle(&cluster));
         result.with_context(|| node.log("kubelet.log")).with_context(|| version.to_owned())?;
     }
     Ok(())

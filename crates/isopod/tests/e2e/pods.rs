@@ -36,7 +36,7 @@ fn containers_start_terminate_and_restart_per_the_pod_spec() -> Result<()> {
     limits_and_security(&cluster)?;
     static_pod(&cluster)?;
     previous_logs(&cluster)?;
-    users_of_its_own(&cluster)?;
+    user_namespace(&cluster)?;
     Ok(())
 }
 
@@ -192,7 +192,7 @@ fn previous_logs(cluster: &Cluster) -> Result<()> {
 }
 
 /// Root of the pod is nobody on the node, and nobody who uses the pod sees a difference.
-fn users_of_its_own(cluster: &Cluster) -> Result<()> {
+fn user_namespace(cluster: &Cluster) -> Result<()> {
     pod(
         cluster,
         "own",

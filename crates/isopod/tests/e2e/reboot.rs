@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Kills the server, the shims and the containers, in that order so that no exit is seen, and empties the run directory.
 fn cut_power(cluster: &mut Cluster) -> Result<()> {
@@ -32,7 +32,7 @@ fn cut_power(cluster: &mut Cluster) -> Result<()> {
         // It may have gone with a mount that it was propagated from.
         let _ = umount2(&mount.point, MntFlags::MNT_DETACH);
     }
-    until("the run directory is removed", PATIENCE, || Ok(std::fs::remove_dir_all(&run_dir)?))
+    until("the run directory is removed", TIMEOUT, || Ok(std::fs::remove_dir_all(&run_dir)?))
 }
 
 fn start(cluster: &mut Cluster) -> Result<()> {
@@ -46,7 +46,7 @@ fn expect(cluster: &Cluster, pod: &str, wanted: &str) -> Result<()> {
         Some(reason) => format!("{reason}:{}", state["terminated"]["exitCode"]),
         None => state.as_object().and_then(|state| state.keys().next().cloned()).unwrap_or("-".into()),
     };
-    until(&format!("{pod} is {wanted}"), PATIENCE, || {
+    until(&format!("{pod} is {wanted}"), TIMEOUT, || {
         let pod: Value = serde_json::from_str(&cluster.kubectl(&["get", "pod", pod, "-o", "json"])?)?;
         let mut seen = pod["status"]["phase"].as_str().unwrap_or_default().to_owned();
         for list in ["initContainerStatuses", "containerStatuses"] {
@@ -74,7 +74,7 @@ fn pod_status_matches_upstream_after_down_and_a_power_failure() -> Result<()> {
         let never = format!("never-{count}");
         cluster.kubectl(&["run", &never, "--image", BUSYBOX, "--restart=Never", "--", "sleep", "1000"])?;
         expect(&cluster, &never, "Running, 0 running -")?;
-        eventually("the container has logged", PATIENCE, || {
+        eventually("the container has logged", TIMEOUT, || {
             cluster.kubectl(&["logs", "always", "-c", "main"]).is_ok_and(|log| log.contains("started"))
         })?;
         if count == 1 {
@@ -134,7 +134,7 @@ fn cni_del_runs_before_the_addon_stops_and_is_retried() -> Result<()> {
     cluster.kubectl(&["run", "agent", "--image", BUSYBOX, host_network, "--", "sh", "-c", listen])?;
     cluster.kubectl(&["run", "p", "--image", BUSYBOX, "--", "sleep", "1000"])?;
     expect(&cluster, "p", "Running, 0 running -")?;
-    until("the agent listens", PATIENCE, || {
+    until("the agent listens", TIMEOUT, || {
         isopod_testkit::run_ok(cluster.host.command("bash").args(["-c", ": </dev/tcp/127.0.0.1/9099"]))
     })?;
     ensure!(leases().len() == 1);
@@ -149,7 +149,7 @@ fn cni_del_runs_before_the_addon_stops_and_is_retried() -> Result<()> {
     std::fs::write(dir.join("broken"), "")?;
     cut_power(&mut cluster)?;
     start(&mut cluster)?;
-    eventually("DEL has failed", PATIENCE, || dir.join("failed").exists())?;
+    eventually("DEL has failed", TIMEOUT, || dir.join("failed").exists())?;
     expect(&cluster, "p", "Running, 1 Unknown:255 Unknown:255")?;
     std::fs::remove_file(dir.join("broken"))?;
     expect(&cluster, "p", "Running, 2 running Unknown:255")?;

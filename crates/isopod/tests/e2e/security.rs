@@ -27,7 +27,7 @@ fn files_with(directory: &Path, needle: &str, found: &mut Vec<String>) -> Result
     Ok(())
 }
 
-fn lying_in(cluster: &Cluster, needle: &str) -> Result<Vec<String>> {
+fn files_containing(cluster: &Cluster, needle: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
     files_with(cluster.directory.path(), needle, &mut found)?;
     Ok(found)
@@ -40,8 +40,8 @@ fn secrets_are_encrypted_at_rest_and_readable_by_another_api_server() -> Result<
     let literal = format!("--from-literal=k={HIDDEN}");
     cluster.kubectl(&["create", "configmap", "open", "--from-literal=k=a-value-in-the-open"])?;
     cluster.kubectl(&["create", "secret", "generic", "s", &literal])?;
-    ensure!(!lying_in(&cluster, "a-value-in-the-open")?.is_empty(), "the search finds what is there");
-    let found = lying_in(&cluster, HIDDEN)?;
+    ensure!(!files_containing(&cluster, "a-value-in-the-open")?.is_empty(), "the search finds what is there");
+    let found = files_containing(&cluster, HIDDEN)?;
     ensure!(found.is_empty(), "{found:?}");
 
     let log = cluster.data_dir().join("log/audit/audit.log");
@@ -59,7 +59,7 @@ fn secrets_are_encrypted_at_rest_and_readable_by_another_api_server() -> Result<
     ensure!(events.iter().all(|e| e["level"] == "Metadata"));
     // The audit log, the server's log, everything: no token, and no Secret even if it was wrong.
     for needle in [token.trim(), "no base64!", HIDDEN] {
-        let found = lying_in(&cluster, needle)?;
+        let found = files_containing(&cluster, needle)?;
         ensure!(found.is_empty(), "{found:?}");
     }
 
@@ -166,7 +166,7 @@ fn kubelet_client_csrs_are_auto_approved_but_serving_csrs_are_not() -> Result<()
 }
 
 /// The certificate that a server shows, by openssl.
-fn shown(cluster: &Cluster, port: u16) -> Result<String> {
+fn served_certificate(cluster: &Cluster, port: u16) -> Result<String> {
     let mut command = cluster.host.command("openssl");
     command.args(["s_client", "-connect", &format!("127.0.0.1:{port}")]);
     let shown = run(&mut command, Some(""))?;
@@ -190,9 +190,9 @@ fn renewed_certificates_are_used_without_a_restart() -> Result<()> {
     ])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/p", "--timeout=60s"])?;
     let (pid, kubeconfig) = (cluster.pid()?, std::fs::read(cluster.kubeconfig())?);
-    let before = (shown(&cluster, 6443)?, shown(&cluster, 10250)?);
+    let before = (served_certificate(&cluster, 6443)?, served_certificate(&cluster, 10250)?);
     cluster.isopod(&["certificate"], &["renew"])?;
-    let after = (shown(&cluster, 6443)?, shown(&cluster, 10250)?);
+    let after = (served_certificate(&cluster, 6443)?, served_certificate(&cluster, 10250)?);
     ensure!(before.0 != after.0 && before.1 != after.1, "API server and kubelet show new ones");
     ensure!(std::fs::read(cluster.kubeconfig())? != kubeconfig);
     ensure!(cluster.pid()? == pid && Path::new(&format!("/proc/{pid}")).exists());

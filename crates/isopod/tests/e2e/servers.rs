@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Time in which an event of the cluster must show: leases last 15 s, and the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A server beside the first one.
 pub(crate) struct Server {
@@ -74,7 +74,7 @@ impl Server {
     }
 
     fn wait_ready(&self) -> Result<()> {
-        until("the server is ready", PATIENCE, || self.kubectl(&["get", "--raw", "/readyz"]).map(drop))
+        until("the server is ready", TIMEOUT, || self.kubectl(&["get", "--raw", "/readyz"]).map(drop))
             .with_context(|| self.log_tail())
     }
 
@@ -86,7 +86,7 @@ impl Server {
 
     /// Waits until `isopod member list` shows `NAME=STATUS ...`.
     fn wait_for_members(&self, want: &str) -> Result<()> {
-        until(want, PATIENCE, || {
+        until(want, TIMEOUT, || {
             let table = run_ok(self.isopod("member").arg("list"))?;
             let rows = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
             let members: Vec<String> = rows.map(|row| format!("{}={}", row[0], row[4..].join(" "))).collect();
@@ -98,7 +98,7 @@ impl Server {
     /// Waits until the process has exited, and returns the last line of its log.
     fn wait_for_exit(&mut self) -> Result<String> {
         let process = self.process.as_mut().context("the server does not run")?;
-        until("the server exits", PATIENCE, || process.try_wait()?.context("it runs"))?;
+        until("the server exits", TIMEOUT, || process.try_wait()?.context("it runs"))?;
         self.process = None;
         let log = std::fs::read_to_string(self.directory.join("log"))?;
         Ok(log.lines().last().unwrap_or_default().to_owned())
@@ -146,7 +146,7 @@ fn three_servers(flags: &[&str], address: Option<IpAddr>) -> Result<(Cluster, [S
     first.launch(&[flags, &["--cluster-init"]].concat())?;
     first.wait_ready()?;
     let url = format!("https://{}", SocketAddr::new(address.unwrap_or(first.host.address.into()), 6443));
-    until("the address answers", PATIENCE, || first.kubectl(&["--server", &url, "get", "--raw", "/readyz"]))?;
+    until("the address answers", TIMEOUT, || first.kubectl(&["--server", &url, "get", "--raw", "/readyz"]))?;
     let token = first.token()?;
     for server in others {
         server.launch(&[flags, &["--server", &url, "--token", &token]].concat())?;
@@ -181,7 +181,7 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
     // A node that is no server; it has joined by the first one and uses that.
     let _agent = agents::join(&mut cluster, "node-4")?;
     let all = "node-1=True node-2=True node-3=True node-4=True ";
-    eventually("four nodes are Ready", PATIENCE, || {
+    eventually("four nodes are Ready", TIMEOUT, || {
         cluster.kubectl(&["get", "nodes", "-o", NODES_READY]).is_ok_and(|nodes| nodes == all)
     })?;
     for server in [&second, &third] {
@@ -195,7 +195,7 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
     )?;
     cluster.kubectl(&["rollout", "status", "deployment/spread", "--timeout=60s"])?;
     let slice = ["get", "endpointslice", "kubernetes", "-o", "jsonpath={.endpoints[*].addresses[0]}"];
-    eventually("all three serve the kubernetes Service", PATIENCE, || {
+    eventually("all three serve the kubernetes Service", TIMEOUT, || {
         cluster.kubectl(&slice).is_ok_and(|addresses| addresses.split(' ').count() == 3)
     })?;
     let before = cluster.kubectl(&["get", "pods", "-l", "app=spread", "-o", CONTAINERS])?;
@@ -208,10 +208,10 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
     };
     let last = renewed(&second)?;
     cluster.kill()?;
-    eventually("the second server answers", PATIENCE, || {
+    eventually("the second server answers", TIMEOUT, || {
         second.kubectl(&["create", "configmap", "late", "--from-literal=key=value"]).is_ok()
     })?;
-    eventually("the node without a server has found another", PATIENCE, || {
+    eventually("the node without a server has found another", TIMEOUT, || {
         renewed(&second).is_ok_and(|new| new != last)
     })?;
     // It passes for Ready for a while, and a pod that is scheduled to it would wait for minutes.
@@ -225,7 +225,7 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
         "sleep",
         "3600",
     ])?;
-    eventually("pods are made and scheduled", PATIENCE, || {
+    eventually("pods are made and scheduled", TIMEOUT, || {
         let ready = ["get", "deployment", "later", "-o", "jsonpath={.status.readyReplicas}"];
         third.kubectl(&ready).is_ok_and(|ready| ready == "1")
     })?;
@@ -238,11 +238,11 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
 
     // Now the second one; the first must be a full member again, or nothing could be written.
     second.kill();
-    eventually("the first and third go on", PATIENCE, || {
+    eventually("the first and third go on", TIMEOUT, || {
         third.kubectl(&["create", "configmap", "latest", "--from-literal=key=value"]).is_ok()
     })?;
     second.launch(&[])?;
-    eventually("four nodes are Ready again", PATIENCE, || {
+    eventually("four nodes are Ready again", TIMEOUT, || {
         third.kubectl(&["get", "nodes", "-o", NODES_READY]).is_ok_and(|nodes| nodes == all)
     })?;
     // Pods tolerate the loss of a node for five seconds here; those whose node came back in time are the same.

@@ -34,7 +34,7 @@ fn refusal(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 }
 
 /// A server alone, without a node.
-fn alone(flags: &[&str]) -> Result<Cluster> {
+fn server_without_node(flags: &[&str]) -> Result<Cluster> {
     let flags = [&["--disable-agent"], flags].concat().iter().map(|flag| (*flag).to_owned()).collect();
     Cluster::start(binary(), &ClusterOptions { flags })
 }
@@ -60,7 +60,7 @@ fn fill(cluster: &Cluster) -> Result<String> {
     cluster.kubectl(&["create", "token", "default", "--duration=1h"])
 }
 
-fn is_back(cluster: &Cluster, token: &str) -> Result<()> {
+fn check_restored(cluster: &Cluster, token: &str) -> Result<()> {
     let value = cluster.kubectl(&["get", "configmap", "kept", "-o", "jsonpath={.data.key}"])?;
     ensure!(value == "value", "{value}");
     let secret = cluster.kubectl(&["get", "secret", "hidden", "-o", "jsonpath={.data.key}"])?;
@@ -115,7 +115,7 @@ fn objects_pods_and_tokens_are_back_after_a_restore() -> Result<()> {
     ensure!(said.contains("before-restore-"), "the old data are kept: {said}");
     cluster.launch()?;
     cluster.wait_ready()?;
-    is_back(&cluster, &token)?;
+    check_restored(&cluster, &token)?;
     ensure!(!cluster.kubectl_try(&["get", "configmap", "later"])?.ok, "what came later is gone");
     // The pod is there, and the node runs it again.
     eventually("the pod runs", MINUTE, || {
@@ -134,7 +134,7 @@ fn objects_pods_and_tokens_are_back_after_a_restore() -> Result<()> {
 fn a_restore_on_a_new_machine_needs_the_snapshot_and_passphrase() -> Result<()> {
     sandbox!();
     // The schedule of the flags begins with a snapshot.
-    let mut cluster = alone(&["--snapshot-schedule=1h", "--snapshot-keep=2"])?;
+    let mut cluster = server_without_node(&["--snapshot-schedule=1h", "--snapshot-keep=2"])?;
     eventually("a scheduled snapshot", MINUTE, || {
         snapshot(&cluster, &["list"]).is_ok_and(|list| list.contains("scheduled_node-1_"))
     })?;
@@ -183,13 +183,13 @@ fn a_restore_on_a_new_machine_needs_the_snapshot_and_passphrase() -> Result<()> 
     std::fs::remove_file(&mark)?;
     cluster.launch()?;
     cluster.wait_ready()?;
-    is_back(&cluster, &token)
+    check_restored(&cluster, &token)
 }
 
 #[test]
 fn snapshots_are_saved_scheduled_and_restored_with_s3() -> Result<()> {
     sandbox!();
-    let mut cluster = alone(&[])?;
+    let mut cluster = server_without_node(&[])?;
     let bucket = Bucket::serve(&cluster.host)?;
     bucket.state().locked = true;
     let token = fill(&cluster)?;
@@ -271,7 +271,7 @@ fn snapshots_are_saved_scheduled_and_restored_with_s3() -> Result<()> {
     snapshot(&cluster, &arguments.iter().map(String::as_str).collect::<Vec<_>>())?;
     cluster.launch()?;
     cluster.wait_ready()?;
-    is_back(&cluster, &token)?;
+    check_restored(&cluster, &token)?;
     ensure!(!cluster.kubectl_try(&["get", "configmap", "large-0"])?.ok, "it is of before");
     Ok(())
 }
@@ -288,7 +288,7 @@ fn members(cluster: &Cluster) -> Result<Vec<String>> {
 #[test]
 fn an_ha_cluster_is_restored_on_one_server_and_rejoined() -> Result<()> {
     sandbox!();
-    let mut cluster = alone(&["--cluster-init"])?;
+    let mut cluster = server_without_node(&["--cluster-init"])?;
     let token = fill(&cluster)?;
     let join = cluster.isopod(&["token"], &["create"])?;
     let mut second = Server::join(&mut cluster, "node-2", join.trim())?;
@@ -309,7 +309,7 @@ fn an_ha_cluster_is_restored_on_one_server_and_rejoined() -> Result<()> {
     ensure!(said.contains("the only member of its cluster"), "{said}");
     cluster.launch()?;
     cluster.wait_ready()?;
-    is_back(&cluster, &token)?;
+    check_restored(&cluster, &token)?;
     cluster.kubectl(&["get", "configmap", "of-the-second"])?;
     ensure!(!cluster.kubectl_try(&["get", "configmap", "later"])?.ok, "it is of before");
     let alone = members(&cluster)?;
@@ -345,7 +345,7 @@ fn an_ha_cluster_is_restored_on_one_server_and_rejoined() -> Result<()> {
     snapshot(&cluster, &["restore", &name])?;
     cluster.launch()?;
     cluster.wait_ready()?;
-    is_back(&cluster, &token)?;
+    check_restored(&cluster, &token)?;
     cluster.kubectl(&["get", "configmap", "last"])?;
     Ok(())
 }

@@ -89,7 +89,7 @@ impl Nested {
             fs::write(format!("/proc/{pid}/{file}"), format!("0 {ROOT} 65536"))?;
         }
         // The namespace takes over the host's link.
-        let (old, address) = (cluster.exchange_namespace("node"), cluster.host.address);
+        let (old, address) = (cluster.replace_namespace("node"), cluster.host.address);
         shell(&format!(
             "ip netns attach node {pid}; ip -n {old} link set eth0 netns node
              ip -n node link set lo up; ip -n node link set eth0 up
@@ -103,7 +103,7 @@ impl Nested {
         copy_binary(&copy)?;
         fs::write(&wrapper, format!("#!/bin/sh -e\n{enter} {} \"$@\"\n", copy.display()))?;
         fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
-        cluster.exchange_binary(&wrapper);
+        cluster.replace_binary(&wrapper);
         cluster.launch()?;
         cluster.wait_ready()?;
         cluster.import(&busybox(BUSYBOX)?.write(&directory)?)?;

@@ -12,7 +12,7 @@ fn lines(cluster: &Cluster, pod: &str) -> Result<usize> {
     Ok(cluster.kubectl(&["exec", pod, "--", "cat", "/data/ledger"])?.lines().count())
 }
 
-fn kept(cluster: &Cluster) -> usize {
+fn local_volume_count(cluster: &Cluster) -> usize {
     fs::read_dir(cluster.data_dir().join("kubelet/local-volumes")).map_or(0, Iterator::count)
 }
 
@@ -46,15 +46,15 @@ fn stateful_set_data_persists_until_its_pvc_is_deleted() -> Result<()> {
     ensure!([lines(&cluster, "ledger-0")?, lines(&cluster, "ledger-1")?] == [3, 2], "no row was lost");
 
     cluster.kubectl(&["wait", "pod/scratch", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s"])?;
-    ensure!(kept(&cluster) == 3, "one directory a claim");
+    ensure!(local_volume_count(&cluster) == 3, "one directory a claim");
     cluster.kubectl(&["delete", "statefulset/ledger", "pod/scratch"])?;
     cluster.kubectl(&["delete", "pvc", "data-ledger-0", "--timeout=60s"])?;
     until("what nobody claims is removed, and nothing else", MINUTE, || {
         let volumes = cluster.kubectl(&["get", "persistentvolumes", "-o", "name"])?;
         ensure!(
-            volumes.lines().count() == 1 && kept(&cluster) == 1,
+            volumes.lines().count() == 1 && local_volume_count(&cluster) == 1,
             "{volumes}{} directories",
-            kept(&cluster)
+            local_volume_count(&cluster)
         );
         Ok(())
     })

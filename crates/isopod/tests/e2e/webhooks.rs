@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::{local_cluster, sandbox};
 
 /// Debian's HAProxy says itself what its answer is.
-const BEHAVIOUR: &str = r#"
+const HAPROXY_CONFIG: &str = r#"
 defaults
   mode http
   timeout client 10s
@@ -66,7 +66,7 @@ fn certificate(directory: &Path) -> Result<()> {
 /// Lets pods run Debian's HAProxy, as the image `test.local/haproxy:1`.
 pub(crate) fn import_haproxy(cluster: &LocalCluster) -> Result<()> {
     let image = Image::new("test.local/haproxy:1").program(Path::new("/usr/sbin/haproxy"))?;
-    let mut image = image.file("/etc/haproxy.cfg", BEHAVIOUR, 0o644);
+    let mut image = image.file("/etc/haproxy.cfg", HAPROXY_CONFIG, 0o644);
     image.entrypoint = ["/usr/sbin/haproxy", "-db", "-f", "/etc/haproxy.cfg"].map(str::to_owned).into();
     cluster.import(&image.write(cluster.directory.path())?)?;
     Ok(())

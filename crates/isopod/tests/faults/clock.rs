@@ -5,7 +5,7 @@
 
 use crate::cluster::{TestCluster, VIRTUAL_IP, url};
 use crate::plan::other_server;
-use crate::{PATIENCE, reissue};
+use crate::{TIMEOUT, reissue};
 use anyhow::{Result, ensure};
 use isopod_testkit::{eventually, until};
 use jiff::{SignedDuration, Timestamp};
@@ -16,7 +16,7 @@ const THIRTEEN_MONTHS: SignedDuration = SignedDuration::from_hours(396 * 24);
 const A_MONTH: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// Stops the nodes with their containers, and lets their certificates expire.
-pub(crate) fn leave(cluster: &mut TestCluster, nodes: &[usize]) -> Result<()> {
+pub(crate) fn stop_until_expired(cluster: &mut TestCluster, nodes: &[usize]) -> Result<()> {
     nodes.iter().try_for_each(|node| cluster.nodes[*node].down())?;
     reissue(cluster, nodes, Timestamp::now() - THIRTEEN_MONTHS)
 }
@@ -40,7 +40,7 @@ fn reissue(cluster: &TestCluster, nodes: &[usize], at: Timestamp) -> Result<()> 
 /// Sets the time of the last renewal in all Leases that the node holds, through `server`.
 pub(crate) fn renew_leases(cluster: &TestCluster, node: usize, server: usize, at: Timestamp) -> Result<()> {
     let holder = &cluster.nodes[node].name;
-    until(&format!("the Leases of {holder} are renewed"), PATIENCE, || {
+    until(&format!("the Leases of {holder} are renewed"), TIMEOUT, || {
         let mut leases = cluster.api.list(server, &format!("{LEASES}/leases"))?;
         leases.retain(|lease| {
             lease["spec"]["holderIdentity"].as_str().is_some_and(|id| id.starts_with(holder))
@@ -60,7 +60,7 @@ pub(crate) fn renew_leases(cluster: &TestCluster, node: usize, server: usize, at
 /// Starts nodes whose certificates are not valid, servers first. A server needs no help, and an agent needs a token.
 ///
 /// An agent is back once it has a new certificate. Until then it is as absent as before, whatever its Node still says.
-pub(crate) fn come_back(cluster: &mut TestCluster, nodes: &[usize]) -> Result<()> {
+pub(crate) fn restart_with_invalid_certificates(cluster: &mut TestCluster, nodes: &[usize]) -> Result<()> {
     for &node in nodes {
         if cluster.nodes[node].is_server {
             cluster.nodes[node].launch(&[])?;
@@ -71,7 +71,7 @@ pub(crate) fn come_back(cluster: &mut TestCluster, nodes: &[usize]) -> Result<()
             let file = agent.data_dir().join("kubelet/kubelet-client-current.pem");
             let invalid = fs::read(&file)?;
             agent.launch(&["--server", &url(VIRTUAL_IP), "--token", &token])?;
-            eventually(&format!("{} gets a new certificate", agent.name), PATIENCE, || {
+            eventually(&format!("{} gets a new certificate", agent.name), TIMEOUT, || {
                 fs::read(&file).is_ok_and(|now| now != invalid)
             })?;
         }

@@ -1,6 +1,6 @@
 //! The five nodes and a client on one network, and the faults that concern more than one node.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::api::Api;
 use crate::node::{TestNode, Tmpfs, mount_points};
 use crate::plan::{NODES, SERVERS};
@@ -78,7 +78,7 @@ impl TestCluster {
             self.nodes[number].launch(&["--server", &url(server), "--token", &token])?;
         }
         let path = format!("/api/v1/nodes/{}", self.nodes[number].name);
-        until("the node registers", PATIENCE, || {
+        until("the node registers", TIMEOUT, || {
             let registered = self.api.get(0, &path).is_ok();
             match self.check_processes() {
                 Ok(()) if !registered => Err(anyhow::anyhow!("{path} does not exist")),
@@ -91,7 +91,7 @@ impl TestCluster {
     pub(crate) fn token(&self, server: usize, node: usize) -> Result<String> {
         let mut create = self.nodes[server].isopod("token");
         create.arg("create").args((node >= SERVERS).then_some("--node"));
-        Ok(until("a token is created", PATIENCE, || run_ok(&mut create))?.trim().to_owned())
+        Ok(until("a token is created", TIMEOUT, || run_ok(&mut create))?.trim().to_owned())
     }
 
     /// Waits until a running server has the virtual IP.
@@ -100,7 +100,7 @@ impl TestCluster {
             let shown = node.ip(&format!("-brief address show to {VIRTUAL_IP}"));
             node.pid().is_some() && shown.is_ok_and(|addresses| !addresses.trim().is_empty())
         };
-        until("a server holds the virtual IP", PATIENCE, || {
+        until("a server holds the virtual IP", TIMEOUT, || {
             self.nodes[..SERVERS].iter().position(holds).context("none has the address")
         })
     }
@@ -161,7 +161,7 @@ impl TestCluster {
         let size = fs::metadata(&self.next_binary)?.len();
         for node in &self.nodes {
             let pid = node.pid().context("the node does not run")?;
-            until(&format!("{} runs the new binary", node.name), PATIENCE, || {
+            until(&format!("{} runs the new binary", node.name), TIMEOUT, || {
                 (fs::metadata(format!("/proc/{pid}/exe"))?.len() == size)
                     .then_some(())
                     .context("it is the old one")

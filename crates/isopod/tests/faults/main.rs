@@ -43,7 +43,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(60);
 const STABLE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(500);
 /// Limit for any wait: generous, since the machine may be busy, and so that a slow recovery differs from none.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Parser)]
 struct Options {
@@ -78,7 +78,7 @@ fn start_pods(cluster: &mut TestCluster, absent: Option<usize>) -> Result<()> {
 /// and what was the last to recover.
 fn recover(cluster: &mut TestCluster, traffic: &Traffic, step: usize) -> Result<(Duration, String)> {
     let healed = Instant::now();
-    until("the API accepts the canaries", PATIENCE, || match cluster.check_processes() {
+    until("the API accepts the canaries", TIMEOUT, || match cluster.check_processes() {
         Ok(()) => workload::start_canaries(cluster, step).map(Ok),
         ended => Ok(ended),
     })??;
@@ -91,8 +91,8 @@ fn recover(cluster: &mut TestCluster, traffic: &Traffic, step: usize) -> Result<
         match workload::converged(cluster, step).and_then(|()| traffic.succeeds_since(&mark, stable)) {
             Ok(()) if stable => return Ok((since - healed, last)),
             Ok(()) => {}
-            Err(error) if healed.elapsed() > PATIENCE => {
-                return Err(error.context(format!("no recovery within {PATIENCE:?}")));
+            Err(error) if healed.elapsed() > TIMEOUT => {
+                return Err(error.context(format!("no recovery within {TIMEOUT:?}")));
             }
             Err(error) => (since, mark, last) = (Instant::now(), traffic.mark()?, format!("{error:#}")),
         }
@@ -155,9 +155,9 @@ fn inject(cluster: &mut TestCluster, traffic: &Traffic, step: &Step) -> Result<(
             cluster.unpin(*agent)?;
         }
         Fault::Absence(nodes) => {
-            clock::leave(cluster, nodes)?;
+            clock::stop_until_expired(cluster, nodes)?;
             churn(cluster);
-            clock::come_back(cluster, nodes)?;
+            clock::restart_with_invalid_certificates(cluster, nodes)?;
         }
         Fault::Freeze(nodes) => {
             nodes.iter().try_for_each(|node| cluster.nodes[*node].signal(Signal::SIGSTOP))?;
@@ -167,7 +167,7 @@ fn inject(cluster: &mut TestCluster, traffic: &Traffic, step: &Step) -> Result<(
         Fault::ClockAhead(nodes) => {
             clock::run_ahead(cluster, nodes)?;
             churn(cluster);
-            clock::come_back(cluster, nodes)?;
+            clock::restart_with_invalid_certificates(cluster, nodes)?;
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! One server or agent: its process, its own copy of the binary, and its disk.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::cluster::VIRTUAL_IP;
 use crate::plan::{SERVERS, node_name};
 use anyhow::{Context, Result, bail, ensure};
@@ -161,7 +161,7 @@ impl TestNode {
     pub(crate) fn kill(&mut self) {
         if let Some(Process::Background(pid)) = self.process {
             let _ = self.signal(Signal::SIGKILL);
-            let _ = eventually("the process ends", PATIENCE, || !exists(pid));
+            let _ = eventually("the process ends", TIMEOUT, || !exists(pid));
         }
         if let Some(Process::Child(mut child)) = self.process.take() {
             let _ = child.kill();
@@ -212,7 +212,7 @@ impl TestNode {
 
     pub(crate) fn fill_disk(&self) -> Result<()> {
         // Filling all of it would take seconds and a gigabyte of memory. A tmpfs cannot shrink below what is in use.
-        until("the disk shrinks", PATIENCE, || {
+        until("the disk shrinks", TIMEOUT, || {
             let disk = statvfs(self.disk.path())?;
             self.disk.resize((disk.blocks() - disk.blocks_free()) * disk.fragment_size() + (4 << 20))
         })?;

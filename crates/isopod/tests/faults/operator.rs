@@ -3,7 +3,7 @@
 use crate::cluster::{TestCluster, VIRTUAL_IP, url};
 use crate::plan::{SERVERS, other_server};
 use crate::traffic::{CONFIG_MAPS, Traffic};
-use crate::{PATIENCE, workload};
+use crate::{TIMEOUT, workload};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{run_ok, until};
 use std::fs;
@@ -21,17 +21,17 @@ pub(crate) fn restore(
     let snapshot = saved.lines().last().context("the snapshot has no name")?;
 
     let marker = "{apiVersion: v1, kind: ConfigMap, metadata: {name: undone}}";
-    until("a write follows the snapshot", PATIENCE, || {
+    until("a write follows the snapshot", TIMEOUT, || {
         cluster.api.apply(server, &format!("{CONFIG_MAPS}/undone"), marker)
     })?;
     // Not `ledger`: a restore brings back its old pod, which may start before another node has stopped the new one.
     workload::replace_pods(cluster, &["journal", "web"], churn)?;
 
     cluster.nodes[..SERVERS].iter_mut().try_for_each(|node| node.down())?;
-    traffic.excuse_writes(begun..Instant::now());
+    traffic.allow_lost_writes(begun..Instant::now());
     run_ok(cluster.nodes[server].isopod("snapshot").args(["restore", snapshot]))?;
     cluster.nodes[server].launch(&[])?;
-    let maps = until("the restored server responds", PATIENCE, || cluster.api.list(server, CONFIG_MAPS))?;
+    let maps = until("the restored server responds", TIMEOUT, || cluster.api.list(server, CONFIG_MAPS))?;
     ensure!(maps.iter().all(|map| map["metadata"]["name"] != "undone"), "the restore kept a later write");
     for other in (0..SERVERS).filter(|other| *other != server) {
         let (url, token) = (url(cluster.nodes[server].host.address), cluster.token(server, other)?);

@@ -6,7 +6,7 @@
 use crate::cluster::{IMAGE, TestCluster};
 use crate::plan::node_name;
 use crate::workload::{PODS, conditions, name};
-use crate::{PATIENCE, POLL};
+use crate::{POLL, TIMEOUT};
 use anyhow::{Result, bail, ensure};
 use isopod_testkit::until;
 use serde_json::{Value, json};
@@ -57,9 +57,9 @@ pub(crate) fn check(cluster: &TestCluster, server: usize, nodes: &[usize]) -> Re
     let mut waiting: Vec<Probe> = nodes.iter().copied().map(Probe::new).collect();
     let (begun, mut longest) = (Instant::now(), Duration::ZERO);
     while let Some(first) = waiting.first() {
-        ensure!(begun.elapsed() <= PATIENCE, "{} has not started a pod within {PATIENCE:?}", first.node);
+        ensure!(begun.elapsed() <= TIMEOUT, "{} has not started a pod within {TIMEOUT:?}", first.node);
         // The time is from before the requests, so that a slow response does not count against a node.
-        let (asked, pods, objects) = until("pods and Nodes are listed", PATIENCE, || {
+        let (asked, pods, objects) = until("pods and Nodes are listed", TIMEOUT, || {
             Ok((Instant::now(), api.list(server, &selected)?, api.list(server, "/api/v1/nodes")?))
         })?;
         let pod_of = |probe: &Probe| pods.iter().find(|pod| name(pod) == probe.pod);
@@ -91,6 +91,6 @@ pub(crate) fn check(cluster: &TestCluster, server: usize, nodes: &[usize]) -> Re
             sleep(POLL);
         }
     }
-    until("the probes are deleted", PATIENCE, || api.send(server, "DELETE", &selected, None))?;
+    until("the probes are deleted", TIMEOUT, || api.send(server, "DELETE", &selected, None))?;
     Ok(longest)
 }

@@ -136,7 +136,7 @@ impl Traffic {
     }
 
     /// Allows the loss of writes that may have taken effect in this time, from a snapshot to its restore.
-    pub(crate) fn excuse_writes(&self, time: Range<Instant>) {
+    pub(crate) fn allow_lost_writes(&self, time: Range<Instant>) {
         self.writes.lock().expect("not poisoned").undone.push(time);
     }
 
@@ -153,7 +153,7 @@ impl Traffic {
         let acknowledged = self.writes();
         for server in 0..SERVERS {
             let list = || cluster.api.list(server, CONFIG_MAPS);
-            let objects = isopod_testkit::until("the writes are listed", crate::PATIENCE, list)?;
+            let objects = isopod_testkit::until("the writes are listed", crate::TIMEOUT, list)?;
             let stored: BTreeSet<&str> =
                 objects.iter().filter_map(|map| map["data"]["name"].as_str()).collect();
             let lost: Vec<&String> =

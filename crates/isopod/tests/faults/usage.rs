@@ -15,13 +15,13 @@ const SOCKETS_SLACK: usize = 20;
 const STORE_DESCRIPTORS_MAX: usize = 4;
 
 /// The names of everything of one kind.
-struct Holdings {
+struct ResourceNames {
     kind: &'static str,
     names: Vec<String>,
     slack: usize,
 }
 
-pub(crate) struct Usage([Holdings; 6]);
+pub(crate) struct Usage([ResourceNames; 6]);
 
 fn add_cgroups(directory: &Path, names: &mut Vec<String>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -65,14 +65,14 @@ impl Usage {
             }
         }
         drop_store_files(&mut files);
-        let exact = |kind, names| Holdings { kind, names, slack: 0 };
+        let exact = |kind, names| ResourceNames { kind, names, slack: 0 };
         Ok(Self([
             exact("mounts", mounts),
             exact("cgroups", cgroups),
             exact("links", links),
             exact("shims", shims),
             exact("open files", files),
-            Holdings { kind: "sockets", names: sockets, slack: SOCKETS_SLACK },
+            ResourceNames { kind: "sockets", names: sockets, slack: SOCKETS_SLACK },
         ]))
     }
 

@@ -3,7 +3,7 @@
 //! The StatefulSet `journal` has a pod and a `local` volume on each node. A pod appends a record to its volume, syncs
 //! it, and then acknowledges it by appending it to a file in the shared directory, which no fault touches.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::cluster::TestCluster;
 use crate::plan::NODES;
 use anyhow::{Context, Result, ensure};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// The file of records in the volume that the claim of this ordinal is bound to now.
 pub(crate) fn records(cluster: &TestCluster, ordinal: usize) -> Result<PathBuf> {
     let claim = format!("/api/v1/namespaces/default/persistentvolumeclaims/data-journal-{ordinal}");
-    until("the claim has a volume", PATIENCE, || {
+    until("the claim has a volume", TIMEOUT, || {
         let claim = cluster.api.get(0, &claim)?;
         let name = claim["spec"]["volumeName"].as_str().context("it is not bound")?;
         let volume = cluster.api.get(0, &format!("/api/v1/persistentvolumes/{name}"))?;

@@ -1,6 +1,6 @@
 //! The objects that run during the faults, and what they look like once the cluster has recovered.
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::cluster::{IMAGE, TestCluster};
 use crate::plan::{NODES, SERVERS, node_name};
 use anyhow::{Context, Result, bail, ensure};
@@ -29,8 +29,8 @@ fn apply(cluster: &TestCluster, manifest: &str) -> Result<()> {
 
 pub(crate) fn create(cluster: &TestCluster) -> Result<()> {
     // So that the pods are spread over all of them.
-    until("the nodes are ready", PATIENCE, || nodes_are_ready(cluster))?;
-    until("the workload is created", PATIENCE, || apply(cluster, include_str!("workload.yaml")))
+    until("the nodes are ready", TIMEOUT, || nodes_are_ready(cluster))?;
+    until("the workload is created", TIMEOUT, || apply(cluster, include_str!("workload.yaml")))
 }
 
 fn canary(step: usize) -> String {
@@ -127,14 +127,14 @@ pub(crate) fn delete_pods(cluster: &TestCluster, choice: usize) {
 
 /// Deletes a pod of each of `apps` in a healthy cluster, and waits until its successor runs.
 pub(crate) fn replace_pods(cluster: &TestCluster, apps: &[&str], choice: usize) -> Result<()> {
-    let old = until("the pods are listed", PATIENCE, || cluster.api.list(0, LIVE_PODS))?;
+    let old = until("the pods are listed", TIMEOUT, || cluster.api.list(0, LIVE_PODS))?;
     for app in apps {
         let pod = name(choose(&old, app, choice)?);
         let path = format!("{PODS}?fieldSelector=metadata.name%3D{pod}");
-        until("a pod is deleted", PATIENCE, || cluster.api.send(0, "DELETE", &path, None))?;
+        until("a pod is deleted", TIMEOUT, || cluster.api.send(0, "DELETE", &path, None))?;
     }
     let is_new = |pod: &Value| old.iter().all(|old| old["metadata"]["uid"] != pod["metadata"]["uid"]);
-    until("the pods are replaced", PATIENCE, || {
+    until("the pods are replaced", TIMEOUT, || {
         let pods = cluster.api.list(0, LIVE_PODS)?;
         let running = pods.iter().filter(|pod| is_new(pod) && pod["status"]["phase"] == "Running").count();
         ensure!(running >= apps.len(), "{running} new pods run");
@@ -144,7 +144,7 @@ pub(crate) fn replace_pods(cluster: &TestCluster, apps: &[&str], choice: usize) 
 
 /// The IDs of all containers but the canaries.
 pub(crate) fn containers(cluster: &TestCluster) -> Result<BTreeSet<String>> {
-    let pods = until("the pods are listed", PATIENCE, || cluster.api.list(0, LIVE_PODS))?;
+    let pods = until("the pods are listed", TIMEOUT, || cluster.api.list(0, LIVE_PODS))?;
     let lasting = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] != "canary");
     let statuses = lasting.flat_map(|pod| items(&pod["status"]["containerStatuses"]));
     Ok(statuses.map(|status| text(&status["containerID"]).to_owned()).collect())

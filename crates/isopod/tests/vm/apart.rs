@@ -38,7 +38,7 @@ fn machines() -> Result<()> {
     let image = Path::new("/test/busybox.tar");
     cluster.import(image)?;
     // A router lies between these and the server. That of the second lets nobody in.
-    let hosts = [("node-2", cluster.lan.distant_host()?), ("node-3", cluster.lan.hidden_host()?)];
+    let hosts = [("node-2", cluster.lan.routed_host()?), ("node-3", cluster.lan.host_behind_nat()?)];
     let agents = hosts.into_iter().map(|(name, host)| Agent::join(&cluster, host, name, image));
     let agents = agents.collect::<Result<Vec<_>>>()?;
     let mut pods = Vec::new();

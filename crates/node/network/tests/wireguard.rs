@@ -12,7 +12,7 @@ mod nodes;
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, ProbeResult, isolated};
-use nodes::{LIMIT, Node, carries_much, connect};
+use nodes::{LIMIT, Node, check_large_response, connect};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -23,8 +23,8 @@ const DONE: &str = "the kernel connects them";
 fn main() {
     if std::env::args().nth(1).as_deref() == Some(INSIDE) {
         isolated(|| {
-            pods_of_nodes_behind_address_translation();
-            pods_of_nodes_by_wireguard();
+            pods_connect_through_nat();
+            pods_connect_over_wireguard();
         });
         println!("{DONE}");
         return;
@@ -44,7 +44,7 @@ fn main() {
 
 /// Two nodes with the same address behind different NAT routers that block inbound traffic; a server, and another node
 /// on its network.
-fn pods_of_nodes_behind_address_translation() {
+fn pods_connect_through_nat() {
     let api = FakeApi::default();
     let internet = Netns::new();
     internet.run("sysctl -qw net.ipv4.ip_forward=1");
@@ -88,8 +88,8 @@ fn pods_of_nodes_behind_address_translation() {
         }
     };
     all_reach_each_other(&[(&server, &one), (&far, &one), (&one, &two), (&server, &far)]);
-    carries_much(&one, &two);
-    carries_much(&far, &two);
+    check_large_response(&one, &two);
+    check_large_response(&far, &two);
     assert_eq!(one.route(&two), "10.42.4.0/24 via 10.42.4.1 dev isopod-wg proto 118 src 10.42.3.1 onlink");
     assert!(one.machine.run("ip link show isopod-wg").contains("mtu 1420"));
     // The node itself is answered too.
@@ -112,7 +112,7 @@ fn pods_of_nodes_behind_address_translation() {
 }
 
 /// Two nodes with a router between them that lets VXLAN pass, and WireGuard later.
-fn pods_of_nodes_by_wireguard() {
+fn pods_connect_over_wireguard() {
     let api = FakeApi::default();
     let router = Netns::new();
     router.run("sysctl -qw net.ipv4.ip_forward=1");
@@ -138,5 +138,5 @@ fn pods_of_nodes_by_wireguard() {
     router.run("nft delete table ip closed");
     eventually("WireGuard gets through, and is taken", LIMIT, || by("isopod-wg")).unwrap();
     eventually("pods reach each other", LIMIT, || one.reaches(&two) && two.reaches(&one)).unwrap();
-    carries_much(&one, &two);
+    check_large_response(&one, &two);
 }

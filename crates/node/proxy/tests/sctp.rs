@@ -80,7 +80,7 @@ fn receive(socket: &impl AsFd) -> Option<(u16, u32, usize)> {
     Some((stream, u32::from_ne_bytes(bytes[8..12].try_into().unwrap()), message.bytes))
 }
 
-fn say(socket: &impl AsFd, (stream, protocol, length): (u16, u32, usize)) {
+fn send_message(socket: &impl AsFd, (stream, protocol, length): (u16, u32, usize)) {
     let info =
         sctp_sndinfo { snd_sid: stream, snd_flags: 0, snd_ppid: protocol, snd_context: 0, snd_assoc_id: 0 };
     setsockopt(socket, SendAs, &info).unwrap();
@@ -96,7 +96,7 @@ fn serve(pod: &Netns) {
         for client in TcpListener::from(socket).incoming() {
             let client = client.unwrap();
             while let Some((stream, protocol, length)) = receive(&client) {
-                say(&client, (stream, protocol, length + 1));
+                send_message(&client, (stream, protocol, length + 1));
             }
         }
     });
@@ -130,7 +130,7 @@ fn check(mode: Mode) {
                 connect(client.as_raw_fd(), &address(to)).is_ok().then_some(client)
             });
             for message in [(0, 0, 5), (7, 60, 1), (3, 46, 100_000), (7, 60, 1_400)] {
-                say(&client, message);
+                send_message(&client, message);
                 assert_eq!(receive(&client), Some((message.0, message.1, message.2 + 1)), "{mode} {to}");
             }
         }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::extension::{
-    GROUP, MockMode, PARCELS, SERVICE, aggregating, extension, in_a_network, reason,
+    GROUP, MockMode, PARCELS, SERVICE, aggregating, extension, in_network_namespace, reason,
 };
 use crate::support::{Caller, server};
 
@@ -27,7 +27,7 @@ async fn discovered(caller: &Caller, group: &str) -> Option<(usize, Value)> {
 
 #[test]
 fn requests_are_proxied_with_the_authenticated_identity() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::of(&server, "jane", &["devs"]);
         let extension = extension(&pki).await;
@@ -108,9 +108,9 @@ fn requests_are_proxied_with_the_authenticated_identity() {
             "lastTransitionTime": null});
         seen["status"]["conditions"].as_array_mut().unwrap().push(own);
         assert_eq!(caller.put(&format!("{SERVICE}/status"), &seen).await.code, 200);
-        extension.behave(MockMode::Hangs, &caller).await;
+        extension.set_mode(MockMode::Hangs, &caller).await;
         reason(&caller, SERVICE, "FailedDiscoveryCheck").await;
-        extension.behave(MockMode::Well, &caller).await;
+        extension.set_mode(MockMode::Well, &caller).await;
         reason(&caller, SERVICE, "Passed").await;
         let conditions = caller.get(SERVICE).await.body["status"]["conditions"].clone();
         assert_eq!((&conditions[0]["type"], &conditions[1]["reason"]), (&json!("Available"), &json!("E2E")));
@@ -128,7 +128,7 @@ fn requests_are_proxied_with_the_authenticated_identity() {
 
 #[test]
 fn upgraded_connection_is_proxied_in_both_directions() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
         let extension = extension(&pki).await;
@@ -163,7 +163,7 @@ fn upgraded_connection_is_proxied_in_both_directions() {
 /// An extension API server that hangs, returns garbage or disappears does not affect other APIs.
 #[test]
 fn failing_extension_server_does_not_affect_other_apis() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
         let extension = extension(&pki).await;
@@ -173,7 +173,7 @@ fn failing_extension_server_does_not_affect_other_apis() {
         reason(&caller, SERVICE, "Passed").await;
 
         // Any successful response makes it available, but discovery keeps its last valid resources.
-        extension.behave(MockMode::Garbage, &caller).await;
+        extension.set_mode(MockMode::Garbage, &caller).await;
         let stale = async || {
             let deadline = Instant::now() + Duration::from_secs(10);
             loop {
@@ -187,7 +187,7 @@ fn failing_extension_server_does_not_affect_other_apis() {
         };
         assert_eq!(stale().await["resources"][0]["resource"], "parcels");
 
-        extension.behave(MockMode::Hangs, &caller).await;
+        extension.set_mode(MockMode::Hangs, &caller).await;
         let condition = reason(&caller, SERVICE, "FailedDiscoveryCheck").await;
         let message = condition["message"].as_str().unwrap();
         assert!(message.starts_with("failing or missing response from https://198.51.100.1:"), "{message}");
@@ -195,7 +195,7 @@ fn failing_extension_server_does_not_affect_other_apis() {
         assert_eq!(stale().await["resources"][0]["resource"], "parcels");
         assert_eq!(caller.get("/api/v1/namespaces/default").await.code, 200);
 
-        extension.behave(MockMode::Well, &caller).await;
+        extension.set_mode(MockMode::Well, &caller).await;
         reason(&caller, SERVICE, "Passed").await;
         assert_eq!(caller.get(PARCELS).await.code, 200);
         drop(extension);
@@ -208,7 +208,7 @@ fn failing_extension_server_does_not_affect_other_apis() {
 /// An installed metrics-server replaces the built-in resource metrics API while it exists.
 #[test]
 fn available_metrics_server_replaces_the_built_in_metrics_api() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
         let nodes = "/apis/metrics.k8s.io/v1beta1/nodes";
@@ -248,9 +248,9 @@ fn available_metrics_server_replaces_the_built_in_metrics_api() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        extension.behave(MockMode::Garbage, &caller).await;
+        extension.set_mode(MockMode::Garbage, &caller).await;
         become_own(true).await;
-        extension.behave(MockMode::Well, &caller).await;
+        extension.set_mode(MockMode::Well, &caller).await;
         become_own(false).await;
         assert_eq!(caller.delete(&path, &Value::Null).await.code, 200);
         become_own(true).await;
@@ -260,7 +260,7 @@ fn available_metrics_server_replaces_the_built_in_metrics_api() {
 
 #[test]
 fn openapi_documents_are_merged() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let (server, pki) = aggregating().await;
         let caller = Caller::new(&server);
         let extension = extension(&pki).await;

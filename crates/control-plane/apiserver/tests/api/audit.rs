@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{AdminAuthenticator, Caller, NOTED, config, server_of};
+use crate::support::{AUDIT_ANNOTATION, AdminAuthenticator, Caller, config, server_of};
 use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::audit;
@@ -235,6 +235,9 @@ async fn request_of_a_disconnected_client_is_audited() {
     let (text, events) = read(&server, &path(&directory));
     let [event] = &events[..] else { panic!("{text}") };
     assert!(event["responseStatus"]["code"].as_u64() >= Some(400), "{event}");
-    assert_eq!(event["annotations"][NOTED.0], NOTED.1, "what authentication notes is in the event");
+    assert_eq!(
+        event["annotations"][AUDIT_ANNOTATION.0], AUDIT_ANNOTATION.1,
+        "what authentication notes is in the event"
+    );
     server.stop();
 }

@@ -15,7 +15,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const OPEN: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
 
 /// Allows Jane to read, denies Eve everything, and has no opinion on others.
-fn judge(spec: &Value) -> Value {
+fn decide(spec: &Value) -> Value {
     match spec["user"].as_str().unwrap() {
         "jane" if spec["resourceAttributes"]["verb"] == "list" => {
             json!({"allowed": true, "reason": "she reads"})
@@ -40,7 +40,7 @@ async fn server(webhook: &Reviewer, more: Value) -> Arc<ApiServer> {
     guarded_server_with(|config| config.authorization.configuration = Some(configuration)).await
 }
 
-async fn may_ask(caller: &Caller) -> bool {
+async fn may_post_review(caller: &Caller) -> bool {
     match caller.post(OPEN, &json!({"spec": {"namespace": "default"}})).await.code {
         201 => true,
         403 => false,
@@ -50,7 +50,7 @@ async fn may_ask(caller: &Caller) -> bool {
 
 #[tokio::test]
 async fn webhook_allows_denies_or_defers_to_rbac() {
-    let webhook = Reviewer::start(judge).await;
+    let webhook = Reviewer::start(decide).await;
     for (version, groups) in [("v1", "groups"), ("v1beta1", "group")] {
         let server = server(&webhook, json!({"subjectAccessReviewVersion": version})).await;
         let [jane, eve, bob] = ["jane", "eve", "bob"].map(|name| Caller::of(&server, name, &[]));
@@ -68,7 +68,7 @@ async fn webhook_allows_denies_or_defers_to_rbac() {
         assert_eq!(asked[0]["spec"], want);
 
         assert_eq!(jane.get(&format!("{MAPS}/a")).await.code, 403);
-        assert!(!may_ask(&eve).await && may_ask(&bob).await);
+        assert!(!may_post_review(&eve).await && may_post_review(&bob).await);
         let refused = eve.get(MAPS).await;
         assert!(refused.body["message"].as_str().unwrap().ends_with(": not today"), "{}", refused.body);
         let rules = bob.post(OPEN, &json!({"spec": {"namespace": "default"}})).await.body;
@@ -80,12 +80,12 @@ async fn webhook_allows_denies_or_defers_to_rbac() {
 
 #[tokio::test]
 async fn match_conditions_skip_the_webhook_call() {
-    let webhook = Reviewer::start(judge).await;
+    let webhook = Reviewer::start(decide).await;
     let conditions = json!([{"expression": "has(request.resourceAttributes) && request.user != 'eve'"}]);
     let version = "matchConditionSubjectAccessReviewVersion";
     let server = server(&webhook, json!({"matchConditions": conditions, version: "v1"})).await;
     let [jane, eve] = ["jane", "eve"].map(|name| Caller::of(&server, name, &[]));
-    assert!(may_ask(&eve).await);
+    assert!(may_post_review(&eve).await);
     assert_eq!((eve.get("/healthz").await.code, webhook.take()), (200, vec![]));
     assert_eq!((jane.get(MAPS).await.code, webhook.take().len()), (200, 1));
     server.stop();
@@ -94,7 +94,7 @@ async fn match_conditions_skip_the_webhook_call() {
 /// However the webhook fails, other requests proceed and `failurePolicy` applies.
 #[tokio::test]
 async fn failing_webhook_gives_no_opinion_or_denies_by_failure_policy() {
-    let webhook = Reviewer::start(judge).await;
+    let webhook = Reviewer::start(decide).await;
     for (policy, code) in [("NoOpinion", 201), ("Deny", 500)] {
         let server = server(&webhook, json!({"timeout": "100ms", "failurePolicy": policy})).await;
         let bob = Caller::of(&server, "bob", &[]);

@@ -34,7 +34,7 @@ async fn component(answer: &'static str) -> SocketAddr {
     address
 }
 
-fn told(list: &Value) -> Vec<[&str; 3]> {
+fn statuses(list: &Value) -> Vec<[&str; 3]> {
     let items = list["items"].as_array().unwrap().iter();
     items
         .map(|item| {
@@ -53,10 +53,10 @@ async fn in_process_components_are_reported_healthy() {
     let caller = Caller::new(&server);
     let list = caller.get(LIST).await;
     let well = ["scheduler", "controller-manager", "etcd-0"].map(|name| [name, "True", "ok"]);
-    assert_eq!(told(&list.body), well);
+    assert_eq!(statuses(&list.body), well);
     assert!(list.headers["warning"].to_str().unwrap().contains("deprecated"));
     let one = caller.get(&format!("{LIST}?fieldSelector=metadata.name%3Detcd-0")).await;
-    assert_eq!(told(&one.body), [["etcd-0", "True", "ok"]]);
+    assert_eq!(statuses(&one.body), [["etcd-0", "True", "ok"]]);
     assert_eq!(caller.get(&format!("{LIST}/scheduler")).await.body["conditions"][0]["type"], "Healthy");
     assert_eq!(caller.get(&format!("{LIST}/proxy")).await.code, 404);
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
@@ -80,7 +80,7 @@ async fn separate_components_are_probed_at_healthz() {
     let list = Caller::new(&server).get(LIST).await.body;
     let ill = format!("Get \"https://{controller_manager}/healthz\": leader: lost it");
     assert_eq!(
-        told(&list),
+        statuses(&list),
         [["scheduler", "True", "ok"], ["controller-manager", "False", &ill], ["etcd-0", "True", "ok"]]
     );
     server.stop();

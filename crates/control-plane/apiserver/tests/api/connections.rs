@@ -29,7 +29,7 @@ use crate::support::{Caller, config, server_of};
 use crate::tunnel::{connect, head};
 
 /// Far more than any step takes, and less than the idle timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes the `Authorization` header as the user's name.
 struct NameAuthenticator;
@@ -167,7 +167,7 @@ async fn connections_without_credentials_make_room_for_new_ones() {
     for _ in 0..10 {
         strangers.push(Client::over(dial().await.unwrap()).await);
     }
-    assert!(strangers[0].ends_within(PATIENCE).await);
+    assert!(strangers[0].ends_within(TIMEOUT).await);
     for _ in 0..3 {
         let mut user = Client::over(dial().await.unwrap()).await;
         assert_eq!(user.status("/api", Some("jane")).await, 200);
@@ -252,7 +252,7 @@ async fn each_kind_of_stream_counts_against_its_user_until_it_ends() {
                 }
             }
         };
-        held.push(timeout(PATIENCE, reopened).await.unwrap());
+        held.push(timeout(TIMEOUT, reopened).await.unwrap());
     }
     assert_eq!(Caller::of(&server, "u0", &[]).get("/api/v1/nodes/n").await.code, 200);
     server.stop();

@@ -11,14 +11,14 @@ use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 
 use crate::custom_resources::established;
-use crate::support::extension::{ADDRESS, in_a_network};
+use crate::support::extension::{ADDRESS, in_network_namespace};
 use crate::support::{ApiResponse, Caller, guarded_server, server as api_server};
 use crate::webhooks::server::{Hook, Reply};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const NAME: &str = "hosts.stable.example.com";
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `hostPort` of version 1 is `host` and `port` in version 2.
 fn convert(object: &Value, desired: &str) -> Value {
@@ -39,7 +39,7 @@ fn convert(object: &Value, desired: &str) -> Value {
     converted
 }
 
-fn behave(path: &str, request: &Value) -> Reply {
+fn conversion_webhook(path: &str, request: &Value) -> Reply {
     let desired = request["desiredAPIVersion"].as_str().unwrap();
     let objects = request["objects"].as_array().unwrap();
     let refused = objects.iter().any(|object| object["metadata"]["labels"]["convert"] == "never");
@@ -84,7 +84,7 @@ fn host(version: &str, name: &str, fields: Value) -> Value {
 
 /// A server that serves the kind, and its webhook.
 async fn cluster(path: &str) -> (Arc<ApiServer>, Caller, Hook) {
-    let (server, hook) = (api_server().await, Hook::start(&["127.0.0.1"], behave).await);
+    let (server, hook) = (api_server().await, Hook::start(&["127.0.0.1"], conversion_webhook).await);
     let caller = Caller::new(&server);
     created(&caller, DEFINITIONS, &definition(&hook.client(path), "v1")).await;
     established(&caller, NAME).await;
@@ -118,7 +118,7 @@ impl Watch {
     /// The next event; `None` at the end.
     async fn next(&mut self) -> Option<Value> {
         while self.1.is_empty() {
-            let frame = tokio::time::timeout(PATIENCE, self.0.frame()).await.expect("an event")?;
+            let frame = tokio::time::timeout(TIMEOUT, self.0.frame()).await.expect("an event")?;
             let data = frame.unwrap().into_data().unwrap();
             let lines = data.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
             self.1.extend(lines.map(|line| serde_json::from_slice::<Value>(line).unwrap()));
@@ -126,7 +126,7 @@ impl Watch {
         Some(self.1.remove(0))
     }
 
-    async fn told(&mut self, count: usize) -> BTreeSet<String> {
+    async fn next_events(&mut self, count: usize) -> BTreeSet<String> {
         let mut told = BTreeSet::new();
         for _ in 0..count {
             let event = self.next().await.unwrap();
@@ -161,7 +161,7 @@ async fn objects_are_readable_in_every_version_whatever_their_stored_version() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, switched).await.expect("objects are stored in version 2");
+    tokio::time::timeout(TIMEOUT, switched).await.expect("objects are stored in version 2");
     created(&caller, &uri("v1"), &host("v1", "two", json!({"hostPort": "localhost:8081"}))).await;
     hook.take("/convert");
     let list = caller.get(&uri("v2")).await;
@@ -249,7 +249,7 @@ async fn field_selectors_list_and_watch_by_the_fields_of_each_version() {
     assert_eq!(names(&caller.get(&select("v1", "hostPort%3Dhost1:8080")).await), ["b"]);
     assert_eq!(caller.get(&select("v1", "host%3Dhost1")).await.code, 400, "version 1 has no such field");
     let set = |events: &[&str]| events.iter().map(|event| (*event).to_owned()).collect::<BTreeSet<_>>();
-    assert_eq!(by_host.told(2).await, set(&["ADDED a", "ADDED b"]));
+    assert_eq!(by_host.next_events(2).await, set(&["ADDED a", "ADDED b"]));
 
     let gone = caller.delete(&select("v2", "host%3Dhost1,port%3D80"), &Value::Null).await;
     assert_eq!(gone.code, 200, "{}", gone.body);
@@ -257,9 +257,9 @@ async fn field_selectors_list_and_watch_by_the_fields_of_each_version() {
         caller.patch(&format!("{}/b", uri("v2")), "merge-patch+json", &json!({"host": "host2"})).await;
     assert_eq!(moved.code, 200, "{}", moved.body);
     assert_eq!(names(&caller.get(&select("v2", "host%3Dhost1")).await), [""; 0]);
-    assert_eq!(by_host.told(2).await, set(&["DELETED a", "DELETED b"]));
-    assert_eq!(by_both.told(2).await, set(&["ADDED a", "DELETED a"]));
-    assert_eq!(by_old.told(2).await, set(&["ADDED a", "DELETED a"]));
+    assert_eq!(by_host.next_events(2).await, set(&["DELETED a", "DELETED b"]));
+    assert_eq!(by_both.next_events(2).await, set(&["ADDED a", "DELETED a"]));
+    assert_eq!(by_old.next_events(2).await, set(&["ADDED a", "DELETED a"]));
     server.stop();
 }
 
@@ -281,7 +281,7 @@ async fn one_conversion_call_serves_a_whole_list_or_all_watchers() {
     let mut watches = Vec::new();
     for _ in 0..100 {
         let mut watch = Watch::start(&caller, &format!("{}?watch=true", uri("v2"))).await;
-        watch.told(20).await;
+        watch.next_events(20).await;
         watches.push(watch);
     }
     let changed =
@@ -331,7 +331,7 @@ async fn conversion_failures_are_reported_with_upstream_messages() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let told = tokio::time::timeout(PATIENCE, told).await.unwrap();
+    let told = tokio::time::timeout(TIMEOUT, told).await.unwrap();
     assert!(told.starts_with(subject) && told.contains("302"), "{told}");
     server.stop();
 }
@@ -356,7 +356,7 @@ async fn hanging_webhook_blocks_only_requests_that_need_conversion() {
 }
 
 /// Webhooks that predate ConversionReview v1 omit the kind and apiVersion in their response.
-fn behave_as_of_old(_: &str, request: &Value) -> Reply {
+fn legacy_conversion_webhook(_: &str, request: &Value) -> Reply {
     if request["reviewVersion"] != "apiextensions.k8s.io/v1beta1" {
         return Reply::Raw(http::StatusCode::BAD_REQUEST, "", Vec::new());
     }
@@ -369,9 +369,9 @@ fn behave_as_of_old(_: &str, request: &Value) -> Reply {
 
 #[test]
 fn service_webhook_converts_with_a_v1beta1_conversion_review() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let server = api_server().await;
-        let hook = Hook::start_at(ADDRESS, &["hook.default.svc"], behave_as_of_old).await;
+        let hook = Hook::start_at(ADDRESS, &["hook.default.svc"], legacy_conversion_webhook).await;
         let caller = Caller::new(&server);
         let service =
             json!({"metadata": {"name": "hook"}, "spec": {"type": "ExternalName", "externalName": ADDRESS}});
@@ -392,7 +392,7 @@ fn service_webhook_converts_with_a_v1beta1_conversion_review() {
 
 #[tokio::test]
 async fn admission_policy_params_are_converted_to_the_param_kind_version() {
-    let (server, hook) = (guarded_server().await, Hook::start(&["127.0.0.1"], behave).await);
+    let (server, hook) = (guarded_server().await, Hook::start(&["127.0.0.1"], conversion_webhook).await);
     let caller = Caller::new(&server);
     created(&caller, DEFINITIONS, &definition(&hook.client("/convert"), "v1")).await;
     established(&caller, NAME).await;

@@ -12,7 +12,7 @@ use isopod_api::{Value, json};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn definition() -> Value {
     let schema = json!({"type": "object", "required": ["spec"], "properties": {
@@ -58,7 +58,7 @@ async fn until(caller: &Caller, name: &str, done: impl Fn(&Value) -> bool) -> Va
         }
         panic!("the watch ended");
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("a change of the definition")
+    tokio::time::timeout(TIMEOUT, wait).await.expect("a change of the definition")
 }
 
 fn has(definition: &Value, condition: &str, status: &str) -> bool {
@@ -109,9 +109,9 @@ async fn custom_resource_is_served_from_crd_creation_until_deletion() {
     let deleted = caller.delete(&format!("{DEFINITIONS}/widgets.example.com"), &Value::Null).await;
     assert_eq!(deleted.code, 200, "{}", deleted.body);
     assert!(has(&deleted.body, "Terminating", "True"), "{}", deleted.body);
-    let last = tokio::time::timeout(PATIENCE, events.frame()).await.unwrap().unwrap().unwrap();
+    let last = tokio::time::timeout(TIMEOUT, events.frame()).await.unwrap().unwrap().unwrap();
     assert!(last.into_data().unwrap().starts_with(b"{\"type\":\"DELETED\""));
-    let end = tokio::time::timeout(PATIENCE, events.frame()).await.expect("the watch ends with the kind");
+    let end = tokio::time::timeout(TIMEOUT, events.frame()).await.expect("the watch ends with the kind");
     assert!(end.is_none());
     assert_eq!(caller.get(&format!("{DEFINITIONS}/widgets.example.com")).await.code, 404);
     assert_eq!(caller.get(WIDGETS).await.code, 404);
@@ -156,7 +156,7 @@ async fn crd_deletion_waits_for_the_finalizers_of_its_objects() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, marked).await.expect("its objects are deleted");
+    tokio::time::timeout(TIMEOUT, marked).await.expect("its objects are deleted");
     let waiting = caller.get(&uri).await.body;
     assert_eq!(waiting["status"]["conditions"][2]["reason"], "InstanceDeletionInProgress", "{waiting}");
     let refused = [
@@ -175,7 +175,7 @@ async fn crd_deletion_waits_for_the_finalizers_of_its_objects() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, gone).await.expect("the definition goes with the last of them");
+    tokio::time::timeout(TIMEOUT, gone).await.expect("the definition goes with the last of them");
     server.stop();
 }
 
@@ -540,14 +540,14 @@ async fn openapi_documents_publish_and_track_the_crd_schema() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, described).await.expect("the document follows the definition");
+    tokio::time::timeout(TIMEOUT, described).await.expect("the document follows the definition");
     caller.delete(&format!("{DEFINITIONS}/widgets.example.com"), &Value::Null).await;
     let forgotten = async {
         while caller.get("/openapi/v2").await.body["definitions"]["com.example.v1.Widget"].is_object() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, forgotten).await.expect("what is gone is not described");
+    tokio::time::timeout(TIMEOUT, forgotten).await.expect("what is gone is not described");
     server.stop();
 }
 
@@ -569,6 +569,6 @@ async fn schema_change_defaults_and_prunes_stored_objects_on_read() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, grown).await.expect("the new schema is in use");
+    tokio::time::timeout(TIMEOUT, grown).await.expect("the new schema is in use");
     server.stop();
 }

@@ -15,7 +15,7 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 const THINGS: &str = "/apis/example.com/v1/things";
 const THINGS_KEY: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/things.example.com";
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A definition of cluster-wide `things` with these versions, the first of which is stored.
 fn definition(versions: &[&str], properties: Value) -> Value {
@@ -51,7 +51,7 @@ async fn becomes(caller: &Caller, uri: &str, holds: impl Fn(&Value) -> bool) -> 
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{uri} has not changed"))
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{uri} has not changed"))
 }
 
 #[tokio::test]
@@ -233,7 +233,7 @@ async fn apply_keeps_field_ownership_when_the_list_type_changes() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, wait).await.expect("the schema is in use");
+        tokio::time::timeout(TIMEOUT, wait).await.expect("the schema is in use");
     };
     let names = |thing: &Value| {
         let items = thing["list"].as_array().unwrap().iter();

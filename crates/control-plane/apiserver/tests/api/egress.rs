@@ -55,7 +55,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, hook: u16, asked: Ar
 }
 
 /// An egress configuration that uses a proxy.
-pub(crate) fn way(protocol: &str, transport: &Value) -> Egress {
+pub(crate) fn egress_through_proxy(protocol: &str, transport: &Value) -> Egress {
     let connection = json!({"proxyProtocol": protocol, "transport": transport});
     let selection = json!({"name": "cluster", "connection": connection});
     let configuration = json!({"apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration",
@@ -69,7 +69,7 @@ pub(crate) fn page(port: u16) -> String {
 }
 
 /// Makes the pod `p` at 198.51.100.7, an address that nobody has.
-pub(crate) async fn make_pod(caller: &Caller) {
+pub(crate) async fn create_pod(caller: &Caller) {
     let account = json!({"metadata": {"name": "default"}, "automountServiceAccountToken": false});
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     for (resource, object) in [("serviceaccounts", account), ("pods", pod)] {
@@ -88,14 +88,14 @@ async fn pods_and_webhooks_are_reached_through_an_http_connect_proxy() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("proxy.sock");
     let asked = proxy(&socket, hook.port).await;
-    let egress = way("HTTPConnect", &json!({"uds": {"udsName": socket}}));
+    let egress = egress_through_proxy("HTTPConnect", &json!({"uds": {"udsName": socket}}));
     let server = guarded_server_with(|config| config.egress = egress).await;
     let caller = Caller::new(&server);
     let created = async |uri: &str, object: Value| {
         let answer = caller.post(uri, &object).await;
         assert_eq!(answer.code, 201, "{uri}: {}", answer.body);
     };
-    make_pod(&caller).await;
+    create_pod(&caller).await;
 
     // A pod.
     let answer = caller.get(&page(8080)).await;
@@ -174,10 +174,10 @@ async fn tcp_proxy_is_dialed_with_mutual_tls_and_its_name_is_verified() {
     });
     let tls = json!({"caBundle": place("ca.crt"), "clientCert": place("client.crt"), "clientKey": place("client.key")});
     let proxied = async |tls: Value, url: String| {
-        let egress = way("HTTPConnect", &json!({"tcp": {"url": url, "tlsConfig": tls}}));
+        let egress = egress_through_proxy("HTTPConnect", &json!({"tcp": {"url": url, "tlsConfig": tls}}));
         let server = guarded_server_with(|config| config.egress = egress).await;
         let caller = Caller::new(&server);
-        make_pod(&caller).await;
+        create_pod(&caller).await;
         let answer = caller.get(&format!("{NAMESPACE}/pods/p:8080/proxy/page")).await;
         server.stop();
         answer

@@ -18,7 +18,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PREFIX: &[u8] = b"k8s:enc:kms:v2:vault:";
 /// Generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn server(store: &Arc<MemoryStore>, socket: &Path, timeout: &str) -> Arc<ApiServer> {
     let endpoint = format!("unix://{}", socket.display());
@@ -46,8 +46,8 @@ async fn create(caller: &Caller, name: &str) -> u16 {
 }
 
 /// Waits until a request is answered with a code.
-async fn settles(caller: &Caller, uri: &str, code: u16) {
-    let waited = tokio::time::timeout(PATIENCE, async {
+async fn wait_for_status(caller: &Caller, uri: &str, code: u16) {
+    let waited = tokio::time::timeout(TIMEOUT, async {
         while caller.get(uri).await.code != code {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -56,7 +56,7 @@ async fn settles(caller: &Caller, uri: &str, code: u16) {
 }
 
 /// Advances the server's clocks.
-async fn later(seconds: u64) {
+async fn advance_clock(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(seconds)).await;
     tokio::time::resume();
@@ -81,12 +81,12 @@ async fn secrets_are_kms_encrypted_and_reencrypted_after_key_rotation() {
     let secret = other.get(&format!("{SECRETS}/s")).await;
     assert_eq!(secret.body["data"]["k"], "aGlkZGVuLXZhbHVl");
     assert_eq!(create(&other, "t").await, 201);
-    settles(&caller, &format!("{SECRETS}/t"), 200).await;
+    wait_for_status(&caller, &format!("{SECRETS}/t"), 200).await;
 
     // After key rotation, old values stay readable and a no-op update re-encrypts them.
     plugin.key.send_replace("key-2");
-    later(61).await;
-    let renewed = tokio::time::timeout(PATIENCE, async {
+    advance_clock(61).await;
+    let renewed = tokio::time::timeout(TIMEOUT, async {
         loop {
             let secret = caller.get(&format!("{SECRETS}/s")).await;
             assert_eq!(secret.code, 200, "{}", secret.body);
@@ -118,11 +118,11 @@ async fn failing_kms_plugin_fails_only_the_requests_that_need_it() {
     plugin.manner.send_replace(KmsBehaviour::Fails);
     // A server with a cached key keeps using it for a while.
     assert_eq!(create(&caller, "t").await, 201);
-    later(61).await;
-    settles(&caller, "/readyz/kms-providers", 500).await;
+    advance_clock(61).await;
+    wait_for_status(&caller, "/readyz/kms-providers", 500).await;
     assert_eq!((caller.get("/healthz").await.code, caller.get("/livez").await.code), (500, 200));
     assert_eq!((create(&caller, "u").await, caller.get(&format!("{SECRETS}/s")).await.code), (201, 200));
-    later(180).await;
+    advance_clock(180).await;
     assert_eq!((create(&caller, "v").await, caller.get(&format!("{SECRETS}/s")).await.code), (500, 200));
     first.stop();
 
@@ -144,9 +144,9 @@ async fn failing_kms_plugin_fails_only_the_requests_that_need_it() {
     let caller = Caller::new(&server);
     assert_eq!(caller.get(SECRETS).await.code, 500);
     plugin.manner.send_replace(KmsBehaviour::Well);
-    later(4).await;
-    settles(&caller, &format!("{SECRETS}/s"), 200).await;
-    settles(&caller, "/readyz/kms-providers", 200).await;
+    advance_clock(4).await;
+    wait_for_status(&caller, &format!("{SECRETS}/s"), 200).await;
+    wait_for_status(&caller, "/readyz/kms-providers", 200).await;
     assert_eq!(create(&caller, "x").await, 201);
     server.stop();
 }

@@ -15,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::egress::{make_pod, page, way};
+use crate::egress::{create_pod, egress_through_proxy, page};
 use crate::support::{Caller, guarded_server_with};
 
 type EventLog = Arc<Mutex<Vec<String>>>;
@@ -27,7 +27,7 @@ async fn serve(stream: UnixStream, told: EventLog) {
             assert_eq!(request.uri().path(), PROXY);
             let method = tower::service_fn(move |packets: tonic::Request<tonic::Streaming<Vec<u8>>>| {
                 let (out, answers) = mpsc::channel(1);
-                tokio::spawn(attend(packets.into_inner(), out, Arc::clone(&told)));
+                tokio::spawn(serve_tunnel(packets.into_inner(), out, Arc::clone(&told)));
                 let answers = ReceiverStream::new(answers).map(|packet: Packet| Ok(packet.encode_to_vec()));
                 std::future::ready(Ok::<_, tonic::Status>(tonic::Response::new(answers)))
             });
@@ -39,7 +39,7 @@ async fn serve(stream: UnixStream, told: EventLog) {
 }
 
 /// Acts as the requested target and serves a page of a million letters, unless the port selects a failure.
-async fn attend(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet>, told: EventLog) {
+async fn serve_tunnel(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet>, told: EventLog) {
     let mut next = async || Packet::decode(packets.message().await.ok()??.as_slice()).ok()?.payload;
     let Some(Payload::DialRequest(dial)) = next().await else { panic!("no place is asked for") };
     assert_eq!(dial.protocol, "tcp");
@@ -76,10 +76,10 @@ async fn attend(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet
 async fn pods_are_reached_through_a_grpc_proxy_and_dial_errors_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("proxy.sock");
-    let egress = way("GRPC", &json!({"uds": {"udsName": socket}}));
+    let egress = egress_through_proxy("GRPC", &json!({"uds": {"udsName": socket}}));
     let server = guarded_server_with(|config| config.egress = egress).await;
     let caller = Caller::new(&server);
-    make_pod(&caller).await;
+    create_pod(&caller).await;
     let refused = async |port: u16, why: &str| {
         let answer = caller.get(&page(port)).await;
         assert_eq!(answer.code, 503, "{port}");

@@ -73,7 +73,7 @@ async fn cluster(tls: Arc<rustls::ClientConfig>) -> Arc<ApiServer> {
 }
 
 /// Requests a tunnel; returns the status line and the connection.
-async fn ask(server: &Arc<ApiServer>, who: &str, more: &str) -> (String, BufReader<DuplexStream>) {
+async fn request_tunnel(server: &Arc<ApiServer>, who: &str, more: &str) -> (String, BufReader<DuplexStream>) {
     let mut stream = connect(server);
     let text = format!(
         "POST /node-tunnel HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {who}\r\nconnection: Upgrade\r\n\
@@ -85,7 +85,7 @@ async fn ask(server: &Arc<ApiServer>, who: &str, more: &str) -> (String, BufRead
 }
 
 /// The node's end of a tunnel.
-fn lead(tunnel: BufReader<DuplexStream>, port: u16) -> JoinHandle<hyper::Result<()>> {
+fn serve_node_end(tunnel: BufReader<DuplexStream>, port: u16) -> JoinHandle<hyper::Result<()>> {
     let service = service_fn(move |request: Request<Incoming>| async move {
         assert_eq!(request.method(), Method::CONNECT);
         let mut kubelet = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
@@ -116,15 +116,15 @@ async fn node_can_open_a_tunnel_only_to_its_own_kubelet() {
 
     let as_node = "impersonate-user: system:node:n\r\nimpersonate-group: system:nodes\r\n";
     for (who, more) in [("admin", ""), ("admin", as_node)] {
-        let (answer, _) = ask(&server, who, more).await;
+        let (answer, _) = request_tunnel(&server, who, more).await;
         assert!(answer.contains(" 403 "), "{who} {more}: {answer}");
     }
-    let (answer, _) = ask(&server, "system:node:unknown", "").await;
+    let (answer, _) = request_tunnel(&server, "system:node:unknown", "").await;
     assert!(answer.contains(" 404 "), "{answer}");
 
-    let (answer, tunnel) = ask(&server, "system:node:other", "").await;
+    let (answer, tunnel) = request_tunnel(&server, "system:node:other", "").await;
     assert!(answer.contains(" 101 "), "{answer}");
-    let others = lead(tunnel, port);
+    let others = serve_node_end(tunnel, port);
     let of_other = "/api/v1/nodes/other/proxy/old";
     let deadline = Instant::now() + Duration::from_secs(60);
     while caller.get(of_other).await.code != 302 {
@@ -133,9 +133,9 @@ async fn node_can_open_a_tunnel_only_to_its_own_kubelet() {
     }
     assert_eq!(caller.get(LOG).await.code, 500, "another node's way is taken");
 
-    let (answer, tunnel) = ask(&server, "system:node:n", "").await;
+    let (answer, tunnel) = request_tunnel(&server, "system:node:n", "").await;
     assert!(answer.contains(" 101 "), "{answer}");
-    let own = lead(tunnel, port);
+    let own = serve_node_end(tunnel, port);
     log_becomes(&caller, 200).await;
     assert_eq!(caller.get(LOG).await.bytes, b"line");
     own.abort();

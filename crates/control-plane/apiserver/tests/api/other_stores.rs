@@ -4,20 +4,20 @@ use crate::support::swaps;
 
 #[test]
 fn any_store_tests_pass_on_the_embedded_store() {
-    swaps::again_on_embedded();
+    swaps::rerun_on_embedded();
 }
 
 #[test]
 fn any_store_tests_pass_on_a_three_member_store() {
-    swaps::again_on_three_members();
+    swaps::rerun_on_three_members();
 }
 
 #[test]
 fn any_store_tests_pass_on_etcd_3_4() {
-    swaps::again_on_etcd_3_4();
+    swaps::rerun_on_etcd_3_4();
 }
 
 #[test]
 fn any_store_tests_pass_on_etcd_3_5() {
-    swaps::again_on_etcd_3_5();
+    swaps::rerun_on_etcd_3_5();
 }

@@ -11,7 +11,7 @@ use crate::support::{ApiResponse, Caller, server};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A kind whose schema changes.
 struct Kind<'c> {
@@ -40,7 +40,7 @@ impl Kind<'_> {
 
     /// Sets the kind's properties, and waits until an object is rejected for violating them. An invalid label name on
     /// the probe object does not mask that error.
-    async fn obey(&self, mut properties: Value) {
+    async fn set_schema(&self, mut properties: Value) {
         properties["sentinel"] = json!({"type": "string", "enum": ["found"]});
         let schema = json!({"type": "object", "properties": properties});
         let patch =
@@ -60,19 +60,19 @@ impl Kind<'_> {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, refused).await.expect("the schema is in use");
+        tokio::time::timeout(TIMEOUT, refused).await.expect("the schema is in use");
     }
 }
 
 /// An object with one value in all sorts of places.
-fn everywhere(value: &str) -> Value {
+fn object_filled_with(value: &str) -> Value {
     let field = json!({"field": value});
     json!({"field": value, "struct": field, "map": {"foo": field, "bar": field},
         "list": [{"key": "foo", "field": value}, {"key": "bar", "field": value}]})
 }
 
 /// A schema of such objects.
-fn each(field: Value) -> Value {
+fn schema_filled_with(field: Value) -> Value {
     let fields = json!({"key": {"type": "string"}, "field": field, "other": {"type": "string"}});
     let object = json!({"type": "object", "properties": fields});
     let mut item = object.clone();
@@ -111,14 +111,14 @@ async fn schema_errors_are_ratcheted_only_for_unchanged_fields() {
     let server = server().await;
     let caller = Caller::new(&server);
     let kind = Kind::new(&caller, "kept").await;
-    ok(&kind.apply("one", everywhere("foo")).await);
-    kind.obey(each(json!({"type": "string", "enum": ["notfoo"]}))).await;
-    ok(&kind.apply("one", labelled(everywhere("foo"))).await);
+    ok(&kind.apply("one", object_filled_with("foo")).await);
+    kind.set_schema(schema_filled_with(json!({"type": "string", "enum": ["notfoo"]}))).await;
+    ok(&kind.apply("one", labelled(object_filled_with("foo"))).await);
 
     let kind = Kind::new(&caller, "changed").await;
-    ok(&kind.apply("one", everywhere("foo")).await);
-    kind.obey(each(json!({"type": "string", "enum": ["foo"]}))).await;
-    names(&kind.apply("one", everywhere("notfoo")).await, &BY_SCHEMA);
+    ok(&kind.apply("one", object_filled_with("foo")).await);
+    kind.set_schema(schema_filled_with(json!({"type": "string", "enum": ["foo"]}))).await;
+    names(&kind.apply("one", object_filled_with("notfoo")).await, &BY_SCHEMA);
     server.stop();
 }
 
@@ -126,12 +126,13 @@ async fn schema_errors_are_ratcheted_only_for_unchanged_fields() {
 async fn cel_rules_are_ratcheted_for_unchanged_fields_except_transition_rules() {
     let server = server().await;
     let caller = Caller::new(&server);
-    let obeys =
-        |rule: Value| each(json!({"type": "string", "maxLength": 6, "x-kubernetes-validations": [rule]}));
+    let obeys = |rule: Value| {
+        schema_filled_with(json!({"type": "string", "maxLength": 6, "x-kubernetes-validations": [rule]}))
+    };
     let kind = Kind::new(&caller, "kept").await;
-    ok(&kind.apply("one", everywhere("notfoo")).await);
-    kind.obey(obeys(json!({"rule": "self == 'foo'"}))).await;
-    let mut more = everywhere("notfoo");
+    ok(&kind.apply("one", object_filled_with("notfoo")).await);
+    kind.set_schema(obeys(json!({"rule": "self == 'foo'"}))).await;
+    let mut more = object_filled_with("notfoo");
     for place in ["/struct", "/map/foo", "/map/bar", "/list/0", "/list/1"] {
         more.pointer_mut(place).unwrap()["other"] = "new".into();
     }
@@ -142,20 +143,20 @@ async fn cel_rules_are_ratcheted_for_unchanged_fields_except_transition_rules() 
     assert_eq!(warnings.filter(|warning| warning.contains("failed rule")).count(), BY_RULE.len());
 
     let kind = Kind::new(&caller, "changed").await;
-    ok(&kind.apply("one", everywhere("foo")).await);
-    kind.obey(obeys(json!({"rule": "self == 'foo'"}))).await;
-    names(&kind.apply("one", everywhere("notfoo")).await, &BY_RULE);
+    ok(&kind.apply("one", object_filled_with("foo")).await);
+    kind.set_schema(obeys(json!({"rule": "self == 'foo'"}))).await;
+    names(&kind.apply("one", object_filled_with("notfoo")).await, &BY_RULE);
 
     // A transition rule is evaluated even if nothing changes.
     let kind = Kind::new(&caller, "compared").await;
-    ok(&kind.apply("one", everywhere("foo")).await);
-    kind.obey(obeys(json!({"rule": "self != oldSelf"}))).await;
-    names(&kind.apply("one", labelled(everywhere("foo"))).await, &BY_RULE);
+    ok(&kind.apply("one", object_filled_with("foo")).await);
+    kind.set_schema(obeys(json!({"rule": "self != oldSelf"}))).await;
+    names(&kind.apply("one", labelled(object_filled_with("foo"))).await, &BY_RULE);
     let optional = json!({"rule": "!oldSelf.hasValue() || self != oldSelf.value()", "optionalOldSelf": true});
-    kind.obey(obeys(optional)).await;
-    ok(&kind.apply("two", everywhere("foo")).await);
-    names(&kind.apply("two", labelled(everywhere("foo"))).await, &BY_RULE);
-    ok(&kind.apply("two", everywhere("new")).await);
+    kind.set_schema(obeys(optional)).await;
+    ok(&kind.apply("two", object_filled_with("foo")).await);
+    names(&kind.apply("two", labelled(object_filled_with("foo"))).await, &BY_RULE);
+    ok(&kind.apply("two", object_filled_with("new")).await);
     server.stop();
 }
 
@@ -192,7 +193,7 @@ async fn items_of_a_changed_list_without_keys_are_not_ratcheted() {
         let list = json!({"type": "array", "maxItems": 5, "items": item});
         let mut set = list.clone();
         set["x-kubernetes-list-type"] = "set".into();
-        kind.obey(json!({"atomicArray": list, "setArray": set})).await;
+        kind.set_schema(json!({"atomicArray": list, "setArray": set})).await;
         names(&kind.apply("one", labelled(lists(&["notfoo"]))).await, places);
     }
     server.stop();

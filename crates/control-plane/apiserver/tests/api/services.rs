@@ -62,7 +62,7 @@ fn service(name: &str, spec: Value) -> Value {
 }
 
 /// A Service that asks for a fixed cluster IP and node port.
-fn fixed(verdict: &str) -> Value {
+fn service_with_fixed_addresses(verdict: &str) -> Value {
     json!({"metadata": {"name": "fixed", "labels": {"verdict": verdict}},
         "spec": {"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30009}]}})
 }
@@ -93,13 +93,13 @@ async fn validating_admission_sees_the_allocated_cluster_ip_and_node_ports() {
 async fn denied_and_dry_run_writes_keep_no_allocation() {
     let (_server, caller, _) = cluster().await;
     let dry = format!("{SERVICES}?dryRun=All");
-    assert_eq!(caller.post(SERVICES, &fixed("deny")).await.code, 403);
-    spec_of(caller.post(&dry, &fixed("allow")).await);
+    assert_eq!(caller.post(SERVICES, &service_with_fixed_addresses("deny")).await.code, 403);
+    spec_of(caller.post(&dry, &service_with_fixed_addresses("allow")).await);
     spec_of(caller.post(SERVICES, &service("a", json!({"ports": [{"port": 80}]}))).await);
     let denied = json!({"metadata": {"labels": {"verdict": "deny"}},
         "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 30009}]}});
     assert_eq!(caller.patch(&format!("{SERVICES}/a"), MERGE, &denied).await.code, 403);
-    spec_of(caller.post(SERVICES, &fixed("allow")).await);
+    spec_of(caller.post(SERVICES, &service_with_fixed_addresses("allow")).await);
     // A dry run reports the port that is taken.
     let ports =
         json!([{"name": "a", "port": 1, "nodePort": 30008}, {"name": "b", "port": 2, "nodePort": 30009}]);
@@ -110,13 +110,13 @@ async fn denied_and_dry_run_writes_keep_no_allocation() {
 #[tokio::test]
 async fn a_cancelled_request_keeps_no_allocation() {
     let (_server, caller, validator) = cluster().await;
-    let hanging = fixed("hang");
+    let hanging = service_with_fixed_addresses("hang");
     tokio::select! {
         answer = caller.post(SERVICES, &hanging) => panic!("{}", answer.body),
         () = validator.hanging.notified() => {}
     }
     let created = async {
-        while caller.post(SERVICES, &fixed("allow")).await.code != 201 {
+        while caller.post(SERVICES, &service_with_fixed_addresses("allow")).await.code != 201 {
             tokio::task::yield_now().await;
         }
     };
@@ -135,7 +135,7 @@ async fn a_load_balancer_that_allocates_no_node_ports_holds_those_it_has() {
     };
     let spec = spec_of(caller.post(SERVICES, &balancer("a", false, 30009)).await);
     assert!(spec["ports"][1]["nodePort"].is_null());
-    assert_eq!(caller.post(SERVICES, &fixed("allow")).await.code, 422);
+    assert_eq!(caller.post(SERVICES, &service_with_fixed_addresses("allow")).await.code, 422);
 
     let before = spec_of(caller.post(SERVICES, &balancer("b", true, 30010)).await);
     let off = json!({"spec": {"allocateLoadBalancerNodePorts": false}});

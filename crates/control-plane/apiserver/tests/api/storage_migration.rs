@@ -23,7 +23,7 @@ const KEY_2: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 /// The ways to write an object, each of which is also the name of one. Custom resources lack the last.
 const WRITES: [&str; 5] = ["put", "apply", "json-patch", "merge-patch", "strategic-merge-patch"];
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn stored(store: &MemoryStore, key: &str) -> KeyValue {
     store.range(RangeRequest::key(format!("/registry/{key}"))).await.unwrap().kvs.remove(0)
@@ -148,7 +148,7 @@ async fn define(caller: &Caller, store: &MemoryStore, storage: &str, conversion:
             }
         }
     };
-    tokio::time::timeout(PATIENCE, in_effect).await.unwrap();
+    tokio::time::timeout(TIMEOUT, in_effect).await.unwrap();
 }
 
 /// Migrates objects from version 1 to 2 by writes in either version. `field` is the name of `size` in version 2.
@@ -190,7 +190,7 @@ async fn custom_resources_migrate(conversion: Value, field: &str) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, removed).await.unwrap();
+    tokio::time::timeout(TIMEOUT, removed).await.unwrap();
     assert_eq!(caller.get(&gadget("v2", "v1-put")).await.body[field], json!(3));
     server.stop();
 }

@@ -20,7 +20,7 @@ fn versions(storage: &str) -> Value {
     json!([version("v1"), version("v2")])
 }
 
-fn notes(version: &str) -> String {
+fn notes_uri(version: &str) -> String {
     format!("/apis/example.com/{version}/namespaces/default/notes")
 }
 
@@ -30,7 +30,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 /// Changes the stored version again and again, and uses objects in both versions right after it.
-async fn nobody_notices(conversion: Value) {
+async fn check_storage_version_changes(conversion: Value) {
     let server = server().await;
     let caller = Caller::new(&server);
     let definition = json!({"metadata": {"name": NAME}, "spec": {"group": "example.com", "scope": "Namespaced",
@@ -48,26 +48,26 @@ async fn nobody_notices(conversion: Value) {
         let name = format!("n{round:02}");
         let note =
             json!({"apiVersion": format!("example.com/{other}"), "kind": "Note", "metadata": {"name": name}});
-        let made = caller.post(&notes(other), &note).await;
+        let made = caller.post(&notes_uri(other), &note).await;
         assert_eq!(made.code, 201, "round {round}: {}", made.body);
         known.push(name);
         for version in [other, stored] {
-            let list = caller.get(&notes(version)).await.body;
+            let list = caller.get(&notes_uri(version)).await.body;
             assert_eq!(names(&list), known, "round {round}, {version}");
             let api_version = format!("example.com/{version}");
             assert!(list["items"].as_array().unwrap().iter().all(|note| note["apiVersion"] == api_version));
         }
         let patch = json!([{"op": "add", "path": "/dummy", "value": round}]);
-        let patched = caller.patch(&format!("{}/n00", notes(stored)), "json-patch+json", &patch).await;
+        let patched = caller.patch(&format!("{}/n00", notes_uri(stored)), "json-patch+json", &patch).await;
         assert_eq!((patched.code, &patched.body["dummy"]), (200, &json!(round)), "{}", patched.body);
-        assert_eq!(caller.get(&format!("{}/n00", notes(other))).await.body["dummy"], json!(round));
+        assert_eq!(caller.get(&format!("{}/n00", notes_uri(other))).await.body["dummy"], json!(round));
     }
     server.stop();
 }
 
 #[tokio::test]
 async fn storage_version_change_is_invisible_to_clients_without_conversion() {
-    nobody_notices(json!({"strategy": "None"})).await;
+    check_storage_version_changes(json!({"strategy": "None"})).await;
 }
 
 #[tokio::test]
@@ -84,5 +84,5 @@ async fn storage_version_change_is_invisible_to_clients_with_a_webhook() {
     });
     let client = hook.await.client("/");
     let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": client});
-    nobody_notices(json!({"strategy": "Webhook", "webhook": webhook})).await;
+    check_storage_version_changes(json!({"strategy": "Webhook", "webhook": webhook})).await;
 }

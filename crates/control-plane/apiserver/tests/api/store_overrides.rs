@@ -49,7 +49,7 @@ impl TwoStores {
     }
 
     /// Whether the default store and the second one have a key.
-    async fn have(&self, key: &str) -> (bool, bool) {
+    async fn contain(&self, key: &str) -> (bool, bool) {
         (stored(&*self.default, key).await.is_some(), stored(&*self.second, key).await.is_some())
     }
 }
@@ -92,9 +92,9 @@ async fn objects_are_written_to_and_deleted_from_their_own_store() {
     create(&caller, MAPS, named("a")).await;
     create(&caller, EVENTS, event("a")).await;
     let lease = create(&caller, LEASES, named("a")).await;
-    assert_eq!(stores.have("configmaps/default/a").await, (true, false));
-    assert_eq!(stores.have("events/default/a").await, (false, true));
-    assert_eq!(stores.have("leases/default/a").await, (false, true));
+    assert_eq!(stores.contain("configmaps/default/a").await, (true, false));
+    assert_eq!(stores.contain("events/default/a").await, (false, true));
+    assert_eq!(stores.contain("leases/default/a").await, (false, true));
     let other_group = "/apis/events.k8s.io/v1/namespaces/default/events";
     assert_eq!(names(&caller.get(other_group).await.body), ["a"]);
 
@@ -111,7 +111,7 @@ async fn objects_are_written_to_and_deleted_from_their_own_store() {
     // The requests by which the namespace controller empties a namespace.
     for (path, key) in [(other_group, "events/default/a"), (LEASES, "leases/default/a")] {
         assert_eq!(caller.delete(path, &Value::Null).await.code, 200);
-        assert_eq!(stores.have(key).await, (false, false));
+        assert_eq!(stores.contain(key).await, (false, false));
         assert!(names(&caller.get(path).await.body).is_empty());
     }
     server.stop();
@@ -192,13 +192,13 @@ async fn authorizer_and_allocators_use_the_overridden_store() {
     // The authorizer's own wait for the write is bounded by time; this one is not.
     assert_eq!(names(&admin.get(&format!("{rbac}/rolebindings")).await.body), ["b"]);
     assert_eq!(anna.get(MAPS).await.code, 200);
-    assert_eq!(stores.have("roles/default/r").await, (true, false));
-    assert_eq!(stores.have("rolebindings/default/b").await, (false, true));
+    assert_eq!(stores.contain("roles/default/r").await, (true, false));
+    assert_eq!(stores.contain("rolebindings/default/b").await, (false, true));
 
     let service = json!({"metadata": {"name": "s"}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}});
     create(&admin, "/api/v1/namespaces/default/services", service).await;
     for key in ["services/specs/default/s", "ranges/servicenodeports", "namespaces/default"] {
-        assert_eq!(stores.have(key).await, (false, true), "{key}");
+        assert_eq!(stores.contain(key).await, (false, true), "{key}");
     }
     server.stop();
 }

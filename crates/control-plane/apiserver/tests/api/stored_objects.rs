@@ -19,7 +19,7 @@ const THING: &str = "/apis/example.org/v1/namespaces/default/things/t";
 const THING_KEY: &str = "example.org/things/default/t";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn put(store: &MemoryStore, key: &str, value: &Value) {
     store.put(PutRequest::new(format!("/registry/{key}"), value.to_json())).await.unwrap();
@@ -169,7 +169,7 @@ async fn an_object_that_cannot_be_decoded_never_counts_as_absent() {
     let watch = caller.0.send(request).await.unwrap().into_body();
 
     put(&store, KEY, &map("v9")).await;
-    let events = tokio::time::timeout(PATIENCE, watch.collect()).await.unwrap().unwrap().to_bytes();
+    let events = tokio::time::timeout(TIMEOUT, watch.collect()).await.unwrap().unwrap().to_bytes();
     assert_eq!(events, "", "the watch ends without an event");
     let restarted = server_on(store.clone(), |_| {}).await;
     for caller in [caller.clone(), Caller::new(&restarted)] {
@@ -229,7 +229,7 @@ async fn a_list_recovers_when_a_reload_brings_the_missing_encryption_key() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, recovered).await.unwrap();
+    tokio::time::timeout(TIMEOUT, recovered).await.unwrap();
     reader.stop();
 }
 
@@ -274,7 +274,7 @@ async fn every_kind_is_read_as_it_was_written() {
                     }
                 }
             };
-            let (written, read) = tokio::time::timeout(PATIENCE, same_revision).await.unwrap();
+            let (written, read) = tokio::time::timeout(TIMEOUT, same_revision).await.unwrap();
             samples::differences(&path, &written, &read, &mut differences);
         }
         // Decoding writes out times that are not set, which means the same to every client.

@@ -17,7 +17,7 @@ const REVIEWS: &str = "/apis/authentication.k8s.io/v1";
 const OWN: &str = "https://kubernetes.default.svc";
 
 /// Tokens are `NAME-token`, or `NAME-token-AUDIENCE`.
-fn judge(spec: &Value) -> Value {
+fn authenticate(spec: &Value) -> Value {
     let token = spec["token"].as_str().unwrap();
     match token.split_once("-token") {
         Some((name, audience)) => json!({
@@ -49,7 +49,7 @@ async fn whoami(server: &Arc<ApiServer>, token: &str) -> Result<Value, u16> {
 
 #[tokio::test]
 async fn webhook_authenticates_tokens_and_its_responses_are_cached() {
-    let webhook = Reviewer::start(judge).await;
+    let webhook = Reviewer::start(authenticate).await;
     for version in ["v1", "v1beta1"] {
         let server = server(&webhook, version, Duration::from_secs(600)).await;
         let ann = json!({"username": "ann", "uid": "7", "groups": ["dev", "system:authenticated"], "extra": {"team": ["a"]}});
@@ -80,7 +80,7 @@ async fn webhook_authenticates_tokens_and_its_responses_are_cached() {
 
 #[tokio::test]
 async fn hanging_webhook_does_not_block_cached_or_service_account_tokens() {
-    let webhook = Reviewer::start(judge).await;
+    let webhook = Reviewer::start(authenticate).await;
     let server = server(&webhook, "v1", Duration::from_secs(600)).await;
     assert!(whoami(&server, "ann-token").await.is_ok());
     let admin = Caller::new(&server);
@@ -115,7 +115,7 @@ async fn hanging_webhook_does_not_block_cached_or_service_account_tokens() {
 
 #[tokio::test]
 async fn webhook_failure_gives_401_and_is_not_cached() {
-    let webhook = Reviewer::start(judge).await;
+    let webhook = Reviewer::start(authenticate).await;
     let server = server(&webhook, "v1", Duration::from_secs(600)).await;
     // A closed connection may have been stale, so a new one is tried.
     for (manner, asked_max) in

@@ -27,7 +27,7 @@ const GADGETS: [&str; 2] = ["/apis/example.org/v1/gadgets", "/apis/example.org/v
 const WITHOUT_SAMPLE: [&str; 2] = ["podcertificaterequests", "storageversionmigrations"];
 const LABEL: &str = "example.org/written-by";
 /// Far beyond what a step takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Objects by their path.
 type Objects = BTreeMap<String, Value>;
@@ -131,7 +131,7 @@ async fn wait_until_served(caller: &Caller, collection: &str) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, served).await.unwrap_or_else(|_| panic!("{collection} is not served"));
+    tokio::time::timeout(TIMEOUT, served).await.unwrap_or_else(|_| panic!("{collection} is not served"));
 }
 
 /// Every object in every served version, including those that a server creates itself.

@@ -8,7 +8,7 @@ use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 /// Waits until each line starts a line of the controller manager's metrics.
-async fn served(lines: &[&str]) {
+async fn wait_for_metrics(lines: &[&str]) {
     eventually("metrics", || async {
         let text = Target::ControllerManager.render();
         let Some(missing) = lines.iter().find(|line| !text.contains(&format!("\n{line}"))) else {
@@ -50,7 +50,7 @@ async fn jobs(cluster: &Cluster) {
         "template": template("job", "Never")});
     cluster.create("jobs", object("batch/v1", "Job", "job", spec)).await;
     set_pod_statuses(cluster, "job", 2, json!({"phase": "Succeeded"})).await;
-    served(&[
+    wait_for_metrics(&[
         r#"job_controller_job_syncs_total{action="pods_created",completion_mode="Indexed",result="success"}"#,
         r#"job_controller_jobs_finished_total{completion_mode="Indexed",reason="CompletionsReached",result="succeeded"} 1"#,
         r#"job_controller_job_pods_finished_total{completion_mode="Indexed",result="succeeded"} 2"#,
@@ -66,7 +66,7 @@ async fn jobs(cluster: &Cluster) {
     let missed = Patch::Merge(json!({"status": {"lastScheduleTime": "2020-01-01T00:00:00Z"}}));
     let crons = cluster.api("batch/v1", "CronJob", "cronjobs", Some("default"));
     crons.patch_status("cron", &PatchParams::default(), &missed).await.unwrap();
-    served(&["cronjob_controller_job_creation_skew_duration_seconds_count 1\n"]).await;
+    wait_for_metrics(&["cronjob_controller_job_creation_skew_duration_seconds_count 1\n"]).await;
 }
 
 async fn autoscaling(cluster: &Cluster) {
@@ -77,7 +77,7 @@ async fn autoscaling(cluster: &Cluster) {
     let autoscaler = object("autoscaling/v2", "HorizontalPodAutoscaler", "web", spec);
     cluster.create("horizontalpodautoscalers", autoscaler).await;
     // The first pass raises the replicas to the minimum, and later ones find no metrics API.
-    served(&[
+    wait_for_metrics(&[
         r#"horizontal_pod_autoscaler_controller_reconciliations_total{action="scale_up",error="none"} 1"#,
         r#"horizontal_pod_autoscaler_controller_reconciliations_total{action="none",error="internal"}"#,
         r#"horizontal_pod_autoscaler_controller_metric_computation_total{action="none",error="internal",metric_type="Resource"}"#,
@@ -90,7 +90,7 @@ async fn endpoint_slices(cluster: &Cluster) {
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}], "publishNotReadyAddresses": true,
         "trafficDistribution": "PreferSameNode"});
     cluster.create("services", object("v1", "Service", "web", spec)).await;
-    served(&[
+    wait_for_metrics(&[
         "endpoint_slice_controller_endpoints_desired 2\n",
         "endpoint_slice_controller_num_endpoint_slices 1\n",
         "endpoint_slice_controller_desired_endpoint_slices 1\n",
@@ -100,7 +100,7 @@ async fn endpoint_slices(cluster: &Cluster) {
     .await;
     let services = cluster.api("v1", "Service", "services", Some("default"));
     services.delete("web", &DeleteParams::default()).await.unwrap();
-    served(&["endpoint_slice_controller_endpoints_desired 0\n"]).await;
+    wait_for_metrics(&["endpoint_slice_controller_endpoints_desired 0\n"]).await;
 }
 
 async fn nodes(cluster: &Cluster) {
@@ -110,7 +110,7 @@ async fn nodes(cluster: &Cluster) {
             "status": {"conditions": [{"type": "Ready", "status": ready, "lastHeartbeatTime": "2026-01-01T00:00:00Z"}]}});
         cluster.create("nodes", node).await;
     }
-    served(&[
+    wait_for_metrics(&[
         "node_collector_evictions_total{zone=\":\0:z\"} 1\n",
         "node_collector_zone_health{zone=\":\0:z\"} 50\n",
     ])
@@ -126,12 +126,14 @@ async fn controllers_count_their_work_and_clear_their_gauges() {
     })
     .await;
     cluster.account("default").await;
-    served(&[r#"running_managed_controllers{manager="kube-controller-manager",name="job"} 1"#]).await;
+    wait_for_metrics(&[r#"running_managed_controllers{manager="kube-controller-manager",name="job"} 1"#])
+        .await;
     jobs(&cluster).await;
     autoscaling(&cluster).await;
     endpoint_slices(&cluster).await;
     nodes(&cluster).await;
     cluster.end().await;
-    served(&[r#"running_managed_controllers{manager="kube-controller-manager",name="job"} 0"#]).await;
+    wait_for_metrics(&[r#"running_managed_controllers{manager="kube-controller-manager",name="job"} 0"#])
+        .await;
     assert!(!Target::ControllerManager.render().contains("node_collector_zone_size"));
 }

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 async fn node(cluster: &Cluster, name: &str) {
     let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}});
     cluster.create("nodes", object).await;
-    beat(cluster, name).await;
+    heartbeat(cluster, name).await;
 }
 
 /// Plays the kubelet's heartbeat.
-async fn beat(cluster: &Cluster, name: &str) {
+async fn heartbeat(cluster: &Cluster, name: &str) {
     let nodes = cluster.api("v1", "Node", "nodes", None);
     let now = jiff::Timestamp::now().to_string();
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady",
@@ -53,7 +53,7 @@ async fn unreachable_node_is_tainted_and_evicted_and_untainted_on_recovery() {
     cluster.create("pods", pod("goes", "bad")).await;
     let pods = cluster.api("v1", "Pod", "pods", Some("default"));
     eventually("eviction", || async {
-        beat(&cluster, "good").await;
+        heartbeat(&cluster, "good").await;
         let found = list(&pods).await;
         let deleted = |name: &str| {
             found
@@ -72,8 +72,8 @@ async fn unreachable_node_is_tainted_and_evicted_and_untainted_on_recovery() {
         bad["spec"]["taints"].as_array().unwrap().iter().map(|t| &t["effect"]).collect();
     assert!(effects.contains(&&json!("NoExecute")) && effects.contains(&&json!("NoSchedule")), "{bad}");
     eventually("recovery", || async {
-        beat(&cluster, "good").await;
-        beat(&cluster, "bad").await;
+        heartbeat(&cluster, "good").await;
+        heartbeat(&cluster, "bad").await;
         let bad = serde_json::to_value(nodes.get("bad").await.unwrap()).unwrap();
         if bad["spec"]["taints"].is_null() { Ok(()) } else { Err(bad["spec"].to_string()) }
     })

@@ -36,7 +36,7 @@ fn pod(name: &str, node: &str) -> Value {
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}})
 }
 
-async fn shop(cluster: &Cluster) {
+async fn create_namespace(cluster: &Cluster) {
     let shop = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     cluster.create("namespaces", shop).await;
     cluster.account("shop").await;
@@ -68,7 +68,7 @@ async fn bound(cluster: &Cluster, source: Value, provisioned_by: &str) {
     .await;
 }
 
-async fn told(cluster: &Cluster, text: &str) {
+async fn wait_for_event(cluster: &Cluster, text: &str) {
     let events = cluster.api("v1", "Event", "events", Some("shop"));
     eventually(text, || async {
         let seen: Vec<String> =
@@ -94,7 +94,7 @@ async fn attached_to(attachments: &Api<DynamicObject>, node: &str) -> String {
     list(attachments).await[0]["metadata"]["name"].as_str().unwrap().to_owned()
 }
 
-async fn mountable(nodes: &Api<DynamicObject>, node: &str, want: Value) {
+async fn wait_for_attached_volumes(nodes: &Api<DynamicObject>, node: &str, want: Value) {
     eventually(&format!("volumes of {node}"), || async {
         let node = serde_json::to_value(nodes.get(node).await.unwrap()).unwrap();
         let names = node["status"]["volumesAttached"].as_array().cloned().unwrap_or_default();
@@ -107,7 +107,7 @@ async fn mountable(nodes: &Api<DynamicObject>, node: &str, want: Value) {
 #[tokio::test(flavor = "multi_thread")]
 async fn volume_attachment_follows_its_pods_from_node_to_node() {
     let mut cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     node(&cluster, "a").await;
     node(&cluster, "b").await;
     bound(&cluster, json!({"csi": {"driver": "d.example", "volumeHandle": "disk-7"}}), "d.example").await;
@@ -119,26 +119,30 @@ async fn volume_attachment_follows_its_pods_from_node_to_node() {
     let name = attached_to(&attachments, "a").await;
     assert_eq!(name, "csi-8f69370e69c8a93b36e72a7c28164c13ba6a00b3df762d6928c9ca9a442593ec");
     merge_status(&attachments, &name, json!({"attached": true})).await;
-    mountable(&nodes, "a", json!([NAME])).await;
-    told(&cluster, "AttachVolume.Attach succeeded for volume \"disk\"").await;
+    wait_for_attached_volumes(&nodes, "a", json!([NAME])).await;
+    wait_for_event(&cluster, "AttachVolume.Attach succeeded for volume \"disk\"").await;
     merge_status(&nodes, "a", json!({"volumesInUse": [NAME]})).await;
 
     cluster.create("pods", pod("second", "b")).await;
-    told(&cluster, "Multi-Attach error for volume \"disk\" Volume is already used by pod(s) first").await;
+    wait_for_event(&cluster, "Multi-Attach error for volume \"disk\" Volume is already used by pod(s) first")
+        .await;
     pods.delete("first", &now()).await.unwrap();
     // Its kubelet has not let go, also when the controllers come back.
     cluster.restart_controllers(|_| {}, async |_| {}).await;
-    told(&cluster, "Volume is already exclusively attached to one node and can't be attached to another")
-        .await;
+    wait_for_event(
+        &cluster,
+        "Volume is already exclusively attached to one node and can't be attached to another",
+    )
+    .await;
     assert_eq!(attached_to(&attachments, "a").await, name);
     merge_status(&nodes, "a", json!({"volumesInUse": []})).await;
     let name = attached_to(&attachments, "b").await;
-    mountable(&nodes, "a", json!([])).await;
+    wait_for_attached_volumes(&nodes, "a", json!([])).await;
 
     merge_status(&attachments, &name, json!({"attachError": {"message": "no such disk"}})).await;
-    told(&cluster, "AttachVolume.Attach failed for volume \"disk\" : no such disk").await;
+    wait_for_event(&cluster, "AttachVolume.Attach failed for volume \"disk\" : no such disk").await;
     merge_status(&attachments, &name, json!({"attached": true, "attachError": null})).await;
-    mountable(&nodes, "b", json!([NAME])).await;
+    wait_for_attached_volumes(&nodes, "b", json!([NAME])).await;
     merge_status(&nodes, "b", json!({"volumesInUse": [NAME]})).await;
 
     // The node dies, and somebody says so.
@@ -151,7 +155,7 @@ async fn volume_attachment_follows_its_pods_from_node_to_node() {
             },
         )
         .await;
-    told(&cluster, "Volume is already exclusively attached").await;
+    wait_for_event(&cluster, "Volume is already exclusively attached").await;
     let out =
         json!([{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}]);
     merge(&nodes, "b", json!({"spec": {"taints": out}})).await.unwrap();
@@ -162,7 +166,7 @@ async fn volume_attachment_follows_its_pods_from_node_to_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn attach_not_required_skips_attaching_and_foreign_attachments_stay() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     node(&cluster, "a").await;
     let driver = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "d.example"},
         "spec": {"attachRequired": false}});
@@ -185,7 +189,7 @@ async fn attach_not_required_skips_attaching_and_foreign_attachments_stay() {
     cluster.end().await;
 }
 
-async fn growing_class(cluster: &Cluster, allows: bool) {
+async fn expandable_class(cluster: &Cluster, allows: bool) {
     cluster
         .create(
             "storageclasses",
@@ -198,8 +202,8 @@ async fn growing_class(cluster: &Cluster, allows: bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn pvc_expansion_is_limited_by_storage_class_and_quota() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
-    growing_class(&cluster, false).await;
+    create_namespace(&cluster).await;
+    expandable_class(&cluster, false).await;
     cluster
         .create(
             "resourcequotas",
@@ -232,7 +236,7 @@ async fn pvc_expansion_is_limited_by_storage_class_and_quota() {
         if sizes == ["2Gi", "2Gi"] { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
-    told(&cluster, "ExpandVolume succeeded for volume shop/data").await;
+    wait_for_event(&cluster, "ExpandVolume succeeded for volume shop/data").await;
     let refused = ask("1Gi").await.unwrap_err();
     assert!(refused.contains("field can not be less than status.capacity"), "{refused}");
     cluster.end().await;
@@ -241,8 +245,8 @@ async fn pvc_expansion_is_limited_by_storage_class_and_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn migrated_volume_expansion_waits_for_the_csi_resizer() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
-    growing_class(&cluster, true).await;
+    create_namespace(&cluster).await;
+    expandable_class(&cluster, true).await;
     bound(&cluster, json!({"awsElasticBlockStore": {"volumeID": "vol-1"}}), "kubernetes.io/aws-ebs").await;
     let claims = cluster.api("v1", "PersistentVolumeClaim", "persistentvolumeclaims", Some("shop"));
     merge(&claims, "data", json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}})).await.unwrap();
@@ -252,14 +256,14 @@ async fn migrated_volume_expansion_waits_for_the_csi_resizer() {
         if named == "ebs.csi.aws.com" { Ok(()) } else { Err(meta.to_string()) }
     })
     .await;
-    told(&cluster, "waiting for external resizer to expand the pvc").await;
+    wait_for_event(&cluster, "waiting for external resizer to expand the pvc").await;
     cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn local_class_allows_expansion_and_a_missing_selected_node_is_cleared() {
     let mut cluster = Cluster::start(|config| config.local_volumes = true).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     let classes = cluster.api("storage.k8s.io/v1", "StorageClass", "storageclasses", None);
     let grows = async |want: bool| {
         eventually("the class", || async {
@@ -301,7 +305,7 @@ async fn local_class_allows_expansion_and_a_missing_selected_node_is_cleared() {
 #[tokio::test(flavor = "multi_thread")]
 async fn storage_objects_support_the_conformance_crud_lifecycle() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     node(&cluster, "a").await;
     let storage = "storage.k8s.io/v1";
     for (version, kind, plural, namespace, body) in [
@@ -408,7 +412,7 @@ async fn storage_objects_support_the_conformance_crud_lifecycle() {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_of_pvs_pvcs_and_volume_attachments_is_writable() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     node(&cluster, "a").await;
     bound(&cluster, json!({"csi": {"driver": "e2e", "volumeHandle": "h"}}), "e2e").await;
     let volumes = cluster.api("v1", "PersistentVolume", "persistentvolumes", None);

@@ -16,14 +16,14 @@ fn deployment(name: &str, replicas: i32, image: &str) -> Value {
     })
 }
 
-async fn shop(cluster: &Cluster) {
+async fn create_namespace(cluster: &Cluster) {
     cluster
         .create("namespaces", json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}))
         .await;
 }
 
 /// Plays the kubelet: every pod is running and ready, every deleted pod is gone.
-async fn play_kubelet(cluster: &Cluster) {
+async fn simulate_kubelet(cluster: &Cluster) {
     let pods = cluster.api("v1", "Pod", "pods", Some("shop"));
     for pod in list(&pods).await {
         let name = pod["metadata"]["name"].as_str().unwrap();
@@ -42,7 +42,7 @@ async fn rolled_out(cluster: &Cluster, replicas: i64, image: &str) {
     let deployments = cluster.api("apps/v1", "Deployment", "deployments", Some("shop"));
     let pods = cluster.api("v1", "Pod", "pods", Some("shop"));
     eventually("rollout", || async {
-        play_kubelet(cluster).await;
+        simulate_kubelet(cluster).await;
         let status = list(&deployments).await[0]["status"].clone();
         let images: Vec<Value> =
             list(&pods).await.iter().map(|pod| pod["spec"]["containers"][0]["image"].clone()).collect();
@@ -63,7 +63,7 @@ async fn rolled_out(cluster: &Cluster, replicas: i64, image: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn deployment_rolls_out_updates_and_its_deletion_cascades() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     cluster.create("deployments", deployment("web", 3, "v1")).await;
     rolled_out(&cluster, 3, "v1").await;
 
@@ -88,7 +88,7 @@ async fn deployment_rolls_out_updates_and_its_deletion_cascades() {
     deployments.delete("web", &DeleteParams::background()).await.unwrap();
     let pods = cluster.api("v1", "Pod", "pods", Some("shop"));
     eventually("garbage", || async {
-        play_kubelet(&cluster).await;
+        simulate_kubelet(&cluster).await;
         let (sets, pods) = (list(&sets).await.len(), list(&pods).await.len());
         if (sets, pods) == (0, 0) { Ok(()) } else { Err(format!("{sets} sets, {pods} pods")) }
     })
@@ -99,7 +99,7 @@ async fn deployment_rolls_out_updates_and_its_deletion_cascades() {
 #[tokio::test(flavor = "multi_thread")]
 async fn foreground_deletion_removes_dependents_and_orphan_keeps_them() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     let deployments = cluster.api("apps/v1", "Deployment", "deployments", Some("shop"));
     let sets = cluster.api("apps/v1", "ReplicaSet", "replicasets", Some("shop"));
     cluster.create("deployments", deployment("a", 1, "v1")).await;
@@ -121,7 +121,7 @@ async fn foreground_deletion_removes_dependents_and_orphan_keeps_them() {
     .await;
     deployments.delete("a", &DeleteParams::foreground()).await.unwrap();
     eventually("foreground deletion", || async {
-        play_kubelet(&cluster).await;
+        simulate_kubelet(&cluster).await;
         let (left, sets) = (list(&deployments).await.len(), list(&sets).await.len());
         if (left, sets) == (0, 0) { Ok(()) } else { Err(format!("{left} deployments, {sets} sets")) }
     })
@@ -132,7 +132,7 @@ async fn foreground_deletion_removes_dependents_and_orphan_keeps_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn namespace_gets_default_objects_and_is_deleted_with_its_content() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     let accounts = cluster.api("v1", "ServiceAccount", "serviceaccounts", Some("shop"));
     let maps = cluster.api("v1", "ConfigMap", "configmaps", Some("shop"));
     eventually("defaults", || async {
@@ -173,7 +173,7 @@ async fn namespace_gets_default_objects_and_is_deleted_with_its_content() {
     let namespaces = cluster.api("v1", "Namespace", "namespaces", None);
     namespaces.delete("shop", &DeleteParams::default()).await.unwrap();
     eventually("namespace deletion", || async {
-        play_kubelet(&cluster).await;
+        simulate_kubelet(&cluster).await;
         match namespaces.get_opt("shop").await.unwrap() {
             None => Ok(()),
             Some(left) => Err(serde_json::to_string(&left).unwrap()),
@@ -187,7 +187,7 @@ async fn namespace_gets_default_objects_and_is_deleted_with_its_content() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_completes_and_its_pods_are_counted() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     cluster
         .create(
             "jobs",
@@ -207,7 +207,7 @@ async fn a_job_completes_and_its_pods_are_counted() {
                 let _ = pods.patch_status(name, &PatchParams::default(), &Patch::Merge(status)).await;
             }
             if !pod["metadata"]["deletionTimestamp"].is_null() {
-                play_kubelet(&cluster).await;
+                simulate_kubelet(&cluster).await;
             }
         }
         let left = list(&jobs).await;
@@ -227,7 +227,7 @@ async fn a_job_completes_and_its_pods_are_counted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_counts_devices_of_claims_and_pods() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     cluster.account("shop").await;
     let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
         "metadata": {"name": "c", "namespace": "shop"},
@@ -263,7 +263,7 @@ async fn a_quota_counts_devices_of_claims_and_pods() {
 #[tokio::test(flavor = "multi_thread")]
 async fn quota_usage_drops_when_any_counted_resource_is_deleted() {
     let cluster = Cluster::start(|_| {}).await;
-    shop(&cluster).await;
+    create_namespace(&cluster).await;
     let maps = cluster.api("v1", "ConfigMap", "configmaps", Some("shop"));
     // The cluster's certificate authority, which every namespace gets and which counts as well.
     eventually("the namespace has its defaults", || async {

@@ -44,7 +44,7 @@ impl Pair {
     fn new() -> Pair {
         let mut pair = Pair::default();
         for (key, value) in [("a", "2"), ("b", "3"), ("c", "1")] {
-            pair.apply_alike(Op::Put(PutRequest::new(key, value)));
+            pair.apply_and_compare(Op::Put(PutRequest::new(key, value)));
         }
         assert_eq!(pair.on_disk.evicted_bytes(), 3);
         pair
@@ -66,7 +66,7 @@ impl Pair {
         (applied, self.in_memory.apply(index, 1, op.into()))
     }
 
-    fn apply_alike(&mut self, op: Op) {
+    fn apply_and_compare(&mut self, op: Op) {
         let (on_disk, in_memory) = self.apply(op);
         assert_eq!(on_disk, in_memory);
     }
@@ -76,11 +76,11 @@ impl Pair {
     }
 }
 
-fn everything() -> KeyRange {
+fn all_keys() -> KeyRange {
     KeyRange { key: vec![0].into(), range_end: vec![0].into() }
 }
 
-fn swap(key: &'static str, old: &'static str) -> Op {
+fn compare_and_swap(key: &'static str, old: &'static str) -> Op {
     let target_union = Some(TargetUnion::Value(old.into()));
     let compare =
         Compare { target: CompareTarget::Value as i32, target_union, ..Compare::mod_revision_is(key, 0) };
@@ -88,7 +88,7 @@ fn swap(key: &'static str, old: &'static str) -> Op {
 }
 
 /// Writes whose responses have old values.
-fn reading_writes() -> [Op; 3] {
+fn writes_with_previous_values() -> [Op; 3] {
     let both = vec![RangeRequest::key("c").into(), PutRequest::new("d", "4").into()];
     [
         Op::Put(PutRequest { prev_kv: true, ..PutRequest::new("a", "5") }),
@@ -101,8 +101,12 @@ fn reading_writes() -> [Op; 3] {
 fn on_disk_and_in_memory_values_give_equal_responses_events_and_hashes() {
     let mut pair = Pair::new();
     let keeps = Op::Put(PutRequest { ignore_value: true, ..PutRequest::new("c", "") });
-    for op in reading_writes().into_iter().chain([keeps, swap("a", "2"), swap("a", "5")]) {
-        pair.apply_alike(op);
+    for op in writes_with_previous_values().into_iter().chain([
+        keeps,
+        compare_and_swap("a", "2"),
+        compare_and_swap("a", "5"),
+    ]) {
+        pair.apply_and_compare(op);
     }
     let Pair { on_disk, in_memory, .. } = &pair;
     for (revision, order) in [(4, SortOrder::Ascend), (0, SortOrder::Descend)] {
@@ -111,7 +115,7 @@ fn on_disk_and_in_memory_values_give_equal_responses_events_and_hashes() {
         assert_eq!(on_disk.range(&range).unwrap(), in_memory.range(&range).unwrap());
     }
     let filters = Filters { prev_kv: true, ..Filters::default() };
-    let events = |state: &State| state.events(&everything(), filters, 1, 100, 100).unwrap().read().unwrap();
+    let events = |state: &State| state.events(&all_keys(), filters, 1, 100, 100).unwrap().read().unwrap();
     assert_eq!(events(on_disk), events(in_memory));
     assert_eq!((on_disk.hash(0), on_disk.size_bytes()), (in_memory.hash(0), in_memory.size_bytes()));
 }
@@ -120,8 +124,12 @@ fn on_disk_and_in_memory_values_give_equal_responses_events_and_hashes() {
 fn updates_by_revision_and_keys_only_ranges_do_not_read_the_disk() {
     let mut pair = Pair::new();
     let (put, read) = (PutRequest::new("a", "5").into(), RangeRequest::key("a").into());
-    pair.apply_alike(Op::Txn(TxnRequest::new(vec![Compare::mod_revision_is("a", 2)], vec![put], vec![read])));
-    pair.apply_alike(Op::DeleteRange(DeleteRangeRequest::key("b")));
+    pair.apply_and_compare(Op::Txn(TxnRequest::new(
+        vec![Compare::mod_revision_is("a", 2)],
+        vec![put],
+        vec![read],
+    )));
+    pair.apply_and_compare(Op::DeleteRange(DeleteRangeRequest::key("b")));
     let keys = pair.on_disk.range(&RangeRequest { keys_only: true, ..RangeRequest::prefix("") }).unwrap();
     assert_eq!((keys.kvs.len(), pair.on_disk.revision(), pair.disk.0.lock().unwrap().reads), (2, 6, 0));
 }
@@ -130,7 +138,7 @@ fn updates_by_revision_and_keys_only_ranges_do_not_read_the_disk() {
 fn a_write_whose_response_cannot_be_read_takes_effect() {
     let mut pair = Pair::new();
     pair.set_broken(true);
-    for op in reading_writes() {
+    for op in writes_with_previous_values() {
         let (on_disk, in_memory) = pair.apply(op);
         assert_eq!(on_disk.reply.unwrap_err().code(), Code::DataLoss);
         assert_eq!(on_disk.changed, in_memory.changed);
@@ -143,10 +151,10 @@ fn a_write_whose_response_cannot_be_read_takes_effect() {
 fn a_comparison_that_cannot_be_evaluated_changes_nothing() {
     let mut pair = Pair::new();
     pair.set_broken(true);
-    let error = pair.on_disk.try_apply(4, 1, swap("a", "2").into()).unwrap_err();
+    let error = pair.on_disk.try_apply(4, 1, compare_and_swap("a", "2").into()).unwrap_err();
     assert_eq!((error.code(), pair.on_disk.applied_index(), pair.on_disk.revision()), (Code::DataLoss, 3, 4));
     pair.set_broken(false);
-    pair.apply_alike(swap("a", "2"));
+    pair.apply_and_compare(compare_and_swap("a", "2"));
 }
 
 #[test]
@@ -157,15 +165,15 @@ fn corrupt_value_is_a_data_loss_error_with_file_and_offset() {
     let error = Error::other(Code::DataLoss, message);
     assert_eq!(pair.on_disk.range(&RangeRequest::key("b")), Err(error.clone()));
     assert_eq!(pair.on_disk.hash(0), Err(error.clone()));
-    assert_eq!(pair.on_disk.events(&everything(), Filters::default(), 1, 9, 9).unwrap().read(), Err(error));
+    assert_eq!(pair.on_disk.events(&all_keys(), Filters::default(), 1, 9, 9).unwrap().read(), Err(error));
 }
 
 #[test]
 fn a_batch_of_events_reads_a_bounded_amount() {
     let mut pair = Pair::default();
     for _ in 0..5 {
-        pair.apply_alike(Op::Put(PutRequest::new("a", vec![1; 600 << 10])));
+        pair.apply_and_compare(Op::Put(PutRequest::new("a", vec![1; 600 << 10])));
     }
-    let batch = pair.on_disk.events(&everything(), Filters::default(), 1, 100, 100).unwrap().read().unwrap();
+    let batch = pair.on_disk.events(&all_keys(), Filters::default(), 1, 100, 100).unwrap().read().unwrap();
     assert_eq!((batch.events.len(), batch.next_revision), (2, 4));
 }

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what anything here takes on an idle machine; what is missing fails the test instead of hanging it.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn cluster_keeps_its_writes_through_kills_and_membership_changes() {
@@ -79,7 +79,7 @@ struct MemberSlot {
 }
 
 struct Cluster {
-    places: Vec<MemberSlot>,
+    slots: Vec<MemberSlot>,
     dir: tempfile::TempDir,
     etcdctl: PathBuf,
 }
@@ -89,25 +89,24 @@ fn free_address() -> SocketAddr {
 }
 
 impl Cluster {
-    fn place(&mut self, name: &str) {
+    fn add_slot(&mut self, name: &str) {
         let dir = self.dir.path().join(name);
         let (client, peer) = (free_address(), free_address());
-        self.places.push(MemberSlot { name: name.to_owned(), client, peer, dir, process: None });
+        self.slots.push(MemberSlot { name: name.to_owned(), client, peer, dir, process: None });
     }
 
     fn start(&mut self, at: usize, state: &str) {
         let initial: Vec<String> =
-            self.places.iter().map(|place| format!("{}=http://{}", place.name, place.peer)).collect();
-        let place = &mut self.places[at];
-        let (client, peer, initial) = (place.client.to_string(), place.peer.to_string(), initial.join(","));
-        let arguments: [&str; 6] =
-            [place.dir.to_str().unwrap(), &place.name, &client, &peer, &initial, state];
+            self.slots.iter().map(|slot| format!("{}=http://{}", slot.name, slot.peer)).collect();
+        let slot = &mut self.slots[at];
+        let (client, peer, initial) = (slot.client.to_string(), slot.peer.to_string(), initial.join(","));
+        let arguments: [&str; 6] = [slot.dir.to_str().unwrap(), &slot.name, &client, &peer, &initial, state];
         let process = CurrentTest::get().command(&arguments).stdout(Stdio::null()).spawn().unwrap();
-        place.process = Some(Process(process));
+        slot.process = Some(Process(process));
     }
 
     fn endpoints(&self) -> Vec<String> {
-        self.places.iter().map(|place| format!("http://{}", place.client)).collect()
+        self.slots.iter().map(|slot| format!("http://{}", slot.client)).collect()
     }
 
     /// Runs etcdctl against one member.
@@ -115,7 +114,7 @@ impl Cluster {
         Command::new(&self.etcdctl)
             .env("ETCDCTL_API", "3")
             .args(["--dial-timeout=2s", "--command-timeout=10s"])
-            .arg(format!("--endpoints={}", self.places[at].client))
+            .arg(format!("--endpoints={}", self.slots[at].client))
             .args(args)
             .output()
             .expect("Debian's etcd-client is installed")
@@ -132,7 +131,7 @@ impl Cluster {
     }
 
     fn until<T, E: std::fmt::Display>(&self, what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match attempt() {
                 Ok(found) => return found,
@@ -149,8 +148,8 @@ impl Cluster {
     /// Where the leader is.
     fn leader(&self) -> usize {
         self.until("a leader", || {
-            (0..self.places.len())
-                .filter(|at| self.places[*at].process.is_some())
+            (0..self.slots.len())
+                .filter(|at| self.slots[*at].process.is_some())
                 .find(|at| {
                     let output = self.run(*at, &["endpoint", "status", "-w", "fields"]);
                     let status = fields::Status::parse(&String::from_utf8_lossy(&output.stdout));
@@ -215,7 +214,7 @@ impl Writer {
         Writer { answered, stop, task }
     }
 
-    fn answered(&self) -> u64 {
+    fn acknowledged(&self) -> u64 {
         self.answered.load(Ordering::SeqCst)
     }
 
@@ -228,9 +227,9 @@ impl Writer {
 
 fn run_scenario(runtime: &tokio::runtime::Runtime) {
     let mut cluster =
-        Cluster { places: Vec::new(), dir: tempfile::tempdir().unwrap(), etcdctl: PathBuf::from("etcdctl") };
+        Cluster { slots: Vec::new(), dir: tempfile::tempdir().unwrap(), etcdctl: PathBuf::from("etcdctl") };
     for name in ["a", "b", "c"] {
-        cluster.place(name);
+        cluster.add_slot(name);
     }
     for at in 0..3 {
         cluster.start(at, "new");
@@ -249,9 +248,9 @@ fn run_scenario(runtime: &tokio::runtime::Runtime) {
     for (name, etcdctl) in [("d", PathBuf::from("etcdctl")), ("e", later)] {
         cluster.etcdctl = etcdctl;
         leadership_moves(&cluster);
-        a_learner_comes_votes_and_goes(&mut cluster, name);
+        a_learner_is_added_promoted_and_removed(&mut cluster, name);
     }
-    a_stranger_is_turned_away(&cluster);
+    a_member_of_another_cluster_is_rejected(&cluster);
     a_member_without_a_leader_renews_nothing(runtime, &mut cluster);
     println!("{answered} answered writes, none lost");
 }
@@ -277,10 +276,10 @@ fn a_killed_leader_is_replaced(cluster: &mut Cluster, writer: &Writer) {
     let mut soonest = Duration::MAX;
     for round in 0..3 {
         let old = cluster.leader();
-        cluster.places[old].process = None;
+        cluster.slots[old].process = None;
         let killed = Instant::now();
-        let before = writer.answered();
-        cluster.until("writes go on", || match writer.answered() > before + 5 {
+        let before = writer.acknowledged();
+        cluster.until("writes go on", || match writer.acknowledged() > before + 5 {
             true => Ok(()),
             false => Err("none".to_owned()),
         });
@@ -288,14 +287,14 @@ fn a_killed_leader_is_replaced(cluster: &mut Cluster, writer: &Writer) {
         soonest = soonest.min(after);
         println!("round {round}: writes went on after {after:?}");
         // More entries than the others keep in memory, so it needs a snapshot.
-        let before = writer.answered();
-        cluster.until("more writes", || match writer.answered() > before + 150 {
+        let before = writer.acknowledged();
+        cluster.until("more writes", || match writer.acknowledged() > before + 150 {
             true => Ok(()),
             false => Err("few".to_owned()),
         });
         cluster.start(old, "new");
         // A linearizable read: it has caught up with all that was acknowledged.
-        let answered = writer.answered();
+        let answered = writer.acknowledged();
         let value = cluster.ctl(old, &["get", "counter", "--print-value-only"]);
         let value: u64 = value.trim().parse().unwrap();
         assert!(value >= answered, "{answered} was answered, {value} is read");
@@ -314,9 +313,9 @@ fn leadership_moves(cluster: &Cluster) {
     assert_eq!(cluster.status(to).leader, target);
 }
 
-fn a_learner_comes_votes_and_goes(cluster: &mut Cluster, name: &str) {
-    cluster.place(name);
-    let peer = format!("--peer-urls=http://{}", cluster.places[3].peer);
+fn a_learner_is_added_promoted_and_removed(cluster: &mut Cluster, name: &str) {
+    cluster.add_slot(name);
+    let peer = format!("--peer-urls=http://{}", cluster.slots[3].peer);
     let added = cluster.ctl(0, &["member", "add", name, &peer, "--learner"]);
     let id = added.split_whitespace().find(|word| u64::from_str_radix(word, 16).is_ok() && word.len() > 8);
     let id = id.unwrap_or_else(|| panic!("no ID: {added}")).to_owned();
@@ -330,7 +329,7 @@ fn a_learner_comes_votes_and_goes(cluster: &mut Cluster, name: &str) {
         let caught_up = status.learner && status.revision == revision && revision > 0;
         if caught_up { Ok(()) } else { Err(format!("{status:?}")) }
     });
-    assert!(health(cluster.places[3].client).contains(r#""health":"true""#));
+    assert!(health(cluster.slots[3].client).contains(r#""health":"true""#));
     let refused = cluster.run(3, &["get", "counter"]);
     let complaint = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(complaint.contains("rpc not supported for learner"), "{complaint}");
@@ -338,7 +337,7 @@ fn a_learner_comes_votes_and_goes(cluster: &mut Cluster, name: &str) {
     cluster.ctl(3, &["put", "from-3", "v"]);
     assert_eq!(cluster.ctl(3, &["member", "list"]).lines().count(), 4);
     cluster.ctl(0, &["member", "remove", &id]);
-    let mut gone = cluster.places.pop().unwrap().process.unwrap();
+    let mut gone = cluster.slots.pop().unwrap().process.unwrap();
     cluster.until("the removed member ends", || match gone.0.try_wait().unwrap() {
         Some(_) => Ok(()),
         None => Err("it runs".to_owned()),
@@ -360,29 +359,29 @@ fn health(address: SocketAddr) -> String {
 /// A keep-alive on a member without a leader fails, so that the client can switch members before the lease expires.
 fn a_member_without_a_leader_renews_nothing(runtime: &tokio::runtime::Runtime, cluster: &mut Cluster) {
     let options = etcd_client::ConnectOptions::new().with_require_leader(true);
-    let endpoint = cluster.places[0].client.to_string();
+    let endpoint = cluster.slots[0].client.to_string();
     runtime.block_on(async {
         let mut client = etcd_client::Client::connect([endpoint], Some(options)).await.unwrap();
         let lease = client.lease_grant(600, None).await.unwrap().id();
         let (mut keeper, mut answers) = client.lease_keep_alive(lease).await.unwrap();
         keeper.keep_alive().await.unwrap();
         assert_eq!(answers.message().await.unwrap().unwrap().ttl(), 600);
-        for place in &mut cluster.places[1..] {
-            place.process = None;
+        for slot in &mut cluster.slots[1..] {
+            slot.process = None;
         }
-        let end = tokio::time::timeout(PATIENCE, answers.message()).await.expect("the stream ends");
+        let end = tokio::time::timeout(TIMEOUT, answers.message()).await.expect("the stream ends");
         assert!(end.unwrap_err().to_string().contains("etcdserver: no leader"));
     });
 }
 
 /// Garbage or another protocol on the peer port has no effect.
-fn a_stranger_is_turned_away(cluster: &Cluster) {
+fn a_member_of_another_cluster_is_rejected(cluster: &Cluster) {
     use std::io::Write;
     for at in 0..3 {
         for garbage in
             [&[0xff; 5000][..], b"GET / HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x01"]
         {
-            let mut stream = std::net::TcpStream::connect(cluster.places[at].peer).unwrap();
+            let mut stream = std::net::TcpStream::connect(cluster.slots[at].peer).unwrap();
             let _ = stream.write_all(garbage);
         }
         cluster.ctl(at, &["put", "still", "there"]);

@@ -7,7 +7,7 @@ use isopod_kv::grpc;
 use isopod_kv::{AlarmRequest, PutRequest, RangeRequest};
 
 /// Far beyond what any command takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_key_commands_honour_their_flags() {
@@ -92,7 +92,7 @@ async fn etcdctl_make_mirror_copies_existing_and_new_keys() {
 }
 
 async fn wait_for(served: &TestServer, key: &'static str, value: &str) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let found = served.engine.range(&RangeRequest::key(key)).await.unwrap();
         if found.kvs.first().is_some_and(|kv| kv.value == value.as_bytes()) {

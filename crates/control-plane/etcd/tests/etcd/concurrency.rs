@@ -13,7 +13,7 @@ use tokio::io::AsyncBufReadExt;
 use tonic::transport::Channel;
 
 /// Far beyond what any answer takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn channel(served: &TestServer) -> Channel {
     grpc::channels(&[served.client.to_string()], None).unwrap().remove(0)
@@ -29,7 +29,7 @@ async fn lock(channel: Channel, lease: i64) -> Result<LockResponse, Error> {
 
 /// Waits until this many keys have the prefix.
 async fn wait_for_keys(served: &TestServer, prefix: &'static str, count: i64) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let found = served.engine.range(&RangeRequest::prefix(prefix)).await.unwrap().count;
         if found == count {
@@ -58,7 +58,7 @@ async fn lock_is_exclusive_and_granted_in_request_order() {
     assert!(!third.is_finished());
     let unlock = UnlockRequest { key: first.key };
     let _: UnlockResponse = unary(&channel(&served), method::UNLOCK, unlock).await.unwrap();
-    let third = tokio::time::timeout(PATIENCE, third).await.unwrap().unwrap().unwrap();
+    let third = tokio::time::timeout(TIMEOUT, third).await.unwrap().unwrap().unwrap();
     assert_eq!(third.key, format!("l/{:x}", leases[2]));
     // It interoperates with etcdctl's client-side lock.
     let etcdctl = async { served.etcdctl(&["lock", "l", "echo", "held"], "").await };
@@ -81,7 +81,7 @@ async fn lock_request_fails_if_its_lease_is_revoked_while_waiting() {
     served.engine.lease_revoke(second).await.unwrap();
     let _: UnlockResponse =
         unary(&channel(&served), method::UNLOCK, UnlockRequest { key: held.key }).await.unwrap();
-    let refused = tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap();
+    let refused = tokio::time::timeout(TIMEOUT, waiting).await.unwrap().unwrap();
     assert_eq!(refused.unwrap_err().to_string(), "mutex: session is expired");
     // Without a lease the server grants one.
     assert!(lock(channel(&served), 0).await.is_ok());
@@ -107,7 +107,7 @@ async fn an_election_has_one_leader() {
     let observed = grpc.server_streaming(tonic::Request::new(ask.clone()), path, codec).await.unwrap();
     let mut observed = observed.into_inner();
     let mut next = async || {
-        let answer = tokio::time::timeout(PATIENCE, observed.message()).await.unwrap();
+        let answer = tokio::time::timeout(TIMEOUT, observed.message()).await.unwrap();
         String::from_utf8(answer.unwrap().unwrap().kv.unwrap().value.to_vec()).unwrap()
     };
     let leases = [lease(&served).await, lease(&served).await];
@@ -128,7 +128,7 @@ async fn an_election_has_one_leader() {
     assert_eq!(leads.kv.unwrap().value, "une");
     let resign = ResignRequest { leader: Some(first.clone()) };
     let _: ResignResponse = unary(&channel, method::RESIGN, resign).await.unwrap();
-    let second = tokio::time::timeout(PATIENCE, second).await.unwrap().unwrap().unwrap();
+    let second = tokio::time::timeout(TIMEOUT, second).await.unwrap().unwrap().unwrap();
     assert_eq!(next().await, "two");
     let lost: Result<ProclaimResponse, _> = unary(&channel, method::PROCLAIM, proclaim(&first, "x")).await;
     assert_eq!(lost.unwrap_err().to_string(), "election: not leader");
@@ -160,7 +160,7 @@ async fn etcdctl_elect_campaigns_and_observes_the_leader() {
     let mut listens = start(&["-l"]);
     let mut lines = tokio::io::BufReader::new(listens.stdout.take().unwrap()).lines();
     loop {
-        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().unwrap();
+        let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await.unwrap().unwrap().unwrap();
         if line == "mine" {
             break;
         }

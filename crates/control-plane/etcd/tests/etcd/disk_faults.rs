@@ -93,7 +93,7 @@ async fn a_newer_format_is_refused() {
 }
 
 /// Far longer than the interval between free space checks.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A store on a disk with little space, written to until it takes no more.
 async fn nearly_full(storage: &SimStorage, when_full: WhenFull) -> Arc<Engine> {
@@ -119,7 +119,7 @@ async fn nearly_full(storage: &SimStorage, when_full: WhenFull) -> Arc<Engine> {
 }
 
 async fn put_until(engine: &Engine, wanted: &Result<(), Error>) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while engine.put(PutRequest::new("a", "1")).await.map(drop) != *wanted {
         assert!(Instant::now() < end, "writes do not come to {wanted:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -146,7 +146,7 @@ async fn nospace_alarm_is_raised_before_the_disk_is_full() {
     disarm(&engine).await;
     put_until(&engine, &Err(Error::NoSpace)).await;
     storage.set_capacity(None);
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     loop {
         disarm(&engine).await;
         // The alarm must stay cleared for two check intervals.

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what an election takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn client(certificates: &Certificates, identity: bool) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
@@ -43,7 +43,7 @@ async fn settled(engines: &[Arc<Engine>]) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, agree).await.expect("a leader");
+    tokio::time::timeout(TIMEOUT, agree).await.expect("a leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,7 +138,7 @@ async fn peers_with_another_cluster_id_are_ignored() {
 
 /// Everything that etcd's own alerts and dashboards (contrib/mixin) ask for, with the labels that they choose by, and
 /// what else there is between members.
-const MIXIN: &[&str] = &[
+const MIXIN_METRICS: &[&str] = &[
     "etcd_disk_backend_commit_duration_seconds_bucket{le=",
     "etcd_disk_wal_fsync_duration_seconds_bucket{le=",
     "etcd_mvcc_db_total_size_in_bytes ",
@@ -170,7 +170,7 @@ const MIXIN: &[&str] = &[
 ];
 
 /// The value of a metric in the `/metrics` output.
-fn figure(metrics: &str, name: &str) -> Option<f64> {
+fn metric_value(metrics: &str, name: &str) -> Option<f64> {
     metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
@@ -220,7 +220,8 @@ async fn three_members_export_the_metrics_that_dashboards_use() {
         let (own_id, peer_id) =
             (format!("{:x}", engines[own].member_id()), format!("{:x}", engines[peer].member_id()));
         let shown = |metrics: &str| {
-            let missing = MIXIN.iter().map(|name| name.replace("OWN", &own_id).replace("PEER", &peer_id));
+            let missing =
+                MIXIN_METRICS.iter().map(|name| name.replace("OWN", &own_id).replace("PEER", &peer_id));
             let mut missing: Vec<String> =
                 missing.filter(|name| !metrics.lines().any(|line| line.starts_with(name))).collect();
             for counted in [
@@ -228,13 +229,13 @@ async fn three_members_export_the_metrics_that_dashboards_use() {
                 format!("etcd_network_peer_received_bytes_total{{From=\"{peer_id}\"}}"),
                 format!("etcd_network_peer_round_trip_time_seconds_count{{To=\"{peer_id}\"}}"),
             ] {
-                if figure(metrics, &counted).is_none_or(|figure| figure == 0.0) {
+                if metric_value(metrics, &counted).is_none_or(|figure| figure == 0.0) {
                     missing.push(counted);
                 }
             }
             missing
         };
-        let deadline = tokio::time::Instant::now() + PATIENCE;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
             let metrics = http_get(clients[own], "/metrics").await;
             let missing = shown(&metrics);
@@ -308,7 +309,7 @@ async fn restarted_member_follows_a_leader_that_joined_while_it_was_down() {
     let address = urls[0].trim_start_matches("http://").to_owned();
     members.push(start(0, TcpListener::bind(address).await.unwrap(), 3).await);
     let back = members.last().unwrap().0.clone();
-    let written = tokio::time::timeout(PATIENCE, back.put(PutRequest::new("a", "2"))).await.unwrap();
+    let written = tokio::time::timeout(TIMEOUT, back.put(PutRequest::new("a", "2"))).await.unwrap();
     written.unwrap();
     assert_eq!((back.leader(), back.members().len()), (4, 4));
     for (engine, end, _) in members {

@@ -97,7 +97,7 @@ async fn rust_client_uses_leases_locks_and_elections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_client_authenticates_and_refreshes_expired_tokens() {
     let ttl = Duration::from_secs(1);
-    let served = TestServer::start_set(|config| config.auth_token_ttl = ttl).await;
+    let served = TestServer::start_configured(|config| config.auth_token_ttl = ttl).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     client.user_add("root", "secret", None).await.unwrap();
     client.user_grant_role("root", "root").await.unwrap();

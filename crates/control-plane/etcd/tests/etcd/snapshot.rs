@@ -14,7 +14,7 @@ use isopod_kv::{
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what a start takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Debian's etcd, ended with the test.
 struct Etcd {
@@ -45,7 +45,7 @@ impl Etcd {
             .expect("Debian's etcd-server is installed");
         let address = client.strip_prefix("http://").unwrap().to_owned();
         let etcd = Etcd { child, client };
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while std::net::TcpStream::connect(&address).is_err() {
             assert!(Instant::now() < deadline, "etcd does not start");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -81,7 +81,7 @@ async fn fill(store: &dyn Store) {
     store.delete_range(DeleteRangeRequest::key("k150")).await.unwrap();
 }
 
-async fn everything(store: &dyn Store, revision: i64) -> RangeResponse {
+async fn range_all(store: &dyn Store, revision: i64) -> RangeResponse {
     let mut all = store.range(RangeRequest { revision, ..RangeRequest::prefix("") }).await.unwrap();
     all.header = None;
     all
@@ -96,7 +96,7 @@ async fn history(store: &dyn Store, from: i64, to: i64) -> Vec<isopod_kv::Event>
         .unwrap();
     let mut events = Vec::new();
     while events.last().is_none_or(|event: &isopod_kv::Event| event.kv.as_ref().unwrap().mod_revision < to) {
-        let response = tokio::time::timeout(PATIENCE, watch.next()).await.unwrap().unwrap().unwrap();
+        let response = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
         events.extend(response.events);
     }
     events
@@ -107,7 +107,7 @@ async fn assert_same(a: &dyn Store, b: &dyn Store) {
     let revision = a.status().await.unwrap().header.unwrap().revision;
     assert_eq!(b.status().await.unwrap().header.unwrap().revision, revision);
     for at in [0, revision - 1, 500, 450] {
-        assert_eq!(everything(a, at).await, everything(b, at).await, "at revision {at}");
+        assert_eq!(range_all(a, at).await, range_all(b, at).await, "at revision {at}");
     }
     let old = RangeRequest { revision: 449, ..RangeRequest::key("k005") };
     assert_eq!(a.range(old.clone()).await, b.range(old).await);
@@ -153,7 +153,7 @@ async fn upstream_etcd_snapshot_restores_with_its_keys_and_users() {
     let found = status(&file).unwrap();
     assert!(shown.contains(&format!("\"hash\":{},\"revision\":{},", found.hash, found.revision)), "{shown}");
     assert!(shown.contains(&format!("\"totalSize\":{}", found.total_bytes)), "{shown} {found:?}");
-    assert_eq!(found.total_keys, everything(&*store, 0).await.count as usize);
+    assert_eq!(found.total_keys, range_all(&*store, 0).await.count as usize);
     let hash = hash_kv(&file, 0).unwrap();
     let shown = ctl(&["endpoint", "hashkv", "-w", "json"]);
     assert!(shown.contains(&format!("\"hash\":{},", hash.hash)), "{shown} {hash:?}");
@@ -256,7 +256,7 @@ async fn snapshot_restores_into_a_three_member_cluster() {
         tasks.push(tokio::spawn(serve_peers(engine.clone(), vec![listener], None, shutdown.clone())));
         engines.push(engine);
     }
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while let Err(error) = engines[0].put(PutRequest::new("new", "1")).await {
         assert!(tokio::time::Instant::now() < deadline, "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -266,7 +266,7 @@ async fn snapshot_restores_into_a_three_member_cluster() {
         assert_eq!(engine.cluster_id(), engines[0].cluster_id());
         // A linearizable read, wherever it is asked.
         assert_eq!(engine.range(&RangeRequest::key("new")).await.unwrap().count, 1);
-        assert_eq!(everything(&**engine, 600).await, everything(&*served.engine, 600).await);
+        assert_eq!(range_all(&**engine, 600).await, range_all(&*served.engine, 600).await);
     }
     shutdown.cancel();
     for task in tasks {
@@ -293,7 +293,7 @@ async fn restore_with_a_bumped_revision_compacts_earlier_revisions() {
     assert_eq!(engine.revision(), before + 1_000_000);
     let old = engine.range(&RangeRequest { revision: before, ..RangeRequest::key("k001") }).await;
     assert_eq!(old.unwrap_err(), isopod_kv::Error::Compacted);
-    assert_eq!(everything(&*engine, 0).await, everything(&*served.engine, 0).await);
+    assert_eq!(range_all(&*engine, 0).await, range_all(&*served.engine, 0).await);
     engine.compact(CompactionRequest { revision: 1, physical: false }).await.unwrap_err();
     engine.stop().await;
     served.stop().await;

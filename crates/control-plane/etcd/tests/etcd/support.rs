@@ -28,15 +28,15 @@ impl TestServer {
     }
 
     /// With settings.
-    pub(crate) async fn start_set(set: impl FnOnce(&mut Config)) -> TestServer {
-        TestServer::start_in_set(tempfile::tempdir().unwrap(), None, set).await
+    pub(crate) async fn start_configured(set: impl FnOnce(&mut Config)) -> TestServer {
+        TestServer::start_configured_in(tempfile::tempdir().unwrap(), None, set).await
     }
 
     async fn start_in(dir: tempfile::TempDir, tls: Option<Arc<rustls::ServerConfig>>) -> TestServer {
-        TestServer::start_in_set(dir, tls, |_| {}).await
+        TestServer::start_configured_in(dir, tls, |_| {}).await
     }
 
-    async fn start_in_set(
+    async fn start_configured_in(
         dir: tempfile::TempDir,
         tls: Option<Arc<rustls::ServerConfig>>,
         set: impl FnOnce(&mut Config),
@@ -77,17 +77,17 @@ impl TestServer {
 
     /// Stops the member and restarts it at another address.
     pub(crate) async fn restart(self) -> TestServer {
-        self.restart_set(|_| {}).await
+        self.restart_configured(|_| {}).await
     }
 
     /// As [`TestServer::restart`], with settings.
-    pub(crate) async fn restart_set(self, set: impl FnOnce(&mut Config)) -> TestServer {
+    pub(crate) async fn restart_configured(self, set: impl FnOnce(&mut Config)) -> TestServer {
         self.shutdown.cancel();
         self.server.await.unwrap().unwrap();
         self.engine.stop().await;
         // The directory is locked until the last reference to the engine is gone.
         drop(self.engine);
-        TestServer::start_in_set(self.dir, None, set).await
+        TestServer::start_configured_in(self.dir, None, set).await
     }
 
     /// Runs etcdctl; what it printed, both streams.

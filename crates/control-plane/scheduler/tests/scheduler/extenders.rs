@@ -107,8 +107,8 @@ async fn extender_filters_scores_and_binds_pods_with_managed_resources() {
     let pod = json!({"metadata": {"name": "special"}, "spec": {"containers": [{"name": "c", "image": "i",
         "resources": {"requests": {"cpu": "3", "example.com/gpu": "1"}, "limits": {"example.com/gpu": "1"}}}]}});
     cluster.pods().create(&PostParams::default(), &object(pod)).await.unwrap();
-    cluster.told("special", "not now").await;
-    cluster.told("special", "Successfully assigned default/special to c").await;
+    cluster.wait_for_event("special", "not now").await;
+    cluster.wait_for_event("special", "Successfully assigned default/special to c").await;
     let asked = asked.lock().unwrap();
     let (_, filter) = asked.iter().find(|(verb, _)| verb == "filter").unwrap();
     let told = (names(&filter["NodeNames"]), &filter["Pod"]["metadata"]["name"]);
@@ -129,7 +129,7 @@ async fn extender_filter_reasons_are_reported_for_an_unschedulable_pod() {
             .await;
     let stop = cluster.schedule(&format!("extenders: [{{urlPrefix: '{url}', filterVerb: filter}}]"));
     cluster.pod("refused", json!({}), "1").await;
-    cluster.told("refused", "0/2 nodes are available: 2 no licence.").await;
+    cluster.wait_for_event("refused", "0/2 nodes are available: 2 no licence.").await;
     let asked = asked.lock().unwrap();
     let nodes = asked[0].1["Nodes"]["items"].as_array().unwrap();
     assert_eq!(nodes.len(), 2, "it does not know nodes, and is sent them whole");
@@ -166,7 +166,7 @@ async fn a_failing_extender_blocks_scheduling_unless_ignorable() {
         let name = format!("pod-{n}");
         let stop = cluster.schedule(&format!("extenders: [{{{extender}}}]"));
         cluster.pod(&name, json!({}), "100m").await;
-        cluster.told(&name, why).await;
+        cluster.wait_for_event(&name, why).await;
         stop.cancel();
         let stop = cluster.schedule(&format!("extenders: [{{{extender}, ignorable: true}}]"));
         cluster.node_of(&name).await;
@@ -190,10 +190,10 @@ async fn extender_selects_the_preemption_victims() {
     ));
     cluster.class("high", 10).await;
     for name in ["one", "other"] {
-        cluster.brief_pod(name, "").await;
+        cluster.preemptible_pod(name, "").await;
         cluster.node_of(name).await;
     }
-    cluster.brief_pod("urgent", "high").await;
+    cluster.preemptible_pod("urgent", "high").await;
     assert_eq!(cluster.node_of("urgent").await, "b", "either would do for the scheduler");
     let asked = asked.lock().unwrap();
     let nodes = asked[0].1["NodeNameToMetaVictims"].as_object().unwrap();
@@ -236,13 +236,13 @@ async fn extender_veto_or_failure_in_preemption_is_reported() {
     .await;
     let stop = cluster.schedule(&format!("extenders: [{{urlPrefix: '{url}', preemptVerb: preempt}}]"));
     cluster.class("high", 10).await;
-    cluster.brief_pod("low", "").await;
+    cluster.preemptible_pod("low", "").await;
     cluster.node_of("low").await;
     for (name, why) in
         [("vetoed", "no candidate node for preemption"), ("failed", "failed preempt with extender")]
     {
-        cluster.brief_pod(name, "high").await;
-        cluster.told(name, &format!("preemption: {why}")).await;
+        cluster.preemptible_pod(name, "high").await;
+        cluster.wait_for_event(name, &format!("preemption: {why}")).await;
     }
     stop.cancel();
     cluster.server.stop();
@@ -281,7 +281,7 @@ async fn extender_is_called_over_mutual_tls_only_if_trusted() {
     );
     let stop = schedule(&known);
     cluster.pod("careful", json!({}), "1").await;
-    cluster.told("careful", "client error").await;
+    cluster.wait_for_event("careful", "client error").await;
     assert!(asked.lock().unwrap().is_empty(), "nothing is sent to an untrusted server");
     stop.cancel();
     let stop = schedule(&format!("{known}, caData: {}", data(own.cert.pem())));

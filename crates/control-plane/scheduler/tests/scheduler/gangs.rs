@@ -26,7 +26,7 @@ impl Cluster {
         Api::namespaced(self.client.clone(), "default")
     }
     /// Three pods of a group, each of which takes most of a node.
-    async fn three_of(&self, group: &str, class: &str) {
+    async fn create_gang_pods(&self, group: &str, class: &str) {
         for n in 0..3 {
             let pod = json!({"metadata": {"name": format!("{group}-{n}")}, "spec": {"priorityClassName": class,
                 "schedulingGroup": {"podGroupName": group},
@@ -59,7 +59,7 @@ impl Cluster {
         tokio::time::timeout(Duration::from_secs(20), found).await.expect(group)
     }
     /// The pods that have a node.
-    async fn placed(&self) -> Vec<String> {
+    async fn bound_pods(&self) -> Vec<String> {
         let pods = self.pods().list(&Default::default()).await.unwrap().items.into_iter();
         let placed = pods.filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()));
         placed.filter_map(|pod| pod.metadata.name).collect()
@@ -73,13 +73,13 @@ async fn a_gang_is_scheduled_all_or_nothing() {
     cluster.node("a", "z").await;
     cluster.node("b", "z").await;
     let stop = cluster.schedule_with(with_gangs());
-    cluster.three_of("gang", "").await;
+    cluster.create_gang_pods("gang", "").await;
     cluster.group("gang", 3).await;
     assert_eq!(cluster.condition("gang", "False").await, "Unschedulable");
     cluster.pod("alone", json!({}), "3").await;
     cluster.node_of("alone").await;
-    cluster.told("gang-0", "pod group is unschedulable").await;
-    assert_eq!(cluster.placed().await, ["alone"]);
+    cluster.wait_for_event("gang-0", "pod group is unschedulable").await;
+    assert_eq!(cluster.bound_pods().await, ["alone"]);
     cluster.node("c", "z").await;
     cluster.node("d", "z").await;
     let mut nodes = cluster.nodes_of_three("gang").await;
@@ -98,16 +98,20 @@ async fn a_gang_preempts_only_if_all_its_pods_then_fit() {
     cluster.class("high", 10).await;
     let stop = cluster.schedule_with(with_gangs());
     for name in ["one", "other"] {
-        cluster.brief_pod(name, "").await;
+        cluster.preemptible_pod(name, "").await;
         cluster.node_of(name).await;
     }
     cluster.group("gang", 3).await;
-    cluster.three_of("gang", "high").await;
+    cluster.create_gang_pods("gang", "high").await;
     assert_eq!(cluster.condition("gang", "False").await, "Unschedulable");
-    assert_eq!(cluster.placed().await, ["one", "other"], "two would have room without them, but not three");
+    assert_eq!(
+        cluster.bound_pods().await,
+        ["one", "other"],
+        "two would have room without them, but not three"
+    );
     cluster.node("c", "z").await;
     assert_eq!(cluster.nodes_of_three("gang").await, ["a", "b", "c"]);
-    assert_eq!(cluster.placed().await, ["gang-0", "gang-1", "gang-2"]);
+    assert_eq!(cluster.bound_pods().await, ["gang-0", "gang-1", "gang-2"]);
     stop.cancel();
     cluster.server.stop();
 }

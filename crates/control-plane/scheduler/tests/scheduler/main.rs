@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-const HEAD: &str = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
+const CONFIG_HEADER: &str = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
 
 struct Cluster {
     client: kube::Client,
@@ -56,7 +56,7 @@ impl Cluster {
     }
     /// Runs the scheduler as it runs in a cluster.
     fn schedule(&self, config: &str) -> CancellationToken {
-        self.schedule_with(Config::from_yaml(&format!("{HEAD}{config}")).unwrap())
+        self.schedule_with(Config::from_yaml(&format!("{CONFIG_HEADER}{config}")).unwrap())
     }
     fn schedule_with(&self, config: Config) -> CancellationToken {
         let stop = CancellationToken::new();
@@ -91,7 +91,7 @@ impl Cluster {
         api.create(&PostParams::default(), &object(class)).await.unwrap();
     }
     /// A pod that takes most of a node, and is gone at once when it has to leave.
-    async fn brief_pod(&self, name: &str, class: &str) {
+    async fn preemptible_pod(&self, name: &str, class: &str) {
         let pod = json!({"metadata": {"name": name}, "spec": {"priorityClassName": class,
             "terminationGracePeriodSeconds": 0,
             "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "3"}}}]}});
@@ -110,7 +110,7 @@ impl Cluster {
         tokio::time::timeout(Duration::from_secs(20), found).await.unwrap_or_else(|_| panic!("{name} waits"))
     }
     /// Waits for an event about a pod that says this.
-    async fn told(&self, name: &str, text: &str) {
+    async fn wait_for_event(&self, name: &str, text: &str) {
         let events: Api<Event> = Api::namespaced(self.client.clone(), "default");
         let mut seen = Vec::new();
         for _ in 0..1000 {

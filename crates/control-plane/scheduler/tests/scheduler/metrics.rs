@@ -5,7 +5,7 @@ use kube::api::PostParams;
 use serde_json::json;
 use std::time::Duration;
 
-fn told() -> String {
+fn render_metrics() -> String {
     isopod_metrics::Target::Scheduler.render()
 }
 
@@ -35,14 +35,17 @@ async fn attempts_extension_points_and_plugins_are_counted() {
         r#"scheduler_pod_scheduling_sli_duration_seconds_bucket{attempts="1",le="5242.88"}"#,
     ] {
         let there = async {
-            while !told().lines().any(|known| known.starts_with(line)) {
+            while !render_metrics().lines().any(|known| known.starts_with(line)) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         let found = tokio::time::timeout(Duration::from_secs(20), there).await;
-        assert!(found.is_ok(), "{line} is not in\n{}", told());
+        assert!(found.is_ok(), "{line} is not in\n{}", render_metrics());
     }
-    assert!(!told().contains("\nscheduler_preemption_attempts_total 0\n"), "a search without victims counts");
+    assert!(
+        !render_metrics().contains("\nscheduler_preemption_attempts_total 0\n"),
+        "a search without victims counts"
+    );
     let informers = isopod_client::Informers::new(cluster.client.clone(), stop.clone());
     let resources = isopod_scheduler::resource_metrics(&informers).await;
     let waits = r#"node="",pod="waits",priority="0",resource="cpu",scheduler="measured",unit="cores"} 9"#;

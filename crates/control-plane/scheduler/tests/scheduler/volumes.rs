@@ -31,10 +31,10 @@ async fn a_pod_that_waits_for_its_volume_is_nominated_and_preempted_without_dele
     let nominated = async || cluster.pods().get("waits").await.unwrap().status.unwrap().nominated_node_name;
     assert_eq!(nominated().await.as_deref(), Some("a"));
 
-    cluster.brief_pod("first", "urgent").await;
+    cluster.preemptible_pod("first", "urgent").await;
     assert_eq!(cluster.node_of("first").await, "a");
-    cluster.told("waits", "(in kube-scheduler memory).").await;
-    cluster.told("waits", "preempted by DefaultPreemption").await;
+    cluster.wait_for_event("waits", "(in kube-scheduler memory).").await;
+    cluster.wait_for_event("waits", "preempted by DefaultPreemption").await;
     assert_eq!(nominated().await, None);
     let events: Api<Event> = Api::namespaced(cluster.client.clone(), "default");
     let events = events.list(&ListParams::default()).await.unwrap().items;

@@ -103,7 +103,7 @@ async fn files(place: &SnapshotLocation) -> Vec<String> {
     place.list().await.unwrap().into_iter().map(|found| found.file).collect()
 }
 
-fn put_back(data_dir: &Path, snapshot: PathBuf, passphrase: Option<&Secret>) -> Result<(), Error> {
+fn restore_snapshot(data_dir: &Path, snapshot: PathBuf, passphrase: Option<&Secret>) -> Result<(), Error> {
     let snapshot = SnapshotFile::read(snapshot)?;
     let settings = data_dir.join("cluster.json");
     let request = Request {
@@ -167,10 +167,10 @@ async fn a_restore_on_a_new_machine_recovers_store_and_keys() {
     let (path, _) = place.get(&taken.name.file(), server.data_dir()).await.unwrap();
 
     let other = tempfile::tempdir().unwrap();
-    let refused = put_back(other.path(), path.clone(), None).unwrap_err().report();
+    let refused = restore_snapshot(other.path(), path.clone(), None).unwrap_err().report();
     assert!(refused.contains("--passphrase-file"), "{refused}");
     assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0, "nothing was changed");
-    put_back(other.path(), path, Some(&passphrase)).unwrap();
+    restore_snapshot(other.path(), path, Some(&passphrase)).unwrap();
     let key = |directory: &Path| std::fs::read(directory.join("pki/sa.key")).unwrap();
     assert_eq!(key(other.path()), key(server.data_dir()));
     let engine = open(&other.path().join("etcd"));
@@ -220,7 +220,7 @@ async fn each_restore_of_one_snapshot_starts_at_a_higher_revision() {
     let mut last = saved.name.revision;
     for _ in 0..2 {
         let machine = tempfile::tempdir().unwrap();
-        put_back(machine.path(), directory.join(saved.name.file()), None).unwrap();
+        restore_snapshot(machine.path(), directory.join(saved.name.file()), None).unwrap();
         let revision = isopod_etcd::snapshot::last_revision(&machine.path().join("etcd")).unwrap();
         assert!(revision > last, "{revision} after {last}");
         last = revision;

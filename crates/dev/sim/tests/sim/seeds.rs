@@ -13,7 +13,7 @@ fn options(seed: u64) -> Options {
     Options::new(seed, members_of_seed(seed))
 }
 
-fn assert_well(seed: u64, report: &Report) {
+fn assert_no_violations(seed: u64, report: &Report) {
     let lines: Vec<String> = report.violations.iter().map(ToString::to_string).collect();
     assert!(
         lines.is_empty(),
@@ -30,7 +30,7 @@ fn all_invariants_hold_for_every_seed() {
                 for seed in (job..SEEDS).step_by(JOBS as usize) {
                     // Printed with the test's output if the run panics.
                     println!("seed {seed}");
-                    assert_well(seed, &run(&options(seed)));
+                    assert_no_violations(seed, &run(&options(seed)));
                 }
             });
         }
@@ -40,7 +40,7 @@ fn all_invariants_hold_for_every_seed() {
 #[test]
 fn a_member_that_breaks_during_a_replacement_is_removed_first() {
     for seed in [12_918, 13_348] {
-        assert_well(seed, &run(&options(seed)));
+        assert_no_violations(seed, &run(&options(seed)));
     }
 }
 
@@ -57,7 +57,7 @@ fn runs_with_the_same_seed_are_identical() {
 }
 
 /// Runs seeds until the client-side checkers detect the bug with one of these messages.
-fn caught(sabotage: Sabotage, words: &[&str]) {
+fn assert_detected(sabotage: Sabotage, words: &[&str]) {
     for seed in 0..SEEDS_TO_CATCH {
         let options = Options { sabotage: Some(sabotage), only_clients: true, ..Options::new(seed, 3) };
         let found = run(&options).violations.iter().any(|violation| {
@@ -74,27 +74,27 @@ fn caught(sabotage: Sabotage, words: &[&str]) {
 #[test]
 fn an_acknowledgement_before_fsync_is_caught() {
     // A log that was not synced is torn in places where no crash of an honest member tears it.
-    caught(Sabotage::NoSync, &["does not start", "lost: "]);
+    assert_detected(Sabotage::NoSync, &["does not start", "lost: "]);
 }
 
 #[test]
 fn a_disk_that_loses_synced_writes_is_caught() {
-    caught(Sabotage::LyingDisks, &["lost: "]);
+    assert_detected(Sabotage::LyingDisks, &["lost: "]);
 }
 
 #[test]
 fn a_stale_read_is_caught() {
-    caught(Sabotage::StaleReads, &["is stale"]);
+    assert_detected(Sabotage::StaleReads, &["is stale"]);
 }
 
 #[test]
 fn a_skipped_event_is_caught() {
-    caught(Sabotage::SkippedEvents, &["watch of "]);
+    assert_detected(Sabotage::SkippedEvents, &["watch of "]);
 }
 
 #[test]
 fn a_lost_vote_is_caught() {
-    caught(Sabotage::LostVote, &["lost: ", "is stale", "wrong response: "]);
+    assert_detected(Sabotage::LostVote, &["lost: ", "is stale", "wrong response: "]);
 }
 
 /// The corruption check names the member that got the altered value, and no other. That member may be intact (if the

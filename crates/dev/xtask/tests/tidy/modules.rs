@@ -3,7 +3,7 @@
 use super::{files, root};
 
 /// A module, and what it does not name.
-const WITHOUT: [(&str, &[&str]); 3] = [
+const FORBIDDEN_NAMES: [(&str, &[&str]); 3] = [
     // A member of the store runs from a seed: its clock, threads and network lie around it.
     (
         "crates/control-plane/etcd/src/member",
@@ -28,7 +28,7 @@ const WITHOUT: [(&str, &[&str]); 3] = [
 
 #[test]
 fn isolated_modules_do_not_use_forbidden_dependencies() {
-    for (module, without) in WITHOUT {
+    for (module, without) in FORBIDDEN_NAMES {
         let mut sources = Vec::new();
         files(&root().join(module), "rs", &mut sources);
         assert!(!sources.is_empty(), "{module} is elsewhere");

@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Makes the test binary play a user's test, with a cluster in this directory.
-const VICTIM: &str = "ISOPOD_TEST_VICTIM";
+const CHILD_DIRECTORY_VARIABLE: &str = "ISOPOD_TEST_VICTIM";
 
 fn builder(directory: &Path) -> Builder {
     TestCluster::builder().program(binary()).clusters_dir(directory)
@@ -59,7 +59,7 @@ fn each_test_gets_a_cluster_of_its_own() -> Result<()> {
 
 #[test]
 fn the_cluster_of_a_killed_test_is_deleted() -> Result<()> {
-    if let Some(directory) = std::env::var_os(VICTIM) {
+    if let Some(directory) = std::env::var_os(CHILD_DIRECTORY_VARIABLE) {
         let _cluster = builder(directory.as_ref()).start()?;
         println!("\nstarted");
         return Ok(std::io::stdin().read_exact(&mut [0])?);
@@ -68,7 +68,11 @@ fn the_cluster_of_a_killed_test_is_deleted() -> Result<()> {
     let (mut lan, state) = (Lan::new()?, tempfile::tempdir()?);
     let mut command = lan.host()?.command(&std::env::current_exe()?.to_string_lossy());
     command.args(["ci::rust::the_cluster_of_a_killed_test_is_deleted", "--exact", "--nocapture"]);
-    command.env(VICTIM, state.path()).process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+        .env(CHILD_DIRECTORY_VARIABLE, state.path())
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut victim = command.spawn()?;
     let mut lines = BufReader::new(victim.stdout.take().context("its output")?).lines();
     ensure!(lines.any(|line| line.is_ok_and(|line| line == "started")), "the cluster did not start");

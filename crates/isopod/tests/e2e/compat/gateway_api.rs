@@ -57,7 +57,7 @@ fn an_http_route_reaches_pods_alongside_an_ingress() -> Result<()> {
 }
 
 /// A dedicated Gateway on port 80 whose route answers with a header that names it.
-fn dedicated(name: &str, extra: &str) -> String {
+fn dedicated_gateway(name: &str, extra: &str) -> String {
     let header = format!("{{set: [{{name: x-gateway, value: {name}}}]}}");
     format!(
         "apiVersion: gateway.networking.k8s.io/v1
@@ -102,7 +102,7 @@ fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
         ("taken", ""),
         ("unusable", "addresses: [{value: 198.51.100.1}]"),
     ] {
-        until("a Gateway is created", MINUTE, || cluster.apply(&dedicated(name, extra)))?;
+        until("a Gateway is created", MINUTE, || cluster.apply(&dedicated_gateway(name, extra)))?;
     }
     cluster.kubectl(&[
         "wait",
@@ -151,7 +151,7 @@ fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
         Ok(())
     })?;
 
-    cluster.apply(&dedicated("two", "addresses: [{value: 10.43.0.78}]"))?;
+    cluster.apply(&dedicated_gateway("two", "addresses: [{value: 10.43.0.78}]"))?;
     serves("two", "10.43.0.78")?;
     cluster.kubectl(&["delete", "gateways", "--all"])?;
     until("their Services are gone", MINUTE, || {

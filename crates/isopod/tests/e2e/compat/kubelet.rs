@@ -1,6 +1,6 @@
 //! Upstream's real kubelet: on `isopod runtime`, and handing its node over to isopod's kubelet and back.
 
-use crate::other_runtimes::{Node, pods_live, tools};
+use crate::other_runtimes::{Node, check_pod_life_cycle, tools};
 use crate::{BUSYBOX, binary, control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, eventually, run_ok, until};
@@ -225,7 +225,7 @@ fn upstreams_kubelet_runs_pods_on_the_runtime_service() -> Result<()> {
     let cluster = control_plane()?;
     let node = Node::with_isopod_runtime(&cluster.host, cluster.directory.path().join("node"))?;
     let mut machine = Machine::new(&cluster, node)?;
-    let result = machine.run(Kubelet::Upstream).and_then(|()| pods_live(&cluster));
+    let result = machine.run(Kubelet::Upstream).and_then(|()| check_pod_life_cycle(&cluster));
     result.with_context(|| machine.node.log("kubelet.log"))
 }
 

@@ -109,7 +109,7 @@ fn a_cluster_in_podman_starts_joins_a_node_and_restarts() -> Result<()> {
     join(&cluster)?;
     restart_in_place(&cluster)?;
     restart(&cluster)?;
-    cluster.podman.pass();
+    cluster.podman.mark_passed();
     Ok(())
 }
 

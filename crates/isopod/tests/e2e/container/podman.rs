@@ -93,7 +93,7 @@ runc = ["{TOOLS}/runc/usr/sbin/runc"]
         listed.lines().map(|pid| pid.parse().context("a PID")).collect()
     }
 
-    pub(super) fn pass(mut self) {
+    pub(super) fn mark_passed(mut self) {
         self.has_passed = true;
     }
 }

@@ -28,17 +28,17 @@ fn every_committed_row_survives_a_crash_and_an_upgrade_of_the_server() -> Result
     db.write_until(|| cluster.kill())?;
     cluster.launch()?;
     cluster.wait_ready()?;
-    db.whole("the server reaches the databases again")?;
+    db.wait_for_all_rows("the server reaches the databases again")?;
     cluster.terminate()?;
     copy_binary(&new)?;
-    cluster.exchange_binary(&new);
+    cluster.replace_binary(&new);
     fs::remove_file(&old)?;
     cluster.launch()?;
     cluster.wait_ready()?;
-    db.whole("a newer server reaches the databases")?;
+    db.wait_for_all_rows("a newer server reaches the databases")?;
     ensure!(db.running_since()? == running, "a database was started again");
     cluster.kubectl(&["delete", "pod", "-l", "app=db"])?;
-    db.whole("the next pods have the data of the last")
+    db.wait_for_all_rows("the next pods have the data of the last")
 }
 
 #[test]
@@ -51,12 +51,12 @@ fn every_committed_row_survives_a_power_failure_and_is_in_the_backup() -> Result
 
     db.write_until(|| cluster.node("stop", &["server-1", "--kill"]).map(drop))?;
     cluster.node("start", &["server-1"])?;
-    db.whole("the databases come back with the machine")?;
+    db.wait_for_all_rows("the databases come back with the machine")?;
 
     cluster.kubectl(&["scale", "statefulset/db", "--replicas=1"])?;
     cluster.kubectl(&["wait", "--for=delete", "pod/db-1", "pod/db-2", "--timeout=60s"])?;
     cluster.kubectl(&["scale", "statefulset/db", "--replicas=3"])?;
-    db.whole("the databases are as many as before")?;
+    db.wait_for_all_rows("the databases are as many as before")?;
     grow(&db)?;
 
     backup::into_a_fresh_database(&db, cluster.directory.path())
@@ -71,5 +71,5 @@ fn grow(db: &Databases) -> Result<()> {
     let path = "jsonpath={range .items[*]}{.spec.claimRef.name}={.spec.capacity.storage} {end}";
     let volumes = db.cluster.kubectl(&["get", "pv", "-o", path])?;
     ensure!(volumes.contains("data-db-0=2Gi") && volumes.contains("data-db-1=1Gi"), "{volumes}");
-    db.whole("the database goes on")
+    db.wait_for_all_rows("the database goes on")
 }

@@ -45,7 +45,7 @@ impl Databases {
     }
 
     /// Waits until every row can be read, in the database where it was written.
-    pub(super) fn whole(&self, what: &str) -> Result<()> {
+    pub(super) fn wait_for_all_rows(&self, what: &str) -> Result<()> {
         let rows = self.rows;
         until(what, 2 * MINUTE, || {
             let count = self.sql("db-0", &format!("select count(*) from log where n <= {rows}"))?;

@@ -1,6 +1,6 @@
 //! Names outside the cluster, with Debian's systemd-resolved on the node and dnsmasq on the network.
 
-use super::{CLUSTER_DNS, PATIENCE, join};
+use super::{CLUSTER_DNS, TIMEOUT, join};
 use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, Host, Packages, run_ok, until};
@@ -68,7 +68,7 @@ fn dig(host: &Host, name: &str) -> Result<String> {
 }
 
 fn resolves(host: &Host, name: &str, expected: &str) -> Result<()> {
-    until(&format!("{name} is {expected:?}"), PATIENCE, || {
+    until(&format!("{name} is {expected:?}"), TIMEOUT, || {
         let answer = dig(host, name)?;
         ensure!(answer == expected, "it is {answer:?}");
         Ok(())
@@ -80,9 +80,9 @@ fn nameservers_of(cluster: &Cluster, name: &str, policy: &str, host_network: boo
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "nodeName": "node-1", "dnsPolicy": policy, "hostNetwork": host_network, "terminationGracePeriodSeconds": 0,
         "containers": [{"name": "c", "image": BUSYBOX, "command": ["sleep", "3600"]}]}});
-    until("the pod is created", PATIENCE, || cluster.apply(&pod.to_string()))?;
+    until("the pod is created", TIMEOUT, || cluster.apply(&pod.to_string()))?;
     let script = "nslookup -type=a www.example.; nslookup -type=a www.corp.example.; cat /etc/resolv.conf";
-    until(&format!("{name} has split DNS"), PATIENCE, || {
+    until(&format!("{name} has split DNS"), TIMEOUT, || {
         let output = cluster.kubectl(&["exec", name, "--", "sh", "-c", script])?;
         ensure!(output.contains(PUBLIC) && output.contains(CORPORATE), "{output}");
         Ok(output.lines().filter_map(|line| line.strip_prefix("nameserver ")).collect::<Vec<_>>().join(" "))
@@ -91,7 +91,7 @@ fn nameservers_of(cluster: &Cluster, name: &str, policy: &str, host_network: boo
 
 fn event(cluster: &Cluster, reason: &str, text: &str) -> Result<()> {
     let (selector, output) = (format!("--field-selector=reason={reason}"), "-ojsonpath={.items[*].message}");
-    until(&format!("there is an event {reason}"), PATIENCE, || {
+    until(&format!("there is an event {reason}"), TIMEOUT, || {
         let messages = cluster.kubectl(&["get", "events", "-A", &selector, output])?;
         ensure!(messages.contains(text), "{messages:?}");
         Ok(())
@@ -140,7 +140,7 @@ fn the_hosts_resolver_is_followed_and_a_config_map_extends_it() -> Result<()> {
     std::fs::write(&file, format!("nameserver {}\nnameserver {}\n", dead.address, public.address))?;
     resolves(&server, "www.corp.example", PUBLIC)?;
     let mut names = (0..).map(|n| format!("uncached-{n}.example"));
-    until("no query waits for the dead nameserver", PATIENCE, || {
+    until("no query waits for the dead nameserver", TIMEOUT, || {
         names.by_ref().take(5).try_for_each(|name| dig(&server, &name).map(|got| assert_eq!(got, PUBLIC)))
     })?;
 
@@ -158,7 +158,7 @@ fn the_hosts_resolver_is_followed_and_a_config_map_extends_it() -> Result<()> {
     }
     let bad_line = r#"skipped hosts line 1: "wiki.example" is not an IP address"#;
     event(&cluster, "InvalidDNSRule", bad_line)?;
-    until("the agent logs the bad line", PATIENCE, || {
+    until("the agent logs the bad line", TIMEOUT, || {
         ensure!(std::fs::read_to_string(node_2.directory.join("log"))?.contains(bad_line));
         Ok(())
     })?;

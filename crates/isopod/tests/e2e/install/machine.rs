@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ADDRESS: &str = "127.0.0.1:8080";
 
 fn script(name: &str) -> PathBuf {
@@ -57,8 +57,8 @@ impl Machine {
                 let _ = respond(&stream, &releases);
             }
         });
-        eventually("the machine's mounts", PATIENCE, || root.join("booted").exists())?;
-        until("systemd", PATIENCE, || machine.run("systemctl is-active systemd-journald"))?;
+        eventually("the machine's mounts", TIMEOUT, || root.join("booted").exists())?;
+        until("systemd", TIMEOUT, || machine.run("systemctl is-active systemd-journald"))?;
         Ok(machine)
     }
 

@@ -1,6 +1,6 @@
 //! The procedures for three servers with a virtual IP, and an agent.
 
-use super::{Database, IMPORT, Machine, PATIENCE, STATUS, copy_volumes, join_agent, page, run_with_image};
+use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, copy_volumes, join_agent, page, run_with_image};
 use crate::sandbox;
 use anyhow::{Result, ensure};
 use isopod_testkit::{Lan, until};
@@ -23,9 +23,9 @@ fn cluster(lan: &mut Lan) -> Result<([Machine; 4], Database)> {
 }
 
 /// Checks that all three servers are members, and serve the virtual IP.
-fn is_whole(servers: [&Machine; 3]) -> Result<()> {
+fn check_all_members_serve(servers: [&Machine; 3]) -> Result<()> {
     servers.iter().try_for_each(|server| {
-        until("three members with a virtual IP", PATIENCE, || {
+        until("three members with a virtual IP", TIMEOUT, || {
             let status = server.run(STATUS)?;
             ensure!(status.contains("members     3 of 3") && !status.contains("--api-vip"), "{status}");
             server
@@ -48,7 +48,7 @@ fn a_restore_and_a_recovery_from_quorum_loss_keep_every_servers_volumes() -> Res
         server.run(&page::joining(&rejoin, &first.url(), &token))?;
     }
     database.verify("a restore", &[&first, &second, &third, &agent])?;
-    is_whole([&first, &second, &third])?;
+    check_all_members_serve([&first, &second, &third])?;
 
     // Two servers lose their network, and come back with their old store when the third has been rebuilt.
     [&first, &second].iter().try_for_each(|server| lan.set_connected(&server.host, false))?;
@@ -60,7 +60,7 @@ fn a_restore_and_a_recovery_from_quorum_loss_keep_every_servers_volumes() -> Res
         server.run(&page::joining(&rejoin, &third.url(), &token))?;
     }
     database.verify("quorum loss", &[&third, &first, &second, &agent])?;
-    is_whole([&first, &second, &third])
+    check_all_members_serve([&first, &second, &third])
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn servers_are_rejoined_and_replaced_with_their_volumes() -> Result<()> {
     lan.set_connected(&third.host, false)?;
     drop(third);
     let [remove, join] = page::commands("high-availability.md", "Replace a failed machine")?;
-    let token = until("the member is removed", PATIENCE, || first.last_line(&remove))?;
+    let token = until("the member is removed", TIMEOUT, || first.last_line(&remove))?;
     run_with_image(&new, &page::joining(&join, &first.url(), &token))?;
     database.verify("a replacement", &[&first, &second, &new, &agent])?;
 
@@ -89,5 +89,5 @@ fn servers_are_rejoined_and_replaced_with_their_volumes() -> Result<()> {
     let status = new.run(STATUS)?;
     ensure!(status.contains(&format!("restart this server with --api-vip {VIP}")), "{status}");
     new.run(&format!("isopod down; isopod up --api-vip {VIP}"))?;
-    is_whole([&first, &second, &new])
+    check_all_members_serve([&first, &second, &new])
 }

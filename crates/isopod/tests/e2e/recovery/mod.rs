@@ -15,7 +15,7 @@ use machine::Machine;
 use std::time::{Duration, Instant};
 
 /// Leases last 15 s, a failed mount is retried after up to two minutes, and the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const STATUS: &str = "isopod status --timeout-seconds 20";
 const IMPORT: &str = "isopod image import \"$IMAGE\"";
 const PODS: &str = "kubectl get pods -l app=db -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} \
@@ -28,7 +28,7 @@ fn join_agent(agent: &Machine, server: &Machine) -> Result<()> {
         "{IMPORT}; setsid isopod agent --server {} --token {token} >> /var/lib/isopod/server.log 2>&1 < /dev/null &",
         server.url()
     ))?;
-    until("the agent is healthy", PATIENCE, || agent.run(STATUS)).map(drop)
+    until("the agent is healthy", TIMEOUT, || agent.run(STATUS)).map(drop)
 }
 
 /// What the pods of the StatefulSet have in their volumes.
@@ -49,13 +49,13 @@ impl Database {
         let mut replicas = Vec::new();
         for number in 0..nodes {
             let exec = format!("kubectl exec db-{number} -- sh -c '{write} && {}'", Self::READ);
-            let content = until("the pod writes", PATIENCE, || server.run(&exec))?;
+            let content = until("the pod writes", TIMEOUT, || server.run(&exec))?;
             replicas.push((
                 server.run(&format!("kubectl get pod db-{number} -o jsonpath={{.spec.nodeName}}"))?,
                 content,
             ));
         }
-        until("the volumes record their directories", PATIENCE, || {
+        until("the volumes record their directories", TIMEOUT, || {
             let objects = server.run("kubectl get pv,pvc -o yaml")?;
             ensure!(objects.matches("isopod.io/directory: Created").count() == nodes, "{objects}");
             ensure!(!objects.contains("DirectoryCreated"), "{objects}");
@@ -74,12 +74,12 @@ impl Database {
     fn verify(&self, after: &str, machines: &[&Machine]) -> Result<()> {
         let (server, begin) = (machines[0], Instant::now());
         let verified = (|| {
-            let old = until("the API server answers", PATIENCE, || server.run(PODS))?;
-            until("the pods are deleted", PATIENCE, || {
+            let old = until("the API server answers", TIMEOUT, || server.run(PODS))?;
+            until("the pods are deleted", TIMEOUT, || {
                 server.run("kubectl delete pods -l app=db --wait=false")
             })?;
             for (number, (node, content)) in self.replicas.iter().enumerate() {
-                let found = until(&format!("a new pod runs on {node}"), PATIENCE, || {
+                let found = until(&format!("a new pod runs on {node}"), TIMEOUT, || {
                     let pods = server.run(PODS)?;
                     let pod = pods.lines().find(|line| line.starts_with(&format!("db-{number} {node} ")));
                     ensure!(pod.is_some_and(|pod| !old.contains(pod)), "{pods}");
@@ -89,7 +89,7 @@ impl Database {
             }
             machines
                 .iter()
-                .try_for_each(|machine| until("healthy", PATIENCE, || machine.run(STATUS)).map(drop))
+                .try_for_each(|machine| until("healthy", TIMEOUT, || machine.run(STATUS)).map(drop))
         })();
         println!("{after}: verified in {:.1?}", begin.elapsed());
         verified.with_context(|| {

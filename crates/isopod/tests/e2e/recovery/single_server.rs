@@ -1,6 +1,6 @@
 //! The procedures for one server and its agents.
 
-use super::{Database, IMPORT, Machine, PATIENCE, STATUS, copy_volumes, join_agent, page, run_with_image};
+use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, copy_volumes, join_agent, page, run_with_image};
 use crate::sandbox;
 use crate::steady_load::{self, SteadyLoad};
 use anyhow::{Context, Result, ensure};
@@ -15,7 +15,7 @@ fn cluster(lan: &mut Lan) -> Result<(Machine, Machine, Database)> {
     Ok((server, agent, database))
 }
 
-fn has_its_flags(server: &Machine) -> Result<()> {
+fn check_flags_are_kept(server: &Machine) -> Result<()> {
     let node = server.run("kubectl get node node-1 -o 'jsonpath={.status.capacity.pods} {.spec.podCIDR}'")?;
     ensure!(node == "77 10.9.0.0/24", "{node}");
     Ok(())
@@ -49,7 +49,7 @@ fn restores_on_the_same_machine_keep_volumes_flags_and_agents() -> Result<()> {
     database.verify("a file-level backup", &[&server, &agent])?;
     run_with_image(&server, &restore)?;
     database.verify("a file-level restore", &[&server, &agent])?;
-    has_its_flags(&server)
+    check_flags_are_kept(&server)
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_new_machine_waits_for_its_volumes_and_gets_its_agents_back() -> Result<()> 
     let said = run_with_image(&new, &rest.join("\n"))?;
     ensure!(said.contains("takes the name node-1") && said.contains("--max-pods=77"), "{said}");
     let lost = format!("the claim {} has lost its data on node node-1", database.claim_on("node-1")?);
-    until("the loss is reported", PATIENCE, || {
+    until("the loss is reported", TIMEOUT, || {
         let events = new.run("kubectl get events --field-selector reason=FailedMount")?;
         let status = new.try_run(STATUS)?;
         ensure!(
@@ -146,7 +146,7 @@ fn a_rollback_keeps_volumes_and_agents() -> Result<()> {
     server.run(&rollback.replace("DIGEST", &digest[..12]))?;
     ensure!(agent.run("sha256sum < bin/isopod")? == digest);
     database.verify("a rollback", &[&server, &agent])?;
-    has_its_flags(&server)
+    check_flags_are_kept(&server)
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn a_ca_rotation_fails_no_request_and_keeps_volumes_and_agents() -> Result<()> {
     load.finish()?;
     ensure!(fingerprint()? != old, "the CA has its old key");
     database.verify("a CA rotation", &[&server, &agent])?;
-    has_its_flags(&server)
+    check_flags_are_kept(&server)
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn an_agent_that_registers_again_moves_its_pods_and_dns_to_its_new_pod_cidr() ->
     let mut lan = Lan::new()?;
     let (server, agent, database) = cluster(&mut lan)?;
     server.run("kubectl delete node node-2")?;
-    until("the pod has an address of the next pod CIDR", PATIENCE, || {
+    until("the pod has an address of the next pod CIDR", TIMEOUT, || {
         let addresses = server.run("kubectl get pods -o jsonpath={.items[*].status.podIP}")?;
         ensure!(addresses.contains("10.9.2."), "{addresses}");
         Ok(())

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 pub(super) const UID: u32 = 4321;
 const SUBORDINATE_IDS: &str = "bob:100000:65536\nann:165536:65536\n";
 /// What [`serve_dns`] answers for every name.
-pub(super) const ANSWER: &str = "192.0.2.77";
+pub(super) const DNS_ANSWER: &str = "192.0.2.77";
 
 pub(super) struct Account {
     pub(super) lan: Lan,

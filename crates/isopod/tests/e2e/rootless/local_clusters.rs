@@ -1,6 +1,6 @@
 //! `isopod cluster` by an ordinary user, without a delegated cgroup and without pasta.
 
-use super::account::{ANSWER, Account, UID, serve_dns};
+use super::account::{Account, DNS_ANSWER, UID, serve_dns};
 use super::{MINUTE, PAGE, curl, exec, nothing_runs, prints};
 use crate::{BUSYBOX, sandbox};
 use anyhow::{Result, ensure};
@@ -28,7 +28,7 @@ fn an_ordinary_user_runs_saves_and_copies_a_cluster() -> Result<()> {
     user.kubectl(&["apply", "-f", &manifest.to_string_lossy()])?;
     prints("the published port", PAGE, || curl(&user.host, "127.0.0.1:8080"))?;
     prints("a Service by its name", PAGE, || exec(&user, "web", "get web.default 80 /"))?;
-    prints("the host's resolver", ANSWER, || exec(&user, "web", "nslookup -type=a a.example."))?;
+    prints("the host's resolver", DNS_ANSWER, || exec(&user, "web", "nslookup -type=a a.example."))?;
     prints("another machine", "remote", || exec(&user, "web", &format!("nc {} 8099", outside.address)))?;
     ensure!(fs::read_to_string("/proc/self/mounts")? == mounts, "a mount has reached the host");
 

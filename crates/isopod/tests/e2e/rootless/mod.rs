@@ -4,7 +4,7 @@ mod account;
 mod local_clusters;
 
 use crate::{BUSYBOX, binary, sandbox};
-use account::{ANSWER, Account, UID, serve_dns};
+use account::{Account, DNS_ANSWER, UID, serve_dns};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Host, busybox, eventually, run, run_ok, until};
 use std::fs;
@@ -68,7 +68,7 @@ fn an_ordinary_user_runs_a_cluster() -> Result<()> {
     prints("logs", "1234", || user.kubectl(&["logs", "web"]))?;
     prints("a Service by its name", PAGE, || exec(&user, "web", "get web.default 80 /"))?;
     for pod in ["web", "on-node"] {
-        prints("a name from the host's resolver", ANSWER, || {
+        prints("a name from the host's resolver", DNS_ANSWER, || {
             exec(&user, pod, "nslookup -type=a a.example.")
         })?;
     }
@@ -102,7 +102,7 @@ fn published_ports(user: &Account, outside: &Host) -> Result<()> {
     prints("the Ingress", PAGE, || curl(&user.host, "127.0.0.1:8080"))?;
     prints("the NodePort", PAGE, || curl(outside, &format!("{host}:30080")))?;
     serve_dns(&format!("/proc/{}/ns/net", user.pid("server.pid")?), "10.41.0.100:5300")?;
-    prints("a UDP port", ANSWER, || {
+    prints("a UDP port", DNS_ANSWER, || {
         run_ok(user.host.command("dig").args(["-p5300", "@127.0.0.1", "a.example"]))
     })?;
     let listening = run_ok(user.host.command("ss").arg("-Hltn"))?;
@@ -141,7 +141,7 @@ fn restart(user: &Account) -> Result<()> {
     ensure!(curl(&user.host, "127.0.0.1:8080").is_err(), "the old port is still published");
     let starts = until("exec", MINUTE, || exec(user, "web", "cat /data/own/starts"))?;
     ensure!(starts == "started\n", "{starts}");
-    prints("the host's resolver", ANSWER, || exec(user, "web", "nslookup -type=a b.example."))
+    prints("the host's resolver", DNS_ANSWER, || exec(user, "web", "nslookup -type=a b.example."))
 }
 
 #[test]

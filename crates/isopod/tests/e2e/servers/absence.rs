@@ -1,7 +1,7 @@
 //! Machines that were off for a long time, or whose clock was wrong. Their certificates are issued again for that time.
 
 use super::ca_rotation::run_pod;
-use super::{PATIENCE, Server, three_servers};
+use super::{Server, TIMEOUT, three_servers};
 use crate::{BUSYBOX, agents, binary, cluster, reissue, sandbox};
 use anyhow::{Result, ensure};
 use isopod_client::{Clock, SystemClock};
@@ -16,8 +16,8 @@ fn thirteen_months_ago() -> Timestamp {
 }
 
 /// Waits until `isopod status` on the agent fails with a text.
-pub(super) fn status_says(agent: &Agent, text: &str) -> Result<()> {
-    until(text, PATIENCE, || {
+pub(super) fn wait_for_status_error(agent: &Agent, text: &str) -> Result<()> {
+    until(text, TIMEOUT, || {
         let status = run(&mut agent.isopod("status"), None)?;
         ensure!(!status.ok && status.out.contains(text), "{status:?}");
         Ok(())
@@ -39,7 +39,7 @@ fn a_cluster_recovers_after_thirteen_months_offline() -> Result<()> {
     let (host, image) = (cluster.lan.host()?, busybox(BUSYBOX)?.write(cluster.directory.path())?);
     let mut agent = Agent::new(&cluster, host, "node-4", &image)?;
     let node_token = |server: &Server| {
-        until("a token", PATIENCE, || run_ok(server.isopod("token").args(["create", "--node"])))
+        until("a token", TIMEOUT, || run_ok(server.isopod("token").args(["create", "--node"])))
     };
     agent.launch(&[
         "--server",
@@ -70,16 +70,16 @@ fn a_cluster_recovers_after_thirteen_months_offline() -> Result<()> {
     servers[0].wait_for_members("node-1=healthy node-2=healthy node-3=healthy")?;
 
     agent.launch(&[])?;
-    status_says(
+    wait_for_status_error(
         &agent,
         "certificates have expired (kubelet-client): check the clock, then restart the agent with",
     )?;
-    status_says(&agent, "this node's credentials do not work")?;
+    wait_for_status_error(&agent, "this node's credentials do not work")?;
     agent.kill();
     agent.launch(&["--server", &servers[1].url(), "--token", node_token(&servers[1])?.trim()])?;
     run_pod(|arguments| servers[0].kubectl(arguments), "new", "node-4")?;
     ensure!(servers[0].kubectl(&["exec", "old", "--", "cat", "/tmp/data"])? == "kept\n");
-    until("the agent is healthy", PATIENCE, || run_ok(&mut agent.isopod("status"))).map(drop)
+    until("the agent is healthy", TIMEOUT, || run_ok(&mut agent.isopod("status"))).map(drop)
 }
 
 #[test]
@@ -101,13 +101,13 @@ fn startup_replaces_certificates_issued_with_a_wrong_clock() -> Result<()> {
         // kubectl also checks the dates of the CA.
         cluster.launch()?;
         cluster.wait_ready()?;
-        until("the server is healthy", PATIENCE, || cluster.isopod(&["status"], &[]))?;
+        until("the server is healthy", TIMEOUT, || cluster.isopod(&["status"], &[]))?;
 
         reissue::server(&config.directory, SystemClock.now() - 350 * DAY)?;
         let status = run(&mut cluster.isopod_command(&["status"], &[]), None)?;
         ensure!(!status.ok && status.out.contains("then run `isopod certificate renew`"), "{status:?}");
         cluster.isopod(&["certificate"], &["renew"])?;
-        until("the remedy works", PATIENCE, || cluster.isopod(&["status"], &[]))?;
+        until("the remedy works", TIMEOUT, || cluster.isopod(&["status"], &[]))?;
     }
     Ok(())
 }
@@ -117,11 +117,11 @@ fn an_agent_refuses_a_token_of_another_cluster() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let mut agent = agents::join(&mut cluster, "node-2")?;
-    until("the agent is healthy", PATIENCE, || run_ok(&mut agent.isopod("status")))?;
+    until("the agent is healthy", TIMEOUT, || run_ok(&mut agent.isopod("status")))?;
     let mut other = Server::new(&mut cluster, "other")?;
     other.launch(&["--disable-agent"])?;
     other.wait_ready()?;
-    until("it has node settings", PATIENCE, || {
+    until("it has node settings", TIMEOUT, || {
         other.kubectl(&["-n=kube-system", "get", "cm", "isopod-node-settings"])
     })?;
     let foreign = run_ok(other.isopod("token").args(["create", "--node"]))?;
@@ -143,6 +143,6 @@ fn an_agent_refuses_a_token_of_another_cluster() -> Result<()> {
     mark_lost(&cluster, "node-2")?;
     let token = cluster.isopod(&["token"], &["create", "--node"])?;
     agent.launch(&["--server", &own, "--token", token.trim()])?;
-    until("the agent is healthy again", PATIENCE, || run_ok(&mut agent.isopod("status")))?;
+    until("the agent is healthy again", TIMEOUT, || run_ok(&mut agent.isopod("status")))?;
     run_pod(|arguments| cluster.kubectl(arguments), "p", "node-2")
 }

@@ -1,8 +1,8 @@
 //! CA rotation, as one command and in steps. Either runs on any one server, and nothing is copied.
 
-use super::absence::{mark_lost, status_says};
-use super::members::kept_because;
-use super::{PATIENCE, Server, three_servers};
+use super::absence::{mark_lost, wait_for_status_error};
+use super::members::wait_for_member_kept_event;
+use super::{Server, TIMEOUT, three_servers};
 use crate::{BUSYBOX, agents, cluster_with, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, busybox, eventually, run, run_ok, until};
@@ -27,7 +27,7 @@ fn restart(server: &mut Server) -> Result<()> {
 /// Starts a pod on a node, and waits until its logs and exec work.
 pub(super) fn run_pod(kubectl: impl Fn(&[&str]) -> Result<String>, name: &str, node: &str) -> Result<()> {
     let placed = format!(r#"--overrides={{"spec":{{"nodeName":"{node}"}}}}"#);
-    until("the pod runs", PATIENCE, || {
+    until("the pod runs", TIMEOUT, || {
         if kubectl(&["get", "pod", name]).is_err() {
             kubectl(&["get", "node", node])?;
             let script = "echo here; sleep 3600";
@@ -94,7 +94,7 @@ fn a_rotation_waits_for_an_agent_unless_forced() -> Result<()> {
     let old = ca()?;
 
     absent.kill();
-    until("only the absent agent is named", PATIENCE, || {
+    until("only the absent agent is named", TIMEOUT, || {
         let stopped = rotate(&["--timeout=1s"])?;
         let is_named = |node| stopped.err.contains(node);
         ensure!(!stopped.ok && nodes.map(is_named) == [false, false, true], "{stopped:?}");
@@ -112,7 +112,7 @@ fn a_rotation_waits_for_an_agent_unless_forced() -> Result<()> {
     ensure!(forced.err.contains("left behind: node-3.") && !ca()?.contains(&old), "{forced:?}");
 
     absent.launch(&[])?;
-    status_says(&absent, "--token from `isopod token create --node`")?;
+    wait_for_status_error(&absent, "--token from `isopod token create --node`")?;
     absent.kill();
     let token = cluster.isopod(&["token"], &["create", "--node"])?;
     absent.launch(&[
@@ -136,7 +136,7 @@ fn a_rotation_reaches_all_servers_and_agents() -> Result<()> {
     agent.launch(&["--server", &servers[0].url(), "--token", token.trim(), "--node-name", "node-4"])?;
     let reach_agent = |server: &Server| {
         let path = "/api/v1/nodes/node-4/proxy/healthz";
-        until("the agent is reached", PATIENCE, || server.kubectl(&["get", "--raw", path]))
+        until("the agent is reached", TIMEOUT, || server.kubectl(&["get", "--raw", path]))
     };
     reach_agent(&servers[0])?;
     let agent_file = |agent: &Agent, name: &str| {
@@ -150,13 +150,13 @@ fn a_rotation_reaches_all_servers_and_agents() -> Result<()> {
     ensure!(said.contains("all servers have received the CAs"), "{said}");
     restart(&mut servers[0])?;
     restart(&mut servers[1])?;
-    until("the third server is named", PATIENCE, || {
+    until("the third server is named", TIMEOUT, || {
         let said = format!("{:#}", rotate(&servers[1], "switch").expect_err("it is too early"));
         ensure!(said.contains("not in use on node-3:"), "{said}");
         Ok(())
     })?;
     restart(&mut servers[2])?;
-    eventually("the agent trusts both CAs", PATIENCE, || trusts(&agent, 2))?;
+    eventually("the agent trusts both CAs", TIMEOUT, || trusts(&agent, 2))?;
 
     // The agent misses this step. Had it run, a server that still signs with the old CA would make it wait a minute.
     agent.kill();
@@ -164,16 +164,16 @@ fn a_rotation_reaches_all_servers_and_agents() -> Result<()> {
         ["client", "server"].map(|of| agent_file(agent, &format!("kubelet/kubelet-{of}-current.pem")))
     };
     let before = certificates(&agent);
-    until("the CAs are switched", PATIENCE, || rotate(&servers[1], "switch"))?;
+    until("the CAs are switched", TIMEOUT, || rotate(&servers[1], "switch"))?;
     servers.iter_mut().try_for_each(restart)?;
     agent.launch(&[])?;
-    eventually("the agent has new certificates", PATIENCE, || {
+    eventually("the agent has new certificates", TIMEOUT, || {
         certificates(&agent).iter().zip(&before).all(|(new, old)| new != old)
     })?;
 
-    until("the old CAs are removed", PATIENCE, || rotate(&servers[2], "remove"))?;
+    until("the old CAs are removed", TIMEOUT, || rotate(&servers[2], "remove"))?;
     servers.iter_mut().try_for_each(restart)?;
-    eventually("the agent trusts only the new CAs", PATIENCE, || trusts(&agent, 1))?;
+    eventually("the agent trusts only the new CAs", TIMEOUT, || trusts(&agent, 1))?;
     let new = ca_files(&servers[0])?;
     ensure!(new.iter().zip(&old).all(|(new, old)| !new.contains(old.as_str())), "an old CA is left");
     for server in &servers {
@@ -184,6 +184,6 @@ fn a_rotation_reaches_all_servers_and_agents() -> Result<()> {
 
     // Deleting all Nodes does not dismantle the control plane.
     servers[0].kubectl(&["delete", "nodes", "--all"])?;
-    kept_because(&servers[0], "deleted at once")?;
+    wait_for_member_kept_event(&servers[0], "deleted at once")?;
     servers[0].wait_for_members("node-1=healthy node-2=healthy node-3=healthy")
 }

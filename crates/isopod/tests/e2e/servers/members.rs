@@ -1,13 +1,13 @@
 //! Servers leave with `isopod member remove` or with their Node, and a rejoin that cannot work is refused.
 
-use super::{PATIENCE, Server, three_servers};
+use super::{Server, TIMEOUT, three_servers};
 use crate::sandbox;
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{run, run_ok, until};
 
 /// Waits for an event that says why the member of a deleted Node was kept.
-pub(super) fn kept_because(server: &Server, reason: &str) -> Result<()> {
-    until("the member is kept", PATIENCE, || {
+pub(super) fn wait_for_member_kept_event(server: &Server, reason: &str) -> Result<()> {
+    until("the member is kept", TIMEOUT, || {
         let events = server.kubectl(&["get", "events", "-A", "--field-selector=reason=MemberNotRemoved"])?;
         ensure!(events.contains(reason), "{events}");
         Ok(())
@@ -16,7 +16,7 @@ pub(super) fn kept_because(server: &Server, reason: &str) -> Result<()> {
 
 /// Waits until a server's Node is registered and has its role.
 fn wait_for_label(server: &Server, node: &str) -> Result<()> {
-    until("the Node has its role", PATIENCE, || {
+    until("the Node has its role", TIMEOUT, || {
         let row = server.kubectl(&["get", node])?;
         ensure!(row.contains("control-plane"), "{row}");
         Ok(())
@@ -42,7 +42,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     let said = refusal(&first, "node-9")?;
     ensure!(said.contains("the members are node-1, node-2, node-3"), "{said}");
 
-    kept_because(&first, "garbage collector")?;
+    wait_for_member_kept_event(&first, "garbage collector")?;
 
     // With one server down, no other may go.
     third.kill();
@@ -61,7 +61,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     let join = ["--server", &url, "--token", &token];
     let said = third.refused_start(&join)?;
     ensure!(said.contains("run `isopod member remove node-3`") && !said.contains("snapshot"), "{said}");
-    kept_because(&first, "would lose quorum")?;
+    wait_for_member_kept_event(&first, "would lose quorum")?;
     run_ok(second.isopod("member").args(["remove", "node-3"]))?;
     third.launch(&join)?;
     third.wait_ready()?;

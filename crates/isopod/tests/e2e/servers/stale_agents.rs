@@ -1,6 +1,6 @@
 //! Agents whose watches end without notice: their server is cut off, or comes back with an older store.
 
-use super::{PATIENCE, three_servers, virtual_ip};
+use super::{TIMEOUT, three_servers, virtual_ip};
 use crate::{BUSYBOX, agents, cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, busybox, run_ok, until};
@@ -13,7 +13,7 @@ use std::time::Instant;
 fn start_pod(kubectl: impl Fn(&[&str]) -> Result<String>, name: &str) -> Result<()> {
     let spec = json!({"spec": {"nodeName": "agent", "terminationGracePeriodSeconds": 0}});
     let (image, overrides) = (format!("--image={BUSYBOX}"), format!("--overrides={spec}"));
-    until(&format!("pod {name} is Ready"), PATIENCE, || {
+    until(&format!("pod {name} is Ready"), TIMEOUT, || {
         let ready = "-ojsonpath={.status.containerStatuses[0].ready}";
         let found = kubectl(&["get", "pod", name, ready]);
         if found.is_err() {
@@ -56,7 +56,7 @@ fn an_agent_starts_pods_after_the_holder_of_the_virtual_ip_is_cut_off() -> Resul
     let begin = Instant::now();
     start_pod(|arguments| other.kubectl(arguments), "after")?;
     println!("a pod was Ready {:.1?} after the cut", begin.elapsed());
-    until("the server that was cut off has dropped the agent's connections", PATIENCE, || {
+    until("the server that was cut off has dropped the agent's connections", TIMEOUT, || {
         let peer = host.address.to_string();
         let sockets =
             run_ok(servers[old].host.command("ss").args(["-Htn", "state", "established", "dst", &peer]))?;
@@ -88,7 +88,7 @@ fn an_agent_resyncs_after_the_stores_files_are_restored() -> Result<()> {
         let name = format!("{service}.default.svc.cluster.local.");
         cluster.kubectl(&["exec", "kept", "--", "nslookup", "-type=a", &name])
     };
-    until("the agent knows the Service", PATIENCE, || resolves(&cluster, "lost"))?;
+    until("the agent knows the Service", TIMEOUT, || resolves(&cluster, "lost"))?;
 
     cluster.terminate()?;
     std::fs::remove_dir_all(&store)?;
@@ -97,12 +97,12 @@ fn an_agent_resyncs_after_the_stores_files_are_restored() -> Result<()> {
     cluster.wait_ready()?;
     cluster.kubectl(&["create", "service", "clusterip", "new", "--tcp=80"])?;
     start_pod(|arguments| cluster.kubectl(arguments), "new")?;
-    until("the agent's DNS server has the restored Services", PATIENCE, || {
+    until("the agent's DNS server has the restored Services", TIMEOUT, || {
         resolves(&cluster, "new")?;
         ensure!(resolves(&cluster, "lost").is_err());
         Ok(())
     })?;
-    until("the agent runs only the pods that exist", PATIENCE, || {
+    until("the agent runs only the pods that exist", TIMEOUT, || {
         let pods = cluster.kubectl(&["get", "--raw", "/api/v1/nodes/agent/proxy/runningpods/"])?;
         ensure!(pods.contains("\"kept\"") && !pods.contains("\"lost\""), "{pods}");
         Ok(())

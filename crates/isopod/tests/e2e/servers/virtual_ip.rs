@@ -1,6 +1,6 @@
 //! `--api-vip`: the address moves when its holder is cut off, killed or stopped.
 
-use super::{PATIENCE, Server, three_servers};
+use super::{Server, TIMEOUT, three_servers};
 use crate::sandbox;
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Host, eventually, run_ok, until};
@@ -17,7 +17,7 @@ fn holds(server: &Server, vip: IpAddr) -> bool {
 
 /// Waits until exactly one server has the address, and a client reaches the API there with a verified certificate.
 pub(super) fn holder(servers: &[Server], client: &Host, vip: IpAddr) -> Result<usize> {
-    until("one server holds the address", PATIENCE, || {
+    until("one server holds the address", TIMEOUT, || {
         let mut kubectl = client.command("kubectl");
         let directory = &servers[0].directory;
         kubectl.env("KUBECONFIG", directory.join("data/admin.kubeconfig")).env("HOME", directory);
@@ -44,12 +44,12 @@ fn announced(
         let link = ip(&server.host, &["-brief", "link", "show", "eth0"])?;
         macs.push(link.split_whitespace().nth(2).context("a MAC address")?.to_owned());
     }
-    eventually("another server announces the address", PATIENCE, || {
+    eventually("another server announces the address", TIMEOUT, || {
         ip(client, &["neighbour", "show", &vip.to_string()])
             .is_ok_and(|entry| macs.iter().any(|mac| entry.contains(mac)))
     })?;
     println!("{vip} moved {:.2?} after its holder was {fault}", begin.elapsed());
-    eventually("the previous holder lets go", PATIENCE, || !holds(&servers[old], vip))
+    eventually("the previous holder lets go", TIMEOUT, || !holds(&servers[old], vip))
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn an_ipv4_virtual_ip_fails_over_to_a_healthy_server() -> Result<()> {
     // An address that another machine has is left to it.
     let taken = format!("--api-vip={}", client.address);
     servers[old].launch(&[&flags[..], &[taken.as_str()]].concat())?;
-    eventually("the server reports the conflict", PATIENCE, || {
+    eventually("the server reports the conflict", TIMEOUT, || {
         std::fs::read_to_string(servers[old].directory.join("log"))
             .is_ok_and(|log| log.contains("another machine uses this address"))
     })?;

@@ -1,6 +1,6 @@
 //! Upgrades that are refused or rolled back, and who may upgrade a node.
 
-use super::{Machine, PATIENCE, broken_release, contains, copy, next_release, without_text};
+use super::{Machine, TIMEOUT, broken_release, contains, copy, next_release, release_without};
 use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Lan, run, until};
@@ -45,11 +45,11 @@ fn check_node_settings(server: &Machine) -> Result<()> {
     server.kubectl("-n kube-system create rolebinding editor --clusterrole=cluster-admin --user=editor")?;
     server.kubectl("create clusterrolebinding owner --clusterrole=cluster-admin --user=owner")?;
     let patch = r#"-n kube-system patch configmap isopod-node-settings --dry-run=server -p {"data":{"serving-ca.crt":""}}"#;
-    until("the patch is refused", PATIENCE, || {
+    until("the patch is refused", TIMEOUT, || {
         let refused = run(&mut server.kubectl_command(&format!("{patch} --as=editor")), None)?;
         contains(&refused.err, "must have cluster-admin privileges")
     })?;
-    until("the patch is accepted", PATIENCE, || server.kubectl(&format!("{patch} --as=owner"))).map(drop)
+    until("the patch is accepted", TIMEOUT, || server.kubectl(&format!("{patch} --as=owner"))).map(drop)
 }
 
 /// An order is ignored without the signature, even if it comes from a real server.
@@ -64,7 +64,7 @@ fn check_unsigned_order(server: &Machine, agent: &Machine) -> Result<()> {
     std::fs::write(&path, format!(r#"{{"id":"{id}","server":"node-1","node":"node-2"}}"#))?;
     server
         .kubectl(&format!("-n kube-system create configmap isopod-upgrade --from-file={}", path.display()))?;
-    until("the agent ignores the order", PATIENCE, || {
+    until("the agent ignores the order", TIMEOUT, || {
         contains(
             &std::fs::read_to_string(agent.directory.join("log"))?,
             "is not signed by the cluster's serving CA",
@@ -106,7 +106,7 @@ fn a_failed_upgrade_is_rolled_back() -> Result<()> {
     agent.failed_upgrade(&hanging, &["--local", "--timeout=500ms"], "not healthy within 500ms")?;
 
     // The server passes, and is rolled back because the agent does not.
-    let incompatible = without_text(directory, "register-with-taints")?;
+    let incompatible = release_without(directory, "register-with-taints")?;
     let failed = server.failed_upgrade(&incompatible, &[], "rolled back: node-2: the binary exited")?;
     contains(&failed.out, "node-1: upgraded")?;
     contains(&failed.out, "node-1: rolled back")?;

@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Leases last 15 s, and the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One pod on each node, behind a Service.
 const WEB: &str = r#"
@@ -60,7 +60,7 @@ fn next_release(directory: &Path) -> Result<PathBuf> {
 }
 
 /// A release that does not know a word, such as the name of a flag.
-fn without_text(directory: &Path, text: &str) -> Result<PathBuf> {
+fn release_without(directory: &Path, text: &str) -> Result<PathBuf> {
     let mut bytes = std::fs::read(crate::binary())?;
     let found: Vec<usize> = memchr::memmem::find_iter(&bytes, text).collect();
     ensure!(!found.is_empty(), "the binary does not contain {text}");
@@ -181,7 +181,7 @@ impl Machine {
     fn deploy(&self, nodes: usize) -> Result<()> {
         let applied = run(&mut self.kubectl_command("apply -f -"), Some(&WEB.replace("BUSYBOX", BUSYBOX)))?;
         ensure!(applied.ok, "{}", applied.err);
-        until("a pod is Ready on each node", PATIENCE, || {
+        until("a pod is Ready on each node", TIMEOUT, || {
             contains(
                 &self.kubectl("get daemonset web -o jsonpath={.status.numberReady}")?,
                 &nodes.to_string(),

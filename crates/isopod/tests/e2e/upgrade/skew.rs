@@ -2,7 +2,7 @@
 //!
 //! `ISOPOD_OLD` names the binary to start from. Without it, that is the binary under test with another digest.
 
-use super::{Machine, PATIENCE, broken_release, contains, copy, next_release};
+use super::{Machine, TIMEOUT, broken_release, contains, copy, next_release};
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, anyhow, ensure};
 use isopod_testkit::{Lan, run, until};
@@ -43,7 +43,7 @@ fn check_cooperation(machines: &[Machine], round: &str) -> Result<()> {
     }
     for (index, machine) in machines.iter().enumerate() {
         let line = format!("logs {round}-{}", machine.name);
-        until(&line, PATIENCE, || contains(&machines[(index + 1) % 3].kubectl(&line)?, "served"))?;
+        until(&line, TIMEOUT, || contains(&machines[(index + 1) % 3].kubectl(&line)?, "served"))?;
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ fn upgrade_with_interruption(server: &Machine, new: &Path) -> Result<()> {
     let has_begun = lines.any(|line| line.starts_with("node-2: upgrading"));
     let record = server.directory.with_file_name("node-2").join("data/upgrade/switch.json");
     let is_switching =
-        has_begun && isopod_testkit::eventually("a switch", PATIENCE, || record.exists()).is_ok();
+        has_begun && isopod_testkit::eventually("a switch", TIMEOUT, || record.exists()).is_ok();
     command.kill()?;
     command.wait()?;
     ensure!(is_switching, "the upgrade has not reached node-2");
@@ -114,7 +114,7 @@ fn mixed_versions_work_under_load() -> Result<()> {
     let before = first.containers()?;
     let mut client = first.kubectl_command(&format!("run client --image={BUSYBOX} --restart=Never --"));
     isopod_testkit::run_ok(client.args(["sh", "-c", CLIENT]))?;
-    until("the client is served", PATIENCE, || contains(&first.kubectl("logs client --tail=1")?, "served"))?;
+    until("the client is served", TIMEOUT, || contains(&first.kubectl("logs client --tail=1")?, "served"))?;
     let earlier = first.kubectl("logs client")?.lines().count();
 
     let done = AtomicBool::new(false);
@@ -135,14 +135,14 @@ fn mixed_versions_work_under_load() -> Result<()> {
         let lost = acknowledged.iter().find(|name| !stored.lines().any(|line| line == *name));
         ensure!(lost.is_none(), "{} has lost {lost:?}", server.name);
     }
-    let log = until("the client's log", PATIENCE, || first.kubectl("logs client"))?;
+    let log = until("the client's log", TIMEOUT, || first.kubectl("logs client"))?;
     let failed: Vec<&str> = log.lines().skip(earlier).filter(|line| *line != "served").collect();
     println!("{} requests to the Service", log.lines().count() - earlier);
     ensure!(failed.is_empty(), "requests to the Service failed: {failed:?}");
 
     // With one of three servers down, no other may restart.
     isopod_testkit::run_ok(&mut machines[1].isopod("down"))?;
-    until("quorum without node-2", PATIENCE, || first.kubectl("get --raw /readyz"))?;
+    until("quorum without node-2", TIMEOUT, || first.kubectl("get --raw /readyz"))?;
     first.failed_upgrade(
         &directory.path().join("crashing"),
         &["--local", "--timeout=1s"],

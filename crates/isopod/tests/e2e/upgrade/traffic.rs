@@ -1,6 +1,6 @@
 //! Traffic during an upgrade: no request fails, and the listening sockets reach no other process.
 
-use super::{Machine, PATIENCE, contains, copy, next_release, without_text};
+use super::{Machine, TIMEOUT, contains, copy, next_release, release_without};
 use crate::ingress_listeners::LABEL;
 use crate::steady_load::{self, SERVICE_IP, SteadyLoad};
 use crate::{BUSYBOX, binary, sandbox};
@@ -148,7 +148,7 @@ fn no_request_fails_in_an_upgrade_or_a_rollback() -> Result<()> {
         (&mut in_userspace, "--proxy-mode=userspace"),
     ] {
         machine.start("agent", &[server.join_flags(&["--node"])?, vec![flag.to_owned()]].concat())?;
-        until("the Node exists", PATIENCE, || {
+        until("the Node exists", TIMEOUT, || {
             server.kubectl(&format!("label node {} {LABEL}=true", machine.name))
         })?;
     }
@@ -156,7 +156,7 @@ fn no_request_fails_in_an_upgrade_or_a_rollback() -> Result<()> {
     deploy(&server, &outside)?;
     server.kubectl("wait --for=condition=Ready nodes --all --timeout=120s")?;
     let new = next_release(directory.path())?;
-    let incompatible = without_text(directory.path(), "register-with-taints")?;
+    let incompatible = release_without(directory.path(), "register-with-taints")?;
 
     let mut load = SteadyLoad::default();
     for Machine { host, .. } in machines {
@@ -175,7 +175,7 @@ fn no_request_fails_in_an_upgrade_or_a_rollback() -> Result<()> {
     let kubeconfig = server.directory.join("data/admin.kubeconfig");
     load.api(&server.host, &kubeconfig)?;
     load.api_path(&server.host, &kubeconfig, "/apis/gateway.networking.k8s.io/v1/gateways")?;
-    until("the Ingresses have all addresses", PATIENCE, || {
+    until("the Ingresses have all addresses", TIMEOUT, || {
         let addresses = server.kubectl("get ingresses -o jsonpath={..status..ip}")?;
         let has = |machine: &&Machine| addresses.matches(&machine.host.address.to_string()).count() == 2;
         ensure!(machines.iter().all(has), "{addresses}");
@@ -203,7 +203,7 @@ fn a_release_without_socket_handover_binds_its_own_ports() -> Result<()> {
     let current = copy(binary(), directory.path().join("current"))?;
     let other = match std::env::var_os("ISOPOD_OLD") {
         Some(old) => copy(Path::new(&old), directory.path().join("old"))?,
-        None => without_text(directory.path(), isopod_handover::PROTOCOL)?,
+        None => release_without(directory.path(), isopod_handover::PROTOCOL)?,
     };
     let mut server = Machine::install(&mut lan, &current, "node-1")?;
     server.start("up", &["--proxy-mode=userspace".to_owned()])?;

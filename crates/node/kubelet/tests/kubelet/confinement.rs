@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::Node;
 
 /// A pod with one container, which mounts the volume `v` at `path`.
-fn mounting(volume: Value, path: &str) -> Value {
+fn pod_with_mount(volume: Value, path: &str) -> Value {
     let mount = json!({"name": "v", "mountPath": path, "readOnly": false});
     json!({"containers": [{"name": "c", "image": "public:1", "volumeMounts": [mount]}], "volumes": [volume]})
 }
@@ -27,7 +27,7 @@ fn mount_at<'a>(config: &'a ContainerConfig, path: &str) -> &'a Mount {
 async fn a_pod_with_a_git_repo_volume_does_not_start() {
     let node = Node::start().await;
     let volume = json!({"name": "v", "gitRepo": {"repository": node.dir.path().join("repository")}});
-    node.pod("p", mounting(volume, "/src")).await;
+    node.pod("p", pod_with_mount(volume, "/src")).await;
     node.eventually("the volume is refused", || async {
         let events = node.events("FailedMount").await;
         let is_refused = events.iter().any(|message| message.contains("no volume plugin matched"));
@@ -43,7 +43,7 @@ async fn a_pod_with_a_git_repo_volume_does_not_start() {
 async fn a_config_map_volume_is_read_only_whatever_the_pod_asks_for() {
     let node = Node::start().await;
     let volume = json!({"name": "v", "configMap": {"name": "settings", "optional": true}});
-    let config = run(&node, mounting(volume, "/settings")).await;
+    let config = run(&node, pod_with_mount(volume, "/settings")).await;
     assert!(mount_at(&config, "/settings").readonly);
     node.end().await;
 }
@@ -53,7 +53,8 @@ async fn a_host_path_at_etc_hosts_is_not_relabelled() {
     let node = Node::start().await;
     let file = node.dir.path().join("file");
     std::fs::write(&file, "").unwrap();
-    let config = run(&node, mounting(json!({"name": "v", "hostPath": {"path": file}}), "/etc/hosts")).await;
+    let config =
+        run(&node, pod_with_mount(json!({"name": "v", "hostPath": {"path": file}}), "/etc/hosts")).await;
     assert!(!mount_at(&config, "/etc/hosts").selinux_relabel);
     assert!(mount_at(&config, "/dev/termination-log").selinux_relabel);
     node.end().await;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::*;
 
 /// Far more than any step takes, and less than the idle timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP/2 connection that answers pings and stays open until the kubelet ends it.
 struct Connection {
@@ -59,7 +59,7 @@ impl Connection {
     }
 
     async fn ends(&mut self) -> bool {
-        timeout(PATIENCE, &mut self.task).await.is_ok()
+        timeout(TIMEOUT, &mut self.task).await.is_ok()
     }
 }
 

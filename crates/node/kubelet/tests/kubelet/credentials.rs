@@ -7,7 +7,7 @@ use isopod_kubelet::CredentialProviders;
 use super::*;
 
 /// The response of a plugin that has the password.
-const ANSWER: &str = r#"echo '{"kind": "CredentialProviderResponse", "cacheKeyType": "Registry",
+const PLUGIN_RESPONSE: &str = r#"echo '{"kind": "CredentialProviderResponse", "cacheKeyType": "Registry",
     "apiVersion": "credentialprovider.kubelet.k8s.io/v1", "cacheDuration": "1h",
     "auth": {"*.example.com": {"username": "u", "password": "p"}}}'"#;
 
@@ -15,10 +15,14 @@ const ANSWER: &str = r#"echo '{"kind": "CredentialProviderResponse", "cacheKeyTy
 fn plugins() -> [(&'static str, &'static str, String); 4] {
     let token = r#"*'"serviceAccountToken":"ey'*'"serviceAccountAnnotations":{"team":"blue"}'*"#;
     [
-        ("good", "reg.example.com", format!("cat > /dev/null; echo >> ${{0%/*}}/asked; {ANSWER}")),
+        ("good", "reg.example.com", format!("cat > /dev/null; echo >> ${{0%/*}}/asked; {PLUGIN_RESPONSE}")),
         ("garbage", "reg.example.com", "echo the password is p".to_owned()),
         ("hangs", "reg.example.com", "sleep 1000; echo".to_owned()),
-        ("tokens", "acc.example.com", format!("case $(cat) in {token}) {ANSWER};; *) exit 1;; esac")),
+        (
+            "tokens",
+            "acc.example.com",
+            format!("case $(cat) in {token}) {PLUGIN_RESPONSE};; *) exit 1;; esac"),
+        ),
     ]
 }
 

@@ -5,7 +5,9 @@ use isopod_plugin_api::device_plugin::{
     GET_DEVICE_PLUGIN_OPTIONS, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse, VERSION,
 };
 use isopod_plugin_api::registration::DEVICE_PLUGIN;
-use isopod_testkit::plugin::{StreamingMethod, UnaryHandler, registrar, serve_plugin, serve_telling_plugin};
+use isopod_testkit::plugin::{
+    StreamingMethod, UnaryHandler, registrar, serve_plugin, serve_streaming_plugin,
+};
 use prost::Message;
 use tokio::sync::watch;
 
@@ -65,7 +67,7 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
     let endpoint = root.join("plugins/widget.sock");
     let devices = watch::Sender::new(());
     let list = StreamingMethod::new(LIST_AND_WATCH, &devices, two_devices);
-    let _plugin = serve_telling_plugin(&endpoint, answer, list).unwrap();
+    let _plugin = serve_streaming_plugin(&endpoint, answer, list).unwrap();
     let info = registrar(DEVICE_PLUGIN, WIDGET, endpoint.to_str().unwrap(), &[VERSION], |_| {});
     let _registration = serve_plugin(&root.join("plugins_registry/widget.sock"), info).unwrap();
     node.until("old", "/status/phase", "Running").await;

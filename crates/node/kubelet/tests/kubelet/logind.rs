@@ -37,14 +37,14 @@ impl Logind {
     }
 
     /// The number of inhibitor locks that are still held.
-    pub fn held(&self) -> usize {
+    pub fn inhibitor_locks(&self) -> usize {
         let state = self.0.lock().unwrap();
         let is_held = |lock: &&UnixStream| (&mut &**lock).read(&mut [0]).is_err();
         state.locks.iter().filter(is_held).count()
     }
 
     /// Sends `PrepareForShutdown`.
-    pub fn tell(&self, stops: bool) {
+    pub fn prepare_for_shutdown(&self, stops: bool) {
         let mut fields = Vec::new();
         let texts = [
             (1, b'o', "/org/freedesktop/login1"),

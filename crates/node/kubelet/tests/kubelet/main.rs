@@ -456,13 +456,13 @@ async fn node_shutdown_terminates_pods_in_priority_order() {
     node.pod("plain", plain.clone()).await;
     node.until("plain", "/status/phase", "Running").await;
     let held = |count: usize| async move { if count == 1 { Ok(()) } else { Err(format!("{count} locks")) } };
-    node.eventually("logind would wait", || held(logind.held())).await;
+    node.eventually("logind would wait", || held(logind.inhibitor_locks())).await;
 
-    logind.tell(true);
+    logind.prepare_for_shutdown(true);
     for name in ["plain", "important"] {
         node.until(name, "/status/reason", "Terminated").await;
     }
-    node.eventually("logind does not wait any more", || held(logind.held() + 1)).await;
+    node.eventually("logind does not wait any more", || held(logind.inhibitor_locks() + 1)).await;
     {
         let state = node.fake.0.lock().unwrap();
         let stops = state.calls.iter().filter_map(|call| call.strip_prefix("stop_container "));
@@ -476,8 +476,8 @@ async fn node_shutdown_terminates_pods_in_priority_order() {
     node.until("late", "/status/reason", "NodeShutdown").await;
 
     // The shutdown is cancelled.
-    logind.tell(false);
-    node.eventually("logind would wait again", || held(logind.held())).await;
+    logind.prepare_for_shutdown(false);
+    node.eventually("logind would wait again", || held(logind.inhibitor_locks())).await;
     node.pod("again", plain).await;
     node.until("again", "/status/phase", "Running").await;
     node.end().await;

@@ -21,7 +21,7 @@ pub async fn bound_claim(c: &Cluster, name: &str, annotations: Value, mut spec: 
 }
 
 /// The spec of a pod that mounts each PVC at `/NAME`.
-pub fn user_of(claims: &[&str]) -> Value {
+pub fn pod_with_claims(claims: &[&str]) -> Value {
     let mounts: Vec<_> =
         claims.iter().map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
     let volumes: Vec<_> = claims
@@ -39,7 +39,7 @@ pub async fn output(c: &Cluster, pod: &str, script: &str) -> String {
 }
 
 /// Waits until a field of a PVC's status has a value.
-pub async fn status_is(c: &Cluster, name: &str, pointer: &str, want: &str) {
+pub async fn wait_for_claim_status(c: &Cluster, name: &str, pointer: &str, want: &str) {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
     c.eventually(&format!("{pointer} of {name} is {want}"), || async {
         let status = serde_json::to_value(claims.get(name).await.unwrap().status).unwrap();

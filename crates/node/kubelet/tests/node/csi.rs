@@ -108,7 +108,7 @@ async fn attach(c: &Cluster, driver: &str, handle: &str) {
     nodes.patch_status(NODE, &PatchParams::default(), &Patch::Merge(status)).await.unwrap();
 }
 
-pub(crate) async fn told(c: &Cluster, reason: &str, text: &str) {
+pub(crate) async fn wait_for_event(c: &Cluster, reason: &str, text: &str) {
     let api: Api<Event> = Api::namespaced(c.client.clone(), "default");
     c.eventually(&format!("{reason} {text}"), || async {
         let list = api.list(&ListParams::default()).await.unwrap().items;
@@ -134,7 +134,7 @@ pub(crate) fn count(driver: &Driver, method: &str) -> usize {
 }
 
 /// Waits until the driver has received that many calls for a volume.
-pub(crate) async fn calls_of(c: &Cluster, driver: &Driver, method: &str, handle: &str, times: usize) {
+pub(crate) async fn wait_for_calls(c: &Cluster, driver: &Driver, method: &str, handle: &str, times: usize) {
     c.eventually(&format!("{method} {handle}"), || async {
         let calls = driver.calls();
         let found =
@@ -155,7 +155,7 @@ pub(crate) async fn read(c: &Cluster, path: &str) -> String {
     c.client.request_text(request).await.unwrap()
 }
 
-pub async fn csi_volumes(c: &mut Cluster) {
+pub async fn csi_volume_life_cycle_survives_driver_failures(c: &mut Cluster) {
     let name = "rows.example.com";
     let driver = Driver {
         name: name.into(),
@@ -199,7 +199,7 @@ pub async fn csi_volumes(c: &mut Cluster) {
     attach(c, name, "h-rows").await;
     let text =
         "MountVolume.MountDevice failed for volume \"pv-rows\" : rpc error: code = Internal desc = no luck";
-    told(c, "FailedMount", text).await;
+    wait_for_event(c, "FailedMount", text).await;
     driver.fail("NodePublishVolume", Some("die"));
     driver.fail("NodeStageVolume", None);
     tokio::task::block_in_place(|| process.0.wait()).unwrap();
@@ -257,7 +257,7 @@ pub async fn csi_volumes(c: &mut Cluster) {
         "kubelet_volume_stats_capacity_bytes{namespace=\"default\",persistentvolumeclaim=\"rows\"} 1000";
     assert!(metrics.contains(line) && metrics.contains("csi_operations_seconds"), "{metrics}");
 
-    grows(c, &driver).await;
+    check_expansion(c, &driver).await;
 
     // A driver that hangs keeps its own pod waiting and no other, and the pod comes up once it answers.
     driver.fail("NodePublishVolume", Some("hang"));
@@ -309,7 +309,7 @@ pub async fn csi_volumes(c: &mut Cluster) {
     assert!(c.get("db").await.is_ok());
     let process = Process::start(&driver);
     c.gone("db").await;
-    calls_of(c, &driver, "NodeUnstageVolume", "h-rows", 1).await;
+    wait_for_calls(c, &driver, "NodeUnstageVolume", "h-rows", 1).await;
     assert_eq!(std::fs::read_to_string(&rows).unwrap(), "row\n");
     c.eventually("the node uses no volume", || async {
         let used = node(c).await["status"]["volumesInUse"].clone();
@@ -327,7 +327,7 @@ pub async fn csi_volumes(c: &mut Cluster) {
 }
 
 /// Expands a PVC: driver failures are reported, and a supported expansion is applied.
-async fn grows(c: &Cluster, driver: &Driver) {
+async fn check_expansion(c: &Cluster, driver: &Driver) {
     claim_status(c, "rows", json!({"allocatedResources": {"storage": "2Gi"}})).await;
     patch_volume(c, "rows", json!({"capacity": {"storage": "2Gi"}})).await;
     let pending = json!({"allocatedResourceStatuses": {"storage": "NodeResizePending"}});
@@ -358,11 +358,11 @@ async fn grows(c: &Cluster, driver: &Driver) {
     .await;
     assert!(last(driver, "NodeExpandVolume").contains("required_bytes: 2147483648"));
     let text = format!("MountVolume.NodeExpandVolume succeeded for volume \"pv-rows\" {NODE}");
-    told(c, "FileSystemResizeSuccessful", &text).await;
+    wait_for_event(c, "FileSystemResizeSuccessful", &text).await;
 }
 
 /// A driver as usually deployed: in a pod whose manifest assumes upstream's kubelet root directory.
-pub async fn csi_driver_in_a_pod(c: &mut Cluster) {
+pub async fn csi_driver_in_a_pod_publishes_volumes(c: &mut Cluster) {
     let name = "pod.example.com";
     let state = c.dir.path().join("driver-in-pod");
     std::fs::create_dir_all(&state).unwrap();
@@ -407,7 +407,7 @@ pub async fn csi_driver_in_a_pod(c: &mut Cluster) {
     assert!(open_files.any(|path| path.parent().is_some_and(|above| above.ends_with("publish/pv-raw"))));
     assert!(published.exists());
     c.delete("user", 1).await;
-    calls_of(c, &driver, "NodeUnstageVolume", "", 3).await;
+    wait_for_calls(c, &driver, "NodeUnstageVolume", "", 3).await;
     assert!(!published.exists());
     c.delete("driver", 0).await;
 }

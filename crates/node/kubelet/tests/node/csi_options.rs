@@ -7,7 +7,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
 use kube::Api;
 use serde_json::{Value, json};
 
-use crate::csi::{Process, bind, calls_of, count, create, last, touch};
+use crate::csi::{Process, bind, count, create, last, touch, wait_for_calls};
 use crate::support::{Cluster, NODE};
 
 const NAME: &str = "ebs.csi.aws.com";
@@ -39,7 +39,7 @@ async fn objects(c: &Cluster) {
     bind(c, "old").await;
 }
 
-pub async fn csi_options(c: &mut Cluster) {
+pub async fn csi_driver_options_reach_the_driver(c: &mut Cluster) {
     let driver =
         Driver { name: NAME.into(), state: c.dir.path().join("ebs"), kubelet: c.dir.path().join("kubelet") };
     std::fs::create_dir_all(&driver.state).unwrap();
@@ -49,16 +49,16 @@ pub async fn csi_options(c: &mut Cluster) {
     objects(c).await;
     c.pod("first", pod()).await;
     c.phase("first", "Running").await;
-    told_what_it_asked_for(&driver);
+    check_requested_options(&driver);
     std::fs::write(driver.state.join("limit"), "9").unwrap();
 
     // The volume is republished on each sync of the pod. The pod keeps running if that fails.
     let before = count(&driver, "NodePublishVolume");
     touch(c, "first", "1").await;
-    calls_of(c, &driver, "NodePublishVolume", "", before + 2).await;
+    wait_for_calls(c, &driver, "NodePublishVolume", "", before + 2).await;
     driver.fail("NodePublishVolume", Some("13 no luck"));
     touch(c, "first", "2").await;
-    calls_of(c, &driver, "NodePublishVolume", "no luck", 1).await;
+    wait_for_calls(c, &driver, "NodePublishVolume", "no luck", 1).await;
     driver.fail("NodePublishVolume", None);
     let first = c.phase("first", "Running").await;
     assert_eq!(first["status"]["containerStatuses"][0]["restartCount"], 0);
@@ -66,10 +66,10 @@ pub async fn csi_options(c: &mut Cluster) {
     // A failed unstage blocks nothing: the pod terminates, and the volume is staged again for the next one.
     driver.fail("NodeUnstageVolume", Some("3 no luck"));
     c.delete("first", 1).await;
-    calls_of(c, &driver, "NodeUnstageVolume", "no luck", 1).await;
+    wait_for_calls(c, &driver, "NodeUnstageVolume", "no luck", 1).await;
     c.pod("second", pod()).await;
     c.phase("second", "Running").await;
-    calls_of(c, &driver, "NodeStageVolume", "\"vol-1\"", 2).await;
+    wait_for_calls(c, &driver, "NodeStageVolume", "\"vol-1\"", 2).await;
     driver.fail("NodeUnstageVolume", None);
 
     c.eventually("the node can have more volumes, as the driver says by now", || async {
@@ -80,14 +80,14 @@ pub async fn csi_options(c: &mut Cluster) {
     })
     .await;
 
-    gone_at_shutdown(c, &driver, &mut process).await;
+    check_pod_deleted_during_shutdown(c, &driver, &mut process).await;
     let rows = std::fs::read_to_string(driver.state.join("volumes/vol-1/rows")).unwrap();
     assert_eq!(rows, "row\nrow\n");
     drop(process);
     std::fs::remove_file(driver.kubelet.join(format!("plugins_registry/{NAME}-reg.sock"))).unwrap();
 }
 
-fn told_what_it_asked_for(driver: &Driver) {
+fn check_requested_options(driver: &Driver) {
     let calls = driver.calls();
     let of = |method: &str| {
         let found = calls.iter().find(|call| call.starts_with(method) && call.contains("\"vol-1\""));
@@ -114,7 +114,7 @@ fn told_what_it_asked_for(driver: &Driver) {
 }
 
 /// Node and driver go down together, and the pod is deleted before either comes back.
-async fn gone_at_shutdown(c: &mut Cluster, driver: &Driver, process: &mut Process) {
+async fn check_pod_deleted_during_shutdown(c: &mut Cluster, driver: &Driver, process: &mut Process) {
     let before = count(driver, "NodeUnpublishVolume");
     c.stop_kubelet().await;
     process.stop();
@@ -126,7 +126,7 @@ async fn gone_at_shutdown(c: &mut Cluster, driver: &Driver, process: &mut Proces
     c.delete("third", 0).await;
     assert_eq!(count(driver, "NodeUnpublishVolume"), before);
     *process = Process::start(driver);
-    calls_of(c, driver, "NodeUnpublishVolume", "", before + 2).await;
+    wait_for_calls(c, driver, "NodeUnpublishVolume", "", before + 2).await;
     c.eventually("nothing is left of its volumes", || async {
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap();
         let left: Vec<&str> =

@@ -5,13 +5,13 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
 use kube::Api;
 use serde_json::json;
 
-use crate::claims::{bound_claim, output, status_is, user_of};
-use crate::csi::{Process, calls_of, claim_status, count, create, patch_volume, told, touch};
+use crate::claims::{bound_claim, output, pod_with_claims, wait_for_claim_status};
+use crate::csi::{Process, claim_status, count, create, patch_volume, touch, wait_for_calls, wait_for_event};
 use crate::support::{Cluster, NODE};
 
 const NAME: &str = "twins.example.com";
 
-pub async fn csi_recovery(c: &mut Cluster) {
+pub async fn csi_volumes_recover_from_failures(c: &mut Cluster) {
     let driver = Driver {
         name: NAME.into(),
         state: c.dir.path().join("twins"),
@@ -23,7 +23,7 @@ pub async fn csi_recovery(c: &mut Cluster) {
     for name in ["left", "right"] {
         bound_claim(c, name, json!({}), json!({"csi": {"driver": NAME, "volumeHandle": "shared"}})).await;
     }
-    c.pod("twins", user_of(&["left", "right"])).await;
+    c.pod("twins", pod_with_claims(&["left", "right"])).await;
     assert_eq!(output(c, "twins", "echo a > /left/a; echo b > /right/b; cat /right/a /left/b").await, "a\nb");
     assert_eq!(count(&driver, "NodePublishVolume"), 1);
 
@@ -33,37 +33,37 @@ pub async fn csi_recovery(c: &mut Cluster) {
     claim_status(c, "left", allocate("9Gi")).await;
     patch_volume(c, "left", json!({"capacity": {"storage": "9Gi"}})).await;
     touch(c, "twins", "1").await;
-    status_is(c, "left", "/conditions/0/type", "NodeResizeError").await;
+    wait_for_claim_status(c, "left", "/conditions/0/type", "NodeResizeError").await;
     touch(c, "twins", "2").await;
-    status_is(c, "left", "/allocatedResourceStatuses/storage", "NodeResizeInfeasible").await;
+    wait_for_claim_status(c, "left", "/allocatedResourceStatuses/storage", "NodeResizeInfeasible").await;
     driver.fail("NodeExpandVolume", None);
     claim_status(c, "left", allocate("5Gi")).await;
     touch(c, "twins", "3").await;
-    status_is(c, "left", "/capacity/storage", "5Gi").await;
+    wait_for_claim_status(c, "left", "/capacity/storage", "5Gi").await;
     // VOLUME_CONDITION
     std::fs::write(driver.state.join("able"), "4").unwrap();
     std::fs::write(driver.state.join("abnormal"), "bad sectors").unwrap();
     touch(c, "twins", "4").await;
-    told(c, "VolumeConditionAbnormal", "Volume left: bad sectors").await;
+    wait_for_event(c, "VolumeConditionAbnormal", "Volume left: bad sectors").await;
 
     // A driver that cannot expand a volume in use is asked again only for the next pod.
     driver.fail("NodeExpandVolume", Some("9 in use"));
     claim_status(c, "left", allocate("7Gi")).await;
     touch(c, "twins", "5").await;
-    status_is(c, "left", "/conditions/0/type", "NodeResizeError").await;
+    wait_for_claim_status(c, "left", "/conditions/0/type", "NodeResizeError").await;
     driver.fail("NodeExpandVolume", None);
     let asked = count(&driver, "NodeExpandVolume");
     for round in ["6", "7"] {
         let refreshed = count(&driver, "NodeGetVolumeStats") + 2;
         touch(c, "twins", round).await;
-        calls_of(c, &driver, "NodeGetVolumeStats", "", refreshed).await;
+        wait_for_calls(c, &driver, "NodeGetVolumeStats", "", refreshed).await;
     }
     assert_eq!(count(&driver, "NodeExpandVolume"), asked);
-    c.pod("heir", user_of(&["left"])).await;
-    status_is(c, "left", "/capacity/storage", "7Gi").await;
+    c.pod("heir", pod_with_claims(&["left"])).await;
+    wait_for_claim_status(c, "left", "/capacity/storage", "7Gi").await;
     c.delete("heir", 1).await;
     c.delete("twins", 1).await;
-    calls_of(c, &driver, "NodeUnstageVolume", "shared", 1).await;
+    wait_for_calls(c, &driver, "NodeUnstageVolume", "shared", 1).await;
 
     // A driver that fails to register with a new kubelet loses its entry.
     c.stop_kubelet().await;

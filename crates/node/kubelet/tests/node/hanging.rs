@@ -33,7 +33,7 @@ impl Drop for HungFileSystem {
     }
 }
 
-pub(crate) async fn file_server_that_hangs(c: &mut Cluster) {
+pub(crate) async fn unresponsive_file_server_blocks_only_its_pods(c: &mut Cluster) {
     let at = c.dir.path().join("hanging");
     let server = HungFileSystem::mount(&at);
     // More than the async runtime has worker threads.

@@ -7,8 +7,8 @@ use std::process::Command;
 use kube::api::{LogParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::claims::{bound_claim, output, status_is, user_of};
-use crate::csi::{claim_status, patch_volume, read, told, touch};
+use crate::claims::{bound_claim, output, pod_with_claims, wait_for_claim_status};
+use crate::csi::{claim_status, patch_volume, read, touch, wait_for_event};
 use crate::support::{Cluster, NODE};
 
 fn local(path: &Path, node: &str) -> Value {
@@ -17,14 +17,14 @@ fn local(path: &Path, node: &str) -> Value {
     json!({"local": {"path": path}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}})
 }
 
-pub async fn local_directories(c: &mut Cluster) {
+pub async fn local_directory_volumes_are_checked_and_mounted(c: &mut Cluster) {
     let path = c.dir.path().join("directory");
     std::fs::create_dir(&path).unwrap();
     let mut spec = local(&path, NODE);
     spec["mountOptions"] = json!(["noexec"]);
     bound_claim(c, "dir", json!({"pv.beta.kubernetes.io/gid": "1234"}), spec).await;
     for (pod, group) in [("owner", 2000), ("guest", 3000)] {
-        let mut spec = user_of(&["dir"]);
+        let mut spec = pod_with_claims(&["dir"]);
         spec["securityContext"] = json!({"fsGroup": group});
         c.pod(pod, spec).await;
         let seen = output(c, pod, "id -G; grep ' /dir ' /proc/mounts").await;
@@ -33,23 +33,23 @@ pub async fn local_directories(c: &mut Cluster) {
     }
     let text =
         "The requested fsGroup is 3000, but the volume pv-dir has GID 2000. The volume may not be shareable.";
-    told(c, "AlreadyMountedVolume", text).await;
+    wait_for_event(c, "AlreadyMountedVolume", text).await;
     // A directory has no file system of its own to grow.
     patch_volume(c, "dir", json!({"capacity": {"storage": "2Gi"}})).await;
     touch(c, "owner", "1").await;
-    status_is(c, "dir", "/capacity/storage", "2Gi").await;
+    wait_for_claim_status(c, "dir", "/capacity/storage", "2Gi").await;
     std::fs::write(path.join("kept"), "").unwrap();
     c.delete("owner", 1).await;
     c.delete("guest", 1).await;
     assert!(path.join("kept").exists());
 
     patch_volume(c, "dir", json!({"accessModes": ["ReadWriteOncePod"]})).await;
-    c.pod("sole", user_of(&["dir"])).await;
+    c.pod("sole", pod_with_claims(&["dir"])).await;
     c.phase("sole", "Running").await;
-    c.pod("rival", user_of(&["dir"])).await;
+    c.pod("rival", pod_with_claims(&["dir"])).await;
     let text = "MountVolume.SetUp failed for volume \"pv-dir\" : volume uses the ReadWriteOncePod access mode and is \
                 already in use by another pod";
-    told(c, "FailedMount", text).await;
+    wait_for_event(c, "FailedMount", text).await;
     c.delete("sole", 1).await;
     c.phase("rival", "Running").await;
     c.delete("rival", 1).await;
@@ -61,7 +61,7 @@ pub async fn local_directories(c: &mut Cluster) {
     bound_claim(c, "file", json!({}), local(&path.join("kept"), NODE)).await;
     bound_claim(c, "lost", json!({}), local(&path, NODE)).await;
     claim_status(c, "lost", json!({"phase": "Lost"})).await;
-    let mut spec = user_of(&["far", "file", "lost", "parts"]);
+    let mut spec = pod_with_claims(&["far", "file", "lost", "parts"]);
     let sources = json!([{"configMap": {"name": "no-map"}}, {"secret": {"name": "no-secret"}}]);
     spec["volumes"][3] = json!({"name": "parts", "projected": {"sources": sources}});
     c.pod("refused", spec).await;
@@ -73,7 +73,7 @@ pub async fn local_directories(c: &mut Cluster) {
         "MountVolume.NewMounter initialization failed for volume \"pv-file\" : only directory and block device are \
          supported",
     ] {
-        told(c, "FailedMount", text).await;
+        wait_for_event(c, "FailedMount", text).await;
     }
     c.delete("refused", 1).await;
 }
@@ -85,17 +85,17 @@ async fn raw_directories(c: &Cluster, path: &Path) {
         spec["volumeMode"] = json!("Block");
         bound_claim(c, name, json!({}), spec).await;
     }
-    let mut spec = user_of(&names);
+    let mut spec = pod_with_claims(&names);
     spec["containers"][0]["volumeMounts"] = json!([]);
     spec["containers"][0]["volumeDevices"] =
         json!(names.map(|name| json!({"name": name, "devicePath": format!("/{name}")})));
     c.pod("raw", spec).await;
     let text =
         format!("MapVolume.SetUpDevice failed for volume \"pv-raw-local\" : {path:?} is not a block device");
-    told(c, "FailedMapVolume", &text).await;
+    wait_for_event(c, "FailedMapVolume", &text).await;
     let text = "MapVolume.FindMapperPluginBySpec failed for volume \"pv-raw-host\" : this volume type does not support \
                 volumeMode Block";
-    told(c, "FailedMapVolume", text).await;
+    wait_for_event(c, "FailedMapVolume", text).await;
     c.delete("raw", 1).await;
 }
 
@@ -122,7 +122,7 @@ fn may_resize_online() -> bool {
     u64::from_str_radix(effective.trim(), 16).unwrap() & CAP_SYS_RESOURCE != 0
 }
 
-pub async fn local_block_devices(c: &mut Cluster) {
+pub async fn local_block_device_is_formatted_shared_and_resized(c: &mut Cluster) {
     let image = c.dir.path().join("disk.img");
     let file = std::fs::File::create(&image).unwrap();
     file.set_len(20 << 20).unwrap();
@@ -131,7 +131,7 @@ pub async fn local_block_devices(c: &mut Cluster) {
         || std::fs::read_to_string("/proc/self/mounts").unwrap().contains(&format!("{} ", device.0));
     bound_claim(c, "disk", json!({}), local(Path::new(&device.0), NODE)).await;
     for pod in ["writer", "reader"] {
-        c.pod(pod, user_of(&["disk"])).await;
+        c.pod(pod, pod_with_claims(&["disk"])).await;
     }
     assert!(output(c, "writer", "echo row > /disk/f; grep ' /disk ' /proc/mounts").await.contains("ext4"));
     assert_eq!(output(c, "reader", "cat /disk/f").await, "row");
@@ -144,26 +144,26 @@ pub async fn local_block_devices(c: &mut Cluster) {
     patch_volume(c, "disk", json!({"capacity": {"storage": "2Gi"}})).await;
     touch(c, "reader", "1").await;
     if may_resize_online() {
-        status_is(c, "disk", "/capacity/storage", "2Gi").await;
+        wait_for_claim_status(c, "disk", "/capacity/storage", "2Gi").await;
         assert!(blocks().await > before);
     } else {
-        status_is(c, "disk", "/conditions/0/type", "NodeResizeError").await;
+        wait_for_claim_status(c, "disk", "/conditions/0/type", "NodeResizeError").await;
         patch_volume(c, "disk", json!({"capacity": {"storage": "1Gi"}})).await;
     }
     c.delete("reader", 1).await;
     assert!(!is_mounted());
 
-    c.pod("later", user_of(&["disk"])).await;
+    c.pod("later", pod_with_claims(&["disk"])).await;
     assert_eq!(output(c, "later", "cat /disk/f").await, "row");
     c.delete("later", 1).await;
 }
 
-pub async fn volume_of_an_ephemeral_container(c: &mut Cluster) {
+pub async fn volume_is_mounted_for_an_ephemeral_container(c: &mut Cluster) {
     // A new kubelet has no cached stats.
     c.stop_kubelet().await;
     c.start_kubelet().await;
     c.secret("unused", json!({"key": "value"})).await;
-    let mut spec = user_of(&[]);
+    let mut spec = pod_with_claims(&[]);
     spec["volumes"] = json!([{"name": "unused", "secret": {"secretName": "unused"}}]);
     c.pod("debugged", spec).await;
     c.phase("debugged", "Running").await;

@@ -22,26 +22,29 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use csi::{csi_driver_in_a_pod, csi_volumes};
-use csi_options::csi_options;
-use csi_recovery::csi_recovery;
-use hanging::file_server_that_hangs;
+use csi::{csi_driver_in_a_pod_publishes_volumes, csi_volume_life_cycle_survives_driver_failures};
+use csi_options::csi_driver_options_reach_the_driver;
+use csi_recovery::csi_volumes_recover_from_failures;
+use hanging::unresponsive_file_server_blocks_only_its_pods;
 use isopod_testkit::harness::Selection;
 use k8s_openapi::api::core::v1::{Event, Node};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
-use local_volumes::{local_block_devices, local_directories, volume_of_an_ephemeral_container};
-use monitoring::reports_usage_and_probes;
+use local_volumes::{
+    local_block_device_is_formatted_shared_and_resized, local_directory_volumes_are_checked_and_mounted,
+    volume_is_mounted_for_an_ephemeral_container,
+};
+use monitoring::summary_and_metrics_report_usage_and_probes;
 use mounts::{
-    downward_volumes_follow_a_resize, image_volumes, nested_mounts_survive_updates,
+    downward_volumes_follow_a_resize, image_volumes_are_mounted_and_counted, nested_mounts_survive_updates,
     recursive_read_only_mounts,
 };
-use resize::{resizes, resizes_whole_pods};
+use resize::{container_resources_are_resized_in_place, pod_level_resources_are_resized_in_place};
 use serde_json::json;
-use storage::evicts_who_stores_too_much;
+use storage::pod_over_its_storage_limit_is_evicted;
 use support::Cluster;
-use users::users_of_its_own;
-use volume_conformance::volumes_conform;
+use users::pods_get_separate_user_namespaces;
+use volume_conformance::projected_volumes_match_the_conformance_cases;
 
 type Test = for<'a> fn(&'a mut Cluster) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
@@ -52,38 +55,38 @@ macro_rules! tests {
 }
 
 tests![
-    runs_and_ends,
-    starts_quickly,
-    volumes,
-    environment,
-    init_and_sidecars,
-    restarts,
-    probes,
-    hooks,
-    logs_and_exec,
-    refused,
-    static_pod,
-    survives_a_restart,
-    registers_again,
-    guarded,
-    reports_usage_and_probes,
-    processes_are_limited,
-    resizes,
-    resizes_whole_pods,
-    users_of_its_own,
-    csi_volumes,
-    csi_driver_in_a_pod,
-    csi_options,
-    csi_recovery,
-    local_directories,
-    local_block_devices,
-    volume_of_an_ephemeral_container,
-    evicts_who_stores_too_much,
-    file_server_that_hangs,
-    volumes_conform,
+    pod_runs_to_completion_or_terminates_gracefully,
+    ten_pods_start_and_their_latency_is_printed,
+    volumes_are_mounted_and_updated,
+    environment_hosts_and_dns_reach_the_container,
+    init_containers_and_sidecars_start_in_order,
+    failed_containers_report_why_they_wait,
+    probes_set_readiness_and_restart_containers,
+    lifecycle_hooks_run_in_order,
+    logs_and_exec_are_served,
+    unfit_or_root_pods_are_rejected,
+    static_pod_follows_its_manifest,
+    containers_survive_a_kubelet_restart,
+    deleted_node_registers_again,
+    kubelet_api_requires_authentication_and_authorization,
+    summary_and_metrics_report_usage_and_probes,
+    pod_pid_limit_is_enforced,
+    container_resources_are_resized_in_place,
+    pod_level_resources_are_resized_in_place,
+    pods_get_separate_user_namespaces,
+    csi_volume_life_cycle_survives_driver_failures,
+    csi_driver_in_a_pod_publishes_volumes,
+    csi_driver_options_reach_the_driver,
+    csi_volumes_recover_from_failures,
+    local_directory_volumes_are_checked_and_mounted,
+    local_block_device_is_formatted_shared_and_resized,
+    volume_is_mounted_for_an_ephemeral_container,
+    pod_over_its_storage_limit_is_evicted,
+    unresponsive_file_server_blocks_only_its_pods,
+    projected_volumes_match_the_conformance_cases,
     nested_mounts_survive_updates,
     recursive_read_only_mounts,
-    image_volumes,
+    image_volumes_are_mounted_and_counted,
     downward_volumes_follow_a_resize,
 ];
 
@@ -116,7 +119,7 @@ fn sh(script: &str) -> serde_json::Value {
     json!({"name": "c", "command": ["sh", "-c", script]})
 }
 
-async fn runs_and_ends(c: &mut Cluster) {
+async fn pod_runs_to_completion_or_terminates_gracefully(c: &mut Cluster) {
     c.pod(
         "job",
         json!({"restartPolicy": "Never", "containers": [sh("echo hello; echo done > /dev/termination-log")]}),
@@ -149,7 +152,7 @@ async fn runs_and_ends(c: &mut Cluster) {
     .await;
 }
 
-async fn starts_quickly(c: &mut Cluster) {
+async fn ten_pods_start_and_their_latency_is_printed(c: &mut Cluster) {
     let mut times = Vec::new();
     for i in 0..10 {
         let name = format!("quick-{i}");
@@ -165,7 +168,7 @@ async fn starts_quickly(c: &mut Cluster) {
     println!("create to Running, ms: {times:?}");
 }
 
-async fn volumes(c: &mut Cluster) {
+async fn volumes_are_mounted_and_updated(c: &mut Cluster) {
     c.config_map("cfg", json!({"a": "one", "b": "two"})).await;
     c.secret("sec", json!({"password": "hunter2"})).await;
     let script = "cat /cfg/a /sec/password /down/labels /sub /tok/ca.crt; echo; wc -c < /tok/token; \
@@ -227,7 +230,7 @@ async fn volumes(c: &mut Cluster) {
     c.delete("waits", 0).await;
 }
 
-async fn environment(c: &mut Cluster) {
+async fn environment_hosts_and_dns_reach_the_container(c: &mut Cluster) {
     c.config_map("env", json!({"K1": "v1", "K2": "v2"})).await;
     c.secret("envs", json!({"S": "s3"})).await;
     c.pod(
@@ -279,7 +282,7 @@ async fn environment(c: &mut Cluster) {
     c.delete("noenv", 0).await;
 }
 
-async fn init_and_sidecars(c: &mut Cluster) {
+async fn init_containers_and_sidecars_start_in_order(c: &mut Cluster) {
     let mount = json!([{"name": "v", "mountPath": "/v"}]);
     c.pod(
         "init",
@@ -304,7 +307,7 @@ async fn init_and_sidecars(c: &mut Cluster) {
     c.delete("init", 0).await;
 }
 
-async fn restarts(c: &mut Cluster) {
+async fn failed_containers_report_why_they_wait(c: &mut Cluster) {
     c.pod("crash", json!({"containers": [sh("echo run; exit 3")], "terminationGracePeriodSeconds": 0})).await;
     let pod =
         c.field("crash", "/status/containerStatuses/0/state/waiting/reason", json!("CrashLoopBackOff")).await;
@@ -321,7 +324,7 @@ async fn restarts(c: &mut Cluster) {
     c.delete("noimage", 0).await;
 }
 
-async fn probes(c: &mut Cluster) {
+async fn probes_set_readiness_and_restart_containers(c: &mut Cluster) {
     c.pod(
         "probed",
         json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "c",
@@ -359,7 +362,7 @@ async fn probes(c: &mut Cluster) {
     c.delete("odd", 0).await;
 }
 
-async fn hooks(c: &mut Cluster) {
+async fn lifecycle_hooks_run_in_order(c: &mut Cluster) {
     let dir = c.dir.path().join("hooks");
     std::fs::create_dir_all(&dir).unwrap();
     c.pod(
@@ -378,7 +381,7 @@ async fn hooks(c: &mut Cluster) {
     assert_eq!(std::fs::read_to_string(dir.join("o")).unwrap(), "start\nstop\nterm\n");
 }
 
-async fn logs_and_exec(c: &mut Cluster) {
+async fn logs_and_exec_are_served(c: &mut Cluster) {
     let script = "i=0; while [ $i -lt 3 ]; do echo l$i; i=$((i+1)); sleep 0.2; done; sleep 1000";
     c.pod("logs", json!({"terminationGracePeriodSeconds": 0, "containers": [sh(script)]})).await;
     c.phase("logs", "Running").await;
@@ -397,7 +400,7 @@ async fn logs_and_exec(c: &mut Cluster) {
     c.delete("logs", 0).await;
 }
 
-async fn refused(c: &mut Cluster) {
+async fn unfit_or_root_pods_are_rejected(c: &mut Cluster) {
     c.pod("big", json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1000"}}}]})).await;
     let pod = c.phase("big", "Failed").await;
     assert_eq!(pod["status"]["reason"], "OutOfcpu", "{pod:#}");
@@ -408,7 +411,7 @@ async fn refused(c: &mut Cluster) {
     c.delete("root", 0).await;
 }
 
-async fn static_pod(c: &mut Cluster) {
+async fn static_pod_follows_its_manifest(c: &mut Cluster) {
     let manifest = |n: u32| {
         format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: st}}\nspec:\n  terminationGracePeriodSeconds: 0\n  containers:\n  - {{name: c, image: '{}', command: [sleep, '{n}']}}\n",
@@ -430,7 +433,7 @@ async fn static_pod(c: &mut Cluster) {
     c.gone("st-n1").await;
 }
 
-async fn survives_a_restart(c: &mut Cluster) {
+async fn containers_survive_a_kubelet_restart(c: &mut Cluster) {
     let down = json!([{"name": "down", "mountPath": "/down"}]);
     c.pod(
         "stays",
@@ -466,7 +469,7 @@ async fn survives_a_restart(c: &mut Cluster) {
 }
 
 /// A node that was deleted comes back without waiting for the next report of its status.
-async fn registers_again(c: &mut Cluster) {
+async fn deleted_node_registers_again(c: &mut Cluster) {
     let nodes: Api<Node> = Api::all(c.client.clone());
     let old = nodes.get(support::NODE).await.unwrap();
     nodes.delete(support::NODE, &DeleteParams::default()).await.unwrap();
@@ -492,11 +495,11 @@ fn get(url: &str, more: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn guarded(c: &mut Cluster) {
+async fn kubelet_api_requires_authentication_and_authorization(c: &mut Cluster) {
     let nodes: kube::Api<k8s_openapi::api::core::v1::Node> = kube::Api::all(c.client.clone());
     let node = serde_json::to_value(nodes.get(support::NODE).await.unwrap()).unwrap();
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap();
-    let (cert, key) = c.stranger("stranger");
+    let (cert, key) = c.unauthorized_client("stranger");
     let files = [cert.to_str().unwrap(), key.to_str().unwrap()];
     let stranger = ["--cert", files[0], "--key", files[1]];
     let forged = ["--header", "Authorization: Bearer forged"];
@@ -531,7 +534,7 @@ async fn guarded(c: &mut Cluster) {
     assert_eq!(ports, wanted);
 }
 
-async fn processes_are_limited(c: &mut Cluster) {
+async fn pod_pid_limit_is_enforced(c: &mut Cluster) {
     // The PID limit allows far fewer processes than the script starts.
     let script = "i=0; while [ $i -lt 500 ]; do sleep 1000 & i=$((i+1)); done";
     let spec =

@@ -10,7 +10,7 @@ pub async fn read(c: &Cluster, path: &str) -> String {
     c.client.request_text(request).await.unwrap()
 }
 
-pub async fn reports_usage_and_probes(c: &mut Cluster) {
+pub async fn summary_and_metrics_report_usage_and_probes(c: &mut Cluster) {
     let mut container = sh("echo hello; sleep 1000");
     container["readinessProbe"] = json!({"exec": {"command": ["sh", "-c", ":"]}, "periodSeconds": 1});
     container["resources"] = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});

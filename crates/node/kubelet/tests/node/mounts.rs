@@ -73,7 +73,7 @@ pub async fn recursive_read_only_mounts(c: &mut Cluster) {
     c.delete("read-only", 1).await;
 }
 
-pub async fn image_volumes(c: &mut Cluster) {
+pub async fn image_volumes_are_mounted_and_counted(c: &mut Cluster) {
     let container = |name: &str| json!({"name": name, "command": ["sleep", "1000"], "volumeMounts": [{"name": name, "mountPath": "/image"}]});
     let volume =
         |name: &str, image: &str| json!({"name": name, "image": {"reference": image, "pullPolicy": "Never"}});

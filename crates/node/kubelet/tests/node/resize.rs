@@ -18,7 +18,7 @@ async fn completed(c: &Cluster, amount: &str) {
 }
 
 /// A container without its own limits is resized with its pod, and others are unchanged.
-pub async fn resizes_whole_pods(c: &mut Cluster) {
+pub async fn pod_level_resources_are_resized_in_place(c: &mut Cluster) {
     let whole = |memory: &str| json!({"requests": {"cpu": "100m", "memory": memory}, "limits": {"cpu": "200m", "memory": memory}});
     let own =
         json!({"requests": {"cpu": "50m", "memory": "16Mi"}, "limits": {"cpu": "50m", "memory": "16Mi"}});
@@ -62,7 +62,7 @@ pub async fn resizes_whole_pods(c: &mut Cluster) {
     c.delete("whole", 0).await;
 }
 
-pub async fn resizes(c: &mut Cluster) {
+pub async fn container_resources_are_resized_in_place(c: &mut Cluster) {
     let sized = |cpu: &str, memory: &str| json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"cpu": cpu, "memory": memory}});
     c.pod(
         "sized",

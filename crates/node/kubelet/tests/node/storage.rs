@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::support::Cluster;
 
 /// A pod that exceeds its ephemeral storage limit is evicted, and its neighbour is not, whose hard links use no space.
-pub async fn evicts_who_stores_too_much(c: &mut Cluster) {
+pub async fn pod_over_its_storage_limit_is_evicted(c: &mut Cluster) {
     let pod = |kib: u32| {
         let script = format!(
             "dd if=/dev/zero of=/own/f bs=1024 count={kib} 2>/dev/null; \

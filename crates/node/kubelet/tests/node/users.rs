@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::support::{self, Cluster};
 
 /// A pod with `hostUsers: false` that prints what its volumes look like.
-async fn with_own_users(c: &Cluster, name: &str, host: &std::path::Path) -> serde_json::Value {
+async fn pod_in_user_namespace(c: &Cluster, name: &str, host: &std::path::Path) -> serde_json::Value {
     let script = "id -u; cat /cfg/a /sec/password; \
         stat -c '%u:%g %a' /cfg/..data/a /sec/..data/password /tok/..data/token /empty /etc/hosts /dev/termination-log; \
         echo x > /empty/f; echo x > /host/made; touch /host/f 2>/dev/null && echo touched; \
@@ -35,7 +35,7 @@ async fn with_own_users(c: &Cluster, name: &str, host: &std::path::Path) -> serd
     c.field(name, "/status/containerStatuses/0/ready", json!(true)).await
 }
 
-pub async fn users_of_its_own(c: &mut Cluster) {
+pub async fn pods_get_separate_user_namespaces(c: &mut Cluster) {
     let nodes: kube::Api<k8s_openapi::api::core::v1::Node> = kube::Api::all(c.client.clone());
     let status = serde_json::to_value(nodes.get(support::NODE).await.unwrap().status).unwrap();
     let built_in = ["", "runc"].map(
@@ -59,7 +59,7 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     std::fs::write(host.join("f"), "").unwrap();
     // As upstream, a `hostPath` is ID-mapped: its owners are the same in the pod, and unmapped ones are nobody.
     chown(host.join("f"), Some(70_000), Some(70_000)).unwrap();
-    let first = with_own_users(c, "first", &host).await;
+    let first = pod_in_user_namespace(c, "first", &host).await;
     let files = "0:2000 644\n0:2000 440\n0:2000 640\n0:2000 2777\n0:0 644\n0:0 666\n";
     c.eventually("files have their owners", || async {
         let log = c.log("first", LogParams::default()).await;
@@ -76,7 +76,7 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     assert_eq!(owner(host.join("made")), (0, 0));
 
     // Pods have distinct ID ranges, also after kubelet and container restarts.
-    let second = with_own_users(c, "second", &host).await;
+    let second = pod_in_user_namespace(c, "second", &host).await;
     let users = async |c: &Cluster, pod: &serde_json::Value| {
         let answer = c.exec(pod, "cat /proc/self/uid_map").await.unwrap();
         let text = String::from_utf8(answer.stdout).unwrap();
@@ -91,7 +91,7 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     c.exec(&first, "touch /empty/end").await.unwrap();
     c.field("first", "/status/containerStatuses/0/restartCount", json!(1)).await;
     let first = c.field("first", "/status/containerStatuses/0/ready", json!(true)).await;
-    let third = with_own_users(c, "third", &host).await;
+    let third = pod_in_user_namespace(c, "third", &host).await;
     assert_eq!((users(c, &first).await, users(c, &second).await), before);
     let of_third = users(c, &third).await;
     assert!(of_third != before.0 && of_third != before.1);

@@ -64,7 +64,7 @@ fn mounts() -> Value {
 }
 
 /// Modes and contents as a container sees them.
-const LOOK: &str = "base64 /v/cm/dump.bin; for f in cm/data-1 cm-mode/data-1 cm-map/path/to/data-2 cm-item/path/to/data-2 \
+const PRINT_VOLUMES_SCRIPT: &str = "base64 /v/cm/dump.bin; for f in cm/data-1 cm-mode/data-1 cm-map/path/to/data-2 cm-item/path/to/data-2 \
     sec/data-1 sec-mode/data-1 sec-map/path/to/data-2 sec-item/path/to/data-2 down/podname down/cpu_limit \
     down/cpu_request down/memory_limit down/memory_request all/path/to/data-2 all/secret all/podname all/cpu_limit; \
     do echo $f $(stat -L -c %a /v/$f) $(cat /v/$f 2>/dev/null || echo -); done; \
@@ -74,11 +74,11 @@ const LOOK: &str = "base64 /v/cm/dump.bin; for f in cm/data-1 cm-mode/data-1 cm-
 
 fn pod(user: i64) -> Value {
     json!({"restartPolicy": "Never", "securityContext": {"runAsUser": user}, "volumes": sources(), "containers": [{
-        "name": "c", "command": ["sh", "-c", LOOK], "volumeMounts": mounts(),
+        "name": "c", "command": ["sh", "-c", PRINT_VOLUMES_SCRIPT], "volumeMounts": mounts(),
         "resources": {"requests": {"cpu": "250m", "memory": "32Mi"}, "limits": {"cpu": "1250m", "memory": "64Mi"}}}]})
 }
 
-async fn contents(c: &mut Cluster) {
+async fn check_contents(c: &mut Cluster) {
     for (name, user) in [("conf-root", 0), ("conf-user", 1000)] {
         c.pod(name, pod(user)).await;
         c.phase(name, "Succeeded").await;
@@ -120,7 +120,7 @@ async fn contents(c: &mut Cluster) {
 }
 
 /// Objects that are optional come, change and go while the pod runs; so do labels and annotations of the pod.
-async fn changes(c: &mut Cluster) {
+async fn check_updates(c: &mut Cluster) {
     let config = |name: &str| json!({"name": name, "optional": true});
     let secret = |name: &str| json!({"secretName": name, "optional": true});
     let mut volumes = Vec::new();
@@ -192,7 +192,7 @@ async fn changes(c: &mut Cluster) {
 const MANY: usize = 50;
 const PODS: usize = 5;
 
-async fn many(c: &mut Cluster) {
+async fn check_many_volumes(c: &mut Cluster) {
     let names: Vec<String> = (0..MANY).map(|n| format!("racey-{n}")).collect();
     for name in &names {
         c.config_map(name, json!({"data-1": "value-1"})).await;
@@ -221,7 +221,7 @@ async fn many(c: &mut Cluster) {
 }
 
 /// A volume is shared between containers, and a Secret of the same name in another namespace is not visible.
-async fn shared(c: &mut Cluster) {
+async fn check_sharing(c: &mut Cluster) {
     let namespaces: Api<Namespace> = Api::all(c.client.clone());
     let elsewhere = serde_json::from_value(json!({"metadata": {"name": "elsewhere"}})).unwrap();
     namespaces.create(&PostParams::default(), &elsewhere).await.unwrap();
@@ -248,15 +248,15 @@ async fn shared(c: &mut Cluster) {
     c.delete("shared", 0).await;
 }
 
-pub(crate) async fn volumes_conform(c: &mut Cluster) {
+pub(crate) async fn projected_volumes_match_the_conformance_cases(c: &mut Cluster) {
     let data = json!({"data-1": "value-1", "data-2": "value-2", "data-3": "value-3"});
     c.config_map("conf", data.clone()).await;
     c.secret("conf", data).await;
     let configs: Api<ConfigMap> = Api::namespaced(c.client.clone(), "default");
     let binary = json!({"binaryData": {"dump.bin": "3sr+utD+/w=="}});
     configs.patch("conf", &PatchParams::default(), &Patch::Merge(binary)).await.unwrap();
-    contents(c).await;
-    changes(c).await;
-    many(c).await;
-    shared(c).await;
+    check_contents(c).await;
+    check_updates(c).await;
+    check_many_volumes(c).await;
+    check_sharing(c).await;
 }

@@ -15,11 +15,11 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-const DOOR: &str = "127.0.0.1:80";
+const LISTEN_ADDRESS: &str = "127.0.0.1:80";
 
 /// Opens the port with these endpoints.
-fn lead_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
-    let on: SocketAddr = DOOR.parse().unwrap();
+fn forward_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
+    let on: SocketAddr = LISTEN_ADDRESS.parse().unwrap();
     let at = Frontend::Ip(Tuple { protocol: Protocol::Tcp, ip: on.ip(), port: on.port() });
     let endpoints: Arc<[SocketAddr]> = endpoints.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
     let offer = FrontendConfig {
@@ -36,7 +36,7 @@ fn lead_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
     forwarder.open(at, on, policy.into()).unwrap()
 }
 
-fn hear(listener: &TcpListener, length: usize) -> (TcpStream, Vec<u8>) {
+fn accept_and_read(listener: &TcpListener, length: usize) -> (TcpStream, Vec<u8>) {
     let (mut server, _) = listener.accept().unwrap();
     server.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let mut heard = vec![0; length];
@@ -54,15 +54,15 @@ fn check(test: impl Fn() + Send + Sync) {
 fn initial_bytes_reach_the_live_endpoint_after_failover() {
     check(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
-        let _open = lead_to(&forwarder, &["127.0.0.1:81", "127.0.0.1:82"]);
+        let _open = forward_to(&forwarder, &["127.0.0.1:81", "127.0.0.1:82"]);
         let listener = TcpListener::bind("127.0.0.1:82").unwrap();
         // As many as are copied, fewer and more.
         for length in [1, 4_095, 4_096, 4_097, 100_000] {
             let words: Vec<u8> = (0..length).map(|n| n as u8).collect();
             for _ in 0..4 {
-                let mut client = TcpStream::connect(DOOR).unwrap();
+                let mut client = TcpStream::connect(LISTEN_ADDRESS).unwrap();
                 client.write_all(&words).unwrap();
-                let (mut server, heard) = hear(&listener, length);
+                let (mut server, heard) = accept_and_read(&listener, length);
                 assert!(heard == words, "{length}");
                 drop(client);
                 assert_eq!(server.read(&mut [0]).unwrap(), 0);
@@ -76,14 +76,14 @@ fn initial_bytes_reach_the_live_endpoint_after_failover() {
 fn data_after_a_tcp_urgent_byte_is_not_held_back() {
     check(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
-        let _open = lead_to(&forwarder, &["127.0.0.1:82"]);
+        let _open = forward_to(&forwarder, &["127.0.0.1:82"]);
         let listener = TcpListener::bind("127.0.0.1:82").unwrap();
         for _ in 0..32 {
-            let mut client = TcpStream::connect(DOOR).unwrap();
+            let mut client = TcpStream::connect(LISTEN_ADDRESS).unwrap();
             client.write_all(b"before").unwrap();
             send(client.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap();
             client.write_all(b"after").unwrap();
-            assert_eq!(hear(&listener, 11).1, b"beforeafter");
+            assert_eq!(accept_and_read(&listener, 11).1, b"beforeafter");
         }
     });
 }
@@ -94,12 +94,12 @@ fn concurrent_clients_each_get_their_own_bytes_in_order() {
     const CLIENTS: u8 = 24;
     check(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
-        let _open = lead_to(&forwarder, &["127.0.0.1:82"]);
+        let _open = forward_to(&forwarder, &["127.0.0.1:82"]);
         let listener = TcpListener::bind("127.0.0.1:82").unwrap();
         std::thread::scope(|scope| {
             for client in 0..CLIENTS {
                 scope.spawn(move || {
-                    let mut stream = TcpStream::connect(DOOR).unwrap();
+                    let mut stream = TcpStream::connect(LISTEN_ADDRESS).unwrap();
                     stream.set_nodelay(true).unwrap();
                     stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
                     for round in 0..200_usize {

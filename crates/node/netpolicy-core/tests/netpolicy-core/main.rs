@@ -71,11 +71,11 @@ impl Node {
         self.rules.set_pod(key(name), local.and_then(|pod| Pod::local(pod, attached(pod))));
         self.pods.remove(name);
         self.pods.extend(pod.map(|pod| (name.to_owned(), Arc::new(pod))));
-        self.tell(&key(name).0);
+        self.publish_slices(&key(name).0);
     }
 
     /// Publishes a namespace's pods in new slices.
-    fn tell(&mut self, namespace: &str) {
+    fn publish_slices(&mut self, namespace: &str) {
         let object = serde_json::from_value(json!({"metadata": {"name": namespace}})).unwrap();
         let pods = self.pods.iter().filter(|(name, _)| key(name).0 == namespace);
         let pods: Vec<_> = pods.map(|(_, pod)| pod.clone()).collect();
@@ -129,7 +129,7 @@ impl World {
         }))
     }
 
-    fn each(&mut self, change: impl Fn(&mut Node)) {
+    fn for_each_node(&mut self, change: impl Fn(&mut Node)) {
         for node in &mut self.0 {
             change(node);
             node.sync();
@@ -160,9 +160,9 @@ fn check(policies: &[Value], expected: &[(&str, u16, &[Line<'_>])]) {
     let name = |at: usize, spec: &Value| format!("{}/p{at}", spec["ns"].as_str().unwrap_or("x"));
     let (mut changed, mut restarted) = (World::new(), World::new());
     for (at, spec) in policies.iter().enumerate() {
-        changed.each(|node| node.put_policy(&name(at, spec), spec));
+        changed.for_each_node(|node| node.put_policy(&name(at, spec), spec));
     }
-    restarted.each(|node| {
+    restarted.for_each_node(|node| {
         node.rules.forget();
         policies.iter().enumerate().for_each(|(at, spec)| node.put_policy(&name(at, spec), spec));
     });
@@ -172,7 +172,7 @@ fn check(policies: &[Value], expected: &[(&str, u16, &[Line<'_>])]) {
         }
     }
     for (at, spec) in policies.iter().enumerate() {
-        changed.each(|node| node.rules.set_policy(key(&name(at, spec)), None));
+        changed.for_each_node(|node| node.rules.set_policy(key(&name(at, spec)), None));
     }
     changed.expect("tcp", 80, &[]);
     for node in changed.0 {
@@ -345,29 +345,29 @@ fn rules_follow_changes_to_labels_pods_and_policies() {
     let from = |peer: Value| json!({"podSelector": a(), "ingress": [{"from": [peer]}]});
     let (none, updated) = (("*", "x/a", false), json!({"matchLabels": {"new": "yes"}}));
     // Labels of a namespace.
-    world.each(|node| node.put_policy("x/p", &from(json!({"namespaceSelector": updated}))));
+    world.for_each_node(|node| node.put_policy("x/p", &from(json!({"namespaceSelector": updated}))));
     world.expect("tcp", 80, &[none]);
     let label = |key: &str| [(key.to_owned(), "yes".to_owned())].into();
-    world.each(|node| node.rules.set_namespace("y", Some(label("new"))));
+    world.for_each_node(|node| node.rules.set_namespace("y", Some(label("new"))));
     world.expect("tcp", 80, &[none, ("y/*", "x/a", true)]);
     // A policy, and labels of a peer.
-    world.each(|node| node.put_policy("x/p", &from(json!({"podSelector": updated}))));
+    world.for_each_node(|node| node.put_policy("x/p", &from(json!({"podSelector": updated}))));
     world.expect("tcp", 80, &[none]);
-    world.each(|node| node.put_pod("x/b", Some(pod("x/b", &json!({"pod": "b", "new": "yes"})))));
+    world.for_each_node(|node| node.put_pod("x/b", Some(pod("x/b", &json!({"pod": "b", "new": "yes"})))));
     world.expect("tcp", 80, &[none, ("x/b", "x/a", true)]);
     // A deleted peer, and one whose IP is reused before the API reports its deletion.
-    world.each(|node| {
+    world.for_each_node(|node| {
         node.put_pod("x/heir", Some(pod("x/b", &json!({"new": "yes"}))));
     });
-    world.each(|node| node.put_pod("x/b", None));
+    world.for_each_node(|node| node.put_pod("x/b", None));
     world.expect("tcp", 80, &[none, ("x/b", "x/a", true)]);
-    world.each(|node| node.put_pod("x/heir", None));
+    world.for_each_node(|node| node.put_pod("x/heir", None));
     world.expect("tcp", 80, &[none]);
-    world.each(|node| node.put_pod("x/b", Some(pod("x/b", &json!({"pod": "b"})))));
+    world.for_each_node(|node| node.put_pod("x/b", Some(pod("x/b", &json!({"pod": "b"})))));
     // Labels of the pod itself.
-    world.each(|node| node.put_pod("x/a", Some(pod("x/a", &json!({"pod": "other"})))));
+    world.for_each_node(|node| node.put_pod("x/a", Some(pod("x/a", &json!({"pod": "other"})))));
     world.expect("tcp", 80, OPEN);
-    world.each(|node| node.put_pod("x/a", Some(pod("x/a", &json!({"pod": "a"})))));
+    world.for_each_node(|node| node.put_pod("x/a", Some(pod("x/a", &json!({"pod": "a"})))));
     world.expect("tcp", 80, &[none]);
 }
 

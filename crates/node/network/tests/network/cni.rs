@@ -41,7 +41,7 @@ fn chain(dir: &Path) -> Value {
 }
 
 /// Addresses that the plugins hold.
-fn held(dir: &Path) -> BTreeSet<String> {
+fn allocated_addresses(dir: &Path) -> BTreeSet<String> {
     let names = std::fs::read_dir(dir.join("addresses/pods")).into_iter().flatten().flatten();
     let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.filter(|name| name.starts_with("10.") || name.starts_with("fd")).collect()
@@ -95,7 +95,7 @@ async fn on_a_node() {
     network.detach(request(&b, "b")).await.unwrap();
     network.detach(request(&b, "b")).await.unwrap();
     assert!(!b.run("ip link").contains("eth0"));
-    assert_eq!(held(dir), a_ips.iter().map(ToString::to_string).collect());
+    assert_eq!(allocated_addresses(dir), a_ips.iter().map(ToString::to_string).collect());
 
     // What one plugin did is undone when the next one cannot do its part.
     let mut broken = chain(dir);
@@ -109,11 +109,11 @@ async fn on_a_node() {
     // A new process adopts the state and frees orphaned attachments.
     let network = Cni::open(config(dir)).unwrap();
     network.reconcile(&["a".to_owned()].into()).await;
-    assert_eq!(held(dir), a_ips.iter().map(ToString::to_string).collect());
+    assert_eq!(allocated_addresses(dir), a_ips.iter().map(ToString::to_string).collect());
     assert_eq!(network.attached().iter().map(|pod| pod.ips()).collect::<Vec<_>>(), [a_ips]);
     network.reconcile(&BTreeSet::new()).await;
     until("the record is removed", || !dir.join("state/a.json").exists()).await;
-    assert_eq!(held(dir), BTreeSet::new());
+    assert_eq!(allocated_addresses(dir), BTreeSet::new());
     assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::Refused);
     assert!(network.attached().is_empty() && !run("ip link").contains("veth"));
 }

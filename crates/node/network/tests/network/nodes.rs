@@ -172,7 +172,7 @@ pub(crate) fn connect(
 }
 
 /// A large response arrives, whatever the path's MTU.
-pub(crate) fn carries_much(from: &Node, to: &Node) {
+pub(crate) fn check_large_response(from: &Node, to: &Node) {
     let [at, _] = to.ips();
     let listener = to.pod.within(|| TcpListener::bind((at, 82))).unwrap();
     let mut client = from.pod.within(|| TcpStream::connect((at, 82))).unwrap();

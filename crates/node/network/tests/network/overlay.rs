@@ -1,6 +1,6 @@
 //! Tests with nodes on two networks, joined by a router that has no pod routes. Needs root.
 
-use crate::nodes::{LIMIT, Node, carries_much, connect};
+use crate::nodes::{LIMIT, Node, check_large_response, connect};
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
 use isopod_testkit::netns::{Netns, ProbeResult};
@@ -39,7 +39,7 @@ fn pods_reach_each_other_across_a_router_through_vxlan() {
         ProbeResult::From("pod-3".into(), "10.42.1.1".parse().unwrap())
     );
     assert!(one.machine.run("ip link show isopod-vxlan").contains("mtu 1450"));
-    carries_much(&one, &far);
+    check_large_response(&one, &far);
 
     // As with NodePorts: external clients are masqueraded, and replies return.
     one.machine.run("nft add table ip ports");

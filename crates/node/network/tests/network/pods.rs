@@ -210,7 +210,7 @@ fn host_ports_on_loopback_yield_to_host_processes_and_survive_a_restart() {
 }
 
 /// Runs an async test with threads that forward while it asks; what it starts has ended when this returns.
-fn as_a_process(test: impl Future<Output = ()>) {
+fn block_on_new_runtime(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(test);
 }
@@ -224,7 +224,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
         node.join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
         run("ip address add 192.0.2.2/24 dev up0");
         let (a, b, c) = (Netns::new(), Netns::new(), Netns::new());
-        as_a_process(async {
+        block_on_new_runtime(async {
             let network = started(dir.path()).await;
             assert!(
                 isopod_network::without_nftables(dir.path())
@@ -279,7 +279,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
         });
         // A new process forwards the ports again, except those in use or whose sandbox is gone.
         node.serve_tcp("192.0.2.2:8081".parse().unwrap(), "node");
-        as_a_process(async {
+        block_on_new_runtime(async {
             let network = started(dir.path()).await;
             assert_eq!(outside.ask_tcp("192.0.2.2:8081").server(), Some("node"));
             assert_eq!(outside.ask_tcp("192.0.2.1:8080").server(), Some("next"));
@@ -293,7 +293,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
 }
 
 /// Takes the program `nft` away from the calling thread and from what it starts.
-fn take_nft_away() {
+fn hide_nft() {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     run("mount --make-rprivate /");
     run("mount --bind /dev/null /usr/sbin/nft");
@@ -306,7 +306,7 @@ fn rules_are_taken_over_without_the_nft_program() {
         let (outside, node) = (Netns::new(), Netns::current());
         node.join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
         let a = Netns::new();
-        as_a_process(async {
+        block_on_new_runtime(async {
             let network = started(dir.path()).await;
             let mut wanted = request(&a, "a");
             wanted.host_ports = vec![host_port(8080, None)];
@@ -315,8 +315,8 @@ fn rules_are_taken_over_without_the_nft_program() {
             let client = "192.0.2.9".parse().unwrap();
             assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::From("a".into(), client));
         });
-        take_nft_away();
-        as_a_process(async {
+        hide_nft();
+        block_on_new_runtime(async {
             let _network = started(dir.path()).await;
             let client = "192.0.2.9".parse().unwrap();
             assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::From("a".into(), client));
@@ -325,7 +325,7 @@ fn rules_are_taken_over_without_the_nft_program() {
 }
 
 /// Asks by a socket that is kept, as a client of statsd or syslog does; answers the server's name.
-fn ask_by(socket: &UdpSocket, to: &str) -> String {
+fn query_with_socket(socket: &UdpSocket, to: &str) -> String {
     socket.send_to(b"?", to).unwrap();
     let mut buffer = [0; 64];
     let length = socket.recv(&mut buffer).unwrap();
@@ -334,14 +334,14 @@ fn ask_by(socket: &UdpSocket, to: &str) -> String {
 
 #[test]
 fn a_udp_client_follows_the_host_port_to_the_next_pod() {
-    isolated(|| as_a_process(udp_client_of_two_pods()));
+    isolated(|| block_on_new_runtime(udp_client_of_two_pods()));
 }
 
 #[test]
 fn a_udp_client_follows_the_host_port_without_nftables_too() {
     isolated(|| {
         refuse_netfilter().unwrap();
-        as_a_process(udp_client_of_two_pods());
+        block_on_new_runtime(udp_client_of_two_pods());
     });
 }
 
@@ -362,12 +362,12 @@ async fn udp_client_of_two_pods() {
     client.send_to(b"?", "192.0.2.1:8125").unwrap();
     network.attach(first.clone()).await.unwrap();
     a.serve_udp("10.42.0.2:80".parse().unwrap(), "a");
-    assert_eq!(ask_by(&client, "192.0.2.1:8125"), "a");
+    assert_eq!(query_with_socket(&client, "192.0.2.1:8125"), "a");
     network.detach(first).await.unwrap();
     client.send_to(b"?", "192.0.2.1:8125").unwrap();
     network.attach(second).await.unwrap();
     b.serve_udp("10.42.0.3:80".parse().unwrap(), "b");
-    assert_eq!(ask_by(&client, "192.0.2.1:8125"), "b");
+    assert_eq!(query_with_socket(&client, "192.0.2.1:8125"), "b");
 }
 
 /// Tells the machine at the other end of `link` that this one is a router.
@@ -486,7 +486,7 @@ fn loopback_is_not_reachable_from_outside() {
 }
 
 /// Sends from `pod` with the source `from`, then with its own. Returns the source that the server at `to` saw first.
-fn first_heard(server: &UdpSocket, pod: &Netns, from: &str, own: IpAddr) -> IpAddr {
+fn first_source_seen(server: &UdpSocket, pod: &Netns, from: &str, own: IpAddr) -> IpAddr {
     let to = server.local_addr().unwrap();
     for from in [from.parse().unwrap(), own] {
         pod.within(|| UdpSocket::bind((from, 0)).unwrap().send_to(b"?", to).unwrap());
@@ -518,7 +518,7 @@ fn pod_cannot_spoof_its_source_address() {
             server.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             let bits = if forged.contains(':') { 128 } else { 32 };
             a.run(&format!("ip address add {forged}/{bits} dev eth0 nodad"));
-            assert_eq!(first_heard(&server, &a, forged, own), own);
+            assert_eq!(first_source_seen(&server, &a, forged, own), own);
             // Not to the neighbour's link address either, past the node.
             a.run(&format!("ip address del {forged}/{bits} dev eth0"));
             let neighbour = server.local_addr().unwrap().ip();

@@ -19,10 +19,10 @@ const SERVICES: &str = "api/v1/services";
 const SLICES: &str = "apis/discovery.k8s.io/v1/endpointslices";
 
 /// A metric of another part of the process.
-const OTHER: &str = "apiserver_something_total";
+const UNRELATED_METRIC: &str = "apiserver_something_total";
 isopod_metrics::metrics! {
     target = ApiServer;
-    OTHER_PART: IntCounter = Alpha(OTHER, "Another part's.");
+    OTHER_PART: IntCounter = Alpha(UNRELATED_METRIC, "Another part's.");
 }
 
 fn put_service(api: &FakeApi, policy: &str) {
@@ -154,7 +154,7 @@ async fn follows_the_api(node: Node, mode: &str) {
     OTHER_PART.inc();
     let metrics = get("127.0.0.1:10249", "/metrics");
     assert!(metrics.contains("kubeproxy_sync_proxy_rules_duration_seconds_count"), "{metrics}");
-    assert!(!metrics.contains(OTHER), "metrics of other parts of the process: {metrics}");
+    assert!(!metrics.contains(UNRELATED_METRIC), "metrics of other parts of the process: {metrics}");
     let check = get("192.0.2.1:31000", "/");
     assert!(check.starts_with("HTTP/1.1 200") && check.contains("\"localEndpoints\":1"), "{check}");
     assert!(TcpStream::connect("127.0.0.1:31000").is_err(), "only NodePort addresses serve health checks");

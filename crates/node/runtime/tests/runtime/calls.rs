@@ -136,7 +136,7 @@ impl Pod {
         Self { node, runtime, images, channel, sandbox, container }
     }
 
-    async fn runtime_itself(&mut self) {
+    async fn check_runtime_calls(&mut self) {
         let version = self.runtime.version(VersionRequest::default()).await.unwrap().into_inner();
         assert_eq!((version.runtime_name.as_str(), version.runtime_api_version.as_str()), ("isopod", "v1"));
         let status = self.runtime.status(StatusRequest { verbose: true }).await.unwrap().into_inner();
@@ -147,7 +147,7 @@ impl Pod {
         self.runtime.update_runtime_config(UpdateRuntimeConfigRequest::default()).await.unwrap();
     }
 
-    async fn what_there_is(&mut self) {
+    async fn check_status_and_list_calls(&mut self) {
         let (id, sandbox) = (self.container.clone(), self.sandbox.clone());
         let request = PodSandboxStatusRequest { pod_sandbox_id: sandbox.clone(), verbose: false };
         let status = self.runtime.pod_sandbox_status(request).await.unwrap().into_inner().status.unwrap();
@@ -355,8 +355,8 @@ async fn generated_grpc_client_can_call_every_cri_method() {
     let mut watcher = RuntimeServiceClient::new(channel.clone());
     let mut events = watcher.get_container_events(GetEventsRequest {}).await.unwrap().into_inner();
     let mut pod = Pod::new(node, channel).await;
-    pod.runtime_itself().await;
-    pod.what_there_is().await;
+    pod.check_runtime_calls().await;
+    pod.check_status_and_list_calls().await;
     pod.processes().await;
     pod.statistics().await;
     pod.streamed_lists().await;

@@ -40,7 +40,7 @@ fn is_removed(pod: u32) -> bool {
     pod % 2 == 1
 }
 
-fn start_of(pid: i32) -> String {
+fn start_time(pid: i32) -> String {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     stat.rsplit(')').next().unwrap().split(' ').nth(20).unwrap().to_owned()
 }
@@ -58,7 +58,7 @@ async fn running(runtime: &Runtime) -> Vec<(String, String)> {
             let info = runtime.container_status(request).await.unwrap().info;
             let record: serde_json::Value = serde_json::from_str(&info["info"]).unwrap();
             let pid = i32::try_from(record["pid"].as_i64().unwrap()).unwrap();
-            found.push((item.id, start_of(pid)));
+            found.push((item.id, start_time(pid)));
         }
     }
     found
@@ -70,7 +70,7 @@ fn entries(node: &Node, kind: &str) -> BTreeSet<OsString> {
 }
 
 /// Whether the records say of any container that it was started and has not ended.
-fn runs(node: &Node) -> bool {
+fn has_running_container(node: &Node) -> bool {
     entries(node, "containers").iter().any(|id| {
         let record = node.config.root.join("containers").join(id).join("record.json");
         let record = std::fs::read(record).unwrap_or_default();
@@ -99,7 +99,7 @@ async fn repeated_server_kills_lose_no_container_and_leak_nothing() {
         // The server's progress from here varies between rounds, so the kill hits different steps.
         node.until("a sandbox is made", || entries(&node, "sandboxes") != known).await;
         if round == ROUNDS - 1 {
-            node.until("a container runs", || runs(&node)).await;
+            node.until("a container runs", || has_running_container(&node)).await;
         } else {
             tokio::time::sleep(Duration::from_millis(round * 53)).await;
         }
@@ -167,12 +167,12 @@ fn a_shim_that_is_still_starting_is_waited_for_and_removed() {
 
 /// A network that attaches nothing, and detaches only once it is repaired.
 #[derive(Default)]
-struct Broken {
+struct BrokenNetwork {
     is_repaired: AtomicBool,
 }
 
 #[async_trait::async_trait]
-impl PodNetwork for Broken {
+impl PodNetwork for BrokenNetwork {
     async fn attach(&self, _: PodNetworkRequest) -> Result<Vec<std::net::IpAddr>, Error> {
         Err(Error::internal("no agent"))
     }
@@ -184,7 +184,7 @@ impl PodNetwork for Broken {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_sandbox_stays_until_its_network_is_released() {
-    let network = Arc::new(Broken::default());
+    let network = Arc::new(BrokenNetwork::default());
     let node = Node::open(|config| config.network = network.clone()).await;
     let request = RunPodSandboxRequest { config: Some(node.sandbox("pod")), runtime_handler: String::new() };
     node.runtime.run_pod_sandbox(request).await.unwrap_err();

@@ -193,7 +193,7 @@ async fn kubectl_can_exec_attach_and_port_forward() {
         assert_eq!((out.len(), err.as_str(), code), (3_000_000, "", 0));
         attach(&address, websockets).await;
         forward(&address, websockets).await;
-        ended_and_refused(&address, websockets).await;
+        check_closed_and_refused_connections(&address, websockets).await;
     }
     server.abort();
 }
@@ -227,7 +227,7 @@ async fn forwarded(
 }
 
 /// Connections that the pod closes or refuses.
-async fn ended_and_refused(address: &str, websockets: bool) {
+async fn check_closed_and_refused_connections(address: &str, websockets: bool) {
     let (mut child, local, _stdout) = forwarded(address, websockets, ":8081").await;
     for _ in 0..3 {
         let mut socket = tokio::net::TcpStream::connect(&local).await.unwrap();

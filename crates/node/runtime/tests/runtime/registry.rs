@@ -10,25 +10,25 @@ use isopod_pki::{Identity, Leaf};
 use isopod_runtime::images::{Credentials, Endpoint, Registries};
 
 /// The layers of the test's image, the first one compressed, and its configuration.
-struct Parts {
+struct ImageBlobs {
     first: Vec<u8>,
     second: Vec<u8>,
     config: String,
 }
 
-fn parts() -> Parts {
+fn image_blobs() -> ImageBlobs {
     let (first, second, config) = crate::support::image_parts();
-    Parts { first: gzip(&first), second, config }
+    ImageBlobs { first: gzip(&first), second, config }
 }
 
-async fn registry(parts: &Parts) -> Arc<Registry> {
+async fn registry(parts: &ImageBlobs) -> Arc<Registry> {
     let registry = Registry::start().await;
     fill(&registry, parts);
     registry
 }
 
 /// Gives a registry the image as `plain`, and as `1` by an index.
-fn fill(registry: &Registry, parts: &Parts) {
+fn fill(registry: &Registry, parts: &ImageBlobs) {
     for blob in [&parts.first, &parts.second, parts.config.as_bytes()] {
         registry.blob(blob);
     }
@@ -63,7 +63,7 @@ async fn status(node: &Node, name: &str) -> Option<Image> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn authenticated_pull_succeeds_and_failed_pulls_report_their_cause() {
-    let (node, parts) = (node(Registries::default()).await, parts());
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
     let name = |rest: &str| format!("{}/team/busybox{rest}", registry.address);
     // A registry that sends more than was promised, one that does not stop, and one that lacks a layer.
@@ -107,7 +107,7 @@ async fn authenticated_pull_succeeds_and_failed_pulls_report_their_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pull_supports_basic_identity_token_and_registry_token_auth() {
-    let (node, parts) = (node(Registries::default()).await, parts());
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
     let auth = |set: fn(&mut AuthConfig, String), text: &str| {
         let mut auth = AuthConfig::default();
@@ -129,7 +129,7 @@ async fn pull_supports_basic_identity_token_and_registry_token_auth() {
         (Challenges::Basic, identity("identity"), true),
         (Challenges::Basic, None, false),
     ] {
-        registry.wants(challenges);
+        registry.require_authentication(challenges);
         let image = Some(ImageSpec { image: format!("{}/app:1", registry.address), ..ImageSpec::default() });
         let request = PullImageRequest { image, auth: auth.clone(), sandbox_config: None };
         let outcome = node.runtime.pull_image(request).await;
@@ -141,7 +141,7 @@ async fn pull_supports_basic_identity_token_and_registry_token_auth() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pull_by_tag_and_digest_does_not_move_the_tag() {
-    let (node, parts) = (node(Registries::default()).await, parts());
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
     let other = parts.config.replace("FROM_IMAGE=yes", "FROM_IMAGE=no");
     registry.blob(other.as_bytes());
@@ -166,7 +166,7 @@ async fn pull_by_tag_and_digest_does_not_move_the_tag() {
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_pull_resumes() {
     use Fault::{Cut, Status, Whole};
-    let (node, parts) = (node(Registries::default()).await, parts());
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
     let (name, layer) = (format!("{}/app:plain", registry.address), sha(&parts.first));
     let size = parts.first.len();
@@ -192,7 +192,7 @@ async fn interrupted_pull_resumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_pulls_download_each_layer_once() {
-    let (node, parts) = (node(Registries::default()).await, parts());
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
     let names = [":1", ":plain"].map(|tag| format!("{}/app{tag}", registry.address));
     let (one, other) = tokio::join!(pull(&node, &names[0], "secret"), pull(&node, &names[1], "secret"));
@@ -205,7 +205,7 @@ async fn concurrent_pulls_download_each_layer_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn zstd_layers_can_be_pulled() {
     use ruzstd::encoding::{CompressionLevel, compress_to_vec};
-    let (node, parts) = (node(Registries::default()).await, parts());
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
     let second = compress_to_vec(parts.second.as_slice(), CompressionLevel::Fastest);
     registry.blob(&second);
@@ -215,7 +215,7 @@ async fn zstd_layers_can_be_pulled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mirrors_are_tried_in_order_with_their_own_credentials() {
-    let parts = parts();
+    let parts = image_blobs();
     let (empty, full) = (Registry::start().await, registry(&parts).await);
     let auth = AuthConfig { username: "user".into(), password: "secret".into(), ..AuthConfig::default() };
     let endpoints = [&empty, &full].map(|registry| Endpoint {
@@ -240,7 +240,7 @@ async fn pull_uses_the_configured_ca_and_client_certificate() {
     identity.client = true;
     let now = jiff::Timestamp::now();
     let leaf = Leaf::self_signed(&identity, std::time::Duration::from_secs(3600), now).unwrap();
-    let (parts, registry) = (parts(), Registry::start_with_tls(&leaf).await);
+    let (parts, registry) = (image_blobs(), Registry::start_with_tls(&leaf).await);
     fill(&registry, &parts);
     let plain = Endpoint::new(format!("https://{}/v2", registry.address));
     let known = Endpoint { ca_certs: vec![leaf.certificate_pem.clone().into()], ..plain.clone() };

@@ -9,10 +9,10 @@ use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
 use isopod_runtime::{Runtime, Snapshotter};
 
-const FIRST: u32 = 20 << 16;
+const FIRST_HOST_ID: u32 = 20 << 16;
 
 fn ids() -> Vec<IdMapping> {
-    vec![IdMapping { host_id: FIRST, container_id: 0, length: 1 << 16 }]
+    vec![IdMapping { host_id: FIRST_HOST_ID, container_id: 0, length: 1 << 16 }]
 }
 
 /// A sandbox with a user namespace, and other changes to its namespaces.
@@ -90,12 +90,12 @@ async fn check_owners(node: Node) {
     node.until("the line is in the log", || node.log("main.log") == ["stdout F started"]).await;
 
     let status = fs::read_to_string(format!("/proc/{}/status", process(&node.runtime, &id).await)).unwrap();
-    let owner = format!("\t{FIRST}\t{FIRST}\t{FIRST}\t{FIRST}\n");
+    let owner = format!("\t{FIRST_HOST_ID}\t{FIRST_HOST_ID}\t{FIRST_HOST_ID}\t{FIRST_HOST_ID}\n");
     assert!(status.contains(&format!("Uid:{owner}")) && status.contains(&format!("Gid:{owner}")), "{status}");
     let run = async |script: &str| exec(&node.runtime, &id, script).await;
     assert_eq!(
         run("id -u; id -g; id -G; busybox awk '{print $1, $2, $3}' /proc/self/uid_map").await,
-        format!("0\n0\n0\n0 {FIRST} 65536\n")
+        format!("0\n0\n0\n0 {FIRST_HOST_ID} 65536\n")
     );
 
     // The root file system is root's, whether a file comes from the image or not, and so is what the runtime adds.
@@ -132,7 +132,7 @@ async fn check_owners(node: Node) {
     // Files in the container's writable layer belong to no host user.
     let written = if node.config.snapshotter == Snapshotter::Native { "rootfs/new" } else { "upper/new" };
     let written = node.config.root.join("containers").join(&id).join(written);
-    assert_eq!(fs::metadata(written).unwrap().uid(), FIRST);
+    assert_eq!(fs::metadata(written).unwrap().uid(), FIRST_HOST_ID);
     node.runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox }).await.unwrap();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let dir = node.dir.path().to_str().unwrap();

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Far less than the kernel's own limits: 15 minutes with unacknowledged data, and none without.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// More than the socket buffers of both ends hold.
 const BULK_BYTES: usize = 32 << 20;
 
@@ -52,7 +52,7 @@ async fn fails(case: &str, bytes: usize, cut: impl FnOnce(&Link)) {
         link.stream.write_all(&vec![0; bytes]).await?;
         link.stream.read_u8().await
     };
-    let error = tokio::time::timeout(PATIENCE, exchange).await.expect(case).unwrap_err();
+    let error = tokio::time::timeout(TIMEOUT, exchange).await.expect(case).unwrap_err();
     println!("{case}: {error} after {:.1?}", begun.elapsed());
     // Keep-alive reports the last routing error, if there was one.
     assert!(matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::HostUnreachable), "{case}: {error}");

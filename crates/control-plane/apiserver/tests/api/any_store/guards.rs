@@ -18,7 +18,7 @@ async fn account(admin: &Caller, namespace: &str, name: &str) {
 }
 
 /// Waits until a request is answered with a code: roles decide by the watch cache, which follows the store.
-async fn settles(caller: &Caller, uri: &str, code: u16) {
+async fn wait_for_status(caller: &Caller, uri: &str, code: u16) {
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
     loop {
         let answer = caller.get(uri).await;
@@ -48,7 +48,7 @@ async fn rbac_authorizes_by_role_and_prevents_escalation() {
     };
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
     assert_eq!(admin.post(&bindings, &binding("jane", "admin", "jane")).await.code, 201);
-    settles(&jane, "/api/v1/namespaces/default/configmaps", 200).await;
+    wait_for_status(&jane, "/api/v1/namespaces/default/configmaps", 200).await;
     assert_eq!(jane.get("/api/v1/namespaces/kube-system/configmaps").await.code, 403);
     assert_eq!(jane.post(&bindings, &binding("bob", "view", "bob")).await.code, 201);
     let more = jane.post(&bindings, &binding("eve", "cluster-admin", "eve")).await;
@@ -61,7 +61,7 @@ async fn rbac_authorizes_by_role_and_prevents_escalation() {
     let lost = jane.post(&bindings, &binding("lost", "lost", "bob")).await;
     assert_eq!(lost.code, 404, "{}", lost.body);
     assert_eq!(admin.delete(&format!("{bindings}/jane"), &json!(null)).await.code, 200);
-    settles(&jane, "/api/v1/namespaces/default/configmaps", 403).await;
+    wait_for_status(&jane, "/api/v1/namespaces/default/configmaps", 403).await;
     server.stop();
 }
 
@@ -240,7 +240,7 @@ async fn kubelet_is_authorized_only_for_its_own_node_and_pods() {
     pod["spec"]["volumes"] = json!([{"name": "s", "secret": {"secretName": "mine"}}]);
     let made = admin.post("/api/v1/namespaces/default/pods", &pod).await;
     assert_eq!(made.code, 201, "{}", made.body);
-    settles(&kubelet, secret, 200).await;
+    wait_for_status(&kubelet, secret, 200).await;
     assert_eq!(kubelet.get("/api/v1/namespaces/default/secrets/other").await.code, 403);
     assert_eq!(kubelet.get("/api/v1/namespaces/default/secrets").await.code, 403);
     assert_eq!(kubelet.get("/api/v1/pods?fieldSelector=spec.nodeName%3Dn1").await.code, 200);

@@ -33,7 +33,7 @@ pub const PARCELS: &str = "/apis/post.example.com/v1/namespaces/default/parcels"
 pub const SERVICE: &str = "/apis/apiregistration.k8s.io/v1/apiservices/v1.post.example.com";
 
 /// Runs a test in a network of its own.
-pub fn in_a_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
+pub fn in_network_namespace<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
     isolated(|| {
         run(&format!("ip address add {ADDRESS}/32 dev lo"));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -196,7 +196,7 @@ pub async fn extension(pki: &Pki) -> Extension {
 
 impl Extension {
     /// Switches behavior, and notifies the API server by changing the endpoints as if a pod had been replaced.
-    pub async fn behave(&self, manner: MockMode, caller: &Caller) {
+    pub async fn set_mode(&self, manner: MockMode, caller: &Caller) {
         *self.manner.lock() = manner;
         let label = json!({"metadata": {"labels": {"manner": format!("{manner:?}")}}});
         let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/api-1";

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what an election takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The members, which run until the value is dropped.
 pub struct Members {
@@ -26,7 +26,7 @@ impl Members {
     pub fn start(directory: &Path) -> Members {
         let runtime = Runtime::new().unwrap();
         let shutdown = CancellationToken::new();
-        let (urls, engines) = runtime.block_on(group(directory, &shutdown));
+        let (urls, engines) = runtime.block_on(start_members(directory, &shutdown));
         Members { urls, engines, shutdown, runtime }
     }
 }
@@ -52,7 +52,7 @@ async fn listeners() -> (Vec<TcpListener>, Vec<String>) {
     (listeners, urls)
 }
 
-async fn group(directory: &Path, shutdown: &CancellationToken) -> (String, Vec<Arc<Engine>>) {
+async fn start_members(directory: &Path, shutdown: &CancellationToken) -> (String, Vec<Arc<Engine>>) {
     let (clients, client_urls) = listeners().await;
     let (peers, peer_urls) = listeners().await;
     let named: Vec<String> = (0..3).map(|n| format!("m{n}={}", peer_urls[n])).collect();
@@ -83,6 +83,6 @@ async fn group(directory: &Path, shutdown: &CancellationToken) -> (String, Vec<A
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, led).await.expect("a leader");
+    tokio::time::timeout(TIMEOUT, led).await.expect("a leader");
     (client_urls.join(","), engines)
 }

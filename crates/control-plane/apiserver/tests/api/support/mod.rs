@@ -39,7 +39,7 @@ impl Authorizer for AllowAll {
 }
 
 /// What [`AdminAuthenticator`] notes in the audit log.
-pub const NOTED: (&str, String) = ("test/credentials", String::new());
+pub const AUDIT_ANNOTATION: (&str, String) = ("test/credentials", String::new());
 
 /// Authenticates every request as an administrator.
 pub struct AdminAuthenticator;
@@ -55,7 +55,7 @@ impl Authenticator for AdminAuthenticator {
         _: &PeerCertificates,
     ) -> Result<Option<Authenticated>, AuthenticationError> {
         let user = UserInfo::authenticated("everyone", &["system:masters"]);
-        Ok(Some(Authenticated { user, annotations: vec![NOTED], warning: None }))
+        Ok(Some(Authenticated { user, annotations: vec![AUDIT_ANNOTATION], warning: None }))
     }
 }
 

@@ -45,36 +45,36 @@ pub async fn fresh_store(config: &mut Config) -> Arc<dyn Store> {
 }
 
 /// Runs them on isopod's own store, in process.
-pub fn again_on_embedded() {
+pub fn rerun_on_embedded() {
     let directory = tempfile::tempdir().unwrap();
-    again("embedded", directory.path());
+    rerun_on("embedded", directory.path());
 }
 
 /// Runs them on three members of isopod's own store, behind gRPC.
-pub fn again_on_three_members() {
+pub fn rerun_on_three_members() {
     let directory = tempfile::tempdir().unwrap();
     let members = Members::start(directory.path());
-    again(&members.urls, directory.path());
+    rerun_on(&members.urls, directory.path());
 }
 
 /// Runs them on Debian's etcd 3.4.
-pub fn again_on_etcd_3_4() {
-    again_on_etcd(Path::new("/usr/bin/etcd"));
+pub fn rerun_on_etcd_3_4() {
+    rerun_on_etcd(Path::new("/usr/bin/etcd"));
 }
 
 /// Runs them on the etcd 3.5 of a later Debian, which `scripts/install-deps` unpacks.
-pub fn again_on_etcd_3_5() {
+pub fn rerun_on_etcd_3_5() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    again_on_etcd(&root.join("target/tools/etcd-3.5/usr/bin/etcd"));
+    rerun_on_etcd(&root.join("target/tools/etcd-3.5/usr/bin/etcd"));
 }
 
-fn again_on_etcd(path: &Path) {
+fn rerun_on_etcd(path: &Path) {
     let directory = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(path, directory.path());
-    again(&etcd.url, directory.path());
+    rerun_on(&etcd.url, directory.path());
 }
 
-fn again(store: &str, temporary: &Path) {
+fn rerun_on(store: &str, temporary: &Path) {
     let output = Command::new(std::env::current_exe().unwrap())
         .env(STORE, store)
         .env("TMPDIR", temporary)

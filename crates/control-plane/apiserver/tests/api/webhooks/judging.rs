@@ -5,11 +5,11 @@ use isopod_api::json;
 use super::server::{Hook, Reply, allow, deny};
 use super::{GROUP, MAPS, VALIDATING, cluster, configure, created, map, message, rule, webhook};
 use crate::support::Caller;
-use crate::support::extension::{ADDRESS, in_a_network};
+use crate::support::extension::{ADDRESS, in_network_namespace};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-fn judge(path: &str, request: &isopod_api::Value) -> Reply {
+fn validate(path: &str, request: &isopod_api::Value) -> Reply {
     let object = &request["object"];
     match path {
         "/configmaps" if object["data"]["webhook-e2e-test"] == "webhook-disallow" => {
@@ -32,7 +32,7 @@ fn judge(path: &str, request: &isopod_api::Value) -> Reply {
 }
 
 async fn hook() -> Hook {
-    Hook::start(&["127.0.0.1", "hook.default.svc"], judge).await
+    Hook::start(&["127.0.0.1", "hook.default.svc"], validate).await
 }
 
 #[tokio::test]
@@ -260,9 +260,9 @@ async fn webhook_can_deny_a_crd() {
 
 #[test]
 fn webhook_is_called_through_its_service_reference() {
-    in_a_network(|| async {
+    in_network_namespace(|| async {
         let (_server, caller) = cluster().await;
-        let hook = Hook::start_at(ADDRESS, &["hook.default.svc"], judge).await;
+        let hook = Hook::start_at(ADDRESS, &["hook.default.svc"], validate).await;
         let service =
             json!({"metadata": {"name": "hook"}, "spec": {"type": "ExternalName", "externalName": ADDRESS}});
         created(&caller, "/api/v1/namespaces/default/services", &service).await;

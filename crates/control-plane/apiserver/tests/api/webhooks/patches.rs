@@ -10,7 +10,7 @@ fn echo(_: &str, request: &Value) -> Reply {
     patch(&serde_json::from_str(request["object"]["data"]["patch"].as_str().unwrap()).unwrap())
 }
 
-fn carrying(patch: &Value) -> Value {
+fn map_with_patch(patch: &Value) -> Value {
     json!({"metadata": {"name": "a", "finalizers": ["example.com/a", "example.com/b"]},
         "data": {"patch": patch.to_string()}})
 }
@@ -32,7 +32,7 @@ async fn a_webhook_patch_is_decoded_and_applied_as_upstream() {
             (json!([{"op": "remove", "path": "/missing"}]), (500, 0)),
             (json!([null]), (500, 0)),
         ] {
-            let answer = caller.post(&format!("{MAPS}?dryRun=All"), &carrying(&patch)).await;
+            let answer = caller.post(&format!("{MAPS}?dryRun=All"), &map_with_patch(&patch)).await;
             let finalizers = answer.body["metadata"]["finalizers"].as_array().map_or(0, Vec::len);
             assert_eq!((answer.code, finalizers), wanted, "{policy} {patch}: {}", answer.body);
         }
@@ -43,7 +43,7 @@ async fn a_webhook_patch_is_decoded_and_applied_as_upstream() {
 #[tokio::test]
 async fn a_client_patch_is_answered_as_upstream() {
     let (_server, caller) = cluster().await;
-    created(&caller, MAPS, &carrying(&Value::Null)).await;
+    created(&caller, MAPS, &map_with_patch(&Value::Null)).await;
     let unknown_field = json!([{"op": "add", "path": "/data/a", "value": "b", "extra": 1}]);
     for (kind, validation, patch, code) in [
         ("json-patch", "Warn", Value::Null, 200),

@@ -14,7 +14,7 @@ use kube::Api;
 use kube::api::{DynamicObject, Patch};
 use serde_json::{Value, json};
 
-use super::serving_certificates::{OF_A, OF_B};
+use super::serving_certificates::{CSR_OF_NODE_A, CSR_OF_NODE_B};
 use super::{get, patch, wait_for};
 use crate::support::Cluster;
 
@@ -39,7 +39,8 @@ struct Signer;
 
 impl CertificateSigner for Signer {
     fn subject(&self, request: &[u8]) -> Result<Subject, SignerError> {
-        let common_name = format!("system:node:{}", if request == OF_A.as_bytes() { "a" } else { "b" });
+        let common_name =
+            format!("system:node:{}", if request == CSR_OF_NODE_A.as_bytes() { "a" } else { "b" });
         Ok(Subject { common_name, organizations: vec!["system:nodes".to_owned()], ..Subject::default() })
     }
 
@@ -123,8 +124,8 @@ async fn a_request_is_not_signed_after_its_token_is_deleted_or_replaced() {
     let mut cluster = Cluster::start(|_| {}).await;
     for id in ["intact", "delete", "remade", "edited"] {
         let user = token(&cluster, id).await;
-        request(&cluster, &user, id, OF_A).await;
-        request(&cluster, &user, &format!("{id}-approved"), OF_A).await;
+        request(&cluster, &user, id, CSR_OF_NODE_A).await;
+        request(&cluster, &user, &format!("{id}-approved"), CSR_OF_NODE_A).await;
         approve(&cluster, &format!("{id}-approved"), "KubectlApprove").await;
     }
     for name in ["bootstrap-token-delete", "bootstrap-token-remade"] {
@@ -155,7 +156,7 @@ async fn a_control_plane_node_that_is_down_is_replaced_only_by_an_administrator(
         .await;
     let user = token(&cluster, "abcdef").await;
     for name in ["pending", "automatic", "manual"] {
-        request(&cluster, &user, name, OF_A).await;
+        request(&cluster, &user, name, CSR_OF_NODE_A).await;
     }
     approve(&cluster, "automatic", "AutoApproved").await;
     approve(&cluster, "manual", "KubectlApprove").await;
@@ -164,7 +165,7 @@ async fn a_control_plane_node_that_is_down_is_replaced_only_by_an_administrator(
     assert!(outcome(&cluster, "automatic").await.starts_with("Failed: the node is a control plane node"));
     assert_eq!(outcome(&cluster, "manual").await, "signed");
     // The approver takes requests in order.
-    request(&cluster, &user, "new-node", OF_B).await;
+    request(&cluster, &user, "new-node", CSR_OF_NODE_B).await;
     assert_eq!(outcome(&cluster, "new-node").await, "signed");
     assert!(get(&requests(&cluster), "pending").await["status"]["conditions"].is_null());
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{get, wait_for};
 use crate::support::Cluster;
 
-pub(crate) const OF_A: &str = "\
+pub(crate) const CSR_OF_NODE_A: &str = "\
 -----BEGIN CERTIFICATE REQUEST-----
 MIHqMIGRAgEAMC8xFTATBgNVBAoMDHN5c3RlbTpub2RlczEWMBQGA1UEAwwNc3lz
 dGVtOm5vZGU6YTBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABOEENeta3s346Btf
@@ -23,7 +23,7 @@ Y0o8CMKgADAKBggqhkjOPQQDAgNIADBFAiEAthY0eirGf4LzR2iUpyM6PnOeGuHC
 ae2pFjVcQx6T1ZYCIHK/FVQf2TZUda/C3R6amEFNvqRp8rX03V0CdwcE8IJN
 -----END CERTIFICATE REQUEST-----
 ";
-pub(crate) const OF_B: &str = "\
+pub(crate) const CSR_OF_NODE_B: &str = "\
 -----BEGIN CERTIFICATE REQUEST-----
 MIHqMIGRAgEAMC8xFTATBgNVBAoMDHN5c3RlbTpub2RlczEWMBQGA1UEAwwNc3lz
 dGVtOm5vZGU6YjBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABLLHsfDvsx04K+Oq
@@ -38,7 +38,8 @@ struct Reader;
 
 impl CertificateSigner for Reader {
     fn subject(&self, request: &[u8]) -> Result<Subject, SignerError> {
-        let (node, address) = if request == OF_A.as_bytes() { ("a", "10.0.0.1") } else { ("b", "10.0.0.2") };
+        let (node, address) =
+            if request == CSR_OF_NODE_A.as_bytes() { ("a", "10.0.0.1") } else { ("b", "10.0.0.2") };
         Ok(Subject {
             common_name: format!("system:node:{node}"),
             organizations: vec!["system:nodes".to_owned()],
@@ -91,14 +92,16 @@ async fn serving_csr_is_not_approved_while_another_node_has_its_address() {
     }
     // The new caches start with all three nodes.
     let with_signer = |config: &mut Config| config.certificate_signer = Some(Arc::new(Reader));
-    cluster.restart_controllers(with_signer, async |cluster| request(cluster, "b", OF_B).await).await;
+    cluster
+        .restart_controllers(with_signer, async |cluster| request(cluster, "b", CSR_OF_NODE_B).await)
+        .await;
     let requests = cluster.api(
         "certificates.k8s.io/v1",
         "CertificateSigningRequest",
         "certificatesigningrequests",
         None,
     );
-    request(&cluster, "a", OF_A).await;
+    request(&cluster, "a", CSR_OF_NODE_A).await;
     wait_for(&requests, "a", is_approved).await;
     assert!(!is_approved(&get(&requests, "b").await));
 

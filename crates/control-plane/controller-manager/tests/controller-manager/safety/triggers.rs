@@ -7,7 +7,7 @@ use super::{controller_ref, get, object, patch, wait_for, wait_for_all};
 use crate::support::Cluster;
 
 /// An object outside the default namespace.
-fn placed(mut object: Value, namespace: Option<&str>) -> Value {
+fn in_namespace(mut object: Value, namespace: Option<&str>) -> Value {
     object["metadata"]["namespace"] = json!(namespace);
     object
 }
@@ -18,7 +18,7 @@ async fn a_service_cidr_is_ready_and_stays_while_a_service_needs_it() {
     let cidrs = cluster.api("networking.k8s.io/v1", "ServiceCIDR", "servicecidrs", None);
     let cidr =
         object("networking.k8s.io/v1", "ServiceCIDR", "more", json!({"spec": {"cidrs": ["203.0.113.0/24"]}}));
-    cluster.create("servicecidrs", placed(cidr, None)).await;
+    cluster.create("servicecidrs", in_namespace(cidr, None)).await;
     wait_for(&cidrs, "more", |found| found["status"]["conditions"][0]["status"] == "True").await;
     let spec = json!({"spec": {"clusterIP": "203.0.113.10", "ports": [{"port": 80}]}});
     cluster.create("services", object("v1", "Service", "s", spec)).await;
@@ -38,22 +38,23 @@ async fn cluster_info_is_signed_nodes_get_a_ttl_and_roles_are_aggregated() {
     let cluster = Cluster::start(|_| {}).await;
     let maps = cluster.api("v1", "ConfigMap", "configmaps", Some("kube-public"));
     let map = object("v1", "ConfigMap", "cluster-info", json!({"data": {"kubeconfig": "k"}}));
-    cluster.create("configmaps", placed(map, Some("kube-public"))).await;
+    cluster.create("configmaps", in_namespace(map, Some("kube-public"))).await;
     let token = json!({"type": "bootstrap.kubernetes.io/token",
         "stringData": {"token-id": "abcdef", "token-secret": "s", "usage-bootstrap-signing": "true"}});
     let token = object("v1", "Secret", "bootstrap-token-abcdef", token);
-    cluster.create("secrets", placed(token, Some("kube-system"))).await;
+    cluster.create("secrets", in_namespace(token, Some("kube-system"))).await;
     wait_for(&maps, "cluster-info", |found| found["data"]["jws-kubeconfig-abcdef"].is_string()).await;
     let secrets = cluster.api("v1", "Secret", "secrets", Some("kube-system"));
     secrets.delete("bootstrap-token-abcdef", &DeleteParams::default()).await.unwrap();
     wait_for(&maps, "cluster-info", |found| found["data"] == json!({"kubeconfig": "k"})).await;
 
-    cluster.create("nodes", placed(object("v1", "Node", "n", json!({})), None)).await;
+    cluster.create("nodes", in_namespace(object("v1", "Node", "n", json!({})), None)).await;
     let nodes = cluster.api("v1", "Node", "nodes", None);
     wait_for(&nodes, "n", |found| found["metadata"]["annotations"]["node.alpha.kubernetes.io/ttl"] == "0")
         .await;
 
-    let role = |name, rest| placed(object("rbac.authorization.k8s.io/v1", "ClusterRole", name, rest), None);
+    let role =
+        |name, rest| in_namespace(object("rbac.authorization.k8s.io/v1", "ClusterRole", name, rest), None);
     let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]);
     cluster
         .create("clusterroles", role("part", json!({"metadata": {"labels": {"a": "b"}}, "rules": rules})))
@@ -135,7 +136,7 @@ async fn quota_is_freed_without_the_garbage_collector_and_kept_while_an_api_is_d
     let spec = json!({"spec": {"group": "down.example.com", "version": "v1", "groupPriorityMinimum": 100,
         "versionPriority": 100, "service": {"namespace": "default", "name": "missing"}}});
     let down = object("apiregistration.k8s.io/v1", "APIService", "v1.down.example.com", spec);
-    cluster.create("apiservices", placed(down, None)).await;
+    cluster.create("apiservices", in_namespace(down, None)).await;
     crate::support::eventually("stale discovery", || async {
         let groups = format!("{:?}", cluster.client.list_api_groups_aggregated().await.unwrap());
         if groups.contains("Stale") { Ok(()) } else { Err("all groups are current".to_owned()) }
@@ -153,7 +154,7 @@ async fn quota_is_freed_without_the_garbage_collector_and_kept_while_an_api_is_d
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_in_another_namespace_is_reported() {
     let cluster = Cluster::start(|_| {}).await;
-    let owner = placed(object("v1", "ConfigMap", "owner", json!({})), Some("kube-system"));
+    let owner = in_namespace(object("v1", "ConfigMap", "owner", json!({})), Some("kube-system"));
     let rest = json!({"metadata": {"ownerReferences": [controller_ref(&cluster.create("configmaps", owner).await)]}});
     cluster.create("configmaps", object("v1", "ConfigMap", "dependent", rest)).await;
     let events = cluster.api("v1", "Event", "events", Some("default"));
@@ -181,7 +182,10 @@ async fn pod_gets_claims_from_late_templates_and_is_evicted_by_device_taint() {
         "pool": {"name": "q", "generation": 1, "resourceSliceCount": 1},
         "devices": [{"name": "v", "taints": [{"key": "k", "effect": "NoExecute"}]}]}});
     cluster
-        .create("resourceslices", placed(object("resource.k8s.io/v1", "ResourceSlice", "s", slice), None))
+        .create(
+            "resourceslices",
+            in_namespace(object("resource.k8s.io/v1", "ResourceSlice", "s", slice), None),
+        )
         .await;
     let found = get(&pods, "p").await;
     let claim = found["status"]["resourceClaimStatuses"][0]["resourceClaimName"].as_str().unwrap();

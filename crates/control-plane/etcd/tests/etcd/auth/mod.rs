@@ -193,7 +193,7 @@ async fn jwt_tokens_are_valid_until_the_auth_revision_changes() {
     assert!(made.status.success(), "openssl is installed");
     let clock = Arc::new(AtomicI64::new(1_000_000));
     let issues = signed(keys.path(), "jwt,pub-key=public,priv-key=key,sign-method=ES256,ttl=100s", &clock);
-    let served = TestServer::start_set(|config| config.auth_token = issues.clone()).await;
+    let served = TestServer::start_configured(|config| config.auth_token = issues.clone()).await;
     set_up(&served).await;
     // etcdctl asks for a token and shows it.
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
@@ -209,12 +209,12 @@ async fn jwt_tokens_are_valid_until_the_auth_revision_changes() {
     assert_eq!(put_with(&served, "no.1").await.unwrap_err().code(), Code::Unauthenticated);
     // A restart does not matter; a member that only verifies issues none.
     let verifies = signed(keys.path(), "jwt,pub-key=public,sign-method=ES256,ttl=100s", &clock);
-    let served = served.restart_set(|config| config.auth_token = verifies).await;
+    let served = served.restart_configured(|config| config.auth_token = verifies).await;
     put_with(&served, &token).await.unwrap();
     let refused = login(&served, "word").await.unwrap_err();
     assert_eq!(refused.to_string(), "auth: token signing attempted with verify-only key");
     assert_eq!(login(&served, "wrong").await, Err(Error::AuthFailed));
-    let served = served.restart_set(|config| config.auth_token = issues).await;
+    let served = served.restart_configured(|config| config.auth_token = issues).await;
     // Expired.
     clock.fetch_add(100, Ordering::SeqCst);
     assert_eq!(put_with(&served, &token).await.unwrap_err().code(), Code::Unauthenticated);

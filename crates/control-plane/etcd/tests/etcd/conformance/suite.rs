@@ -15,7 +15,7 @@ use isopod_kv::{
 };
 
 /// Far beyond what any answer takes; a missing event fails the test instead of hanging it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends all requests, and returns a transcript of them with their responses.
 pub(crate) async fn transcript(store: &dyn Store) -> String {
@@ -345,7 +345,7 @@ impl Run<'_> {
     async fn events(&mut self, question: &str, watch: &mut WatchStream, count: usize) {
         let mut events = Vec::new();
         while events.len() < count {
-            match tokio::time::timeout(PATIENCE, watch.next()).await.expect("an event in time") {
+            match tokio::time::timeout(TIMEOUT, watch.next()).await.expect("an event in time") {
                 Some(Ok(response)) => events.extend(response.events.iter().map(event)),
                 Some(Err(error)) => {
                     events.push(format!("ended: {error} (compacted at {})", watch.compact_revision()));
@@ -395,7 +395,7 @@ impl Run<'_> {
         self.events("w/ two revisions ahead", &mut future, 1).await;
         self.events("w/ from now, the rest", &mut now, 2).await;
         now.request_progress();
-        let response = tokio::time::timeout(PATIENCE, now.next()).await.expect("progress in time");
+        let response = tokio::time::timeout(TIMEOUT, now.next()).await.expect("progress in time");
         let response = response.expect("a response").expect("no error");
         let revision = response.header.expect("a header").revision;
         self.line("progress", Ok(format!("{} events up to {revision}", response.events.len())));

@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a client waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Time between two requests of a client.
-const THINK: Duration = Duration::from_millis(15);
+const THINK_TIME: Duration = Duration::from_millis(15);
 const KEYS: u64 = 6;
 /// Size of the values that fill the log.
 const BULK_BYTES: usize = 128 << 10;
@@ -63,7 +63,7 @@ impl Load {
         while !*self.over.borrow() {
             number += 1;
             let call = self.choose(client, number, &known, &mut random);
-            let outcome = self.ask(client, member, call.clone()).await;
+            let outcome = self.request(client, member, call.clone()).await;
             match (&call, &outcome) {
                 (Call::Range(_), Outcome::Answered(CallResponse::Range(response))) => {
                     known.extend(response.kvs.iter().map(|kv| (kv.key.clone(), kv.mod_revision)));
@@ -72,7 +72,7 @@ impl Load {
                 // Another member may be better.
                 _ => member = random.below(self.stores.len() as u64) as usize,
             }
-            tokio::time::sleep(THINK).await;
+            tokio::time::sleep(THINK_TIME).await;
         }
     }
 
@@ -104,10 +104,10 @@ impl Load {
     }
 
     /// Sends a request and records it.
-    async fn ask(&self, client: u32, member: usize, call: Call) -> Outcome {
+    async fn request(&self, client: u32, member: usize, call: Call) -> Outcome {
         let session = (self.runs[member].load(Ordering::SeqCst) << 8) | member as u64;
         let invoked_ns = self.now();
-        let answer = tokio::time::timeout(PATIENCE, send(&*self.stores[member], call.clone())).await;
+        let answer = tokio::time::timeout(TIMEOUT, send(&*self.stores[member], call.clone())).await;
         let outcome = match answer {
             Ok(Ok(answer)) => Outcome::Answered(answer),
             // Whatever else the error says, the request may have been on its way.
@@ -144,16 +144,16 @@ impl Load {
         while !*self.over.borrow() {
             member = (member + 1) % self.stores.len();
             let request = WatchCreateRequest::prefix("", next);
-            let opened = tokio::time::timeout(PATIENCE, self.stores[member].watch(request)).await;
+            let opened = tokio::time::timeout(TIMEOUT, self.stores[member].watch(request)).await;
             let Ok(Ok(mut stream)) = opened else {
-                tokio::time::sleep(THINK).await;
+                tokio::time::sleep(THINK_TIME).await;
                 continue;
             };
             while !*self.over.borrow() {
-                let Ok(response) = tokio::time::timeout(PATIENCE, stream.next()).await else {
+                let Ok(response) = tokio::time::timeout(TIMEOUT, stream.next()).await else {
                     // Nothing for a while: ask how far it is, and break the watch if nothing comes again.
                     stream.request_progress();
-                    match tokio::time::timeout(PATIENCE, stream.next()).await {
+                    match tokio::time::timeout(TIMEOUT, stream.next()).await {
                         Ok(Some(Ok(response))) => {
                             next = self.deliver(record, response.header, response.events)
                         }
@@ -185,8 +185,8 @@ impl Load {
             loop {
                 let client = 100 + member as u32;
                 let put = Call::Put(PutRequest::new("last", format!("{client}.{}", self.now())));
-                let written = self.ask(client, member, put).await;
-                let read = self.ask(client, member, Call::Range(RangeRequest::prefix(""))).await;
+                let written = self.request(client, member, put).await;
+                let read = self.request(client, member, Call::Range(RangeRequest::prefix(""))).await;
                 let answered = |outcome: &Outcome| matches!(outcome, Outcome::Answered(_));
                 if answered(&written) && answered(&read) {
                     break;

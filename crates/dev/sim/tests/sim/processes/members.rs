@@ -15,7 +15,7 @@ const PEER_PORT: u16 = 2380;
 /// Size of the disk that gets full: enough for all of history, which nobody compacts, and for checkpoints of it.
 const DISK_BYTES: u64 = 256 << 20;
 /// The member whose disk gets full.
-const SMALL: usize = 2;
+const SMALL_DISK_MEMBER: usize = 2;
 /// How long the NOSPACE alarm may take to come or to go, on a busy machine.
 const ALARM_MAX: Duration = Duration::from_secs(60);
 /// How long members may take to agree on a leader, on a busy machine.
@@ -75,7 +75,7 @@ impl Members {
             directory,
             _lan: lan,
         };
-        let place = members.members[SMALL].directory.display().to_string();
+        let place = members.members[SMALL_DISK_MEMBER].directory.display().to_string();
         run_ok(Command::new("mount").args([
             "-t",
             "tmpfs",
@@ -167,7 +167,7 @@ impl Members {
     }
 
     /// Partitions a member from the others.
-    pub(super) fn cut(&self, number: usize, cut: PartitionDirection) -> Result<()> {
+    pub(super) fn partition(&self, number: usize, cut: PartitionDirection) -> Result<()> {
         self.nft(number, "add table inet isopodcut")?;
         for (chain, wanted) in [
             ("input", !matches!(cut, PartitionDirection::Outward)),
@@ -195,7 +195,7 @@ impl Members {
     }
 
     fn filler(&self) -> PathBuf {
-        self.members[SMALL].directory.join("filler")
+        self.members[SMALL_DISK_MEMBER].directory.join("filler")
     }
 
     /// Fills the small disk, leaving `left` bytes.
@@ -242,7 +242,7 @@ impl Members {
     }
 
     /// Fails if members say that they hold different data.
-    pub(super) async fn find_no_difference(&self) -> Result<()> {
+    pub(super) async fn check_no_corruption(&self) -> Result<()> {
         let errors = self.errors().await;
         ensure!(!errors.iter().any(|error| error.contains("CORRUPT")), "{errors:?}");
         Ok(())
@@ -267,7 +267,7 @@ impl Drop for Members {
             let _ = self.kill(number);
         }
         if self.mounted {
-            let _ = run_ok(Command::new("umount").arg(&self.members[SMALL].directory));
+            let _ = run_ok(Command::new("umount").arg(&self.members[SMALL_DISK_MEMBER].directory));
         }
     }
 }

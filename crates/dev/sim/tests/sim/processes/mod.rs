@@ -17,9 +17,9 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// How long a fault lasts: longer than an election takes, so that the others go on without the member.
-const FAULT: Duration = Duration::from_secs(3);
+const FAULT_DURATION: Duration = Duration::from_secs(3);
 /// The pause between faults.
-const PEACE: Duration = Duration::from_secs(1);
+const PAUSE_BETWEEN_FAULTS: Duration = Duration::from_secs(1);
 /// The free space of a nearly full disk. A checkpoint and its WAL soon stop fitting, but the member has time to notice:
 /// with a full disk it would stall without reporting anything.
 const NEARLY_FULL_BYTES: u64 = 16 << 20;
@@ -76,24 +76,24 @@ fn run(members: &mut Members) -> Result<History> {
             nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET)?;
             // One thread: others that a runtime makes later would have to enter the host as well.
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(tokio::task::LocalSet::new().run_until(live(members)))
+            runtime.block_on(tokio::task::LocalSet::new().run_until(record_history(members)))
         });
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
 }
 
-async fn live(members: &mut Members) -> Result<History> {
+async fn record_history(members: &mut Members) -> Result<History> {
     members.connect()?;
     members.leader().await?;
     let load = Load::new(&members.client_urls(), members.runs.clone())?;
     let clients = (0..CLIENTS).map(|client| tokio::task::spawn_local(load.clone().client(client)));
     let watchers = (0..WATCHERS).map(|watcher| tokio::task::spawn_local(load.clone().watcher(watcher)));
     let tasks: Vec<_> = clients.chain(watchers).collect();
-    torment(members, &load).await?;
+    inject_faults(members, &load).await?;
     load.recover().await?;
-    members.find_no_difference().await?;
+    members.check_no_corruption().await?;
     // Watchers are to see the end as well.
-    tokio::time::sleep(PEACE).await;
+    tokio::time::sleep(PAUSE_BETWEEN_FAULTS).await;
     load.over.replace(true);
     for task in tasks {
         task.await?;
@@ -104,31 +104,31 @@ async fn live(members: &mut Members) -> Result<History> {
 }
 
 /// Injects each kind of machine fault in turn.
-async fn torment(members: &mut Members, load: &Load) -> Result<()> {
+async fn inject_faults(members: &mut Members, load: &Load) -> Result<()> {
     for round in 0..3 {
         let leader = members.leader().await?;
         members.kill(leader)?;
-        tokio::time::sleep(FAULT).await;
+        tokio::time::sleep(FAULT_DURATION).await;
         members.launch(leader)?;
-        tokio::time::sleep(PEACE).await;
+        tokio::time::sleep(PAUSE_BETWEEN_FAULTS).await;
 
         let stopped = if round == 1 { members.leader().await? } else { round };
         members.signal(stopped, "STOP")?;
-        tokio::time::sleep(FAULT).await;
+        tokio::time::sleep(FAULT_DURATION).await;
         members.signal(stopped, "CONT")?;
-        tokio::time::sleep(PEACE).await;
+        tokio::time::sleep(PAUSE_BETWEEN_FAULTS).await;
 
         let apart = members.leader().await?;
         let cut = [PartitionDirection::Both, PartitionDirection::Inward, PartitionDirection::Outward][round];
-        members.cut(apart, cut)?;
-        tokio::time::sleep(FAULT).await;
+        members.partition(apart, cut)?;
+        tokio::time::sleep(FAULT_DURATION).await;
         members.join(apart)?;
-        tokio::time::sleep(PEACE).await;
+        tokio::time::sleep(PAUSE_BETWEEN_FAULTS).await;
     }
     members.fill_disk(0)?;
     // Until the log needs its next file, a full disk is not felt.
     load.bulk.replace(true);
-    tokio::time::sleep(2 * FAULT).await;
+    tokio::time::sleep(2 * FAULT_DURATION).await;
     load.bulk.replace(false);
     members.free_disk()?;
     members.until_no_space(false).await?;
@@ -145,7 +145,7 @@ async fn torment(members: &mut Members, load: &Load) -> Result<()> {
     for member in 0..3 {
         members.launch(member)?;
     }
-    tokio::time::sleep(PEACE).await;
+    tokio::time::sleep(PAUSE_BETWEEN_FAULTS).await;
     Ok(())
 }
 

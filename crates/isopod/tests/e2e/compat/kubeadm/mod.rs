@@ -14,8 +14,8 @@ use isopod_testkit::Lan;
 use node::{Node, POD_CIDR, Runtime};
 
 /// Image tags. Both have the binary under test.
-const FIRST: &str = "v1.36.3-isopod.1";
-const SECOND: &str = "v1.36.3-isopod.2";
+const FIRST_TAG: &str = "v1.36.3-isopod.1";
+const SECOND_TAG: &str = "v1.36.3-isopod.2";
 /// Encrypts the CAs on their way to further control plane nodes.
 const CERTIFICATE_KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 /// kubeadm's checks of the Corefile fail in any cluster that has no CoreDNS.
@@ -46,8 +46,8 @@ fn life_cycle(runtime: Runtime) -> Result<()> {
     let (images, mut lan) = (Images::build()?, Lan::new()?);
     let mut prepare = |name: &str| -> Result<Node> {
         let node = Node::prepare(&lan.host()?, name, runtime, &images)?;
-        node.import_isopod(&images, FIRST)?;
-        node.import(&images.isopod, "isopod", SECOND, "kube-")?;
+        node.import_isopod(&images, FIRST_TAG)?;
+        node.import(&images.isopod, "isopod", SECOND_TAG, "kube-")?;
         Ok(node)
     };
     let nodes = [prepare("first")?, prepare("second")?, prepare("worker")?];
@@ -68,7 +68,7 @@ fn life_cycle(runtime: Runtime) -> Result<()> {
 
 fn init(node: &Node) -> Result<()> {
     node.kubeadm(&format!(
-        "init --kubernetes-version {FIRST} --pod-network-cidr {POD_CIDR} --skip-phases addon/coredns \
+        "init --kubernetes-version {FIRST_TAG} --pod-network-cidr {POD_CIDR} --skip-phases addon/coredns \
          --control-plane-endpoint {} --upload-certs --certificate-key {CERTIFICATE_KEY}",
         node.address
     ))?;
@@ -136,15 +136,15 @@ fn upgrade([first, second, worker]: &[Node; 3]) -> Result<()> {
         |file: &str| first.run(&format!("openssl x509 -noout -serial -in /etc/kubernetes/pki/{file}"));
     let certificates = [("apiserver.crt", 6443), ("etcd/server.crt", 2379), ("etcd/peer.crt", 2380)];
     let before = certificates.iter().map(|(file, _)| serial(file)).collect::<Result<Vec<_>>>()?;
-    first.run(&format!("kubeadm upgrade apply {SECOND} --force {WITHOUT_COREDNS}"))?;
+    first.run(&format!("kubeadm upgrade apply {SECOND_TAG} --force {WITHOUT_COREDNS}"))?;
     for node in [second, worker] {
         node.run("kubeadm upgrade node; systemctl restart kubelet")?;
     }
     for node in [first, second] {
-        runs_version(node, SECOND)?;
+        runs_version(node, SECOND_TAG)?;
     }
     first.wait_for("kubectl -n kube-system rollout status daemonset/kube-proxy --timeout=10s")?;
-    first.run(&format!("kubectl -n kube-system get daemonset kube-proxy -o wide | grep {SECOND}"))?;
+    first.run(&format!("kubectl -n kube-system get daemonset kube-proxy -o wide | grep {SECOND_TAG}"))?;
     // kubeadm renews etcd's certificates without restarting it.
     for (file, port) in certificates {
         let renewed = serial(file)?;
@@ -210,7 +210,7 @@ fn replace_upstream(node: &Node, images: &Images) -> Result<()> {
         upstream,
         "etcd|kube-apiserver|kube-controller|kube-scheduler",
     )?;
-    node.import(&images.isopod, "isopod", FIRST, "kube-")?;
+    node.import(&images.isopod, "isopod", FIRST_TAG, "kube-")?;
     // Debian's etcd is v3.5, for which kubeadm writes other flags.
     node.run("ctr -n k8s.io images tag localhost/upstream:latest registry.k8s.io/etcd:3.5.16-0")?;
     let config = format!(
@@ -227,8 +227,8 @@ fn replace_upstream(node: &Node, images: &Images) -> Result<()> {
     let containers = "kubectl get pods -o jsonpath='{.items[*].status.containerStatuses[*].containerID}'";
     let before = node.run(containers)?;
 
-    node.run(&format!("kubeadm upgrade apply {FIRST} --force --etcd-upgrade=false {WITHOUT_COREDNS}"))?;
-    runs_version(node, FIRST)?;
+    node.run(&format!("kubeadm upgrade apply {FIRST_TAG} --force --etcd-upgrade=false {WITHOUT_COREDNS}"))?;
+    runs_version(node, FIRST_TAG)?;
     let after = workload(&[node])?;
     ensure!(after == before, "{before} became {after}");
     // The new scheduler and controllers have taken the leases over.

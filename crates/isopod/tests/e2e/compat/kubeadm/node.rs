@@ -14,7 +14,7 @@ use std::time::Duration;
 /// kubeadm's `--pod-network-cidr`.
 pub(super) const POD_CIDR: &str = "10.244.0.0/16";
 /// How long anything may take that is not a kubeadm command; generous, since the machine may be busy.
-pub(super) const PATIENCE: Duration = Duration::from_secs(120);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A node's container runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl Node {
     /// Repeats a shell command until it succeeds, and returns its output.
     pub(super) fn wait_for(&self, line: &str) -> Result<String> {
         // kubectl takes a good part of a core without the pause.
-        until("a command succeeds", PATIENCE, || self.run(&format!("{{ {line}; }} || ! sleep 0.5")))
+        until("a command succeeds", TIMEOUT, || self.run(&format!("{{ {line}; }} || ! sleep 0.5")))
     }
 }
 

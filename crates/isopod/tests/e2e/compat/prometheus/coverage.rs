@@ -32,7 +32,7 @@ pub(super) fn check(prometheus: &Prometheus, queries: &[Query], exceptions: &Exc
     for query in queries {
         let has_result = !prometheus.values(&query.expression)?.is_empty();
         let mut selectors = prometheus.selectors(&query.expression)?;
-        selectors.retain(|selector| !of_another_program(&selector.name));
+        selectors.retain(|selector| !is_third_party_series(&selector.name));
         let (mut empty, mut unexplained) = (0, Vec::new());
         for selector in selectors.iter().filter(|_| query.about_kubernetes) {
             if !prometheus.has(&selector.to_string())? {
@@ -68,7 +68,7 @@ pub(super) fn check(prometheus: &Prometheus, queries: &[Query], exceptions: &Exc
 }
 
 /// Whether a series is from kube-state-metrics, the node exporter or Prometheus. Recorded series have a colon.
-fn of_another_program(name: &str) -> bool {
+fn is_third_party_series(name: &str) -> bool {
     !name.contains(':') && ["kube_", "node_", "ALERTS"].iter().any(|prefix| name.starts_with(prefix))
 }
 

@@ -22,7 +22,7 @@ use std::process::Command;
 use std::time::Duration;
 use stock::{Kind, Query, text};
 
-const MINUTES: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The disk that `shop.yaml` reads and writes.
 const DISK: &str = "/run/isopod/disk";
 
@@ -54,24 +54,24 @@ fn kube_prometheus_has_data_and_alerts_on_faults_only() -> Result<()> {
     let host = cluster.lan.host()?;
     let image = &busybox_images(cluster.directory.path())?[0];
     let mut agent = Agent::join(&cluster, host.clone(), "node-2", image)?;
-    until("node-2 is ready", MINUTES, || cluster.kubectl(&["wait", "node/node-2", "--for=condition=Ready"]))?;
+    until("node-2 is ready", TIMEOUT, || cluster.kubectl(&["wait", "node/node-2", "--for=condition=Ready"]))?;
     cluster.apply(&include_str!("shop.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "-n=shop", "statefulset/store", "--timeout=120s"])?;
     let prometheus = Prometheus::start(&cluster, &host)?;
-    let mut test = Test { cluster: &cluster, prometheus, queries: stock::queries()?, rounds: 0 };
+    let mut test = MonitoredCluster { cluster: &cluster, prometheus, queries: stock::queries()?, rounds: 0 };
 
-    until("every target is up", MINUTES, || test.targets_are_up())?;
+    until("every target is up", TIMEOUT, || test.targets_are_up())?;
     test.stays_healthy()?;
 
     cluster.apply(&include_str!("faults.yaml").replace("BUSYBOX", BUSYBOX))?;
-    until("the faults fire alerts", MINUTES, || {
+    until("the faults fire alerts", TIMEOUT, || {
         test.fail_requests()?;
         test.have_fired(&FAULT_ALERTS)
     })?;
     test.nothing_fired_but(&[&FAULT_ALERTS[..], &POSSIBLE_ALERTS].concat())?;
 
     agent.kill();
-    until("the stopped node fires alerts", MINUTES, || {
+    until("the stopped node fires alerts", TIMEOUT, || {
         test.load()?;
         test.have_fired(&NODE_ALERTS)
     })?;
@@ -97,14 +97,14 @@ fn mount_disk() -> Result<()> {
     Ok(())
 }
 
-struct Test<'c> {
+struct MonitoredCluster<'c> {
     cluster: &'c Cluster,
     prometheus: Prometheus,
     queries: Vec<Query>,
     rounds: usize,
 }
 
-impl Test<'_> {
+impl MonitoredCluster<'_> {
     fn targets_are_up(&self) -> Result<()> {
         let targets = self.prometheus.targets()?;
         let mut instances = BTreeMap::<&str, BTreeSet<&str>>::new();
@@ -132,7 +132,7 @@ impl Test<'_> {
 
     /// Loads the cluster for longer than most alerts are pending. The others must not even be pending.
     fn stays_healthy(&mut self) -> Result<()> {
-        until("no alert is active", MINUTES, || {
+        until("no alert is active", TIMEOUT, || {
             self.load()?;
             let scrapes = self.prometheus.values("min(count_over_time(up[5m]))")?;
             ensure!(scrapes.iter().any(|count| *count >= 7.0), "only {scrapes:?} scrapes");

@@ -1,7 +1,7 @@
 //! Debian's Prometheus in a pod with the stock service account and roles, and a client for its API.
 
 use super::stock::{self, entries, items, text};
-use super::{MINUTES, state_metrics};
+use super::{TIMEOUT, state_metrics};
 use crate::BUSYBOX;
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, Host, until};
@@ -64,8 +64,8 @@ impl Prometheus {
             cluster.kubectl(&Vec::from_iter(arguments.iter().map(String::as_str)))
         };
         apply(&["0servicemonitorCustomResourceDefinition"])?;
-        until("the monitors are accepted", MINUTES, || apply(&MANIFESTS))?;
-        until("isopod adds a monitor", MINUTES, || {
+        until("the monitors are accepted", TIMEOUT, || apply(&MANIFESTS))?;
+        until("isopod adds a monitor", TIMEOUT, || {
             cluster.kubectl(&["get", "-n=kube-system", "smon/kube-proxy"])
         })?;
 
@@ -89,7 +89,7 @@ impl Prometheus {
                 .replace("SERVER", &cluster.host.address.to_string())
                 .replace("AGENT", &agent.address.to_string()),
         )?;
-        until("Prometheus answers", MINUTES, || {
+        until("Prometheus answers", TIMEOUT, || {
             let ip =
                 cluster.kubectl(&["get", "-n=monitoring", "pod/prometheus", "-ojsonpath={.status.podIP}"])?;
             let prometheus = Self { host: cluster.host.clone(), address: format!("{ip}:9090") };
@@ -102,7 +102,7 @@ impl Prometheus {
     fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Value> {
         let url = reqwest::Url::parse_with_params(&format!("http://{}", self.address), parameters)?;
         let mut stream = self.host.enter(|| Ok(TcpStream::connect(&self.address)?))?;
-        stream.set_read_timeout(Some(MINUTES))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let request = format!("GET /api/v1/{path}?{} HTTP/1.0\r\n\r\n", url.query().unwrap_or_default());
         stream.write_all(request.as_bytes())?;
         let mut response = String::new();

@@ -1,8 +1,8 @@
 //! What ingress-nginx's annotations do to requests.
 
 use super::site::{
-    Backend, backend, body, converse, external_name, header, ingress, listener, post, post_chunked, respond,
-    send, serve, service, status, with_ingresses,
+    Backend, backend, body, external_name, header, ingress, listener, post, post_chunked, respond, send,
+    serve, serve_connection, service, status, with_ingresses,
 };
 use super::{get, head, ok};
 use hyper::body::Incoming;
@@ -217,8 +217,10 @@ async fn an_https_backend_keeps_its_connection() {
     tokio::spawn(async move {
         let (socket, _) = listener.accept().await.unwrap();
         drop(listener);
-        converse(acceptor.accept(socket).await.unwrap(), |request| ok(&format!("got {}", body(request))))
-            .await;
+        serve_connection(acceptor.accept(socket).await.unwrap(), |request| {
+            ok(&format!("got {}", body(request)))
+        })
+        .await;
     });
     let proxy = annotated(&[("backend-protocol", "HTTPS")], vec![web]).await;
     let large = "x".repeat(300_000);

@@ -69,7 +69,7 @@ async fn chunked_early_hint_and_large_responses_share_one_connection() {
 }
 
 /// Serves one request per connection, then closes it without `Connection: close`.
-async fn closing(text: &'static str) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
+async fn one_request_server(text: &'static str) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, served) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
     let counted = served.clone();
@@ -87,7 +87,7 @@ async fn closing(text: &'static str) -> (std::net::SocketAddr, Arc<AtomicUsize>)
 
 #[tokio::test]
 async fn close_delimited_response_keeps_the_client_connection_open() {
-    let (at, _) = closing("HTTP/1.1 200 OK\r\n\r\nall").await;
+    let (at, _) = one_request_server("HTTP/1.1 200 OK\r\n\r\nall").await;
     let proxy = plain(&[at]).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
     for _ in 0..2 {
@@ -103,7 +103,7 @@ async fn close_delimited_response_keeps_the_client_connection_open() {
 
 #[tokio::test]
 async fn closed_keep_alive_backend_connection_fails_no_request() {
-    let (at, served) = closing("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nall").await;
+    let (at, served) = one_request_server("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nall").await;
     let proxy = plain(&[at]).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
     for _ in 0..20 {
@@ -120,7 +120,7 @@ async fn truncated_response_is_not_forwarded_as_complete() {
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart\r\n",
         "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart!!",
     ] {
-        let (at, _) = closing(text).await;
+        let (at, _) = one_request_server(text).await;
         let proxy = plain(&[at]).await;
         let mut client = TcpStream::connect(proxy.at).await.unwrap();
         client.write_all(GET.as_bytes()).await.unwrap();

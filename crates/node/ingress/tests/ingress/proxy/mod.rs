@@ -20,10 +20,15 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// A proxy for `a.com`, with the rule of a route, in front of servers.
 async fn proxy(kind: &str, rule: Value, servers: &[SocketAddr]) -> StandaloneProxy {
-    limited(kind, rule, servers, Limits::default()).await
+    proxy_with_limits(kind, rule, servers, Limits::default()).await
 }
 
-async fn limited(kind: &str, rule: Value, servers: &[SocketAddr], limits: Limits) -> StandaloneProxy {
+async fn proxy_with_limits(
+    kind: &str,
+    rule: Value,
+    servers: &[SocketAddr],
+    limits: Limits,
+) -> StandaloneProxy {
     let object = |name: &str, spec: Value| {
         let meta =
             ObjectMeta { name: Some(name.into()), namespace: Some("d".into()), ..ObjectMeta::default() };
@@ -89,7 +94,7 @@ fn ok(body: &str) -> String {
 }
 
 /// A port where nobody listens.
-async fn nobody() -> SocketAddr {
+async fn unused_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
 
@@ -204,7 +209,7 @@ async fn failing_backends_yield_502_or_503_unless_another_works() {
             "502",
         ),
         ("no server", vec![], "503"),
-        ("nobody there", vec![nobody().await, nobody().await], "503"),
+        ("nobody there", vec![unused_address().await, unused_address().await], "503"),
         (
             "one that ends and one that works",
             vec![server(|_| String::new()).await, server(|_| ok("")).await],
@@ -228,7 +233,7 @@ async fn requests_fail_over_from_a_dead_backend_without_duplicates() {
         ok("served")
     })
     .await;
-    let proxy = plain(&[nobody().await, alive]).await;
+    let proxy = plain(&[unused_address().await, alive]).await;
     for method in ["GET", "POST"].repeat(10) {
         let request =
             format!("{method} / HTTP/1.1\r\nhost: a.com\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
@@ -398,7 +403,7 @@ impl StalledClient {
 }
 
 /// The proxy learns a moment later that a client has gone.
-async fn serves_again(proxy: &StandaloneProxy) {
+async fn wait_until_serving(proxy: &StandaloneProxy) {
     let served = async { while !get(proxy, "/").await.ends_with("served") {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), served).await.expect("a place is free again");
 }
@@ -406,7 +411,7 @@ async fn serves_again(proxy: &StandaloneProxy) {
 #[tokio::test]
 async fn unread_responses_count_against_the_clients_request_limit() {
     let limits = Limits { requests: 8, ..Limits::default() };
-    let proxy = limited("HTTPRoute", json!({}), &[server(|_| ok("served")).await], limits).await;
+    let proxy = proxy_with_limits("HTTPRoute", json!({}), &[server(|_| ok("served")).await], limits).await;
     let (mut one, mut other) =
         (StalledClient::new(&proxy, [127, 0, 0, 1]).await, StalledClient::new(&proxy, [127, 0, 0, 2]).await);
     let mut unread = Vec::new();
@@ -419,7 +424,7 @@ async fn unread_responses_count_against_the_clients_request_limit() {
     assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("in flight\n"), "{answer}");
     assert_eq!(other.ask().await.status(), 200, "another client has its own share");
     drop(unread);
-    serves_again(&proxy).await;
+    wait_until_serving(&proxy).await;
 }
 
 #[tokio::test]
@@ -427,7 +432,7 @@ async fn upgraded_connection_counts_against_the_connection_limit() {
     let switched = "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\nconnection: upgrade\r\n\r\n";
     let limits = Limits { connections: 2, ..Limits::default() };
     let answers = server(|head| if head.contains("upgrade") { switched.into() } else { ok("served") }).await;
-    let proxy = limited("HTTPRoute", json!({}), &[answers], limits).await;
+    let proxy = proxy_with_limits("HTTPRoute", json!({}), &[answers], limits).await;
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
     let request = b"GET / HTTP/1.1\r\nhost: a.com\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n";
     client.write_all(request).await.unwrap();
@@ -437,5 +442,5 @@ async fn upgraded_connection_counts_against_the_connection_limit() {
     assert!(head(&mut client).await.is_some());
     assert_eq!(get(&proxy, "/").await, "", "it has the one place that a client gets of two");
     drop(client);
-    serves_again(&proxy).await;
+    wait_until_serving(&proxy).await;
 }

@@ -112,7 +112,10 @@ async fn request(stream: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
 }
 
 /// Answers the requests of one connection. An empty answer closes it.
-pub(crate) async fn converse(stream: impl AsyncRead + AsyncWrite + Unpin, answer: impl Fn(&str) -> String) {
+pub(crate) async fn serve_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    answer: impl Fn(&str) -> String,
+) {
     let mut stream = BufReader::new(stream);
     while let Some(request) = request(&mut stream).await {
         let text = answer(&request);
@@ -135,7 +138,7 @@ pub(crate) fn serve(
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let answer = answer.clone();
-            tokio::spawn(converse(stream, move |request| answer(request)));
+            tokio::spawn(serve_connection(stream, move |request| answer(request)));
         }
     });
     (at, requests)

@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     /// Certificate and key of an authenticated client without permissions.
-    pub fn stranger(&self, name: &str) -> (PathBuf, PathBuf) {
+    pub fn unauthorized_client(&self, name: &str) -> (PathBuf, PathBuf) {
         let identity = isopod_pki::Identity::client(name, None);
         let leaf = self.pki.client_ca.issue(&identity, Duration::from_secs(3600), SystemClock.now()).unwrap();
         self.write_pair(name, &leaf.certificate_pem, &leaf.key_pem)

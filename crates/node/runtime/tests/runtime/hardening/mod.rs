@@ -23,12 +23,12 @@ async fn try_start(node: &Node, id: &str) -> Result<(), String> {
 }
 
 /// Files below `dir` that hold the text, by name or content.
-fn holders(dir: &Path, text: &str, found: &mut Vec<String>) {
+fn files_containing(dir: &Path, text: &str, found: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let kind = std::fs::symlink_metadata(&path).unwrap().file_type();
         if kind.is_dir() {
-            holders(&path, text, found);
+            files_containing(&path, text, found);
         } else if kind.is_file() {
             // Namespace bind mounts cannot be read.
             let bytes = std::fs::read(&path).unwrap_or_default();
@@ -51,8 +51,8 @@ async fn environment_secrets_are_never_written_to_disk() {
     let on_disk = || {
         let mut found = Vec::new();
         // The root file system is what the container itself writes.
-        holders(&node.config.root.join("containers").join(&id), SECRET, &mut found);
-        holders(&node.config.root.join("sandboxes"), SECRET, &mut found);
+        files_containing(&node.config.root.join("containers").join(&id), SECRET, &mut found);
+        files_containing(&node.config.root.join("sandboxes"), SECRET, &mut found);
         found
     };
     assert_eq!(on_disk(), Vec::<String>::new());
@@ -65,7 +65,7 @@ async fn environment_secrets_are_never_written_to_disk() {
     node.runtime.update_container_resources(request).await.unwrap();
     assert_eq!(on_disk(), Vec::<String>::new());
     let mut in_memory = Vec::new();
-    holders(&node.config.state, SECRET, &mut in_memory);
+    files_containing(&node.config.state, SECRET, &mut in_memory);
     assert!(!in_memory.is_empty());
     for path in in_memory {
         let fs = nix::sys::statfs::statfs(Path::new(&path)).unwrap();
@@ -82,7 +82,7 @@ async fn environment_secrets_are_never_written_to_disk() {
     assert_eq!(status.state, ContainerState::ContainerRunning as i32);
     next.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox }).await.unwrap();
     let mut left = Vec::new();
-    holders(&node.config.state, SECRET, &mut left);
+    files_containing(&node.config.state, SECRET, &mut left);
     assert_eq!(left, Vec::<String>::new());
 }
 

@@ -102,7 +102,7 @@ fn device(path: &str) -> Device {
 }
 
 /// Marks a volume as checked by the kubelet, so that all volumes are staged.
-fn checked(mut config: ContainerConfig) -> ContainerConfig {
+fn with_mount_identities(mut config: ContainerConfig) -> ContainerConfig {
     let first = &config.mounts[0];
     let found = fs::metadata(&first.host_path).unwrap();
     let identities = serde_json::json!({&first.container_path: (found.dev(), found.ino())});
@@ -119,7 +119,12 @@ fn a_csi_node_plugin_leaves_the_host_unchanged() {
         shared_dev.mounts[0] = bidirectional(pod.volume("/dev", "/dev"));
         shared_dev.mounts.push(pod.volume("socket", "/var/lib/kubelet/pods/nested"));
         let before = pod.host();
-        for config in [plain.clone(), checked(plain), shared_dev.clone(), checked(shared_dev)] {
+        for config in [
+            plain.clone(),
+            with_mount_identities(plain),
+            shared_dev.clone(),
+            with_mount_identities(shared_dev),
+        ] {
             let id = pod.create(config).await;
             let created = pod.host();
             pod.start(&id).await.unwrap();
@@ -152,7 +157,7 @@ fn later_mounts_propagate_as_each_volume_asks() {
             (bidirectional(pod.volume("volume", "/shared")), "/shared\n/slave\n"),
         ] {
             mounts.push(added);
-            for config in [privileged(mounts.clone()), checked(privileged(mounts.clone()))] {
+            for config in [privileged(mounts.clone()), with_mount_identities(privileged(mounts.clone()))] {
                 round += 1;
                 let id = pod.create(config).await;
                 pod.start(&id).await.unwrap();

@@ -87,16 +87,16 @@ async fn both_refuse(pod: &Pod, config: ContainerConfig, ours: &str, of_runc: &s
     assert!(error.contains(of_runc), "{error}");
 }
 
-fn with(mounts: Vec<Mount>) -> ContainerConfig {
+fn container_with_mounts(mounts: Vec<Mount>) -> ContainerConfig {
     ContainerConfig { mounts, ..crate::support::container("main", SLEEP) }
 }
 
 async fn compare_security_contexts() {
     let pod = Pod::new().await;
-    compare(&pod, with(Vec::new())).await;
+    compare(&pod, container_with_mounts(Vec::new())).await;
     compare(&pod, privileged(Vec::new())).await;
     for no_new_privs in [false, true] {
-        let mut config = with(Vec::new());
+        let mut config = container_with_mounts(Vec::new());
         let context = security(&mut config);
         context.run_as_username = "web".into();
         context.readonly_rootfs = true;
@@ -125,11 +125,11 @@ fn propagation_and_read_only_volumes_match_runc() {
             Mount { readonly: true, ..pod.volume("volume", "/ro") },
             Mount { readonly: true, recursive_read_only: true, ..pod.volume("volume", "/rro") },
         ];
-        compare(&pod, with(mounts.clone())).await;
+        compare(&pod, container_with_mounts(mounts.clone())).await;
         mounts.push(super::from_host(pod.volume("volume", "/slave")));
-        compare(&pod, with(mounts.clone())).await;
+        compare(&pod, container_with_mounts(mounts.clone())).await;
         mounts.push(super::bidirectional(pod.volume("volume", "/shared")));
-        compare(&pod, with(mounts.clone())).await;
+        compare(&pod, container_with_mounts(mounts.clone())).await;
         compare(&pod, privileged(mounts)).await;
     });
 }
@@ -147,7 +147,7 @@ fn devices_match_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         std::os::unix::fs::chown("/dev/gpu/card0", Some(7), Some(8)).unwrap();
-        let mut config = with(Vec::new());
+        let mut config = container_with_mounts(Vec::new());
         config.devices = ["/dev/xvda", "/disks/data/0"].map(super::device).into();
         compare(&pod, config).await;
         // The devices that a privileged container gets exist already in the volume.
@@ -177,8 +177,8 @@ fn nested_mount_points_match_runc() {
             pod.volume("file", "/data/new/file"),
             pod.volume("file", "/data/dangling"),
         ];
-        compare(&pod, with(mounts)).await;
-        let missing = with(vec![outer, pod.volume("inner", "/conf/missing")]);
+        compare(&pod, container_with_mounts(mounts)).await;
+        let missing = container_with_mounts(vec![outer, pod.volume("inner", "/conf/missing")]);
         both_refuse(&pod, missing, "Read-only file system", "read-only file system").await;
     });
 }
@@ -188,9 +188,20 @@ fn mounts_in_proc_are_allowed_or_refused_as_by_runc() {
     host::run(Cgroups::Machine, async {
         let pod = Pod::new().await;
         fs::write(pod.path("file"), "").unwrap();
-        compare(&pod, with(vec![pod.volume("file", "/proc/meminfo")])).await;
-        both_refuse(&pod, with(vec![pod.volume("dir", "/proc/sys")]), "inside /proc", "inside /proc").await;
-        both_refuse(&pod, with(vec![pod.volume("dir", "/proc")]), "not of type proc", "not of type proc")
-            .await;
+        compare(&pod, container_with_mounts(vec![pod.volume("file", "/proc/meminfo")])).await;
+        both_refuse(
+            &pod,
+            container_with_mounts(vec![pod.volume("dir", "/proc/sys")]),
+            "inside /proc",
+            "inside /proc",
+        )
+        .await;
+        both_refuse(
+            &pod,
+            container_with_mounts(vec![pod.volume("dir", "/proc")]),
+            "not of type proc",
+            "not of type proc",
+        )
+        .await;
     });
 }

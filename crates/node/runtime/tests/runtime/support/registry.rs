@@ -155,7 +155,7 @@ impl Registry {
     }
 
     /// Sets the authentication that the registry requires.
-    pub(crate) fn wants(&self, challenges: Challenges) {
+    pub(crate) fn require_authentication(&self, challenges: Challenges) {
         *self.wants.lock().unwrap() = challenges;
     }
 
