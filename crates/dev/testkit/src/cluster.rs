@@ -5,9 +5,9 @@ mod agent;
 pub use agent::Agent;
 
 use crate::command::{run, run_ok};
+use crate::denied_features::refuse_netfilter_to;
 use crate::kubectl::Kubectl;
 use crate::lan::{Host, Lan};
-use crate::refusals::refuse_netfilter_to;
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::File;

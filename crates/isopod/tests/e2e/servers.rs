@@ -1,7 +1,7 @@
 //! High availability: a control plane of three servers survives the loss of any one.
 
-mod absence;
 mod ca_rotation;
+mod expired_certificates;
 mod members;
 mod stale_agents;
 mod virtual_ip;

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-mod apart;
 mod arm64;
 mod container;
 mod firewall;
@@ -17,10 +16,11 @@ mod install;
 mod local_clusters;
 mod lxc;
 mod nfs;
+mod node_features;
 mod package;
-mod placing;
 mod rootless;
 mod systemd_cgroups;
+mod wireguard;
 
 /// An emulated machine takes all CPUs: two at once would be too slow for each other's deadlines.
 static ALONE: Mutex<()> = Mutex::new(());

@@ -11,7 +11,7 @@ use isopod_apiserver::layers::{Admission, AdmissionRequest, Layers, Operation, R
 use tokio::sync::Notify;
 
 use crate::support::reviewer::Reviewer;
-use crate::support::{ApiResponse, Caller, config, guarded_server, guarded_server_with, swaps};
+use crate::support::{ApiResponse, Caller, config, guarded_server, guarded_server_with, stores};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const MERGE: &str = "merge-patch+json";
@@ -210,7 +210,7 @@ impl Admission for LateDenial {
 #[tokio::test]
 async fn a_reservation_that_a_recount_dropped_is_not_released_again() {
     let (denial, mut config) = (Arc::new(LateDenial::default()), config());
-    let (plugin, store) = (denial.clone(), swaps::fresh_store(&mut config).await);
+    let (plugin, store) = (denial.clone(), stores::fresh_store(&mut config).await);
     let append = Box::new(move |mut layers: Layers| {
         layers.admission.push(plugin);
         layers

@@ -1,6 +1,6 @@
 //! CA rotation, as one command and in steps. Either runs on any one server, and nothing is copied.
 
-use super::absence::{mark_lost, wait_for_status_error};
+use super::expired_certificates::{mark_lost, wait_for_status_error};
 use super::members::wait_for_member_kept_event;
 use super::{Server, TIMEOUT, three_servers};
 use crate::{BUSYBOX, agents, cluster_with, sandbox};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::swaps::fresh_store;
+use crate::support::stores::fresh_store;
 use crate::support::{Caller, config, guarded_config, guarded_server_on, server, server_of, server_on};
 use http_body_util::BodyExt as _;
 use isopod_api::{Value, json};

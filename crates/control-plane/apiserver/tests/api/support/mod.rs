@@ -8,7 +8,7 @@ pub mod members;
 pub mod memory_store;
 pub mod reviewer;
 pub mod samples;
-pub mod swaps;
+pub mod stores;
 pub mod watch;
 
 use std::sync::Arc;
@@ -67,7 +67,7 @@ pub async fn server() -> Arc<ApiServer> {
 /// The same with other layers.
 pub async fn server_with(change: impl FnOnce(&mut Layers) + Send + 'static) -> Arc<ApiServer> {
     let mut config = config();
-    let store = swaps::fresh_store(&mut config).await;
+    let store = stores::fresh_store(&mut config).await;
     server_of(config, store, change).await
 }
 
@@ -110,7 +110,7 @@ pub async fn guarded_server() -> Arc<ApiServer> {
 pub async fn guarded_server_with(change: impl FnOnce(&mut Config)) -> Arc<ApiServer> {
     let mut config = guarded_config();
     change(&mut config);
-    let store = swaps::fresh_store(&mut config).await;
+    let store = stores::fresh_store(&mut config).await;
     guarded_server_on(config, store).await
 }
 

@@ -1,14 +1,14 @@
 //! Admission webhooks: upstream's conformance cases and misbehaving servers.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
-mod changing;
+mod audit_annotations;
 mod conditions;
-mod custom;
+mod custom_resources;
 mod faults;
-mod judging;
+mod mutating;
 mod patches;
-mod records;
 pub(crate) mod server;
+mod validating;
 
 use std::sync::Arc;
 

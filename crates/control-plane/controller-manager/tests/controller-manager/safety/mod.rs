@@ -2,7 +2,7 @@
 
 mod adoption;
 mod disruption;
-mod garbage;
+mod garbage_collection;
 mod jobs;
 mod join_requests;
 mod live_reads;

@@ -22,7 +22,7 @@ fn pods_on_nodes_without_a_shared_link_connect_over_wireguard() -> Result<()> {
     std::fs::copy(kubectl()?, file("kubectl")).context("copy kubectl")?;
     std::fs::write(file("programs"), "/usr/sbin/nft\n/usr/sbin/ip\n/usr/bin/nsenter\n")?;
     std::fs::rename(busybox(IMAGE)?.write(dir.path())?, file("busybox.tar"))?;
-    let run = "exec /test/test --exact apart::machines --ignored --nocapture 2>&1";
+    let run = "exec /test/test --exact wireguard::machines --ignored --nocapture 2>&1";
     std::fs::write(file("run"), format!("#!/bin/sh\nPATH=/usr/sbin:/usr/bin:$PATH:/test\n{run}\n"))?;
     std::fs::set_permissions(file("run"), PermissionsExt::from_mode(0o755))?;
     ensure!(boot("vm", dir.path())?.contains(DONE), "the machine did not reach the end");
