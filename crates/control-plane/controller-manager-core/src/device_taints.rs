@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::devices::{allocation, is_reserved_for, tolerates};
+use isopod_rules::devices::{allocation, is_reserved_for, tolerates};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use isopod_api::json;
 use isopod_api::keys::{DIRECTORY, DIRECTORY_CREATED, LOCAL_PROVISIONER, LOCAL_VOLUMES};
 use isopod_api::local_directory::DirectoryState;
-use isopod_api::volumes::{SELECTED_NODE, choose, waits_for_pod};
+use isopod_rules::volumes::{SELECTED_NODE, choose, waits_for_pod};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use isopod_api::taints::tolerates;
+use isopod_rules::taints::tolerates;
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Taint, Toleration};
 
 use crate::node_summary::NodeSummary;

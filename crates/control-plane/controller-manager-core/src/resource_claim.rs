@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use isopod_api::devices::{PROTECTION, allocation, claim_name, claims_of, is_made_for, is_reserved_for};
 use isopod_api::{Value, json};
+use isopod_rules::devices::{PROTECTION, allocation, claim_name, claims_of, is_made_for, is_reserved_for};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::quantity::Quantity;
-use isopod_api::volumes::{is_reserved_for, mismatch};
+use isopod_rules::volumes::{is_reserved_for, mismatch};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;

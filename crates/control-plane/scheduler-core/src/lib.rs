@@ -8,7 +8,6 @@
 // Linked for its precompiled serializers.
 use isopod_precompiled_serde as _;
 
-pub mod affinity;
 pub mod arrivals;
 pub mod cache;
 pub mod claim;

@@ -3,7 +3,7 @@
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::{Resources, value};
 use crate::signature::Signature;
-use isopod_api::taints;
+use isopod_rules::taints;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

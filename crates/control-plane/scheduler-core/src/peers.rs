@@ -3,10 +3,10 @@
 //! Each term becomes a [`Query`]: which pods count, by which topology key, and on which nodes. Pods of one workload
 //! have equal queries, so the cache counts once for all of them.
 
-use crate::affinity::NodeAffinity;
 use crate::signature::Signature;
 use crate::{NodeInfo, PodInfo};
 use isopod_api::selector::{LabelSelector, Operator, Requirement};
+use isopod_rules::node_affinity::NodeAffinity;
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

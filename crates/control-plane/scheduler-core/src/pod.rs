@@ -1,10 +1,10 @@
 //! The scheduler's view of a pod, compiled once when the pod is observed.
 
-use crate::affinity::NodeAffinity;
 use crate::claim::{self, PodClaim};
 use crate::peers::Relations;
 use crate::resources::{Resources, pod_requests};
-use isopod_api::devices;
+use isopod_rules::devices;
+use isopod_rules::node_affinity::NodeAffinity;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 use std::collections::BTreeMap;
 use std::ops::Deref;

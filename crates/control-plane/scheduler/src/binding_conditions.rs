@@ -1,7 +1,7 @@
 //! Device binding conditions (KEP-5007): whether the devices of an allocated ResourceClaim are ready for its pod.
 
-use isopod_api::devices::allocation;
 use isopod_client::{Clock, SystemClock};
+use isopod_rules::devices::allocation;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use std::time::Duration;

@@ -3,10 +3,10 @@
 use crate::Scheduler;
 use crate::binding_conditions::{BindingFailed, has_failed, is_ready, waited};
 use crate::state::{Cancelled, State};
-use isopod_api::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
 use isopod_api::json;
 use isopod_client::api_error::is_conflict;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
+use isopod_rules::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::devices::Grant;
 use k8s_openapi::api::resource::v1::{

@@ -3,9 +3,9 @@
 use crate::Scheduler;
 use crate::state::{Cancelled, State};
 use isopod_api::json;
-use isopod_api::volumes::{SELECTED_NODE, is_reserved_for};
 use isopod_client::api_error::is_conflict;
 use isopod_client::object_reference;
+use isopod_rules::volumes::{SELECTED_NODE, is_reserved_for};
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::storage::{BindingError, VolumeAssignment};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};

@@ -1,8 +1,8 @@
 //! Pod admission on the node. It repeats the scheduler's checks, because the scheduler may have been bypassed or may
 //! have seen stale state.
 
-use isopod_api::devices::extended_claim;
-use isopod_api::taints;
+use isopod_rules::devices::extended_claim;
+use isopod_rules::taints;
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint};
 
 use crate::resources::{self, Amounts};

@@ -11,7 +11,6 @@
 pub mod codec;
 pub mod convert;
 pub mod defaults;
-pub mod devices;
 pub mod duration;
 pub mod error_chain;
 pub mod facts;
@@ -28,14 +27,13 @@ pub mod object;
 pub mod openapi;
 pub mod patch;
 pub mod quantity;
+pub mod resource_list;
 pub mod schema;
 pub mod selector;
 pub mod status;
 mod status_reason;
 pub mod stored;
-pub mod taints;
 pub mod value;
-pub mod volumes;
 pub mod well_known;
 pub mod yaml;
 

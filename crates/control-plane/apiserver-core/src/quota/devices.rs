@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_api::Value;
-use isopod_api::devices::{BY_CLASS, EXTENDED};
 use isopod_api::quantity::{Format, Quantity};
+use isopod_rules::devices::{BY_CLASS, EXTENDED};
 use jiff::Timestamp;
 
 use super::{Amounts, pods};

@@ -1,7 +1,7 @@
 //! Quota usage of a pod: its requests and limits, computed as the scheduler does.
 
 use isopod_api::Value;
-use isopod_api::devices::BY_CLASS;
+use isopod_rules::devices::BY_CLASS;
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Amounts, add, amounts, one};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use isopod_api::json;
-use isopod_api::taints::tolerates;
+use isopod_rules::taints::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use isopod_api::volumes::{
-    SELECTED_NODE, choose, class_of, default_class, is_reserved_for, mismatch, waits_for_pod,
-};
+use isopod_rules::classes::{class_of, default_class};
+use isopod_rules::volumes::{SELECTED_NODE, choose, is_reserved_for, mismatch, waits_for_pod};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 

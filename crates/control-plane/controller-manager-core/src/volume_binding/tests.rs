@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::plan::{Step, Write, describe};
-use isopod_api::volumes::SELECTED_NODE;
 use isopod_api::{Value, json};
+use isopod_rules::volumes::SELECTED_NODE;
 
 #[derive(Default)]
 struct World {

@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use isopod_api::devices::{allocation, claim_names, claims_of};
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_client::{Change, Informer, ObjectKey, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::resource_claim::ClaimLookup;
 use isopod_controller_manager_core::{device_taints, pods as podview, resource_claim};
+use isopod_rules::devices::{allocation, claim_names, claims_of};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use isopod_api::local_directory::is_reported;
-use isopod_api::volumes::{SELECTED_NODE, class_of};
 use isopod_api::well_known::FAKE_NODE;
 use isopod_backoff::Backoff;
 use isopod_client::{Change, ObjectKey};
@@ -15,6 +14,8 @@ use isopod_controller_manager_core::local_volumes::{
 };
 use isopod_controller_manager_core::meta::{Meta, reference};
 use isopod_controller_manager_core::plan::{Event, Plan, Resource, Target};
+use isopod_rules::classes::class_of;
+use isopod_rules::volumes::SELECTED_NODE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use parking_lot::Mutex;

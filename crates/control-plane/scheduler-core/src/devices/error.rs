@@ -11,7 +11,7 @@ pub enum ClaimError {
     StaleExtendedClaim,
     /// The claim of a template has not been created yet.
     #[error(transparent)]
-    NotCreated(#[from] isopod_api::devices::ClaimNotCreated),
+    NotCreated(#[from] isopod_rules::devices::ClaimNotCreated),
     /// The claim with this name does not exist.
     #[error("resourceclaim {0:?} not found")]
     NotFound(String),

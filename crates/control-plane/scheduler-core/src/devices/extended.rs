@@ -4,8 +4,8 @@
 //! As upstream, if a node's device plugin provides the resource, the plugin is used and no claim is created.
 
 use super::{Devices, NodeInfo, PodInfo, selectors};
-use isopod_api::devices::{BY_CLASS, EXTENDED};
 use isopod_cel::Budget;
+use isopod_rules::devices::{BY_CLASS, EXTENDED};
 use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest};
 use k8s_openapi::api::resource::v1::{
     DeviceClaim, DeviceClass, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,

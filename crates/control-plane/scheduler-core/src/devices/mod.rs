@@ -20,16 +20,16 @@ mod tests;
 
 pub use error::{AllocatorError, ClaimError, DeviceRequestError, DeviceSelectorError};
 
-use crate::affinity::Term;
 use crate::gangs::group_of;
 use crate::{NodeInfo, PodInfo};
 use extended::{ExtendedClaim, ExtendedRequests};
 use in_use::DevicesInUse;
-use isopod_api::devices::{
-    EXTENDED, allocation as allocated, claim_name, claims_of, is_made_for, is_reserved_for,
-};
 use isopod_api::quantity::Quantity;
 use isopod_cel::Budget;
+use isopod_rules::devices::{
+    EXTENDED, allocation as allocated, claim_name, claims_of, is_made_for, is_reserved_for,
+};
+use isopod_rules::node_affinity::Term;
 use k8s_openapi::api::core::v1::ContainerExtendedResourceRequest;
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequest, ResourceClaim, ResourceSlice,

@@ -68,7 +68,8 @@ impl Promises {
     /// Ends a claim's promise if this version of the claim reflects the write.
     pub(super) fn observe(&mut self, claim: &ResourceClaim, taken: &mut DevicesInUse) {
         let written = self.0.get(uid(claim)).and_then(|promise| promise.written);
-        if isopod_api::devices::allocation(claim).is_some() || written.is_some() && version(claim) >= written
+        if isopod_rules::devices::allocation(claim).is_some()
+            || written.is_some() && version(claim) >= written
         {
             self.remove(claim, taken);
         }

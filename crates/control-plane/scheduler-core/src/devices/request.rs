@@ -7,9 +7,9 @@ use super::selectors::{CompiledSelector, spend};
 use super::slice::Slice;
 use super::{Devices, capacity, named};
 use crate::NodeInfo;
-use isopod_api::devices::tolerates;
 use isopod_api::quantity::Quantity;
 use isopod_cel::Budget;
+use isopod_rules::devices::tolerates;
 use k8s_openapi::api::resource::v1::{
     CapacityRequirements, Device, DeviceClass, DeviceRequest, DeviceSelector, DeviceToleration, ResourceClaim,
 };

@@ -3,9 +3,9 @@
 use super::error::DeviceSelectorError;
 use super::selectors::CompiledSelector;
 use crate::NodeInfo;
-use crate::affinity::Term;
 use isopod_cel::Budget;
 use isopod_cel::device::{Attribute, Device as CelDevice, Selector};
+use isopod_rules::node_affinity::Term;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, ResourceSlice};
 use std::collections::HashMap;

@@ -1,8 +1,8 @@
 //! Plugin arguments that upstream refuses, and that are only reported here, so that a file keeps working after an
 //! upgrade.
 
-use crate::affinity::Term;
 use isopod_api::Value;
+use isopod_rules::node_affinity::Term;
 use k8s_openapi::api::core::v1::NodeAffinity;
 use std::collections::BTreeMap;
 

@@ -53,7 +53,7 @@ impl Plugin for DynamicResources {
         Ok(Demand::each(move |node| needs.on(node).map(drop).map_err(reject)))
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
-        if isopod_api::devices::claims_of(&pod.pod).is_empty() {
+        if isopod_rules::devices::claims_of(&pod.pod).is_empty() {
             return None;
         }
         let needs = cache.devices.needs(pod).ok().filter(|needs| needs.has_alternatives())?;

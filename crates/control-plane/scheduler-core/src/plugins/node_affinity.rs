@@ -1,8 +1,8 @@
 //! NodeAffinity: filters by node selector and required affinity, and scores by preferred affinity.
 
-use crate::affinity;
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection, Score, normalize_to_max};
 use crate::{Cache, NodeInfo, PodInfo};
+use isopod_rules::node_affinity;
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity as ApiAffinity, PodSpec};
 use serde::Deserialize;
 
@@ -11,7 +11,7 @@ use serde::Deserialize;
 #[serde(from = "NodeAffinityArgs")]
 pub struct NodeAffinity {
     /// `addedAffinity`, which applies to all pods.
-    added: affinity::NodeAffinity,
+    added: node_affinity::NodeAffinity,
 }
 
 #[derive(Deserialize)]
@@ -25,7 +25,7 @@ impl From<NodeAffinityArgs> for NodeAffinity {
     fn from(written: NodeAffinityArgs) -> Self {
         let affinity = Affinity { node_affinity: written.added_affinity, ..Affinity::default() };
         let spec = PodSpec { affinity: Some(affinity), ..PodSpec::default() };
-        NodeAffinity { added: affinity::NodeAffinity::new(&spec) }
+        NodeAffinity { added: node_affinity::NodeAffinity::new(&spec) }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
 use crate::{Cache, NodeInfo, PodInfo};
-use isopod_api::taints::tolerates;
+use isopod_rules::taints::tolerates;
 use k8s_openapi::api::core::v1::Taint;
 
 /// The plugin.

@@ -4,7 +4,7 @@
 
 use super::{Storage, VolumeAssignment, is_bound, key, selected_node};
 use crate::{NodeInfo, PodInfo};
-use isopod_api::volumes::is_reserved_for;
+use isopod_rules::volumes::is_reserved_for;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::collections::HashMap;
 

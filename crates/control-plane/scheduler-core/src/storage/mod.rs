@@ -4,13 +4,14 @@ mod binding;
 
 pub use binding::BindingError;
 
-use crate::affinity::Term;
 use crate::claim::PodClaim;
 use crate::csi::Csi;
 use crate::framework::Reasons;
 use crate::{NodeInfo, PodInfo};
 use binding::Promises;
-use isopod_api::volumes::{SELECTED_NODE, choose, class_of, is_reserved_for, waits_for_pod};
+use isopod_rules::classes::class_of;
+use isopod_rules::node_affinity::Term;
+use isopod_rules::volumes::{SELECTED_NODE, choose, is_reserved_for, waits_for_pod};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;

@@ -110,6 +110,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-metrics"
         | "isopod-cron"
         | "isopod-csi-translation"
+        | "isopod-rules"
         | "isopod-precompiled-serde"
         | "isopod-trusted-file"
         | "isopod-kv"

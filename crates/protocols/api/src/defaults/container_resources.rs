@@ -1,7 +1,8 @@
 //! Defaults resource requests from limits, at container and pod level.
 
-use super::{is_empty, object, object_or_new, objects, set, text};
+use super::{is_empty, object, object_or_new, set};
 use crate::quantity::Quantity;
+use crate::resource_list::{ResourceList, peak};
 use crate::{Map, Text, Value};
 use std::collections::BTreeMap;
 
@@ -51,43 +52,17 @@ pub(super) fn pod_level(spec: &mut Map) {
 
 const HUGE_PAGES: &str = "hugepages-";
 
-/// The effective total of a pod's containers: the larger of all containers plus sidecars, and each init container plus
-/// the sidecars before it.
-fn aggregate(spec: &mut Map, which: &str) -> BTreeMap<Text, Quantity> {
-    let mut sum = BTreeMap::new();
-    for container in objects(spec, "containers") {
-        add(&mut sum, &amounts(container, which));
-    }
-    let mut sidecars = BTreeMap::new();
-    let mut peak: BTreeMap<Text, Quantity> = BTreeMap::new();
-    for container in objects(spec, "initContainers") {
-        let own = amounts(container, which);
-        let mut now = sidecars.clone();
-        add(&mut now, &own);
-        if text(container, "restartPolicy") == "Always" {
-            add(&mut sum, &own);
-            sidecars = now.clone();
-        }
-        for (name, amount) in now {
-            let entry = peak.entry(name).or_insert(amount);
-            *entry = (*entry).max(amount);
-        }
-    }
-    for (name, amount) in peak {
-        let entry = sum.entry(name).or_insert(amount);
-        *entry = (*entry).max(amount);
-    }
-    sum
+/// The effective `requests` or `limits` of a pod's containers.
+fn aggregate(spec: &Map, which: &str) -> BTreeMap<Text, Quantity> {
+    let regular = spec["containers"].as_array().into_iter().flatten();
+    let init = spec["initContainers"].as_array().into_iter().flatten();
+    let total = peak(
+        regular.map(|container| amounts(container, which)),
+        init.map(|container| (container["restartPolicy"] == "Always", amounts(container, which))),
+    );
+    total.iter().map(|(name, amount)| (Text::from(name), amount)).collect()
 }
 
-fn add(sum: &mut BTreeMap<Text, Quantity>, amounts: &BTreeMap<Text, Quantity>) {
-    for (name, amount) in amounts {
-        sum.entry(name.clone()).and_modify(|total| *total = total.add(*amount)).or_insert(*amount);
-    }
-}
-
-fn amounts(container: &Map, which: &str) -> BTreeMap<Text, Quantity> {
-    let amounts = container.get("resources").and_then(|resources| resources.get(which));
-    let parse = |(name, amount): (&Text, &Value)| Some((name.clone(), amount.as_str()?.parse().ok()?));
-    amounts.and_then(Value::as_object).into_iter().flatten().filter_map(parse).collect()
+fn amounts<'a>(container: &'a Value, which: &str) -> ResourceList<'a> {
+    ResourceList::parse(container["resources"][which].as_object())
 }

@@ -146,7 +146,7 @@ fn provisioning_requires_csi_storage_capacity_on_the_node() {
     assert!(decide(&mut cache, &mounting(&["c"])).is_ok(), "the driver does not tell");
 
     // Its volume is being provisioned for a node.
-    let chosen = json!({"metadata": {"annotations": {isopod_api::volumes::SELECTED_NODE: "b"}},
+    let chosen = json!({"metadata": {"annotations": {isopod_rules::volumes::SELECTED_NODE: "b"}},
         "spec": {"storageClassName": "fast"}});
     cache.storage.set_claim(object(claim("c", chosen)));
     assert_eq!(decide(&mut cache, &mounting(&["c"])), Ok("b".into()));

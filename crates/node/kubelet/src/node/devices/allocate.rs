@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use isopod_api::devices::is_claimed;
 use isopod_cri::v1;
 use isopod_kubelet_core::numa::hints::{Hints, Mask};
 use isopod_kubelet_core::resources;
@@ -13,6 +12,7 @@ use isopod_plugin_api::device_plugin::{
     ContainerPreferredAllocationRequest, DeviceIds, Empty, GET_PREFERRED_ALLOCATION, PRE_START_CONTAINER,
     PreferredAllocationRequest, PreferredAllocationResponse,
 };
+use isopod_rules::devices::is_claimed;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message;
 

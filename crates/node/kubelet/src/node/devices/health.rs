@@ -27,7 +27,7 @@ fn health(resource: Option<&plugins::Resource>, device: &str) -> Health {
 impl Devices {
     /// Adds the health of allocated devices to the pod's container statuses.
     pub(crate) fn add_health_to_status(&self, pod: &Pod, status: &mut PodStatus) {
-        let claims = !isopod_api::devices::claims_of(pod).is_empty();
+        let claims = !isopod_rules::devices::claims_of(pod).is_empty();
         for container in status.container_statuses.iter_mut().flatten() {
             let mut all = self.health_of_allocated(pod, &container.name);
             if claims {

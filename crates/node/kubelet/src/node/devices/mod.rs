@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use isopod_api::devices::{claims_of, extended_claim};
 use isopod_client::{Clock, Informer};
 use isopod_cri::v1;
 use isopod_kubelet_core::spec;
 use isopod_plugin_api::UnaryHandler;
+use isopod_rules::devices::{claims_of, extended_claim};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};

@@ -1,8 +1,8 @@
 //! Resolves a container's DRA devices: from the claims that it names, and from the claim that the scheduler created for
 //! extended resources.
 
-use isopod_api::devices::{claim_name, claims_of, extended_claim};
 use isopod_cri::v1;
+use isopod_rules::devices::{claim_name, claims_of, extended_claim};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::allocate::add_cdi;

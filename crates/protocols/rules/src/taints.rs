@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
 /// Whether a toleration matches a taint. An empty effect or key matches all.
+#[inline]
 #[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let any_or = |own: &Option<String>, theirs: &str| {
@@ -24,6 +25,24 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         }
 }
 
+/// Whether any of a pod's tolerations matches a taint.
+#[inline]
+#[must_use]
+pub fn is_tolerated(taint: &Taint, tolerations: &[Toleration]) -> bool {
+    tolerations.iter().any(|toleration| tolerates(toleration, taint))
+}
+
+/// The first taint with one of these effects that is not tolerated.
+#[inline]
+#[must_use]
+pub fn untolerated<'a>(
+    taints: &'a [Taint],
+    tolerations: &[Toleration],
+    effects: &[&str],
+) -> Option<&'a Taint> {
+    taints.iter().find(|taint| effects.contains(&taint.effect.as_str()) && !is_tolerated(taint, tolerations))
+}
+
 /// Parses an integer in Kubernetes' strict format: no plus sign or leading zeros.
 fn integer(text: &str) -> Option<i64> {
     text.parse().ok().filter(|n: &i64| n.to_string() == text)
@@ -32,6 +51,16 @@ fn integer(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_untolerated_taint_with_a_listed_effect_is_found() {
+        let taints = [("a", "PreferNoSchedule"), ("b", "NoSchedule"), ("c", "NoExecute")]
+            .map(|(key, effect)| Taint { key: key.into(), effect: effect.into(), ..Taint::default() });
+        let tolerations = [Toleration { key: Some("b".into()), ..Toleration::default() }];
+        assert_eq!(untolerated(&taints, &[], &["NoSchedule", "NoExecute"]), Some(&taints[1]));
+        assert_eq!(untolerated(&taints, &tolerations, &["NoSchedule", "NoExecute"]), Some(&taints[2]));
+        assert_eq!(untolerated(&taints, &tolerations, &["NoSchedule"]), None);
+    }
 
     #[test]
     fn toleration_operators_match_taints() {

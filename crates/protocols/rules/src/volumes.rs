@@ -1,50 +1,32 @@
 //! Matching of PersistentVolumes to claims, shared by the binder and the scheduler. If they disagreed, a pod could be
 //! scheduled to a node that cannot reach its volume.
 
-use crate::quantity::Quantity;
-use crate::selector::LabelSelector;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use isopod_api::quantity::Quantity;
+use isopod_api::selector::LabelSelector;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::classes::{class_of, class_of_volume};
+
 /// Claim annotation: the node that the scheduler selected for the claim's first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The legacy annotation for the StorageClass of a PVC or PV.
-const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// The annotations that mark a StorageClass as the default.
-const DEFAULT_CLASS: [&str; 2] =
-    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-fn annotation<'a>(all: Option<&'a BTreeMap<String, String>>, name: &str) -> Option<&'a str> {
-    all?.get(name).map(String::as_str)
-}
-
-/// The StorageClass name of a claim: `None` if unset, empty if it explicitly requests no class.
+/// The name of the PVC of a pod's generic ephemeral volume.
 #[must_use]
-pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
-    annotation(claim.metadata.annotations.as_ref(), CLASS)
-        .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
+    format!("{pod}-{volume}")
 }
 
-/// The class of a volume; empty when it has none.
-fn class_of_volume(volume: &PersistentVolume) -> &str {
-    annotation(volume.metadata.annotations.as_ref(), CLASS)
-        .or_else(|| volume.spec.as_ref()?.storage_class_name.as_deref())
-        .unwrap_or_default()
-}
-
-/// The default StorageClass: the newest of those marked as default.
+/// The name of the PVC that a volume of the pod with this name mounts, if any.
 #[must_use]
-pub fn default_class(classes: &[Arc<StorageClass>]) -> Option<&Arc<StorageClass>> {
-    let marked = |class: &&Arc<StorageClass>| {
-        DEFAULT_CLASS.iter().any(|name| annotation(class.metadata.annotations.as_ref(), name) == Some("true"))
-    };
-    classes.iter().filter(marked).max_by(|a, b| {
-        let made = |class: &StorageClass| class.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        made(a).cmp(&made(b)).then_with(|| b.metadata.name.cmp(&a.metadata.name))
-    })
+pub fn claim_name(pod: &str, volume: &Volume) -> Option<String> {
+    match &volume.persistent_volume_claim {
+        Some(source) => Some(source.claim_name.clone()),
+        None => volume.ephemeral.is_some().then(|| ephemeral_claim_name(pod, &volume.name)),
+    }
 }
 
 /// Whether a class has the volume binding mode `WaitForFirstConsumer`.
@@ -140,13 +122,13 @@ pub fn choose<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Value, json};
+    use isopod_api::{Value, json};
 
     fn volume(name: &str, size: &str, more: Value) -> Arc<PersistentVolume> {
         let mut volume = json!({"metadata": {"name": name}, "status": {"phase": "Available"},
             "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"], "storageClassName": "disk"}});
-        crate::patch::merge_patch(&mut volume, &more);
-        Arc::new(crate::object::typed(&volume).unwrap())
+        isopod_api::patch::merge_patch(&mut volume, &more);
+        Arc::new(isopod_api::object::typed(&volume).unwrap())
     }
 
     #[test]
@@ -164,8 +146,8 @@ mod tests {
         let claim = |name: &str, more: Value| {
             let mut claim = json!({"metadata": {"name": name, "namespace": "d", "uid": "u"}, "spec": {
                 "accessModes": ["ReadWriteOnce"], "storageClassName": "disk", "resources": {"requests": {"storage": "1500Mi"}}}});
-            crate::patch::merge_patch(&mut claim, &json!({ "spec": more }));
-            crate::object::typed::<PersistentVolumeClaim>(&claim).unwrap()
+            isopod_api::patch::merge_patch(&mut claim, &json!({ "spec": more }));
+            isopod_api::object::typed::<PersistentVolumeClaim>(&claim).unwrap()
         };
         let chosen = |claim: &PersistentVolumeClaim, may_take: bool| {
             let found = choose(volumes.iter(), claim, may_take, |_| true);
@@ -188,9 +170,13 @@ mod tests {
     }
 
     #[test]
-    fn the_beta_annotation_marks_a_default_class() {
-        let marked = json!({"storageclass.beta.kubernetes.io/is-default-class": "true"});
-        let class = json!({"metadata": {"annotations": marked}, "provisioner": "p"});
-        assert!(default_class(&[Arc::new(crate::object::typed(&class).unwrap())]).is_some());
+    fn ephemeral_volume_mounts_a_claim_named_after_its_pod() {
+        for (volume, want) in [
+            (json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}}), Some("data")),
+            (json!({"name": "v", "ephemeral": {}}), Some("web-v")),
+            (json!({"name": "v", "emptyDir": {}}), None),
+        ] {
+            assert_eq!(claim_name("web", &isopod_api::object::typed(&volume).unwrap()).as_deref(), want);
+        }
     }
 }

@@ -101,11 +101,11 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json;
+    use isopod_api::json;
 
     #[test]
     fn resource_claim_names_resolve_from_pod_spec_and_status() {
-        let pod: Pod = crate::object::typed(&json!({"metadata": {"name": "p", "namespace": "d"},
+        let pod: Pod = isopod_api::object::typed(&json!({"metadata": {"name": "p", "namespace": "d"},
             "spec": {"containers": [], "resourceClaims": [{"name": "own", "resourceClaimName": "c"},
                 {"name": "made", "resourceClaimTemplateName": "t"}, {"name": "idle", "resourceClaimTemplateName": "t"},
                 {"name": "late", "resourceClaimTemplateName": "t"}]},
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn tolerations_match_device_taints_by_key_value_and_effect() {
         let taint: DeviceTaint =
-            crate::object::typed(&json!({"key": "k", "value": "v", "effect": "NoExecute"})).unwrap();
+            isopod_api::object::typed(&json!({"key": "k", "value": "v", "effect": "NoExecute"})).unwrap();
         for (toleration, covers) in [
             (json!({"operator": "Exists"}), true),
             (json!({"key": "k", "value": "v"}), true),
@@ -134,7 +134,7 @@ mod tests {
             (json!({"key": "other", "operator": "Exists"}), false),
         ] {
             assert_eq!(
-                tolerates(&crate::object::typed(&toleration.clone()).unwrap(), &taint),
+                tolerates(&isopod_api::object::typed(&toleration.clone()).unwrap(), &taint),
                 covers,
                 "{toleration}"
             );

@@ -1,6 +1,7 @@
-//! Node selectors and required or preferred node affinity, compiled once per pod.
+//! Node selectors and required or preferred node affinity, compiled once per pod, as upstream's
+//! `component-helpers/scheduling/corev1/nodeaffinity`.
 
-use isopod_api::selector::{Operator, Requirement};
+use isopod_api::selector::{Labels, Operator, Requirement};
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
 use std::collections::BTreeMap;
 
@@ -27,6 +28,15 @@ fn compile(requirement: &NodeSelectorRequirement) -> Option<Requirement> {
     Some(Requirement { key: requirement.key.clone(), operator })
 }
 
+/// The only field of a node that a term can select.
+struct NodeName<'a>(&'a str);
+
+impl Labels for NodeName<'_> {
+    fn label(&self, _key: &str) -> Option<&str> {
+        Some(self.0)
+    }
+}
+
 impl Term {
     /// Compiles a term; a malformed requirement makes it match nothing.
     pub fn new(term: &NodeSelectorTerm) -> Self {
@@ -41,19 +51,18 @@ impl Term {
         Term { labels, name_fields, broken }
     }
     /// Whether it is empty or has a malformed requirement.
-    pub(crate) fn is_malformed(&self) -> bool {
+    pub fn is_malformed(&self) -> bool {
         self.broken
     }
     /// Whether a node of this name and these labels matches.
+    #[inline]
     pub fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
-        if self.broken || !self.labels.iter().all(|r| r.matches(labels)) {
-            return false;
-        }
-        if self.name_fields.is_empty() {
-            return true;
-        }
-        let fields = BTreeMap::from([("metadata.name".to_owned(), name.to_owned())]);
-        self.name_fields.iter().all(|r| r.matches(&fields))
+        self.matches_labels(labels) && self.name_fields.iter().all(|r| r.matches(&NodeName(name)))
+    }
+    /// Whether a node with these labels matches, whatever `matchFields` says.
+    #[inline]
+    pub fn matches_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+        !self.broken && self.labels.iter().all(|r| r.matches(labels))
     }
     /// The node names that this term is limited to by `metadata.name In (…)`, if it is.
     pub fn names(&self) -> Option<&[String]> {
@@ -91,6 +100,7 @@ impl NodeAffinity {
         NodeAffinity { selector, required, preferred }
     }
     /// Whether a node satisfies the selector and the required affinity; terms are alternatives.
+    #[inline]
     pub fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.selector.iter().all(|(k, v)| labels.get(k) == Some(v))
             && self.required.as_ref().is_none_or(|terms| terms.iter().any(|t| t.matches(name, labels)))
@@ -123,6 +133,38 @@ impl NodeAffinity {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_must_match_the_node_selector_and_required_affinity() {
+        use isopod_api::{Value, json};
+        let labels =
+            BTreeMap::from([("disk".to_owned(), "ssd".to_owned()), ("cores".to_owned(), "8".to_owned())]);
+        let check = |spec: Value| {
+            NodeAffinity::new(&isopod_api::object::typed::<PodSpec>(&spec).unwrap()).matches("n1", &labels)
+        };
+        let required = |term: Value| {
+            let affinity =
+                json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+            check(json!({"containers": [], "affinity": {"nodeAffinity": affinity}}))
+        };
+        assert!(check(json!({"containers": [], "nodeSelector": {"disk": "ssd"}})));
+        assert!(!check(json!({"containers": [], "nodeSelector": {"disk": "hdd"}})));
+        assert!(!required(json!({})));
+        for (list, key, operator, value, want) in [
+            ("matchExpressions", "cores", "Gt", "4", true),
+            ("matchExpressions", "cores", "Lt", "8", false),
+            ("matchExpressions", "cores", "Gt", "x", false),
+            ("matchExpressions", "disk", "Gt", "4", false),
+            ("matchExpressions", "disk", "Unknown", "ssd", false),
+            ("matchExpressions", "absent", "NotIn", "x", true),
+            ("matchFields", "metadata.name", "In", "n1", true),
+            ("matchFields", "metadata.name", "In", "n2", false),
+            ("matchFields", "metadata.name", "NotIn", "n2", true),
+        ] {
+            let term = json!({list: [{"key": key, "operator": operator, "values": [value]}]});
+            assert_eq!(required(term.clone()), want, "{term}");
+        }
+    }
 
     #[test]
     fn node_selector_terms_are_ored_and_an_empty_term_matches_nothing() {

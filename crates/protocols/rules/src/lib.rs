@@ -1,0 +1,31 @@
+//! Rules on which components must agree, as upstream's `k8s.io/component-helpers`.
+//!
+//! If the scheduler and the kubelet disagree by one rule, pods are bound and rejected for ever. Each rule is therefore
+//! written here once, as a pure function.
+//!
+//! The API server works on [`isopod_api::Value`], and its clients on the structs of `k8s-openapi`. A rule that both need
+//! is either one algorithm over a view, or has its second form in the module `untyped` of the same file. A property test
+//! checks that the two agree.
+#![warn(missing_docs)]
+
+#[cfg(test)]
+mod arbitrary;
+pub mod classes;
+pub mod devices;
+pub mod host_ports;
+pub mod node;
+pub mod node_affinity;
+pub mod pod;
+pub mod priority;
+pub mod qos;
+pub mod resource_names;
+pub mod resources;
+pub mod taints;
+pub mod volumes;
+
+use isopod_api::Value;
+
+/// The list in a field, or an empty one.
+fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
+    value[field].as_array().map(Vec::as_slice).unwrap_or_default()
+}

@@ -1,0 +1,99 @@
+//! The conditions and the zone of a node, as upstream's `component-helpers/node`.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
+
+fn condition_in<'a>(status: &'a NodeStatus, kind: &str) -> Option<&'a NodeCondition> {
+    status.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
+}
+
+/// One condition of the node.
+pub fn condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
+    condition_in(node.status.as_ref()?, kind)
+}
+
+/// The status of one condition of the node.
+pub fn condition_status<'a>(node: &'a Node, kind: &str) -> Option<&'a str> {
+    condition(node, kind).map(|condition| condition.status.as_str())
+}
+
+/// Whether the Ready condition of a node's status is true.
+pub fn reports_ready(status: &NodeStatus) -> bool {
+    condition_in(status, "Ready").is_some_and(|condition| condition.status == "True")
+}
+
+/// Whether the Ready condition is true.
+pub fn is_ready(node: &Node) -> bool {
+    node.status.as_ref().is_some_and(reports_ready)
+}
+
+/// Whether the kubelet's heartbeats have stopped. `Ready=False` is reported by a process that is alive.
+pub fn is_unreachable(node: &Node) -> bool {
+    condition_status(node, "Ready") == Some("Unknown")
+}
+
+/// The region and zone in a node's labels, each empty if unset. The deprecated labels take precedence.
+pub fn region_and_zone(labels: &BTreeMap<String, String>) -> [&str; 2] {
+    let keys = [
+        ["failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"],
+        ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"],
+    ];
+    keys.map(|keys| keys.iter().find_map(|key| labels.get(*key)).map_or("", String::as_str))
+}
+
+/// The same rules for untyped nodes.
+pub mod untyped {
+    use isopod_api::Value;
+
+    use crate::items;
+
+    /// See [`super::is_unreachable`].
+    pub fn is_unreachable(node: &Value) -> bool {
+        let ready =
+            items(&node["status"], "conditions").iter().find(|condition| condition["type"] == "Ready");
+        ready.is_some_and(|condition| condition["status"] == "Unknown")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+    use isopod_api::object::typed;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::arbitrary;
+
+    #[test]
+    fn ready_condition_decides_readiness_and_reachability() {
+        for (kind, status, want) in [
+            ("Ready", "True", (true, false)),
+            ("Ready", "False", (false, false)),
+            ("Ready", "Unknown", (false, true)),
+            ("DiskPressure", "True", (false, false)),
+            ("DiskPressure", "Unknown", (false, false)),
+        ] {
+            let node: Node =
+                typed(&json!({"status": {"conditions": [{"type": kind, "status": status}]}})).unwrap();
+            assert_eq!((is_ready(&node), is_unreachable(&node)), want, "{kind}={status}");
+        }
+    }
+
+    #[test]
+    fn deprecated_zone_label_takes_precedence() {
+        let mut labels = BTreeMap::from([("topology.kubernetes.io/zone".to_owned(), "new".to_owned())]);
+        assert_eq!(region_and_zone(&labels), ["", "new"]);
+        labels.insert("failure-domain.beta.kubernetes.io/zone".to_owned(), "old".to_owned());
+        labels.insert("topology.kubernetes.io/region".to_owned(), "eu".to_owned());
+        assert_eq!(region_and_zone(&labels), ["eu", "old"]);
+    }
+
+    proptest! {
+        #[test]
+        fn typed_and_untyped_nodes_are_equally_reachable(conditions in arbitrary::conditions()) {
+            let value = json!({"status": {"conditions": conditions}});
+            prop_assert_eq!(is_unreachable(&typed::<Node>(&value).unwrap()), untyped::is_unreachable(&value));
+        }
+    }
+}
