@@ -10,6 +10,7 @@ mod linking;
 mod manual;
 mod modules;
 mod places;
+mod targets;
 mod words;
 
 use std::collections::BTreeSet;
@@ -34,6 +35,16 @@ fn files(directory: &Path, extension: &str, out: &mut Vec<PathBuf>) {
             out.push(path);
         }
     }
+}
+
+/// What Cargo knows about the workspace's own packages.
+fn metadata() -> serde_json::Value {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    serde_json::from_slice(&output.stdout).expect("cargo's JSON")
 }
 
 fn check(extension: &str, fault: impl Fn(&Path, &str) -> Option<String>) {
@@ -150,12 +161,7 @@ fn layer(name: &str) -> u8 {
 
 #[test]
 fn crate_dependencies_match_the_reviewed_list_and_the_layering() {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo's JSON");
+    let metadata = metadata();
     let mut edges = BTreeSet::new();
     for package in metadata["packages"].as_array().expect("packages") {
         let from = package["name"].as_str().expect("a name");
