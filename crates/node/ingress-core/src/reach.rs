@@ -12,8 +12,8 @@ use crate::ports::Transport;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use isopod_api::keys::{DNS_MANAGER, NETWORK_POLICY_PEERS_MANAGER, ROUTE_LABEL};
 use isopod_api::well_known::{ENDPOINT_SLICE_CONTROLLER, ENDPOINT_SLICE_MANAGED_BY, SERVICE_NAME};
-use isopod_controller_manager_core::endpointslice;
 use isopod_netpolicy_core::{Connection, NamespacedPod, Pod, Protocol};
+use isopod_rules::labels::service_selector;
 use k8s_openapi::api::core::v1::{self as api, ContainerPort, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -204,7 +204,7 @@ impl Source<'_> {
         label(slice, ENDPOINT_SLICE_MANAGED_BY) == Some(ENDPOINT_SLICE_CONTROLLER)
             && label(slice, SERVICE_NAME)
                 .and_then(|name| self.network.service(namespace_of(slice), name).0)
-                .is_some_and(|service| endpointslice::selector(&service).is_some())
+                .is_some_and(|service| service_selector(&service).is_some())
     }
 
     /// `target` is the pod at the address, with its namespace.

@@ -2,9 +2,9 @@
 
 use crate::group::{self, Group, Kind, NamespacedPod, Namespaces};
 use ipnet::IpNet;
-use isopod_controller_manager_core::labels::matches;
 use isopod_proxy_core::input::{Family, Protocol};
 use isopod_proxy_core::nftables::{Constant, Field, Relation, Statement};
+use isopod_rules::labels::matches;
 use k8s_openapi::api::networking::v1 as api;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

@@ -13,6 +13,7 @@ mod arbitrary;
 pub mod classes;
 pub mod devices;
 pub mod host_ports;
+pub mod labels;
 pub mod node;
 pub mod node_affinity;
 pub mod pod;

@@ -27,6 +27,7 @@ use diff::{DesiredEndpoints, Template};
 pub use isopod_api::well_known::{
     ENDPOINT_SLICE_CONTROLLER as CONTROLLER, ENDPOINT_SLICE_MANAGED_BY as MANAGED_BY, SERVICE_NAME,
 };
+pub use isopod_rules::labels::service_selector as selector;
 
 /// Label of the slices and Endpoints of headless Services.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
@@ -51,15 +52,6 @@ pub struct View {
 /// Whether the Service has no cluster IP.
 pub fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
-}
-
-/// The selector of a Service whose endpoints are managed by the cluster.
-pub fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
-    let spec = service.spec.as_ref()?;
-    if spec.type_.as_deref() == Some("ExternalName") {
-        return None;
-    }
-    spec.selector.as_ref().filter(|selector| !selector.is_empty())
 }
 
 /// Reconciles the EndpointSlices of one Service.

@@ -52,10 +52,7 @@ pub(super) fn selects(
         "Same" => namespace == own,
         "Selector" => {
             serde_json::from_value::<LabelSelector>(namespaces["selector"].clone()).is_ok_and(|selector| {
-                isopod_controller_manager_core::labels::matches(
-                    &selector,
-                    &lookup.namespace_labels(namespace),
-                )
+                isopod_rules::labels::matches(&selector, &lookup.namespace_labels(namespace))
             })
         }
         _ => false,
