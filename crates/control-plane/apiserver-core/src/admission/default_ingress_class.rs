@@ -1,8 +1,9 @@
 //! DefaultIngressClass: assigns the default class to an Ingress that specifies none.
 
 use isopod_api::status::Status;
+use isopod_rules::classes::untyped::default_class;
 
-use super::value::{annotation, has, newest_default};
+use super::value::{annotation, has};
 use super::{Operation, Plugin, Query, Request, View};
 
 const GROUP: &str = "networking.k8s.io";
@@ -25,7 +26,7 @@ fn wants(request: &Request<'_>) -> bool {
 
 fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     if wants(request)
-        && let Some(class) = newest_default(view.list("ingressclasses"), DEFAULT)
+        && let Some(class) = default_class(view.list("ingressclasses"), DEFAULT)
     {
         request.object["spec"]["ingressClassName"] = class["metadata"]["name"].clone();
     }

@@ -1,13 +1,10 @@
 //! DefaultStorageClass: assigns the default class to a PersistentVolumeClaim that specifies none.
 
 use isopod_api::status::Status;
+use isopod_rules::classes::DEFAULT_CLASS;
+use isopod_rules::classes::untyped::{class_of, default_class};
 
-use super::value::{annotation, has, newest_default};
 use super::{Operation, Plugin, Query, Request, View};
-
-const DEFAULT: &[&str] =
-    &["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(super) static PLUGIN: Plugin = Plugin {
     name: "DefaultStorageClass",
@@ -26,12 +23,12 @@ pub(super) static PLUGIN: Plugin = Plugin {
 
 /// An empty class name explicitly selects no class.
 fn wants(request: &Request<'_>) -> bool {
-    !has(&request.object["spec"], "storageClassName") && annotation(request.object, BETA_CLASS).is_none()
+    class_of(request.object).is_none()
 }
 
 fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     if wants(request)
-        && let Some(class) = newest_default(view.list("storageclasses"), DEFAULT)
+        && let Some(class) = default_class(view.list("storageclasses"), &DEFAULT_CLASS)
     {
         request.object["spec"]["storageClassName"] = class["metadata"]["name"].clone();
     }
@@ -47,7 +44,7 @@ mod tests {
 
     #[test]
     fn pvc_without_a_class_gets_the_newest_default_storage_class() {
-        let class = |name: &str, created: &str, default: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {DEFAULT[0]: default}}});
+        let class = |name: &str, created: &str, default: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {DEFAULT_CLASS[0]: default}}});
         let classes = vec![
             class("old", "2025-01-01T00:00:00Z", "true"),
             class("new", "2026-01-01T00:00:00Z", "true"),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use isopod_api::Value;
 use isopod_api::object::value_of;
 use isopod_api::status::Status;
+use isopod_rules::resource_names::is_extended;
 
 use super::plugin::writes_pod;
 use super::tolerations::Toleration;
@@ -13,10 +14,6 @@ use super::{Plugin, Request, View};
 
 pub(super) static PLUGIN: Plugin =
     Plugin { name: "ExtendedResourceToleration", handles: writes_pod, admit: Some(admit), ..Plugin::NONE };
-
-fn is_extended(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
-}
 
 fn admit(request: &mut Request<'_>, _view: &View) -> Result<(), Status> {
     let Some(spec) = request.object.get_mut("spec") else { return Ok(()) };

@@ -3,10 +3,10 @@
 use isopod_api::quantity::Quantity;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_rules::resources::{Kind, Options, of_containers};
 
 use super::value::{items, list, text};
 use super::{Operation, Plugin, Query, Request, View};
-use crate::quota::pods::{pod_limits, pod_requests};
 use crate::quota::{Amounts, amounts};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -82,16 +82,13 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     view.list("limitranges").try_for_each(|range| validate_range(request, range))
 }
 
-/// A pod's requests and limits without its overhead, and with only CPU and memory from the pod level.
-fn pod_amounts(pod: &Value) -> (Amounts, Amounts) {
-    let mut pod = json!({"spec": pod["spec"]});
-    pod["spec"]["overhead"] = Value::Null;
-    for kind in ["requests", "limits"] {
-        if let Some(amounts) = pod["spec"]["resources"][kind].as_object_mut() {
-            amounts.retain(|name, _| matches!(name.as_str(), "cpu" | "memory"));
-        }
-    }
-    (pod_requests(&pod), pod_limits(&pod))
+/// A pod's requests or limits without its overhead, and with only CPU and memory from the pod level.
+fn pod_amounts(pod: &Value, kind: Kind) -> Amounts {
+    let containers = of_containers(&pod["spec"], kind, &Options::default());
+    let mut all: Amounts = containers.iter().map(|(name, amount)| (name.to_owned(), amount)).collect();
+    let pod_level = amounts(&pod["spec"]["resources"][kind.name()]);
+    all.extend(pod_level.into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")));
+    all
 }
 
 fn validate_range(request: &Request<'_>, range: &Value) -> Result<(), Status> {
@@ -113,7 +110,7 @@ fn validate_range(request: &Request<'_>, range: &Value) -> Result<(), Status> {
                 }
             }
             ("pods", "Pod") => {
-                let (requests, limits) = pod_amounts(object);
+                let [requests, limits] = [Kind::Requests, Kind::Limits].map(|kind| pod_amounts(object, kind));
                 check(limit, "Pod", &requests, &limits, &mut errors);
             }
             ("persistentvolumeclaims", kind @ "PersistentVolumeClaim") => {

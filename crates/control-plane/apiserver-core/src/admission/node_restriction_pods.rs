@@ -3,12 +3,12 @@
 
 use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_rules::pod::MIRROR;
+use isopod_rules::pod::untyped::is_mirror;
 
-use super::value::{annotation, has, items, list, text};
+use super::value::{has, items, list, text};
 use super::{Operation, Query, Request, View};
 use crate::rbac::references::{Referent, of_pod};
-
-const MIRROR: &str = "kubernetes.io/config.mirror";
 
 pub(super) fn pods_needs(request: &Request<'_>, node: &str) -> Vec<Query> {
     match (request.operation, request.subresource) {
@@ -47,7 +47,7 @@ pub(super) fn pods(request: &Request<'_>, node: &str, view: &View) -> Result<(),
 fn create(request: &Request<'_>, node: &str, view: &View) -> Result<(), Status> {
     let pod = &*request.object;
     let only = |what: &str| request.forbidden(format!("node {node:?} can only create pods with {what}"));
-    if annotation(pod, MIRROR).is_none() {
+    if !is_mirror(pod) {
         return Err(request.forbidden(format!(
             "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
         )));

@@ -3,8 +3,9 @@
 use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_api::status::Status;
+use isopod_rules::classes::untyped::class_of;
 
-use super::value::{annotation, text};
+use super::value::text;
 use super::{Operation, Plugin, Query, Request, View};
 
 pub(super) static PLUGIN: Plugin = Plugin {
@@ -15,18 +16,13 @@ pub(super) static PLUGIN: Plugin = Plugin {
             && resource == "persistentvolumeclaims"
             && subresource.is_empty()
     },
-    needs: |request| match class(request.old) {
+    needs: |request| match class_of(request.old).unwrap_or_default() {
         "" => vec![],
         class => vec![Query::get("storage.k8s.io", "storageclasses", "", class)],
     },
     admit: None,
     validate: Some(validate),
 };
-
-fn class(claim: &Value) -> &str {
-    annotation(claim, "volume.beta.kubernetes.io/storage-class")
-        .unwrap_or(text(claim, "/spec/storageClassName"))
-}
 
 fn size(claim: &Value) -> Quantity {
     text(claim, "/spec/resources/requests/storage").parse().unwrap_or_default()

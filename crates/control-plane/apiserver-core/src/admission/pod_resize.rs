@@ -1,12 +1,14 @@
 //! PodResizeValidator and NodeDeclaredFeatureValidator: reject a resize that the pod's node can never carry out.
 
 use isopod_api::Value;
+use isopod_api::resource_list::ResourceList;
 use isopod_api::status::Status;
+use isopod_rules::pod::untyped::is_sidecar;
+use isopod_rules::resources::requests;
 
 use super::value::{items, list, text};
 use super::{Operation, Plugin, Query, Request, View};
 use crate::quota::amounts;
-use crate::quota::pods::pod_requests;
 
 const POD_LEVEL: &str = "InPlacePodLevelResourcesVerticalScaling";
 const INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContainers";
@@ -53,10 +55,11 @@ fn validate_capacity(request: &mut Request<'_>, view: &View) -> Result<(), Statu
         let why = format!("pod resize is only supported on linux nodes, node {name:?} is {os:?}");
         return Err(request.forbidden(why).cause("UnsupportedPlatform", "", ""));
     }
-    let lists = [pod_requests(request.object), amounts(&node["status"]["allocatable"])];
+    let lists =
+        [requests(&request.object["spec"]), ResourceList::parse(node["status"]["allocatable"].as_object())];
     let mut exceeded = Vec::new();
     for resource in ["cpu", "memory"] {
-        let both = lists.each_ref().map(|list| list.get(resource).copied().unwrap_or_default());
+        let both = lists.each_ref().map(|list| list.get(resource).unwrap_or_default());
         if both[0] > both[1] {
             let [requested, allocatable] =
                 both.map(|amount| if resource == "cpu" { amount.milli_value() } else { amount.value() });
@@ -79,8 +82,7 @@ fn validate_features(request: &mut Request<'_>, view: &View) -> Result<(), Statu
             .any(|kind| amounts(&new["resources"][*kind]) != amounts(&old["resources"][*kind]))
     };
     let mut init_containers = items(new, "initContainers").iter().zip(items(old, "initContainers"));
-    let init_resized =
-        init_containers.any(|(new, old)| old["restartPolicy"] != "Always" && resized(new, old));
+    let init_resized = init_containers.any(|(new, old)| !is_sidecar(old) && resized(new, old));
     let mut features = Vec::from_iter(
         resized(new, old).then_some(POD_LEVEL).into_iter().chain(init_resized.then_some(INIT_CONTAINERS)),
     );

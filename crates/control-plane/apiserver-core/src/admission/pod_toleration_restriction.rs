@@ -4,13 +4,13 @@
 
 use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_rules::qos::QosClass;
 
 use super::plugin::{needs_namespace, writes_pod};
 use super::request::unclassified;
 use super::tolerations::{Toleration, merge_into};
 use super::value::annotation;
 use super::{Operation, Plugin, Request, View};
-use crate::kinds::qos_class;
 
 const DEFAULT: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
 const ALLOWED: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
@@ -37,7 +37,7 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
         let own = annotated(view.namespace(request)?, DEFAULT)?;
         more = own.unwrap_or_else(|| view.settings().tolerations.default.clone());
     }
-    if qos_class(request.object) != "BestEffort" {
+    if QosClass::compute(&request.object["spec"]) != QosClass::BestEffort {
         more.push(Toleration::no_schedule("node.kubernetes.io/memory-pressure"));
     }
     if !more.is_empty() {

@@ -2,10 +2,11 @@
 
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_rules::pod::untyped::is_mirror;
 
 use super::value::{annotation, at, items, list, push, text};
 use super::{Lookup, Operation, Plugin, Query, Request, View};
-use crate::rbac::references::{Referent, is_mirror, of_pod};
+use crate::rbac::references::{Referent, of_pod};
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";

@@ -45,16 +45,3 @@ pub(super) fn push(value: &mut Value, field: &str, item: Value) {
         None => value[field] = Value::Array(vec![item]),
     }
 }
-
-/// The newest object that an annotation marks as default. Ties go to the first by name.
-pub(super) fn newest_default<'a>(
-    objects: impl Iterator<Item = &'a Value>,
-    annotations: &[&str],
-) -> Option<&'a Value> {
-    let is_default = |object: &&Value| annotations.iter().any(|key| annotation(object, key) == Some("true"));
-    let age = |object: &&Value| {
-        let created = text(object, "/metadata/creationTimestamp").to_owned();
-        (std::cmp::Reverse(created), text(object, "/metadata/name").to_owned())
-    };
-    objects.filter(is_default).min_by_key(age)
-}

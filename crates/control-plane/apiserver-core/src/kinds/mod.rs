@@ -51,7 +51,6 @@ mod storage;
 pub use certificates::date_conditions as date_csr_conditions;
 pub use columns::{AGE, Column, NAME, age, human_duration};
 pub use meta::NameRule;
-pub use pod::qos_class;
 pub use strategy::{Absent, Context, GraceRule, Strategy};
 
 /// All kinds with rules of their own.

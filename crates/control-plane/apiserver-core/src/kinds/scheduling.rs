@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use isopod_api::field::Error;
 use isopod_api::{Value, names};
+use isopod_rules::priority::{CLUSTER_CRITICAL, NODE_CRITICAL};
 
 use super::Strategy;
 use super::check::{Cursor, check, check_update};
@@ -170,8 +171,7 @@ fn group_rules(group: &Cursor<'_>) {
 /// The highest user-defined priority.
 const USER_PRIORITY_MAX: i64 = 1_000_000_000;
 /// The system PriorityClasses and their values.
-const SYSTEM: [(&str, i64); 2] =
-    [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
+const SYSTEM: [(&str, i32); 2] = [NODE_CRITICAL, CLUSTER_CRITICAL];
 
 fn rules(class: &Cursor<'_>) {
     let (name, value) = (class.field("metadata.name"), class.field("value"));
@@ -179,7 +179,7 @@ fn rules(class: &Cursor<'_>) {
         let known = SYSTEM.iter().find(|(system, _)| *system == name.str());
         let wrong = match known {
             None => Some(format!("{} is not a known system priority class", name.str())),
-            Some((_, v)) if value.int() != Some(*v) => {
+            Some((_, v)) if value.int() != Some(i64::from(*v)) => {
                 Some(format!("value of {} PriorityClass must be {v}", name.str()))
             }
             Some(_) if class.field("globalDefault").is_true() => {

@@ -2,6 +2,7 @@
 
 use isopod_api::Value;
 use isopod_api::quantity::Quantity;
+use isopod_rules::classes::untyped::class_of;
 
 use super::{Amounts, amounts, one};
 
@@ -14,8 +15,7 @@ pub(super) fn is_name(name: &str) -> bool {
 }
 
 pub(super) fn usage(claim: &Value) -> Amounts {
-    let beta = &claim["metadata"]["annotations"]["volume.beta.kubernetes.io/storage-class"];
-    let class = beta.as_str().or(claim["spec"]["storageClassName"].as_str()).unwrap_or("");
+    let class = class_of(claim).unwrap_or_default();
     let mut usage = Amounts::from([("persistentvolumeclaims".into(), one())]);
     if !class.is_empty() {
         usage.insert(format!("{class}{BY_CLASS}persistentvolumeclaims"), one());

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use isopod_api::Value;
 use isopod_api::quantity::Quantity;
+use isopod_api::resource_list::Quantities as _;
 use jiff::Timestamp;
 
 pub use check::{Change, Refusal, Reservation, unreserve};
@@ -27,15 +28,8 @@ pub type Amounts = BTreeMap<String, Quantity>;
 
 /// Parses a resource list. Invalid quantities are skipped, since validation rejects them.
 pub fn amounts(list: &Value) -> Amounts {
-    let parse = |(name, amount): (&isopod_api::Text, &Value)| {
-        let amount = match amount {
-            Value::String(text) => text.parse().ok()?,
-            Value::Number(number) => number.to_string().parse().ok()?,
-            _ => return None,
-        };
-        Some((name.into(), amount))
-    };
-    list.as_object().into_iter().flatten().filter_map(parse).collect()
+    let entries = list.as_object().into_iter().flat_map(|list| list.quantities());
+    entries.map(|(name, amount)| (name.to_owned(), amount)).collect()
 }
 
 /// A resource list.

@@ -2,9 +2,12 @@
 
 use isopod_api::Value;
 use isopod_rules::devices::BY_CLASS;
+use isopod_rules::pod::untyped::is_terminal;
+use isopod_rules::resource_names::is_native;
+use isopod_rules::resources::{Kind, Options, has_pod_level, total};
 use jiff::{SignedDuration, Timestamp};
 
-use super::{Amounts, add, amounts, one};
+use super::{Amounts, one};
 
 fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value.get(field).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
@@ -26,7 +29,7 @@ fn is_standard(resource: &str) -> bool {
 
 /// An extended resource has a domain other than Kubernetes' own, or names a DeviceClass.
 fn is_extended(resource: &str) -> bool {
-    (resource.contains('/') && !resource.contains("kubernetes.io/")) || resource.starts_with(BY_CLASS)
+    !is_native(resource) || resource.starts_with(BY_CLASS)
 }
 
 /// Whether a name in `spec.hard` limits an extended resource, of which only requests can be limited.
@@ -39,86 +42,6 @@ pub(super) fn is_terminating(pod: &Value) -> bool {
     pod["spec"]["activeDeadlineSeconds"].as_i64().is_some_and(|seconds| seconds >= 0)
 }
 
-fn raise(sum: &mut Amounts, other: &Amounts) {
-    for (name, amount) in other {
-        let have = sum.entry(name.clone()).or_insert(*amount);
-        if amount > have {
-            *have = *amount;
-        }
-    }
-}
-
-/// The maximum of the sum of all concurrent containers and of each init container with the sidecars before it, plus
-/// overhead. Pod-level amounts replace the sum.
-fn aggregate(pod: &Value, kind: &str, of: impl Fn(&Value) -> Amounts) -> Amounts {
-    let spec = &pod["spec"];
-    let mut together = Amounts::new();
-    for container in items(spec, "containers") {
-        add(&mut together, &of(container));
-    }
-    let mut sidecars = Amounts::new();
-    let mut greatest = Amounts::new();
-    for container in items(spec, "initContainers") {
-        let mut now = of(container);
-        if container["restartPolicy"] == "Always" {
-            add(&mut together, &now);
-            add(&mut sidecars, &now);
-            now = sidecars.clone();
-        } else {
-            add(&mut now, &sidecars);
-        }
-        raise(&mut greatest, &now);
-    }
-    raise(&mut together, &greatest);
-    together.extend(amounts(&spec["resources"][kind]));
-    let mut overhead = amounts(&spec["overhead"]);
-    if kind == "limits" {
-        // Overhead does not create a limit where there is none.
-        overhead.retain(|name, _| together.get(name).is_some_and(|limit| !limit.is_zero()));
-    }
-    add(&mut together, &overhead);
-    together
-}
-
-/// The pod's resource requests.
-pub fn pod_requests(pod: &Value) -> Amounts {
-    aggregate(pod, "requests", |container| amounts(&container["resources"]["requests"]))
-}
-
-/// The pod's resource limits.
-pub fn pod_limits(pod: &Value) -> Amounts {
-    aggregate(pod, "limits", |container| amounts(&container["resources"]["limits"]))
-}
-
-/// A pod's `requests` or `limits` as quotas count them. During a resize, that is the maximum of the desired, allocated
-/// and actual resources. An infeasible resize does not count.
-fn effective(pod: &Value, kind: &str) -> Amounts {
-    let status = &pod["status"];
-    let pending =
-        items(status, "conditions").iter().find(|condition| condition["type"] == "PodResizePending");
-    let infeasible = pending.is_some_and(|condition| condition["reason"] == "Infeasible");
-    let is_sidecar = |name: &Value| {
-        items(&pod["spec"], "initContainers")
-            .iter()
-            .any(|c| c["name"] == *name && c["restartPolicy"] == "Always")
-    };
-    aggregate(pod, kind, |container| {
-        let asked = amounts(&container["resources"][kind]);
-        let sidecars = items(status, "initContainerStatuses").iter().filter(|s| is_sidecar(&s["name"]));
-        let mut statuses = items(status, "containerStatuses").iter().chain(sidecars);
-        let Some(actual) = statuses.find(|s| s["name"] == container["name"] && !s["resources"].is_null())
-        else {
-            return asked;
-        };
-        let mut most = if infeasible { Amounts::new() } else { asked };
-        raise(&mut most, &amounts(&actual["resources"][kind]));
-        if kind == "requests" {
-            raise(&mut most, &amounts(&actual["allocatedResources"]));
-        }
-        most
-    })
-}
-
 /// A terminated pod counts only as an object. So does a pod that is stuck terminating, as on a lost node, which would
 /// otherwise block its replacement.
 fn has_ended(pod: &Value, now: Timestamp) -> bool {
@@ -127,8 +50,7 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
         let grace = pod["metadata"]["deletionGracePeriodSeconds"].as_i64()?;
         deleted.checked_add(SignedDuration::from_secs(grace)).ok()
     };
-    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
-        || stuck_from().is_some_and(|from| now > from)
+    is_terminal(pod) || stuck_from().is_some_and(|from| now > from)
 }
 
 pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
@@ -137,16 +59,18 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
         return usage;
     }
     usage.insert("pods".into(), one());
-    for (name, amount) in effective(pod, "requests") {
-        if is_standard(&name) || name.starts_with("hugepages-") {
-            usage.insert(name.clone(), amount);
+    // As upstream, a resize counts for containers, but not at pod level.
+    let options = Options { status: Some(&pod["status"]), ..Options::default() };
+    for (name, amount) in total(&pod["spec"], Kind::Requests, &options).iter() {
+        if is_standard(name) || name.starts_with("hugepages-") {
+            usage.insert(name.to_owned(), amount);
             usage.insert(format!("requests.{name}"), amount);
-        } else if is_extended(&name) {
+        } else if is_extended(name) {
             usage.insert(format!("requests.{name}"), amount);
         }
     }
-    for (name, amount) in effective(pod, "limits") {
-        if is_standard(&name) {
+    for (name, amount) in total(&pod["spec"], Kind::Limits, &options).iter() {
+        if is_standard(name) {
             usage.insert(format!("limits.{name}"), amount);
         }
     }
@@ -166,7 +90,7 @@ pub struct UnspecifiedResources(Vec<String>);
 pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), UnspecifiedResources> {
     let required = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
     let spec = &pod["spec"];
-    if ["requests", "limits"].iter().any(|kind| !amounts(&spec["resources"][*kind]).is_empty()) {
+    if has_pod_level(spec) {
         return Ok(());
     }
     let mut missing = Vec::new();
@@ -194,6 +118,7 @@ pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), Unspecifie
 mod tests {
     use isopod_api::json;
 
+    use super::super::amounts;
     use super::super::check::pretty;
     use super::*;
 
@@ -207,9 +132,9 @@ mod tests {
                 {"resources": cpu("3")}],
             "containers": [{"resources": cpu("1")}, {"resources": cpu("1")}],
             "overhead": {"cpu": "100m"}}});
-        assert_eq!(pretty(&pod_requests(&pod)), "cpu=3600m");
+        assert_eq!(pretty(&usage(&pod, Timestamp::UNIX_EPOCH)), "cpu=3600m,pods=1,requests.cpu=3600m");
         let whole = json!({"spec": {"resources": {"requests": {"cpu": "4"}}, "containers": [{"resources": cpu("1")}]}});
-        assert_eq!(pretty(&pod_requests(&whole)), "cpu=4");
+        assert_eq!(pretty(&usage(&whole, Timestamp::UNIX_EPOCH)), "cpu=4,pods=1,requests.cpu=4");
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Quota scopes, which select the objects that a quota applies to.
 
 use isopod_api::Value;
+use isopod_rules::qos::QosClass;
 
 use super::pods::is_terminating;
-use crate::kinds::qos_class;
 
 /// Whether the object matches a quota's scopes. Scoped quotas apply only to pods and, by VolumeAttributesClass, claims.
 pub fn matches_scopes(quota_spec: &Value, group: &str, resource: &str, object: &Value) -> bool {
@@ -54,8 +54,8 @@ fn pod_in(scope: &str, pod: &Value) -> bool {
     match scope {
         "Terminating" => ends,
         "NotTerminating" => !ends,
-        "BestEffort" => qos_class(pod) == "BestEffort",
-        "NotBestEffort" => qos_class(pod) != "BestEffort",
+        "BestEffort" => QosClass::compute(&pod["spec"]) == QosClass::BestEffort,
+        "NotBestEffort" => QosClass::compute(&pod["spec"]) != QosClass::BestEffort,
         "CrossNamespacePodAffinity" => crosses_namespaces(pod),
         _ => false,
     }

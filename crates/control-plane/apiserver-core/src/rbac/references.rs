@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use isopod_api::Value;
+use isopod_rules::volumes::ephemeral_claim_name;
 
 /// The types of object that a pod references in its namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,11 +31,6 @@ fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
 
 fn name(value: &Value) -> Option<&str> {
     value.as_str().filter(|name| !name.is_empty())
-}
-
-/// Whether a kubelet created the pod for a static pod.
-pub fn is_mirror(pod: &Value) -> bool {
-    pod["metadata"]["annotations"].get("kubernetes.io/config.mirror").is_some()
 }
 
 /// The names of the objects of one type that a pod references, possibly repeated.
@@ -69,7 +65,7 @@ pub fn of_pod(pod: &Value, referent: Referent) -> Vec<Cow<'_, str>> {
         Referent::Claim => {
             names.extend(volumes.iter().map(|volume| &volume["persistentVolumeClaim"]["claimName"]));
             let own = |volume: &Value| {
-                Some(format!("{}-{}", name(&pod["metadata"]["name"])?, name(&volume["name"])?))
+                Some(ephemeral_claim_name(name(&pod["metadata"]["name"])?, name(&volume["name"])?))
             };
             derived.extend(volumes.iter().filter(|volume| !volume["ephemeral"].is_null()).filter_map(own));
         }

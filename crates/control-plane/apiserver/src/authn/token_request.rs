@@ -10,6 +10,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, object::split_api_version};
 use isopod_apiserver_core::admission::{TokenDenial, node_may_request_token, node_of};
 use isopod_client::Clock;
+use isopod_rules::volumes::ephemeral_claim_name;
 use jiff::Timestamp;
 
 use super::service_account::{Bound, TokenSpec};
@@ -106,7 +107,7 @@ impl TokenRequest {
         };
         let mut audiences = BTreeSet::new();
         for volume in pod.pointer("/spec/volumes").and_then(Value::as_array).into_iter().flatten() {
-            let own = || Some(format!("{}-{}", text(pod, "/metadata/name")?, text(volume, "/name")?));
+            let own = || Some(ephemeral_claim_name(&text(pod, "/metadata/name")?, &text(volume, "/name")?));
             let own = volume.get("ephemeral").and_then(|_| own());
             let mut driver = driver_of(volume);
             if let Some(claim) = text(volume, "/persistentVolumeClaim/claimName").or(own) {

@@ -10,11 +10,10 @@ use async_trait::async_trait;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
 use isopod_apiserver_core::rbac::node::{NodeDenial, Relation, required_relation};
-use isopod_apiserver_core::rbac::references::{
-    Referent, claim_of_volume, is_mirror, of_pod, secrets_of_volume,
-};
+use isopod_apiserver_core::rbac::references::{Referent, claim_of_volume, of_pod, secrets_of_volume};
 use isopod_apiserver_core::rbac::{Request, Rule, bootstrap};
 use isopod_apiserver_core::verb::Verb;
+use isopod_rules::pod::untyped::is_mirror;
 
 use super::ingress_node::IngressNodes;
 use super::rbac::request;

@@ -7,6 +7,7 @@ use isopod_api::selector::LabelSelector;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_rules::pod::untyped::{is_ready, is_terminal};
 
 use crate::body::RequestBody;
 use crate::context::{Ctx, timestamp};
@@ -132,13 +133,9 @@ async fn mark_and_delete(write: &Write<'_>, mut delete: DeleteOptions) -> Result
 
 /// Pods that are finished, pending or already terminating do not count against a PDB.
 fn ignores_budget(pod: &Value) -> bool {
-    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed" | "Pending"))
+    is_terminal(pod)
+        || pod["status"]["phase"] == "Pending"
         || pod["metadata"]["deletionTimestamp"].is_string()
-}
-
-fn is_ready(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
 }
 
 /// Takes one disruption from a PDB, or fails if none is allowed. `false` if the pod is not ready and needs none.

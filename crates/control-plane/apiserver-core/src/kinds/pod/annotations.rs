@@ -3,9 +3,10 @@
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
+use isopod_rules::pod::MIRROR;
 
 use crate::kinds::check::{Cursor, check};
-use crate::kinds::podspec::{self, APPARMOR_PREFIX, CONTAINER_LISTS, MIRROR, apparmor_field};
+use crate::kinds::podspec::{self, APPARMOR_PREFIX, CONTAINER_LISTS, apparmor_field};
 use crate::kinds::shared::{at, items_mut, str_at};
 
 fn path(key: &str) -> Path {

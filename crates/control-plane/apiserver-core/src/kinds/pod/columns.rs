@@ -1,6 +1,8 @@
 //! Table columns of pods. The status column is derived from the phase, conditions and container states.
 
 use isopod_api::Value;
+use isopod_rules::pod::is_terminal_phase;
+use isopod_rules::pod::untyped::is_sidecar;
 use jiff::Timestamp;
 
 use crate::kinds::columns::{Column, age, joined, labels, name, or, or_none};
@@ -74,7 +76,7 @@ pub(super) fn pod(pod: &Value, now: Timestamp) -> Vec<Value> {
     if at(pod, "metadata.deletionTimestamp").is_some() {
         if str_at(pod, "status.reason") == "NodeLost" {
             reason = "Unknown".to_owned();
-        } else if !matches!(phase, "Succeeded" | "Failed") {
+        } else if !is_terminal_phase(phase) {
             reason = "Terminating".to_owned();
         }
     }
@@ -113,7 +115,7 @@ fn summary(pod: &Value) -> Summary<'_> {
     }
     let sidecars: Vec<&str> = list_at(pod, "spec.initContainers")
         .iter()
-        .filter(|c| str_at(c, "restartPolicy") == "Always")
+        .filter(|c| is_sidecar(c))
         .map(|c| str_at(c, "name"))
         .collect();
     let mut summary = Summary {

@@ -5,7 +5,6 @@ mod columns;
 mod container_status;
 mod labels;
 mod overlaps;
-mod qos;
 mod status;
 mod subresources;
 mod update;
@@ -14,13 +13,16 @@ mod warnings;
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
+use isopod_rules::pod::MIRROR;
+use isopod_rules::pod::untyped::is_terminal;
+use isopod_rules::qos::QosClass;
+use isopod_rules::volumes::ephemeral_claim_name;
 
 use super::check::{Cursor, check};
 use super::podspec::{self, Owner};
 use super::shared::{at, list_at, str_at};
 use super::{Absent, Context, Strategy};
 
-pub use qos::qos_class;
 pub(super) use warnings::{claim_warnings, template_warnings, workload_warnings};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&POD, &POD_TEMPLATE];
@@ -73,7 +75,7 @@ const POD_TEMPLATE: Strategy = Strategy {
 };
 
 fn prepare_for_create(pod: &mut Value, _: &Context<'_>) {
-    pod["status"] = json!({"phase": "Pending", "qosClass": qos_class(pod)});
+    pod["status"] = json!({"phase": "Pending", "qosClass": QosClass::compute(&pod["spec"]).name()});
     if !list_at(pod, "spec.schedulingGates").is_empty() {
         pod["status"]["conditions"] = json!([{
             "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
@@ -97,9 +99,7 @@ fn graceful_seconds(pod: &Value, asked: Option<i64>) -> Option<i64> {
     let mut seconds = asked.unwrap_or_else(|| {
         at(pod, "spec.terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(30)
     });
-    if str_at(pod, "spec.nodeName").is_empty()
-        || matches!(str_at(pod, "status.phase"), "Succeeded" | "Failed")
-    {
+    if str_at(pod, "spec.nodeName").is_empty() || is_terminal(pod) {
         seconds = 0;
     }
     // A negative period in the spec is read as the shortest one.
@@ -125,7 +125,7 @@ fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
 fn rules(pod: &Cursor<'_>) {
     podspec::spec_rules(&pod.field("spec"), Owner::Pod);
     let (annotations, spec) = (pod.field("metadata.annotations"), pod.field("spec"));
-    if annotations.entry(podspec::MIRROR).is_set() && !spec.field("resourceClaims").is_empty() {
+    if annotations.entry(MIRROR).is_set() && !spec.field("resourceClaims").is_empty() {
         spec.field("resourceClaims").forbidden("static pods do not support resource claims");
     }
     ephemeral_claims(pod);
@@ -144,7 +144,7 @@ fn rules(pod: &Cursor<'_>) {
 fn ephemeral_claims(pod: &Cursor<'_>) {
     let (volumes, name) = (pod.field("spec.volumes"), pod.field("metadata.name").str());
     for volume in volumes.items().filter(|volume| volume.field("ephemeral").is_set() && !name.is_empty()) {
-        let claim = format!("{name}-{}", volume.field("name").str());
+        let claim = ephemeral_claim_name(name, volume.field("name").str());
         for why in isopod_api::names::is_dns1123_subdomain(&claim) {
             volume.field("name").invalid(format!("PVC name {claim:?}: {why}"));
         }

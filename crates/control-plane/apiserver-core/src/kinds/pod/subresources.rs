@@ -2,12 +2,13 @@
 
 use isopod_api::Value;
 use isopod_api::field::ErrorList;
+use isopod_rules::pod::MIRROR;
+use isopod_rules::pod::untyped::is_sidecar;
+use isopod_rules::qos::QosClass;
 
 use super::annotations;
-use super::qos::qos_class;
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check_update};
-use crate::kinds::podspec::MIRROR;
 
 /// Validates the pod that results from a subresource request. Errors about the whole pod have upstream's path `[]`.
 pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
@@ -39,9 +40,9 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
         return new.entry("").forbidden("windows pods cannot be resized");
     }
     // Both classes are computed, since the stored one may come from other rules.
-    let class = qos_class(new.value());
-    if qos_class(old.value()) != class {
-        spec.invalid_as(class, "Pod QOS Class may not change as a result of resizing");
+    let class = QosClass::compute(&new.value()["spec"]);
+    if QosClass::compute(&old.value()["spec"]) != class {
+        spec.invalid_as(class.name(), "Pod QOS Class may not change as a result of resizing");
     }
     // A kubelet that can resize reports the resources of running containers.
     let running =
@@ -63,7 +64,7 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
         }
         let restarts =
             container.field("resizePolicy").list().iter().any(|p| p["restartPolicy"] == "RestartContainer");
-        if restarts && before.field("restartPolicy").str() != "Always" && changed(&container, &before) {
+        if restarts && !is_sidecar(before.value()) && changed(&container, &before) {
             container.forbidden(
                 "non-sidecar init containers with a resize policy of RestartContainer cannot be resized",
             );

@@ -2,13 +2,12 @@
 //! that preceded the fields for tolerations, seccomp and AppArmor.
 
 use isopod_api::{Value, json};
+use isopod_rules::pod::MIRROR;
 
 use super::container::descending_path;
 use super::{all_containers, spread};
 use crate::kinds::check::Cursor;
 
-/// Marks the mirror pod of a static pod.
-pub(in crate::kinds) const MIRROR: &str = "kubernetes.io/config.mirror";
 /// The prefix of the deprecated AppArmor annotations, followed by a container's name.
 pub(in crate::kinds) const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// The obsolete annotation for the seccomp profile of a pod.

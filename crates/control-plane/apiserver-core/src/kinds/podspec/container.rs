@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::field::Error;
 use isopod_api::{Value, names};
+use isopod_rules::pod::untyped::is_sidecar;
 
 use super::{env, handler, resources, security};
 use crate::kinds::check::Cursor;
@@ -46,7 +47,7 @@ pub(super) fn init_containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
         if container.field("image").is_empty() {
             container.field("image").required("");
         }
-        if container.field("restartPolicy").str() == "Always" {
+        if is_sidecar(container.value()) {
             lifecycle_and_probes(&container, spec);
         } else {
             for field in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {

@@ -23,14 +23,13 @@ use super::meta;
 
 pub(super) use affinity::{label_selector, node_selector};
 pub(super) use annotations::{
-    APPARMOR_PREFIX, MIRROR, SECCOMP_POD, SECCOMP_PREFIX, annotations, apparmor_field, deletion_cost,
-    json_annotation,
+    APPARMOR_PREFIX, SECCOMP_POD, SECCOMP_PREFIX, annotations, apparmor_field, deletion_cost, json_annotation,
 };
 pub(super) use handler::port_or_name;
 pub(super) use in_tree::in_tree_source;
 pub(super) use resources::{
-    container_name as container_resource_name, is_extended as is_extended_resource,
-    known_name as known_resource, overcommitted, overhead, quantity as resource_quantity,
+    container_name as container_resource_name, known_name as known_resource, overcommitted, overhead,
+    quantity as resource_quantity,
 };
 pub(super) use spread::tolerations;
 pub(super) use volume::{access_modes, claim_spec, host_path, template_metadata};

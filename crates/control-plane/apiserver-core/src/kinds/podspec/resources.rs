@@ -3,10 +3,11 @@
 use isopod_api::field::Error;
 use isopod_api::names;
 use isopod_api::quantity::Quantity;
+use isopod_rules::resource_names::{HUGE_PAGES, is_extended, is_native, is_pod_level};
+use isopod_rules::resources::{Kind, Options, of_containers};
 
 use crate::kinds::check::{Cursor, NOT_NEGATIVE};
 
-const HUGE_PAGES: &str = "hugepages-";
 /// The container resources without a domain.
 const STANDARD: &[&str] = &["cpu", "memory", "ephemeral-storage"];
 /// All resources without a domain, for containers, quotas and volumes.
@@ -32,17 +33,6 @@ const COUNTED: &[&str] = &[
     "services.nodeports",
     "services.loadbalancers",
 ];
-
-fn is_native(name: &str) -> bool {
-    !name.contains('/') || name.contains("kubernetes.io/")
-}
-
-/// Whether this is the name of an extended resource.
-pub(in crate::kinds) fn is_extended(name: &str) -> bool {
-    !is_native(name)
-        && !name.starts_with("requests.")
-        && names::is_qualified_name(&format!("requests.{name}")).is_empty()
-}
 
 /// Whether the resource can be overcommitted.
 pub(in crate::kinds) fn overcommitted(name: &str) -> bool {
@@ -181,17 +171,19 @@ pub(super) fn pod_level(spec: &Cursor<'_>) {
     }
     resources.field("claims").must_be_unset("claims may not be set for Resources at pod-level");
     for (name, amount) in resources.field("limits").entries().chain(resources.field("requests").entries()) {
-        if !matches!(name, "cpu" | "memory") && !name.starts_with(HUGE_PAGES) {
+        if !is_pod_level(name) {
             let supported = ["cpu", "hugepages-", "memory"];
             amount.report(Error::not_supported(&amount.path(), name, &supported));
         }
     }
     bounds(&resources);
-    for kind in ["requests", "limits"] {
+    for list in [Kind::Requests, Kind::Limits] {
+        let kind = list.name();
+        let sums = of_containers(spec.value(), list, &Options::default());
         // Only huge pages cannot be overcommitted, so only their limits must add up.
         for (name, amount) in resources.field(kind).entries() {
-            let sum = of_containers(spec, kind, name);
-            if (kind == "requests" || name.starts_with(HUGE_PAGES))
+            let sum = sums.get(name).unwrap_or_default();
+            if (list == Kind::Requests || name.starts_with(HUGE_PAGES))
                 && amount.quantity().is_some_and(|own| own < sum)
             {
                 amount
@@ -209,24 +201,4 @@ pub(super) fn pod_level(spec: &Cursor<'_>) {
             }
         }
     }
-}
-
-/// The most of a resource that the containers need at one time: all containers and sidecars, or one init container
-/// and the sidecars before it.
-fn of_containers(spec: &Cursor<'_>, kind: &str, name: &str) -> Quantity {
-    let amount = |container: &Cursor<'_>| -> Quantity {
-        container.value()["resources"][kind][name]
-            .as_str()
-            .and_then(|text| text.parse().ok())
-            .unwrap_or_default()
-    };
-    let (mut sidecars, mut peak) = (Quantity::default(), Quantity::default());
-    for container in spec.field("initContainers").items() {
-        let now = sidecars.add(amount(&container));
-        peak = peak.max(now);
-        if container.field("restartPolicy").str() == "Always" {
-            sidecars = now;
-        }
-    }
-    peak.max(spec.field("containers").items().fold(sidecars, |sum, container| sum.add(amount(&container))))
 }

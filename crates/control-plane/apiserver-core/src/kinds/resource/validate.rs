@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 use isopod_cel::device::Selector;
+use isopod_rules::resource_names::is_extended;
 
 use super::attributes::fully_qualified;
 use crate::kinds::Context;
 use crate::kinds::bounds::driver_name;
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::podspec::{is_extended_resource, template_metadata};
+use crate::kinds::podspec::template_metadata;
 
 // Upstream's limits.
 const REQUESTS_MAX: usize = 32;
@@ -210,7 +211,7 @@ pub(super) fn device_class(object: &Value, _: &Context<'_>) -> ErrorList {
         class.field("spec.config").at_most(CONFIGS_MAX);
         class.field("spec.config").items().for_each(|one| config(&one));
         let resource = class.field("spec.extendedResourceName");
-        if resource.is_set() && !is_extended_resource(resource.str()) {
+        if resource.is_set() && !is_extended(resource.str()) {
             resource.invalid("must be a valid extended resource name");
         }
     })

@@ -1,16 +1,14 @@
 //! Table columns of volumes, claims, classes and what CSI drivers publish.
 
 use isopod_api::Value;
+use isopod_rules::classes::DEFAULT_CLASS;
+use isopod_rules::classes::untyped::class_of;
 use jiff::Timestamp;
 
 use crate::kinds::columns::{
     AGE, Column, NAME, age_cell, bool_cell, join_texts, joined, name, name_and_default, or, or_unset,
 };
-use crate::kinds::shared::{annotation, at, list_at, str_at};
-
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-const DEFAULT_CLASS: [&str; 2] =
-    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+use crate::kinds::shared::{at, list_at, str_at};
 
 pub(super) const VOLUME: &[Column] = &[
     Column::text("Capacity", "Size of the volume."),
@@ -78,7 +76,7 @@ fn phase(object: &Value) -> &str {
 }
 
 fn class(object: &Value) -> &str {
-    annotation(object, CLASS_ANNOTATION).unwrap_or(str_at(object, "spec.storageClassName"))
+    class_of(object).unwrap_or_default()
 }
 
 fn access_modes(modes: &[Value]) -> String {

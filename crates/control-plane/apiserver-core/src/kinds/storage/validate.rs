@@ -2,6 +2,7 @@
 
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value, names};
+use isopod_rules::classes::CLASS_ANNOTATION;
 
 use super::csi::volume_source;
 use super::warnings::MOUNT_OPTIONS;
@@ -295,9 +296,6 @@ fn keeps_attributes(spec: &Cursor<'_>, stored: &Cursor<'_>) {
         ));
     }
 }
-
-/// The legacy annotation for `storageClassName`.
-const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 fn class_annotation<'v>(claim: &Cursor<'v>) -> Cursor<'v> {
     claim.field("metadata.annotations").entry(CLASS_ANNOTATION)
