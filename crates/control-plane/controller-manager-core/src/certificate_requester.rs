@@ -8,7 +8,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use k8s_openapi::api::core::v1::{Node, NodeCondition, Secret};
+use k8s_openapi::api::core::v1::{Node, Secret};
 
 use crate::bootstrap_token::{self, Verdict};
 use crate::certificate::{KUBELET_CLIENT, Subject};
@@ -77,17 +77,13 @@ pub fn other_node<'a>(request: &CertificateSigningRequest, subject: &'a Subject)
     name.filter(|_| request.spec.signer_name == KUBELET_CLIENT && !is_own)
 }
 
-fn ready_condition(node: &Node) -> Option<&NodeCondition> {
-    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
-}
-
 /// Checks a request for the name of an existing node. `proven_expiry` is when the certificate expires whose key the
 /// requester has proved to have.
 ///
 /// # Errors
 /// The CSR must wait until the node is deleted or silent, or for manual approval.
 pub fn check_node(node: &Node, proven_expiry: Option<Timestamp>) -> Result<(), NodeInUse> {
-    let ready = ready_condition(node);
+    let ready = isopod_rules::node::condition(node, "Ready");
     let heartbeat = ready.and_then(|ready| ready.last_heartbeat_time.as_ref());
     let last_seen = heartbeat.or(node.metadata.creation_timestamp.as_ref()).map(|time| time.0);
     // A node that has outlived the certificate has another one, and may be another machine of the same name.

@@ -1,5 +1,6 @@
 //! Generic ephemeral volumes: creates a PVC for one pod, which is deleted with that pod.
 
+use isopod_rules::volumes::ephemeral_claim_name;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -17,7 +18,7 @@ pub fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<PersistentVolumeClaim>
         let Some(template) = volume.ephemeral.as_ref().and_then(|e| e.volume_claim_template.as_ref()) else {
             continue;
         };
-        let name = format!("{}-{}", pod.name(), volume.name);
+        let name = ephemeral_claim_name(pod.name(), &volume.name);
         let failed = |why: String| Event::warning(reference(pod), "FailedBinding", why);
         if let Some(there) = find(&name) {
             if !there.controlled_by(pod.uid()) {

@@ -42,7 +42,6 @@ pub mod namespace;
 pub mod network_policy_peers;
 pub mod node_ipam;
 pub mod node_lifecycle;
-pub mod node_match;
 pub mod node_summary;
 pub mod node_ttl;
 pub mod plan;

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_api::keys::{DNS_MANAGER, NETWORK_POLICY_PEERS_MANAGER, POD_LABELS};
+use isopod_rules::pod::long_running;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -108,12 +109,7 @@ pub fn matters(old: &Pod, new: &Pod) -> bool {
 
 /// If several containers use a port name, the first wins, as for Services.
 fn named_ports(pod: &Pod) -> Vec<EndpointPort> {
-    let spec = pod.spec.as_ref();
-    let containers = spec.into_iter().flat_map(|spec| {
-        let sidecars =
-            spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-        spec.containers.iter().chain(sidecars)
-    });
+    let containers = pod.spec.iter().flat_map(long_running);
     let mut ports: BTreeMap<String, EndpointPort> = BTreeMap::new();
     for port in containers.flat_map(|container| container.ports.iter().flatten()) {
         let Some(name) = &port.name else { continue };

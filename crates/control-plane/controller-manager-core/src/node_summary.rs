@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use isopod_rules::node::{condition, condition_status};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Taint};
 
@@ -35,9 +36,7 @@ pub struct NodeSummary {
 
 /// The last heartbeat in a node's Ready condition.
 pub(crate) fn heartbeat(node: &Node) -> Option<Timestamp> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
-    ready.last_heartbeat_time.as_ref().map(|time| time.0)
+    condition(node, "Ready")?.last_heartbeat_time.as_ref().map(|time| time.0)
 }
 
 impl NodeSummary {
@@ -51,7 +50,7 @@ impl NodeSummary {
             created: node.created(),
             labels: node.labels().clone(),
             taints: taints::of(node).to_vec(),
-            is_ready: taints::condition_status(node, "Ready").map(|status| status == "True"),
+            is_ready: condition_status(node, "Ready").map(|status| status == "True"),
             heartbeat: heartbeat(node),
             routing_cpu: zones::part(node).map(|(_, millicores)| millicores),
             kubelet_version: info.map(|info| info.kubelet_version.clone()).unwrap_or_default(),

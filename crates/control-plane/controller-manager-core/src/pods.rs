@@ -1,43 +1,26 @@
-//! Pod logic shared by controllers: readiness, availability, deletion order and creation from a template.
+//! Pod logic shared by controllers: pod states, deletion order and creation from a template.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_rules::pod::sidecars;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::meta::{Meta, controller_ref, plus_seconds, reference, until};
 use crate::plan::{Action, Event, Object, Tail, Tolerate};
 
+pub use isopod_rules::pod::{condition, is_available, is_ready, is_terminal, phase, ready_since};
+
 /// Annotation with the cost of deleting a pod when its ReplicaSet scales down.
 pub const POD_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-
-/// The pod's phase, or the empty string.
-pub fn phase(pod: &Pod) -> &str {
-    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
-}
 
 /// The pod's node, or the empty string.
 pub fn node(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
-}
-
-/// One condition of the pod.
-pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
-}
-
-/// Whether the Ready condition is true.
-pub fn is_ready(pod: &Pod) -> bool {
-    condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
-}
-
-/// Succeeded or Failed.
-pub fn is_terminal(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Neither finished nor being deleted.
@@ -48,23 +31,6 @@ pub fn is_active(pod: &Pod) -> bool {
 /// Being deleted, and not finished yet.
 pub fn is_terminating(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.deleting()
-}
-
-/// Ready for at least `min_ready_seconds`.
-pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
-    if !is_ready(pod) {
-        return false;
-    }
-    min_ready_seconds == 0
-        || ready_since(pod).is_some_and(|since| plus_seconds(since, min_ready_seconds.into()) <= now)
-}
-
-/// When the pod became ready.
-pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
-    condition(pod, "Ready")
-        .filter(|condition| condition.status == "True")
-        .and_then(|condition| condition.last_transition_time.as_ref())
-        .map(|time| time.0)
 }
 
 /// The time until the next pod becomes available by reaching `min_ready_seconds`.
@@ -99,10 +65,7 @@ pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 /// The statuses of the pod's sidecars: init containers with `restartPolicy: Always`.
 pub fn sidecar_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let all = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
-    all.filter(move |status| {
-        let mut containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
-        containers.any(|c| c.name == status.name && c.restart_policy.as_deref() == Some("Always"))
-    })
+    all.filter(move |status| pod.spec.iter().flat_map(sidecars).any(|sidecar| sidecar.name == status.name))
 }
 
 /// The most restarts of a regular container, and of a sidecar.

@@ -4,6 +4,7 @@
 //! Admission adds a finalizer on creation; this controller removes it once a deleted object is unused. Matches
 //! upstream's pkg/controller/volume/{pvcprotection,pvprotection,vacprotection}.
 
+use isopod_rules::volumes::{claim_name, ephemeral_claim_name};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 
 use crate::meta::Meta;
@@ -39,12 +40,7 @@ pub fn reconcile<K: Object + Clone>(object: &K, finalizer: &str, in_use: bool) -
 /// The names of the PVCs in a pod's volumes, including those of generic ephemeral volumes.
 pub fn claims_of(pod: &Pod) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .filter_map(|volume| match &volume.persistent_volume_claim {
-            Some(claim) => Some(claim.claim_name.clone()),
-            None => volume.ephemeral.is_some().then(|| format!("{}-{}", pod.name(), volume.name)),
-        })
-        .collect()
+    volumes.filter_map(|volume| claim_name(pod.name(), volume)).collect()
 }
 
 /// Whether the pod's grace period has ended, so that it waits only for finalizers.
@@ -64,7 +60,7 @@ pub fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
                 volume.ephemeral.is_some()
                     && !is_shut_down(pod)
                     && claim.controlled_by(pod.uid())
-                    && claim.name() == format!("{}-{}", pod.name(), volume.name)
+                    && claim.name() == ephemeral_claim_name(pod.name(), &volume.name)
             }
         })
 }

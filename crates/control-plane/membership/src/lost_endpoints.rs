@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use isopod_api::keys::{DNS_MANAGER, INGRESS_MANAGER};
 use isopod_client::{Change, Informers, Store};
+use isopod_rules::node::is_unreachable;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
@@ -61,7 +62,7 @@ async fn run(informers: Informers, client: kube::Client) {
     });
     let wake = changed.clone();
     nodes.on_change(move |change| {
-        let facts = |node: &Node| (is_unknown(node), addresses(node));
+        let facts = |node: &Node| (is_unreachable(node), addresses(node));
         if !matches!(change, Change::Updated { old, new } if facts(old) == facts(new)) {
             wake.notify_one();
         }
@@ -106,13 +107,7 @@ fn is_lost(node: Option<&Node>, api_servers: &[IpAddr]) -> bool {
     // An empty list on either side is no evidence.
     let has_left =
         !api_servers.is_empty() && !own.is_empty() && !own.iter().any(|ip| api_servers.contains(ip));
-    has_left || is_unknown(node)
-}
-
-/// Whether the kubelet's heartbeats have stopped. `Ready=False` is reported by a process that is alive.
-fn is_unknown(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+    has_left || is_unreachable(node)
 }
 
 fn addresses(node: &Node) -> Vec<IpAddr> {

@@ -1,5 +1,6 @@
 //! The PersistentVolumeClaims (PVCs) that pods mount.
 
+use isopod_rules::volumes::ephemeral_claim_name;
 use k8s_openapi::api::core::v1::PodSpec;
 
 /// A PVC that a pod mounts.
@@ -18,7 +19,7 @@ pub(crate) fn of_pod(pod: &str, spec: &PodSpec) -> Vec<PodClaim> {
         .filter_map(|volume| match &volume.persistent_volume_claim {
             Some(source) => Some(PodClaim { name: source.claim_name.clone(), ephemeral: false }),
             None if volume.ephemeral.is_some() => {
-                Some(PodClaim { name: format!("{pod}-{}", volume.name), ephemeral: true })
+                Some(PodClaim { name: ephemeral_claim_name(pod, &volume.name), ephemeral: true })
             }
             None => None,
         })

@@ -1,8 +1,9 @@
 //! The scheduler's view of a node, updated as pods come and go.
 
-use crate::pod::{HostPort, PodInfo};
+use crate::pod::PodInfo;
 use crate::resources::{Resources, value};
 use crate::signature::Signature;
+use isopod_rules::host_ports::HostPort;
 use isopod_rules::taints;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use std::collections::{BTreeMap, HashMap};
@@ -83,10 +84,7 @@ impl NodeInfo {
     }
     /// The first taint that excludes pods with these tolerations.
     pub fn refuses(&self, tolerations: &[Toleration]) -> Option<&Taint> {
-        self.taints
-            .iter()
-            .filter(|taint| taint.effect == "NoSchedule" || taint.effect == "NoExecute")
-            .find(|taint| !tolerations.iter().any(|toleration| taints::tolerates(toleration, taint)))
+        taints::untolerated(&self.taints, tolerations, &["NoSchedule", "NoExecute"])
     }
     /// Adds a pod, which must not be on the node yet.
     pub fn add_pod(&mut self, pod: Arc<PodInfo>) {

@@ -4,32 +4,13 @@ use crate::claim::{self, PodClaim};
 use crate::peers::Relations;
 use crate::resources::{Resources, pod_requests};
 use isopod_rules::devices;
+use isopod_rules::host_ports::HostPort;
 use isopod_rules::node_affinity::NodeAffinity;
+use isopod_rules::priority::priority;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
-
-/// A host port of a pod.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct HostPort {
-    /// `TCP`, `UDP` or `SCTP`.
-    pub protocol: String,
-    /// Address; `0.0.0.0` is all.
-    pub ip: String,
-    /// Port.
-    pub port: i32,
-}
-
-impl HostPort {
-    /// Whether the two ports conflict on one node.
-    pub fn conflicts(&self, other: &HostPort) -> bool {
-        const ANY: &str = "0.0.0.0";
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (self.ip == other.ip || self.ip == ANY || other.ip == ANY)
-    }
-}
 
 fn gates(pod: &Pod, spec: &PodSpec) -> Vec<String> {
     let awaited = devices::claims_of(pod).iter().filter(|claim| devices::claim_name(pod, claim).is_err());
@@ -111,28 +92,13 @@ impl PodShape {
         let default = Default::default();
         let spec = pod.spec.as_ref().unwrap_or(&default);
         let init = spec.init_containers.iter().flatten();
-        let mut host_ports: Vec<HostPort> = init
-            .clone()
-            .filter(|c| c.restart_policy.as_deref() == Some("Always"))
-            .chain(&spec.containers)
-            .flat_map(|c| c.ports.iter().flatten())
-            .filter_map(|p| {
-                Some(HostPort {
-                    protocol: p.protocol.clone().unwrap_or_else(|| "TCP".into()),
-                    ip: p.host_ip.clone().filter(|ip| !ip.is_empty()).unwrap_or_else(|| "0.0.0.0".into()),
-                    port: p.host_port.filter(|port| *port > 0)?,
-                })
-            })
-            .collect();
-        host_ports.sort();
-        host_ports.dedup();
         PodShape {
             namespace: pod.metadata.namespace.as_deref().unwrap_or_default().into(),
             labels: pod.metadata.labels.clone().unwrap_or_default(),
-            priority: spec.priority.unwrap_or(0),
+            priority: priority(&pod),
             requests: pod_requests(spec, pod.status.as_ref(), false),
             nonzero_requests: pod_requests(spec, pod.status.as_ref(), true),
-            host_ports,
+            host_ports: HostPort::all_of(spec),
             affinity: NodeAffinity::new(spec),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
             images: init.chain(&spec.containers).filter_map(|c| c.image.clone()).collect(),

@@ -6,6 +6,7 @@
 use futures::future::BoxFuture;
 use isopod_client::Informers;
 use isopod_metrics::{Exposition, Type};
+use isopod_rules::pod::is_terminal;
 use isopod_scheduler_core::resources::{Resources, pod_limits, pod_requests};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub fn resource_metrics(informers: &Informers) -> BoxFuture<'static, String> {
 }
 
 fn render(mut pods: Vec<Arc<Pod>>) -> String {
-    pods.retain(|pod| !crate::state::finished(pod));
+    pods.retain(|pod| !is_terminal(pod));
     let mut out = Exposition::default();
     let help = "[STABLE] A pod's limit of a resource, including init containers and overhead.";
     write(out.family("kube_pod_resource_limit", Type::Gauge, help), &pods, pod_limits);

@@ -1,6 +1,7 @@
 //! The scheduler's state, updated from watch events.
 
 use isopod_client::Change;
+use isopod_rules::pod::is_terminal;
 use isopod_scheduler_core::arrivals::Trigger;
 use isopod_scheduler_core::framework::{ClusterEvent, Profile};
 use isopod_scheduler_core::gangs::Gangs;
@@ -73,11 +74,6 @@ pub(crate) struct State {
     pub(crate) preempting: HashMap<String, Vec<&'static str>>,
     /// PodGroups, if gang scheduling is enabled.
     pub(crate) gangs: Option<Gangs>,
-}
-
-pub(crate) fn finished(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 pub(crate) fn nominated(pod: &Pod) -> Option<&str> {
@@ -295,7 +291,7 @@ impl State {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let node = pod.spec.as_ref().and_then(|s| s.node_name.clone()).unwrap_or_default();
         let never_runs = node.is_empty() && pod.metadata.deletion_timestamp.is_some();
-        if matches!(change, Change::Deleted(_)) || finished(pod) || never_runs {
+        if matches!(change, Change::Deleted(_)) || is_terminal(pod) || never_runs {
             self.queue.remove(&uid);
             self.assumed.remove(&uid);
             self.cancel(&uid, Cancelled::PodGone);

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::json;
+use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{AttachedVolume, Node, Pod};
 use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSpec};
@@ -275,7 +276,7 @@ impl Changes {
         }
         let since = *seen.unneeded.get_or_insert(now);
         let key = volume.in_status();
-        let ready = view.node.is_some_and(|node| taints::condition_status(node, "Ready") == Some("True"));
+        let ready = view.node.is_some_and(is_ready);
         let left = PATIENCE.saturating_sub(until(now, since));
         let lost = !ready && left.is_zero() && view.force_detach;
         let out = view.node.is_some_and(|node| taints::of(node).iter().any(|t| t.key == OUT_OF_SERVICE));

@@ -1,6 +1,8 @@
 //! A pod's resource request, against which utilization is measured.
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use isopod_rules::pod::long_running;
+use isopod_rules::resources::requests;
+use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::replicas::milli;
 use crate::meta::Meta;
@@ -22,15 +24,14 @@ pub(super) fn of_pod(pod: &Pod, resource: &str, container: Option<&str>) -> Resu
     let Some(spec) = &pod.spec else { return Ok(0) };
     let own = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     if container.is_none() && own.is_some_and(|requests| !requests.is_empty()) {
-        let request = whole(spec, resource);
+        let request = requests(spec).get(resource).map(|amount| amount.milli_value());
         return request.ok_or_else(|| RequestError::PodLevel {
             resource: resource.to_owned(),
             pod: pod.name().to_owned(),
         });
     }
-    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
     let mut sum = 0_i64;
-    for one in spec.containers.iter().chain(sidecars) {
+    for one in long_running(spec) {
         if container.is_some_and(|name| name != one.name) {
             continue;
         }
@@ -52,37 +53,8 @@ pub(super) fn of_pod(pod: &Pod, resource: &str, container: Option<&str>) -> Resu
     }
 }
 
-fn is_sidecar(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
-}
-
 fn requested(container: &Container, resource: &str) -> Option<i64> {
     container.resources.as_ref()?.requests.as_ref()?.get(resource).map(milli)
-}
-
-fn add(one: Option<i64>, other: Option<i64>) -> Option<i64> {
-    one.into_iter().chain(other).reduce(i64::saturating_add)
-}
-
-/// The request of a pod with pod-level resources, as the scheduler computes it: a missing value falls back to the
-/// containers' sum or the init containers' peak, and overhead is added.
-fn whole(spec: &PodSpec, resource: &str) -> Option<i64> {
-    let own = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get(resource));
-    let overhead = spec.overhead.as_ref().and_then(|overhead| overhead.get(resource));
-    add(own.map(milli).or_else(|| of_containers(spec, resource)), overhead.map(milli))
-}
-
-fn of_containers(spec: &PodSpec, resource: &str) -> Option<i64> {
-    let running = spec.containers.iter().map(|container| requested(container, resource)).fold(None, add);
-    let (mut sidecars, mut start) = (None, None);
-    for container in spec.init_containers.iter().flatten() {
-        let needed = add(sidecars, requested(container, resource));
-        if is_sidecar(container) {
-            sidecars = needed;
-        }
-        start = start.max(needed);
-    }
-    add(running, sidecars).max(start)
 }
 
 #[cfg(test)]

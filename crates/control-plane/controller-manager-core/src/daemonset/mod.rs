@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_backoff::Exponential;
+use isopod_rules::node_affinity::NodeAffinity;
+use isopod_rules::taints::untolerated;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Pod, Toleration};
@@ -22,7 +24,6 @@ use crate::claim::claim;
 use crate::history::REVISION_HASH;
 use crate::labels;
 use crate::meta::{Meta, reference, until};
-use crate::node_match::{affinity, untolerated};
 use crate::node_summary::NodeSummary;
 use crate::plan::{Action, Event, Plan, Step};
 use crate::pods;
@@ -73,6 +74,8 @@ struct Pass<'a> {
     set: &'a DaemonSet,
     spec: &'a DaemonSetSpec,
     nodes: Vec<Arc<NodeSummary>>,
+    /// The node selector and affinity of the set's pods.
+    affinity: NodeAffinity,
     /// The tolerations of the set's pods.
     tolerations: Vec<Toleration>,
     /// Pods by their assigned or target node, without those that have finished and are being deleted.
@@ -128,6 +131,7 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
         set,
         spec,
         nodes: view.nodes,
+        affinity: spec.template.spec.as_ref().map(NodeAffinity::new).unwrap_or_default(),
         tolerations,
         by_node,
         hash: current.hash,
@@ -167,12 +171,12 @@ impl Pass<'_> {
     fn wants(&self, node: &NodeSummary) -> (bool, bool) {
         let Some(template) = &self.spec.template.spec else { return (false, false) };
         let named = template.node_name.as_deref().unwrap_or_default();
-        if (!named.is_empty() && named != node.name) || !affinity(template, node) {
+        if (!named.is_empty() && named != node.name) || !self.affinity.matches(&node.name, &node.labels) {
             return (false, false);
         }
         let (taints, tolerations) = (&node.taints, &self.tolerations);
-        if untolerated(taints, tolerations, &["NoSchedule", "NoExecute"]) {
-            return (false, !untolerated(taints, tolerations, &["NoExecute"]));
+        if untolerated(taints, tolerations, &["NoSchedule", "NoExecute"]).is_some() {
+            return (false, untolerated(taints, tolerations, &["NoExecute"]).is_none());
         }
         (true, true)
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_api::quantity::Quantity;
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice, ForZone};
 
@@ -38,10 +39,7 @@ pub fn wanted(service: &Service) -> bool {
 /// A node's zone and allocatable millicores, if the node counts. Unknown values are `None` and zero.
 pub fn part(node: &Node) -> Option<(Option<&String>, i64)> {
     let status = node.status.as_ref();
-    let ready = status.and_then(|status| status.conditions.as_ref()?.iter().find(|c| c.type_ == "Ready"));
-    if EXCLUDED.iter().any(|label| node.labels().contains_key(*label))
-        || ready.is_none_or(|ready| ready.status != "True")
-    {
+    if EXCLUDED.iter().any(|label| node.labels().contains_key(*label)) || !is_ready(node) {
         return None;
     }
     let processors = status.and_then(|status| status.allocatable.as_ref()?.get("cpu"));

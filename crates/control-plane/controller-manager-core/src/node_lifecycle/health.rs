@@ -8,19 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use isopod_api::object::typed;
+use isopod_rules::node::{condition_status, region_and_zone};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use super::taints::{self, NOT_READY, UNREACHABLE, condition_status};
+use super::taints::{self, NOT_READY, UNREACHABLE};
 use super::zones::{Limiter, ZoneState, state};
 use crate::meta::{Meta, reference};
 use crate::node_summary::{NodeSummary, heartbeat};
 use crate::plan::{Action, Event, Observation, Outcome, Plan, Step};
 use conditions::{mark_unready, unknown};
 
-/// The labels with a node's zone and region; the deprecated one takes precedence.
-const ZONE: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
-const REGION: [&str; 2] = ["failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"];
 /// The label of nodes that do not count towards the health of their zone.
 const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 
@@ -104,10 +102,9 @@ pub struct Monitor {
 
 /// The zone as upstream's metrics label it.
 fn zone(labels: &BTreeMap<String, String>) -> String {
-    let label = |keys: [&str; 2]| keys.iter().find_map(|key| labels.get(*key)).map_or("", String::as_str);
-    match (label(REGION), label(ZONE)) {
-        ("", "") => String::new(),
-        (region, zone) => format!("{region}:\0:{zone}"),
+    match region_and_zone(labels) {
+        ["", ""] => String::new(),
+        [region, zone] => format!("{region}:\0:{zone}"),
     }
 }
 

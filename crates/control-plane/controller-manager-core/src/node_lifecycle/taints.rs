@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use isopod_api::json;
+use isopod_rules::node::{condition_status, is_ready};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
@@ -23,12 +24,6 @@ const BY_CONDITION: [(&str, &str, &str); 6] = [
     ("NetworkUnavailable", "True", "node.kubernetes.io/network-unavailable"),
     ("PIDPressure", "True", "node.kubernetes.io/pid-pressure"),
 ];
-
-/// Status of a condition of the node.
-pub fn condition_status<'a>(node: &'a Node, kind: &str) -> Option<&'a str> {
-    let conditions = node.status.as_ref()?.conditions.as_ref()?;
-    conditions.iter().find(|condition| condition.type_ == kind).map(|condition| condition.status.as_str())
-}
 
 /// The node's taints.
 pub fn of(node: &Node) -> &[Taint] {
@@ -58,7 +53,7 @@ pub fn reconcile(node: &Node, now: Timestamp) -> Plan {
     let wanted = wanted_no_schedule(node);
     let managed =
         |key: &str| key == UNSCHEDULABLE || BY_CONDITION.iter().any(|(_, _, managed)| *managed == key);
-    let ready = condition_status(node, "Ready") == Some("True");
+    let ready = is_ready(node);
     let mut next: Vec<Taint> = of(node)
         .iter()
         .filter(|taint| match taint.effect.as_str() {

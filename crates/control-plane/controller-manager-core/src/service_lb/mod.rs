@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::{Value, json};
+use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -251,11 +252,8 @@ fn nodes_with_endpoint(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
 
 /// Whether a node accepts external traffic: it is ready, not about to be removed, and not excluded by its label.
 fn is_eligible(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let ready =
-        conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    ready
+    is_ready(node)
         && !node.deleting()
         && !node.labels().contains_key(EXCLUDED)
         && !taints.any(|taint| taint.key == TO_BE_DELETED)

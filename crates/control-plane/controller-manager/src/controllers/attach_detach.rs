@@ -11,6 +11,8 @@ use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Write;
 use isopod_controller_manager_core::pods;
 use isopod_controller_manager_core::storage_protection::claims_of;
+use isopod_rules::node::condition_status;
+use isopod_rules::volumes::ephemeral_claim_name;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use parking_lot::Mutex;
@@ -68,7 +70,7 @@ impl VolumeCaches {
         let claim = self.claims.get(&ObjectKey::new(pod.namespace(), name))?;
         let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let ephemeral =
-            volumes.any(|v| v.ephemeral.is_some() && name == format!("{}-{}", pod.name(), v.name));
+            volumes.any(|v| v.ephemeral.is_some() && name == ephemeral_claim_name(pod.name(), &v.name));
         if ephemeral && !claim.controlled_by(pod.uid()) {
             return None;
         }
@@ -129,9 +131,7 @@ impl VolumeCaches {
 /// The node fields that affect its volumes.
 fn facts(node: &Node) -> impl PartialEq + '_ {
     let status = node.status.as_ref();
-    let ready = status
-        .and_then(|status| status.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready"))
-        .map(|condition| &condition.status);
+    let ready = condition_status(node, "Ready");
     (
         status.map(|status| (&status.volumes_attached, &status.volumes_in_use)),
         ready,

@@ -4,6 +4,7 @@ use isopod_client::{ObjectKey, WorkQueue};
 use isopod_controller_manager_core::attach_detach::Volume as CsiVolume;
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::selinux_warning::VolumeUsers;
+use isopod_rules::volumes::claim_name;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use parking_lot::Mutex;
@@ -42,10 +43,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
     let (pods, claims, volumes, drivers) = (pods.store(), claims.store(), volumes.store(), drivers.store());
     let labelled = move |pod: &Pod, volume: &Volume| {
-        let name = match &volume.persistent_volume_claim {
-            Some(source) => source.claim_name.clone(),
-            None => volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name(), volume.name))?,
-        };
+        let name = claim_name(pod.name(), volume)?;
         let claim = claims.get(&ObjectKey::new(pod.namespace(), &name))?;
         let bound = volumes.get(&ObjectKey::new("", claim.spec.as_ref()?.volume_name.as_deref()?))?;
         let is_held = bound.spec.as_ref()?.claim_ref.as_ref()?.uid.as_deref() == Some(claim.uid());

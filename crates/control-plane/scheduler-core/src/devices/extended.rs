@@ -6,6 +6,7 @@
 use super::{Devices, NodeInfo, PodInfo, selectors};
 use isopod_cel::Budget;
 use isopod_rules::devices::{BY_CLASS, EXTENDED};
+use isopod_rules::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest};
 use k8s_openapi::api::resource::v1::{
     DeviceClaim, DeviceClass, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
@@ -163,8 +164,7 @@ fn add_requests(
     };
     let all = init.iter().chain(&spec.containers).enumerate();
     let all = all.map(|(at, c)| (at, c, count(c, resource))).filter(|(.., count)| *count > 0);
-    let is_passing =
-        |at: usize, c: &Container| at < init.len() && c.restart_policy.as_deref() != Some("Always");
+    let is_passing = |at: usize, c: &Container| at < init.len() && !is_sidecar(c);
     let (passing, staying): (Vec<_>, Vec<_>) = all.partition(|(at, c, _)| is_passing(*at, c));
     let kept: Vec<_> = staying.iter().map(|(at, c, count)| (*at, *count, request(*at, c, *count))).collect();
     mappings.extend(staying.iter().zip(&kept).map(|((_, c, _), (.., of))| mapping(c, &of.name)));

@@ -1,8 +1,8 @@
 //! NodePorts: rejects nodes on which a host port of the pod is in use.
 
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
-use crate::pod::HostPort;
 use crate::{Cache, PodInfo};
+use isopod_rules::host_ports::HostPort;
 
 /// The plugin.
 pub struct NodePorts;

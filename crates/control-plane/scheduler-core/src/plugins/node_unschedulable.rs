@@ -2,7 +2,7 @@
 
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
 use crate::{Cache, NodeInfo, PodInfo};
-use isopod_rules::taints::tolerates;
+use isopod_rules::taints::is_tolerated;
 use k8s_openapi::api::core::v1::Taint;
 
 /// The plugin.
@@ -14,7 +14,7 @@ fn tolerated(pod: &PodInfo) -> bool {
         effect: "NoSchedule".into(),
         ..Taint::default()
     };
-    pod.tolerations.iter().any(|toleration| tolerates(toleration, &taint))
+    is_tolerated(&taint, &pod.tolerations)
 }
 
 fn open(node: &NodeInfo) -> bool {

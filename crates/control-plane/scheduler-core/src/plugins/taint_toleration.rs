@@ -2,7 +2,7 @@
 
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection, Score, normalize_to_max};
 use crate::{Cache, NodeInfo, PodInfo};
-use isopod_rules::taints::tolerates;
+use isopod_rules::taints::is_tolerated;
 use k8s_openapi::api::core::v1::Taint;
 
 /// The plugin.
@@ -10,7 +10,7 @@ pub struct TaintToleration;
 
 /// The number of `PreferNoSchedule` taints that the pod does not tolerate.
 fn untolerated_soft_taints(pod: &PodInfo, node: &NodeInfo) -> usize {
-    let covered = |taint: &Taint| pod.tolerations.iter().any(|toleration| tolerates(toleration, taint));
+    let covered = |taint: &Taint| is_tolerated(taint, &pod.tolerations);
     node.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !covered(t)).count()
 }
 
