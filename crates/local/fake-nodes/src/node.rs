@@ -37,11 +37,6 @@ pub(crate) fn is_simulated(node: &Node) -> bool {
     node.annotations().get(FAKE_NODE).is_some_and(|value| value == FAKE)
 }
 
-pub(crate) fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
 pub(crate) fn internal_ips(node: &Node) -> Vec<String> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     addresses.filter(|address| address.type_ == "InternalIP").map(|address| address.address.clone()).collect()
@@ -146,6 +141,8 @@ pub(crate) fn lease(node: &Node, now: Timestamp) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use isopod_rules::node::is_ready;
+
     use super::*;
     use isopod_api::object::{typed, value_of};
 

@@ -5,6 +5,7 @@
 
 use isopod_kubelet_core::conditions::conditions;
 use isopod_kubelet_core::spec;
+use isopod_rules::pod::is_terminal_phase;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, HostIP, Pod,
@@ -60,7 +61,7 @@ pub(crate) fn next_step(
     let is_deleted = pod.metadata.deletion_timestamp.is_some();
     let is_of_job = pod.owner_references().iter().any(|owner| owner.kind == "Job");
     let phase = match pod.status.as_ref().and_then(|status| status.phase.as_deref()) {
-        Some("Succeeded" | "Failed") => {
+        Some(phase) if is_terminal_phase(phase) => {
             // With a grace period of zero, only finalizers keep the pod.
             let is_waiting = is_deleted && pod.metadata.deletion_grace_period_seconds != Some(0);
             return if is_waiting { Step::Remove } else { Step::Nothing };
@@ -148,6 +149,7 @@ mod tests {
     use super::*;
     use isopod_api::object::{typed, value_of};
     use isopod_api::{Value, json};
+    use isopod_rules::pod::is_ready;
 
     fn pod(metadata: Value, mut spec: Value) -> Pod {
         spec["containers"] = json!([{"name": "main", "image": "a"}]);
@@ -168,11 +170,6 @@ mod tests {
             }
         }
         panic!("the status keeps changing: {phases:?}");
-    }
-
-    fn is_ready(pod: &Pod) -> bool {
-        let conditions = pod.status.as_ref().unwrap().conditions.as_ref().unwrap();
-        conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::{Config, node, pod};
 use futures::future::join_all;
 use isopod_api::object::value_of;
 use isopod_client::{Clock, Informers, ObjectKey, Store, Subscription, SystemClock, WorkQueue};
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use std::time::Duration;
 
@@ -140,7 +141,7 @@ impl Simulator<'_> {
         let Some(pod) = self.pods.get(key) else { return Ok(()) };
         let node = self.nodes.find("", pod::node_name(&pod));
         // The pods of a failed node are left to the node lifecycle controller.
-        let Some(node) = node.filter(|node| node::is_simulated(node) && node::is_ready(node)) else {
+        let Some(node) = node.filter(|node| node::is_simulated(node) && is_ready(node)) else {
             return Ok(());
         };
         let allocate = || self.pod_ips.allocate(&|ip| !self.pods.by_index(BY_IP, ip).is_empty());

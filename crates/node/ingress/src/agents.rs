@@ -8,6 +8,7 @@
 use crate::watches::resource;
 use isopod_api::keys::{INGRESS_LISTENERS, INGRESS_NODE};
 use isopod_client::Scope;
+use isopod_rules::node::is_unreachable;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
 use kube::core::DynamicObject;
@@ -45,9 +46,7 @@ pub(crate) struct Announcement {
 impl Announcement {
     /// What an agent has announced. `None` unless it is chosen and its heartbeats arrive.
     pub(crate) fn of(node: &Node) -> Option<Self> {
-        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let is_lost = conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
-        if is_lost || !is_ingress_node(node) {
+        if is_unreachable(node) || !is_ingress_node(node) {
             return None;
         }
         let listeners =

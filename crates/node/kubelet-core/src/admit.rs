@@ -1,9 +1,15 @@
 //! Pod admission on the node. It repeats the scheduler's checks, because the scheduler may have been bypassed or may
 //! have seen stale state.
 
+use std::collections::BTreeMap;
+
 use isopod_rules::devices::extended_claim;
+use isopod_rules::host_ports::HostPort;
+use isopod_rules::node_affinity::NodeAffinity;
+use isopod_rules::priority::has_system_priority;
+use isopod_rules::qos::QosClass;
 use isopod_rules::taints;
-use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
 use crate::resources::{self, Amounts};
 use crate::spec;
@@ -78,13 +84,16 @@ pub fn admit<'a>(
 /// Whether a pod is static or has a system priority.
 #[must_use]
 pub fn is_critical(pod: &Pod, is_static: bool) -> bool {
-    is_static || spec::of(pod).priority.is_some_and(|p| p >= crate::cgroup::SYSTEM_CRITICAL)
+    is_static || has_system_priority(pod)
 }
 
 fn under_pressure(pod: &Pod, p: Pressure, critical: bool) -> Result<(), Refusal> {
     let mut list = vec![];
-    let spared = resources::qos_of(pod) != "BestEffort"
-        || tolerates(pod, &taint("node.kubernetes.io/memory-pressure", "", "NoSchedule"));
+    let spared = QosClass::of(pod) != QosClass::BestEffort
+        || taints::is_tolerated(
+            &taint("node.kubernetes.io/memory-pressure", "", "NoSchedule"),
+            tolerations(pod),
+        );
     if p.memory && (!spared || p.disk || p.pids) {
         list.push("MemoryPressure");
     }
@@ -127,18 +136,9 @@ fn groups_policy(pod: &Pod, node: &Node) -> Result<(), Refusal> {
 }
 
 fn affinity(pod: &Pod, node: &Node) -> Result<(), Refusal> {
-    let s = spec::of(pod);
-    let labels = node.metadata.labels.as_ref();
-    let label = |key: &str| labels.and_then(|l| l.get(key)).map(String::as_str);
-    let by_selector = s.node_selector.iter().flatten().all(|(k, v)| label(k) == Some(v));
-    let required = s
-        .affinity
-        .as_ref()
-        .and_then(|a| a.node_affinity.as_ref())
-        .and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref());
-    let name = node.metadata.name.as_deref().unwrap_or_default();
-    let by_affinity = required.is_none_or(|r| r.node_selector_terms.iter().any(|t| term(t, &label, name)));
-    if by_selector && by_affinity {
+    let none = BTreeMap::new();
+    let labels = node.metadata.labels.as_ref().unwrap_or(&none);
+    if NodeAffinity::new(spec::of(pod)).matches(node.metadata.name.as_deref().unwrap_or_default(), labels) {
         return Ok(());
     }
     Err(refuse(
@@ -147,37 +147,9 @@ fn affinity(pod: &Pod, node: &Node) -> Result<(), Refusal> {
     ))
 }
 
-fn term<'a>(t: &NodeSelectorTerm, label: &impl Fn(&str) -> Option<&'a str>, name: &str) -> bool {
-    let expressions = t.match_expressions.as_deref().unwrap_or_default();
-    let fields = t.match_fields.as_deref().unwrap_or_default();
-    // An empty term matches nothing.
-    !(expressions.is_empty() && fields.is_empty())
-        && expressions.iter().all(|r| requirement(r, label(&r.key)))
-        && fields.iter().all(|r| requirement(r, (r.key == "metadata.name").then_some(name)))
-}
-
-pub(crate) fn requirement(r: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let values = r.values.as_deref().unwrap_or_default();
-    let listed = value.is_some_and(|v| values.iter().any(|x| x == v));
-    let order = || {
-        let left = value?.parse::<i64>().ok()?;
-        let right = values.first()?.parse::<i64>().ok()?;
-        Some(left.cmp(&right))
-    };
-    match r.operator.as_str() {
-        "In" => listed,
-        "NotIn" => !listed,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => order() == Some(std::cmp::Ordering::Greater),
-        "Lt" => order() == Some(std::cmp::Ordering::Less),
-        _ => false,
-    }
-}
-
 fn tainted(pod: &Pod, node: &Node) -> Result<(), Refusal> {
     let list = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
-    if list.iter().any(|t| t.effect == "NoExecute" && !tolerates(pod, t)) {
+    if taints::untolerated(list, tolerations(pod), &["NoExecute"]).is_some() {
         let text = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
         return Err(refuse("TaintToleration", text));
     }
@@ -188,37 +160,17 @@ fn taint(key: &str, value: &str, effect: &str) -> Taint {
     Taint { key: key.into(), value: Some(value.into()), effect: effect.into(), time_added: None }
 }
 
-/// Whether a pod tolerates a taint.
-#[must_use]
-pub fn tolerates(pod: &Pod, t: &Taint) -> bool {
-    spec::of(pod).tolerations.iter().flatten().any(|x| taints::tolerates(x, t))
-}
-
-/// Host ports of a pod: address, protocol, port.
-fn host_ports(pod: &Pod) -> Vec<(String, String, i32)> {
-    let sidecars = spec::init(pod).iter().filter(|c| spec::is_sidecar(c));
-    spec::main(pod)
-        .iter()
-        .chain(sidecars)
-        .flat_map(|c| c.ports.iter().flatten())
-        .filter_map(|p| {
-            let port = p.host_port.or(spec::host_network(pod).then_some(p.container_port))?;
-            let ip = p.host_ip.clone().filter(|i| !i.is_empty()).unwrap_or_else(|| "0.0.0.0".into());
-            Some((ip, p.protocol.clone().unwrap_or_else(|| "TCP".into()), port))
-        })
-        .collect()
+fn tolerations(pod: &Pod) -> &[Toleration] {
+    spec::of(pod).tolerations.as_deref().unwrap_or_default()
 }
 
 fn ports<'a>(pod: &Pod, others: impl Iterator<Item = &'a Pod>) -> Result<(), Refusal> {
-    let wanted = host_ports(pod);
+    let wanted = HostPort::all_of(spec::of(pod));
     if wanted.is_empty() {
         return Ok(());
     }
-    let any = |ip: &str| ip == "0.0.0.0" || ip == "::";
-    let clash = others.flat_map(host_ports).any(|(ip, protocol, port)| {
-        wanted.iter().any(|w| w.1 == protocol && w.2 == port && (w.0 == ip || any(&w.0) || any(&ip)))
-    });
-    if clash {
+    let mut taken = others.flat_map(|other| HostPort::all_of(spec::of(other)));
+    if taken.any(|taken| wanted.iter().any(|port| port.conflicts(&taken))) {
         let text = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
         return Err(refuse("NodePorts", text));
     }

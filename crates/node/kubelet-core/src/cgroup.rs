@@ -1,5 +1,7 @@
 //! cgroup names and values, matching upstream's cgroupfs driver.
 
+use isopod_rules::priority::{NODE_CRITICAL, has_system_priority};
+use isopod_rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::resources;
@@ -9,18 +11,16 @@ use crate::spec;
 pub const ROOT: &str = "/kubepods";
 /// Length of a CPU quota period, in microseconds.
 pub const QUOTA_PERIOD_US: i64 = 100_000;
-/// Priority from which a pod counts as critical to its node.
-pub const SYSTEM_CRITICAL: i32 = 2_000_000_000;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 const MIN_QUOTA_US: i64 = 1000;
 
 /// The cgroup of a QoS class.
 #[must_use]
-pub fn qos_parent(class: &str) -> String {
+pub fn qos_parent(class: QosClass) -> String {
     match class {
-        "Guaranteed" => ROOT.to_owned(),
-        other => format!("{ROOT}/{}", other.to_ascii_lowercase()),
+        QosClass::Guaranteed => ROOT.to_owned(),
+        other => format!("{ROOT}/{}", other.name().to_ascii_lowercase()),
     }
 }
 
@@ -28,7 +28,7 @@ pub fn qos_parent(class: &str) -> String {
 #[must_use]
 pub fn of_pod(pod: &Pod) -> String {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    format!("{}/pod{uid}", qos_parent(resources::qos_of(pod)))
+    format!("{}/pod{uid}", qos_parent(QosClass::of(pod)))
 }
 
 /// `cpu.shares` for a request in milli-CPUs.
@@ -141,8 +141,8 @@ pub fn container_limits(pod: &Pod, c: &Container) -> Limits {
 pub fn swap_bytes(pod: &Pod, c: &Container, memory_capacity_bytes: i64, swap_bytes: i64) -> i64 {
     let request = resources::requests(c).get("memory").copied().unwrap_or(0);
     let limit = resources::limits(c).get("memory").copied().unwrap_or(0);
-    let critical = spec::of(pod).priority.is_some_and(|p| p >= SYSTEM_CRITICAL);
-    let may = resources::qos_of(pod) == "Burstable" && !critical && request > 0 && request != limit;
+    let critical = has_system_priority(pod);
+    let may = QosClass::of(pod) == QosClass::Burstable && !critical && request > 0 && request != limit;
     if !may || request > memory_capacity_bytes {
         return 0;
     }
@@ -157,11 +157,11 @@ pub fn swap_bytes(pod: &Pod, c: &Container, memory_capacity_bytes: i64, swap_byt
 #[must_use]
 pub fn oom_score_adj(pod: &Pod, c: &Container, memory_capacity_bytes: i64) -> i64 {
     // By name, because a static pod has no priority value.
-    let critical = spec::of(pod).priority_class_name.as_deref() == Some("system-node-critical");
-    match resources::qos_of(pod) {
+    let critical = spec::of(pod).priority_class_name.as_deref() == Some(NODE_CRITICAL.0);
+    match QosClass::of(pod) {
         _ if critical => -997,
-        "Guaranteed" => -997,
-        "BestEffort" => 1000,
+        QosClass::Guaranteed => -997,
+        QosClass::BestEffort => 1000,
         _ => {
             let spare = spare_request(pod);
             let score = |c: &Container| burstable(c, spare, memory_capacity_bytes);
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!((quota_us(0), quota_us(5), quota_us(500)), (-1, 1000, 50_000));
         assert_eq!((weight(0), weight(2), weight(262_144)), (1, 1, 10_000));
         assert_eq!((weight(102), weight(256), weight(1024), weight(2048)), (17, 35, 100, 174));
-        assert_eq!(qos_parent("Guaranteed"), "/kubepods");
+        assert_eq!(qos_parent(QosClass::Guaranteed), "/kubepods");
         let swap = |requests: &str, limits: &str| {
             let amounts = |text: &str| isopod_api::json!({"memory": text});
             let resources = isopod_api::json!({"requests": amounts(requests), "limits": amounts(limits)});
@@ -212,7 +212,7 @@ mod tests {
             (swap("100", "200"), swap("100", "100"), swap("0", "100"), swap("2000", "3000")),
             (50, 0, 0, 0)
         );
-        assert_eq!(qos_parent("BestEffort"), "/kubepods/besteffort");
+        assert_eq!(qos_parent(QosClass::BestEffort), "/kubepods/besteffort");
     }
 
     #[test]

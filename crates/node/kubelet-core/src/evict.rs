@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use isopod_api::quantity::{Format, Quantity};
+use isopod_rules::priority::{has_system_priority, priority};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::resources;
@@ -59,7 +60,7 @@ impl Candidate<'_> {
 /// Whether a pod may be evicted at all.
 #[must_use]
 pub fn evictable(pod: &Pod) -> bool {
-    spec::of(pod).priority.is_none_or(|p| p < crate::cgroup::SYSTEM_CRITICAL)
+    !has_system_priority(pod)
 }
 
 /// The pod to evict, if any may be.
@@ -68,7 +69,7 @@ pub fn first<'c, 'a>(candidates: &'c [Candidate<'a>], r: Resource) -> Option<&'c
     candidates.iter().filter(|c| evictable(c.pod)).min_by_key(|c| {
         let excess = c.used - c.request(r);
         let modest = r != Resource::Pids && excess <= 0;
-        (modest, spec::of(c.pod).priority.unwrap_or(0), Reverse(excess))
+        (modest, priority(c.pod), Reverse(excess))
     })
 }
 

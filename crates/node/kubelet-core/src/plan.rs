@@ -12,6 +12,7 @@ mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use isopod_rules::pod::is_terminal;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 
@@ -171,11 +172,10 @@ impl Planner<'_, '_> {
     /// Whether the pod must not run: it is deleted, terminated by the kubelet, or complete.
     fn over(&self) -> bool {
         let pod = self.input.pod;
-        let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
         pod.metadata.deletion_timestamp.is_some()
             || self.memory.removed
             || self.memory.ending.is_some()
-            || matches!(phase, Some("Succeeded" | "Failed"))
+            || is_terminal(pod)
             || (!self.memory.restarting_all && self.complete())
     }
 
@@ -259,7 +259,7 @@ impl Planner<'_, '_> {
     /// terminal phase in the API first, since without its containers nothing else says that it has run.
     fn gives_up_storage(&self) -> bool {
         let status = self.input.pod.status.as_ref();
-        let terminal = matches!(status.and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"));
+        let terminal = is_terminal(self.input.pod);
         let was_evicted = status.and_then(|s| s.reason.as_deref()) == Some("Evicted");
         self.memory.ending.as_ref().is_some_and(|e| e.reason == "Evicted")
             || (terminal && (was_evicted || self.memory.reclaim))

@@ -3,6 +3,7 @@
 //! As upstream, a higher QoS class loses pods only for what the lower classes cannot free, and within a class the pod
 //! that comes closest to covering the rest goes first. Fewer victims are preferred to smaller ones.
 
+use isopod_rules::qos::QosClass;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::admit::{self, Refusal, Shortfall};
@@ -24,8 +25,8 @@ pub fn victims(pod: &Pod, others: &[(&Pod, bool)], short: &[Shortfall]) -> Resul
         missing: short.iter().map(|s| (s.resource.clone(), s.missing())).collect(),
         requests: others.iter().map(requests).collect(),
     };
-    let [best_effort, burstable, guaranteed] = ["BestEffort", "Burstable", "Guaranteed"].map(|class| {
-        let fits = |i: &usize| resources::qos_of(others[*i].0) == class && outranks(pod, others[*i]);
+    let [best_effort, burstable, guaranteed] = QosClass::ALL.map(|class| {
+        let fits = |i: &usize| QosClass::of(others[*i].0) == class && outranks(pod, others[*i]);
         (0..others.len()).filter(fits).collect::<Vec<usize>>()
     });
     let left = need.after(&[&best_effort[..], &burstable, &guaranteed].concat());

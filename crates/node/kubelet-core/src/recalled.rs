@@ -4,6 +4,7 @@
 //! would take such a container for one that never ran, and start it regardless of its restart policy. So it is observed
 //! as the status last reported it, or as lost if it was running, until it is removed like any exited container.
 
+use isopod_rules::pod::is_terminal_phase;
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 
 use crate::observed::{Container, ContainerState, Observed};
@@ -19,7 +20,7 @@ const EXIT_UNKNOWN: &str = "Unknown";
 
 /// The containers in `status` that the runtime has lost, or whose exit it has lost.
 pub(crate) fn containers(status: &PodStatus, observed: &Observed) -> Vec<Container> {
-    let is_terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    let is_terminal = status.phase.as_deref().is_some_and(is_terminal_phase);
     let is_news = |reported: &Container| match (observed.by_id(&reported.id), observed.latest(&reported.name))
     {
         (Some(known), _) => {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use isopod_api::json;
+use isopod_rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
@@ -217,7 +218,7 @@ pub fn changes_pinned(
     ];
     let (.., policy) =
         policies.into_iter().find(|(is_static, resource, _)| *is_static && changes(resource))?;
-    (resources::qos_of(desired) == "Guaranteed")
+    (QosClass::of(desired) == QosClass::Guaranteed)
         .then(|| format!("Resize is infeasible for Guaranteed Pods alongside {policy}"))
 }
 

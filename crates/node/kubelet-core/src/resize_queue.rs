@@ -4,11 +4,13 @@
 
 use std::cmp::Reverse;
 
+use isopod_rules::priority::priority;
+use isopod_rules::qos::QosClass;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::resize::{self, Verdict};
-use crate::{resources, spec};
+use crate::resources;
 
 /// A pod that holds node resources.
 #[derive(Clone, Copy, Debug)]
@@ -24,12 +26,7 @@ fn rank(allocated: &Pod, desired: &Pod, since: Timestamp) -> (bool, Reverse<i32>
     let had = resources::pod_requests(allocated);
     let grows =
         resources::pod_requests(desired).iter().any(|(name, new)| *new > had.get(name).copied().unwrap_or(0));
-    (
-        grows,
-        Reverse(spec::of(desired).priority.unwrap_or(0)),
-        resources::qos_of(desired) != "Guaranteed",
-        since,
-    )
+    (grows, Reverse(priority(desired)), QosClass::of(desired) != QosClass::Guaranteed, since)
 }
 
 /// Whether the resize from `allocated` to `desired`, which waits since `since`, fits after those ahead of it.

@@ -1,8 +1,10 @@
-//! Resource requests, limits and the QoS class of a pod.
+//! A pod's requests and limits as whole numbers, for admission and cgroups.
 
 use std::collections::BTreeMap;
 
 use isopod_api::quantity::Quantity;
+use isopod_api::resource_list::{ResourceList, peak};
+use isopod_rules::pod::long_running;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
@@ -29,7 +31,10 @@ pub type Amounts = BTreeMap<String, i64>;
 /// server refuses such pods.
 #[must_use]
 pub fn amount(name: &str, q: &Text) -> i64 {
-    let Ok(q) = q.0.parse::<Quantity>() else { return 0 };
+    q.0.parse::<Quantity>().map_or(0, |q| in_units(name, q))
+}
+
+fn in_units(name: &str, q: Quantity) -> i64 {
     if name == "cpu" { q.milli_value() } else { q.value() }
 }
 
@@ -85,114 +90,33 @@ pub fn inherited(pod: Option<&ResourceRequirements>, own: &ResourceRequirements)
     all
 }
 
-fn add(to: &mut Amounts, from: &Amounts) {
-    for (name, v) in from {
-        *to.entry(name.clone()).or_default() += v;
-    }
+fn rounded(list: &ResourceList<'_>) -> Amounts {
+    list.iter().map(|(name, amount)| (name.to_owned(), in_units(name, amount))).collect()
 }
 
-fn raise(to: &mut Amounts, from: &Amounts) {
-    for (name, v) in from {
-        let e = to.entry(name.clone()).or_default();
-        *e = (*e).max(*v);
-    }
-}
-
-/// The sum over main containers and sidecars or, if that is more, the largest init container plus the sidecars started
-/// before it.
+/// The most that the pod's containers need at one time, if each needs what `of` returns.
 pub fn total(pod: &Pod, of: impl Fn(&Container) -> Amounts) -> Amounts {
-    let mut sum = Amounts::new();
-    for c in spec::main(pod) {
-        add(&mut sum, &of(c));
-    }
-    let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for c in spec::init(pod) {
-        let mut need = of(c);
-        if spec::is_sidecar(c) {
-            add(&mut sidecars, &need);
-            need.clone_from(&sidecars);
-        } else {
-            add(&mut need, &sidecars);
-        }
-        raise(&mut peak, &need);
-    }
-    add(&mut sum, &sidecars);
-    raise(&mut sum, &peak);
-    sum
+    peak(spec::main(pod).iter().map(&of), spec::init(pod).iter().map(|c| (spec::is_sidecar(c), of(c))))
 }
 
-/// Requests of the whole pod, overhead included; requests at pod level replace the sum.
+/// Requests of the whole pod, overhead included.
 #[must_use]
 pub fn pod_requests(pod: &Pod) -> Amounts {
-    let mut sum = total(pod, requests);
-    let level = spec::of(pod).resources.as_ref();
-    sum.extend(amounts(level.and_then(|r| r.requests.as_ref())));
-    add(&mut sum, &amounts(spec::of(pod).overhead.as_ref()));
-    sum
+    rounded(&isopod_rules::resources::requests(spec::of(pod)))
 }
 
-/// Limits of the whole pod. A resource is absent where one container has no limit for it, since then the
-/// pod has none.
+/// Limits of the whole pod. A resource without a pod-level limit is absent where one container has no limit for it,
+/// since then the pod has none.
 #[must_use]
 pub fn pod_limits(pod: &Pod) -> Amounts {
-    let mut sum = total(pod, limits);
-    let unlimited = |name: &str| {
-        let sidecars = spec::init(pod).iter().filter(|c| spec::is_sidecar(c));
-        spec::main(pod).iter().chain(sidecars).any(|c| limits(c).get(name).is_none_or(|v| *v == 0))
-    };
-    sum.retain(|name, _| !unlimited(name));
-    sum.extend(amounts(spec::of(pod).resources.as_ref().and_then(|r| r.limits.as_ref())));
-    // The overhead limits nothing by itself.
-    for (name, overhead) in amounts(spec::of(pod).overhead.as_ref()) {
-        sum.entry(name).and_modify(|limit| *limit += overhead);
-    }
+    let spec = spec::of(pod);
+    let pod_level = amounts(spec.resources.as_ref().and_then(|r| r.limits.as_ref()));
+    let mut sum = rounded(&isopod_rules::resources::limits(spec));
+    sum.retain(|name, _| {
+        pod_level.contains_key(name)
+            || long_running(spec).all(|c| limits(c).get(name).is_some_and(|v| *v != 0))
+    });
     sum
-}
-
-/// Whether a pod has requests or limits at pod level.
-#[must_use]
-pub fn has_pod_level(pod: &Pod) -> bool {
-    let lists = spec::of(pod).resources.iter().flat_map(|r| [&r.requests, &r.limits]);
-    lists.flatten().any(|list| !list.is_empty())
-}
-
-/// The QoS class: `Guaranteed`, `Burstable` or `BestEffort`.
-#[must_use]
-pub fn qos_class(pod: &Pod) -> &'static str {
-    if let Some(r) = &spec::of(pod).resources
-        && has_pod_level(pod)
-    {
-        return class([r].into_iter());
-    }
-    let all = spec::init(pod).iter().chain(spec::main(pod));
-    static NONE: std::sync::LazyLock<ResourceRequirements> =
-        std::sync::LazyLock::new(ResourceRequirements::default);
-    class(all.map(|c| c.resources.as_ref().unwrap_or(&NONE)))
-}
-
-fn class<'a>(all: impl Iterator<Item = &'a ResourceRequirements>) -> &'static str {
-    let (mut any, mut guaranteed) = (false, true);
-    for r in all {
-        let (requests, limits) = (amounts(r.requests.as_ref()), amounts(r.limits.as_ref()));
-        for name in ["cpu", "memory"] {
-            let request = requests.get(name).copied().unwrap_or(0);
-            let limit = limits.get(name).copied().unwrap_or(0);
-            any |= request > 0 || limit > 0;
-            guaranteed &= limit > 0 && (request == limit || !requests.contains_key(name));
-        }
-    }
-    match (any, guaranteed) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
-    }
-}
-
-/// The class that the API recorded, or the computed one.
-#[must_use]
-pub fn qos_of(pod: &Pod) -> &str {
-    let recorded = pod.status.as_ref().and_then(|s| s.qos_class.as_deref());
-    recorded.unwrap_or_else(|| qos_class(pod))
 }
 
 #[cfg(test)]
@@ -220,22 +144,6 @@ mod tests {
         spec.containers = main;
         spec.init_containers = Some(init);
         pod
-    }
-
-    #[test]
-    fn qos_class_follows_cpu_and_memory_requests_and_limits() {
-        let c = container;
-        let both = [("cpu", "1"), ("memory", "1Gi")];
-        for (main, want) in [
-            (vec![c(&[], &[])], "BestEffort"),
-            (vec![c(&both, &both)], "Guaranteed"),
-            (vec![c(&[], &both)], "Guaranteed"),
-            (vec![c(&both, &both), c(&[], &[])], "Burstable"),
-            (vec![c(&[("cpu", "100m")], &[])], "Burstable"),
-            (vec![c(&[("example.com/x", "1")], &[("example.com/x", "1")])], "BestEffort"),
-        ] {
-            assert_eq!(qos_class(&pod(vec![], main.clone())), want, "{main:?}");
-        }
     }
 
     #[test]

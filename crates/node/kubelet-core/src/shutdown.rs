@@ -1,9 +1,9 @@
 //! Graceful node shutdown: the order in which pods are terminated, and their grace periods.
 
+use isopod_rules::priority::{SYSTEM_CRITICAL, priority};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::admit::Refusal;
-use crate::cgroup::SYSTEM_CRITICAL;
 use crate::memory::Ending;
 use crate::spec;
 
@@ -33,7 +33,7 @@ pub fn periods(seconds: i64, critical_seconds: i64) -> Vec<Period> {
 /// The index of a pod's period, by its priority. `periods` is sorted by priority and not empty.
 #[must_use]
 pub fn period_of(periods: &[Period], pod: &Pod) -> usize {
-    let priority = spec::of(pod).priority.unwrap_or(0);
+    let priority = priority(pod);
     // Pods below the lowest priority use the lowest period.
     periods.iter().rposition(|period| period.priority <= priority).unwrap_or(0)
 }

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
 
+pub use isopod_rules::pod::is_sidecar;
+
 /// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -41,12 +43,6 @@ pub fn main(pod: &Pod) -> &[Container] {
 #[must_use]
 pub fn ephemeral(pod: &Pod) -> &[EphemeralContainer] {
     of(pod).ephemeral_containers.as_deref().unwrap_or_default()
-}
-
-/// Whether an init container is a sidecar.
-#[must_use]
-pub fn is_sidecar(c: &Container) -> bool {
-    c.restart_policy.as_deref() == Some("Always")
 }
 
 /// Finds a container of any role by name. Ephemeral containers are converted to a `Container`.

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use isopod_rules::pod::is_terminal_phase;
+use isopod_rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState as State, ContainerStateRunning, ContainerStateTerminated,
     ContainerStateWaiting, ContainerStatus, ContainerUser, HostIP, LinuxContainerUser, PodIP, PodStatus,
@@ -18,7 +20,7 @@ use crate::observed::{Container, ContainerState};
 use crate::phase;
 use crate::plan::{Input, Plan, has_post_start, started, usable_sandbox};
 use crate::spec::{self, Role};
-use crate::{recalled, resources, restart_all};
+use crate::{recalled, restart_all};
 
 /// The most bytes of termination messages in a pod's status, shared equally by its containers.
 const MESSAGES_BYTES_MAX: usize = 12 << 10;
@@ -44,7 +46,7 @@ pub fn status(
     let pod = input.pod;
     let mut out = previous.clone();
     out.observed_generation = pod.metadata.generation;
-    out.qos_class.get_or_insert_with(|| resources::qos_class(pod).to_owned());
+    out.qos_class.get_or_insert_with(|| QosClass::of(pod).name().to_owned());
     out.start_time = previous.start_time.clone().or(memory.start_time.map(Time));
     out.host_ip = host.ips.first().cloned();
     out.host_ips = Some(host.ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect());
@@ -68,7 +70,7 @@ pub fn status(
     all.extend(out.container_statuses.clone().unwrap_or_default());
     let initialized = view.is_initialized();
     let before = previous.phase.as_deref().unwrap_or("Pending");
-    let phase = if matches!(before, "Succeeded" | "Failed") {
+    let phase = if is_terminal_phase(before) {
         // Terminal phases are final.
         before
     } else if memory.ending.is_some() {
@@ -76,7 +78,7 @@ pub fn status(
     } else {
         let phase = phase::phase(pod, &all, initialized, plan.stopped);
         // An exited container may still be restarted, and a sidecar may still run.
-        let early = matches!(phase, "Succeeded" | "Failed") && !plan.stopped;
+        let early = is_terminal_phase(phase) && !plan.stopped;
         if early { before } else { phase }
     };
     // The sandbox is created while the volumes are set up, which upstream finishes first.

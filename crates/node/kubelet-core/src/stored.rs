@@ -109,10 +109,9 @@ pub fn excess(pod: &Pod, stored: &StorageUsage, disks: Disks) -> Option<Excess> 
         }
     }
     // Unlike for CPU and memory, a container without a limit does not lift the pod's.
-    let limit = resources::total(pod, resources::limits).get(STORAGE).copied().unwrap_or(0);
-    let overhead = resources::amounts(spec::of(pod).overhead.as_ref()).get(STORAGE).copied().unwrap_or(0);
-    if limit > 0 && stored.total() > limit + overhead {
-        let limit = reserve::text(STORAGE, limit + overhead);
+    let limit = isopod_rules::resources::limits(spec::of(pod)).get(STORAGE).map_or(0, |limit| limit.value());
+    if limit > 0 && stored.total() > limit {
+        let limit = reserve::text(STORAGE, limit);
         let message =
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
         return Some(Excess { signal: "ephemeralpodfs.limit", message });

@@ -1,8 +1,9 @@
 //! What the kubelet checks and reads in a PersistentVolume (PV) of any type before it mounts it.
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use std::collections::BTreeMap;
 
-use crate::admit::requirement;
+use isopod_rules::node_affinity::Term;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
 /// The legacy PV annotation with comma-separated mount options. It overrides `spec.mountOptions`.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
@@ -60,13 +61,10 @@ pub fn check_binding(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -
 #[must_use]
 pub fn is_accessible(volume: &PersistentVolume, node: &Node) -> bool {
     let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
-    let label = |key: &str| node.metadata.labels.as_ref()?.get(key).map(String::as_str);
+    let none = BTreeMap::new();
+    let labels = node.metadata.labels.as_ref().unwrap_or(&none);
     required.is_none_or(|required| {
-        required.node_selector_terms.iter().any(|term| {
-            let expressions = term.match_expressions.as_deref().unwrap_or_default();
-            let is_empty = expressions.is_empty() && term.match_fields.as_ref().is_none_or(Vec::is_empty);
-            !is_empty && expressions.iter().all(|r| requirement(r, label(&r.key)))
-        })
+        required.node_selector_terms.iter().any(|term| Term::new(term).matches_labels(labels))
     })
 }
 

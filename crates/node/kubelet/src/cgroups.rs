@@ -21,6 +21,7 @@ use std::time::Duration;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::resources::{self, Amounts};
 use isopod_kubelet_core::{huge_pages, reserve};
+use isopod_rules::qos::QosClass;
 use isopod_userns::Delegation;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -358,7 +359,7 @@ impl Cgroups {
     /// Sets the CPU weight of a QoS class's cgroup from the sum of its pods' requests.
     pub(crate) fn weigh<'a>(&self, pods: impl Iterator<Item = &'a Pod>) {
         let milli: i64 = pods
-            .filter(|p| resources::qos_of(p) == "Burstable")
+            .filter(|p| QosClass::of(p) == QosClass::Burstable)
             .map(|p| resources::pod_requests(p).get("cpu").copied().unwrap_or(0))
             .sum();
         let limits = Limits { shares: cgroup::shares(milli), ..Limits::default() };

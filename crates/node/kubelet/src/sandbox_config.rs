@@ -7,6 +7,7 @@ use std::time::Duration;
 use isopod_cri::v1;
 use isopod_kubelet_core::dns::{self, Resolver};
 use isopod_kubelet_core::{cgroup, hosts, resources, spec};
+use isopod_rules::pod::long_running;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::kubelet::Kubelet;
@@ -179,10 +180,7 @@ fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
     if spec::host_network(pod) {
         return Vec::new();
     }
-    let sidecars = spec::init(pod).iter().filter(|c| spec::is_sidecar(c));
-    spec::main(pod)
-        .iter()
-        .chain(sidecars)
+    long_running(spec::of(pod))
         .flat_map(|c| c.ports.iter().flatten())
         .map(|p| v1::PortMapping {
             protocol: match p.protocol.as_deref() {

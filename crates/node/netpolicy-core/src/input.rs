@@ -2,6 +2,7 @@
 
 use isopod_api::keys::POD_LABELS;
 use isopod_proxy_core::input::Protocol;
+use isopod_rules::pod::{is_terminal, long_running};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::collections::BTreeMap;
@@ -26,13 +27,10 @@ impl Pod {
     #[must_use]
     pub fn local(pod: &core::Pod, attached: Vec<IpAddr>) -> Option<Self> {
         let spec = pod.spec.as_ref()?;
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-        if spec.host_network == Some(true) || matches!(phase, Some("Succeeded" | "Failed")) {
+        if spec.host_network == Some(true) || is_terminal(pod) {
             return None;
         }
-        // Of the init containers, only sidecars serve ports.
-        let beside = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.is_some());
-        let ports = spec.containers.iter().chain(beside).flat_map(|c| c.ports.iter().flatten());
+        let ports = long_running(spec).flat_map(|c| c.ports.iter().flatten());
         let named = |port: &core::ContainerPort| {
             named(port.protocol.as_deref(), port.name.as_ref(), port.container_port)
         };

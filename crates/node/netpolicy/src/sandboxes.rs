@@ -2,6 +2,7 @@
 
 use crate::NotEnforced;
 use isopod_client::ObjectKey;
+use isopod_rules::pod::MIRROR;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, oneshot};
 
 /// The annotations of a mirror pod that hold the static pod's UID.
-const STATIC_UIDS: [&str; 2] = ["kubernetes.io/config.mirror", "kubernetes.io/config.hash"];
+const STATIC_UIDS: [&str; 2] = [MIRROR, "kubernetes.io/config.hash"];
 
 /// A sandbox with addresses of the pod network.
 #[derive(Debug, Clone)]

@@ -3,6 +3,7 @@
 use crate::wireguard::WireguardAnnotation;
 use ipnet::IpNet;
 use isopod_api::well_known::FAKE_NODE;
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::collections::BTreeSet;
@@ -44,7 +45,6 @@ impl Peer {
         let ranges: Vec<IpNet> =
             ranges.iter().filter_map(|text| text.parse::<IpNet>().ok()).map(|range| range.trunc()).collect();
         let is_server = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVER));
-        let mut conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
         Self {
             end: ranges.first().copied(),
             ranges,
@@ -54,7 +54,7 @@ impl Peer {
                 .collect(),
             wireguard: WireguardAnnotation::of(node),
             is_server,
-            is_ready: is_server && conditions.any(|c| c.type_ == "Ready" && c.status == "True"),
+            is_ready: is_server && is_ready(node),
             created: node.metadata.creation_timestamp.clone(),
         }
     }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use isopod_rules::qos::QosClass;
+use isopod_rules::resources::has_pod_level;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::assign::{NotEnoughCpus, PackingStrategy, packed};
@@ -12,7 +14,7 @@ use super::distribute::{CpuRequest, distributed};
 use super::hints::{Hint, Hints, Mask, of_amounts};
 use super::topology::{Level, Topology};
 use crate::cpuset::CpuSet;
-use crate::resources;
+use crate::{resources, spec};
 
 /// `cpuManagerPolicyOptions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -186,7 +188,7 @@ pub struct CpuManager {
 pub fn wanted(pod: &Pod, container: &Container) -> usize {
     let milli = resources::requests(container).get("cpu").copied().unwrap_or(0);
     // Pods with pod-level resources get no exclusive CPUs.
-    let own = !resources::has_pod_level(pod) && resources::qos_of(pod) == "Guaranteed";
+    let own = !has_pod_level(spec::of(pod)) && QosClass::of(pod) == QosClass::Guaranteed;
     if own && milli % 1000 == 0 { usize::try_from(milli / 1000).unwrap_or(0) } else { 0 }
 }
 

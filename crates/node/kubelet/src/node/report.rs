@@ -10,6 +10,7 @@ use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
 use isopod_cri::v1;
 use isopod_kubelet_core::restart_all;
+use isopod_rules::node::reports_ready;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     ContainerImage, Node, NodeAddress, NodeCondition, NodeFeatures, NodeRuntimeHandler,
@@ -250,7 +251,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
         let report =
             SignedDuration::try_from(kubelet.config.node_status_report).unwrap_or(SignedDuration::MAX);
         let due = written_at.is_none_or(|at| now.duration_since(at) >= report);
-        let ready = is_ready(&new);
+        let ready = reports_ready(&new);
         let name = &kubelet.config.node_name;
         let unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
         if std::mem::replace(&mut cordoned, unschedulable) != unschedulable {
@@ -318,10 +319,6 @@ fn events(name: &str, old: &NodeStatus, new: &NodeStatus) -> Vec<(bool, &'static
         }
     }
     out
-}
-
-fn is_ready(s: &NodeStatus) -> bool {
-    s.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 /// Whether anything but heartbeats changed. Free space of the disk is no part of the status.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use isopod_rules::pod::{MIRROR, is_mirror};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Api;
@@ -9,7 +10,7 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 
 use crate::api_outage::log_api_failure;
 use crate::kubelet::Kubelet;
-use crate::pods::{CONFIG_HASH, CONFIG_MIRROR, is_mirror, name_of};
+use crate::pods::{CONFIG_HASH, name_of};
 
 /// The retry delay.
 const RETRY: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a String> {
 
 /// Whether the mirror pod belongs to this version of the static pod.
 pub(crate) fn is_of(pod: &Pod, mirror: &Pod) -> bool {
-    annotation(mirror, CONFIG_MIRROR) == annotation(pod, CONFIG_HASH)
+    annotation(mirror, MIRROR) == annotation(pod, CONFIG_HASH)
 }
 
 /// Whether the mirror pod can stay.
@@ -57,7 +58,7 @@ pub(crate) async fn ensure(kubelet: &Kubelet, pod: &Pod, have: Option<&Pod>) {
     mirror.metadata.creation_timestamp = None;
     mirror.metadata.resource_version = None;
     let hash = annotation(pod, CONFIG_HASH).cloned().unwrap_or_default();
-    mirror.metadata.annotations.get_or_insert_default().insert(CONFIG_MIRROR.into(), hash);
+    mirror.metadata.annotations.get_or_insert_default().insert(MIRROR.into(), hash);
     mirror.metadata.owner_references = Some(vec![OwnerReference {
         api_version: "v1".into(),
         kind: "Node".into(),

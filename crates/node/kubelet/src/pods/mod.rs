@@ -25,6 +25,7 @@ use std::time::Duration;
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::stored::StorageUsage;
 use isopod_kubelet_core::{Ending, Observed, spec};
+use isopod_rules::pod::{is_terminal, is_terminal_phase};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
@@ -38,8 +39,6 @@ use scraped::Scraped;
 pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// The hash of a static pod's manifest.
 pub(crate) const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// Marks a mirror pod. Its value is the static pod's hash.
-pub(crate) const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// The desired state that a pod worker reconciles.
 #[derive(Clone, Debug)]
@@ -271,7 +270,7 @@ impl Pods {
 
     /// Waits up to `limit` until the pods' terminal phases are reported to the API server.
     pub(crate) async fn wait_reported(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
-        self.wait(pods, limit, |view| matches!(view.told.as_deref(), Some("Failed" | "Succeeded"))).await
+        self.wait(pods, limit, |view| view.told.as_deref().is_some_and(is_terminal_phase)).await
     }
 
     async fn wait(&self, pods: &[Arc<PodShared>], limit: Duration, done: impl Fn(&View) -> bool) -> bool {
@@ -399,15 +398,6 @@ impl Pods {
 /// Whether a kubelet has taken the pod on before.
 fn has_started(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|s| s.start_time.is_some())
-}
-
-fn is_terminal(pod: &Pod) -> bool {
-    matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"))
-}
-
-/// Whether an API pod is a mirror pod.
-pub(crate) fn is_mirror(pod: &Pod) -> bool {
-    pod.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(CONFIG_MIRROR))
 }
 
 /// Namespace and name, for logs.

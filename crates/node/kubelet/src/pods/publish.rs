@@ -9,6 +9,7 @@ use isopod_api::patch::replacing_list;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
 use isopod_kubelet_core::conditions::{RESIZE, is_kubelets};
+use isopod_rules::pod::is_terminal_phase;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
@@ -133,7 +134,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
         return Map::new();
     };
     // A terminal phase is final, whoever set it.
-    let is_final = matches!(from.phase.as_deref(), Some("Succeeded" | "Failed")) && from.phase != to.phase;
+    let is_final = from.phase.as_deref().is_some_and(is_terminal_phase) && from.phase != to.phase;
     let is_own = |key: &str| !(FOREIGN.contains(&key) || is_final && OUTCOME.contains(&key));
     let mut out = Map::new();
     for (key, value) in new.iter().filter(|(key, _)| is_own(key)) {

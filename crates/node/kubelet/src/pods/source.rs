@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use isopod_client::{Change, Informer};
+use isopod_rules::pod::is_mirror;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::kubelet::Kubelet;
-use crate::pods::{PodShared, is_mirror, worker};
+use crate::pods::{PodShared, worker};
 
 /// Forwards the informer's pod events to the pod workers.
 pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {

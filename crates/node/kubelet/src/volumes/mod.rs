@@ -34,6 +34,7 @@ use std::time::Instant;
 use futures::future::join_all;
 use isopod_client::Clock;
 use isopod_kubelet_core::spec;
+use isopod_rules::volumes::ephemeral_claim_name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, Node, Pod, Secret, Volume as Source};
 use tokio::sync::watch;
@@ -266,7 +267,7 @@ async fn one(
         return claims::set_up(cx, pod, &claim, ending).await;
     }
     if v.ephemeral.is_some() {
-        let name = format!("{}-{}", pod.metadata.name.as_deref().unwrap_or_default(), v.name);
+        let name = ephemeral_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), &v.name);
         return claims::set_up(cx, pod, &reference(name, false, true), ending).await;
     }
     let (path, renew_at) = files::set_up(cx, pod, dir, v).await.map_err(failed)?;

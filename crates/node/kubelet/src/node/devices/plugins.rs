@@ -16,6 +16,7 @@ use isopod_plugin_api::device_plugin::{
     REGISTER, RegisterRequest, VERSION,
 };
 use isopod_plugin_api::{Code, Socket, Status, UnaryHandler};
+use isopod_rules::resource_names::is_extended;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use prost::Message;
@@ -161,15 +162,6 @@ impl Resource {
         let room = |nodes| (near(again, nodes) == lying).then(|| lying + near(&others, nodes));
         Some(of_amounts(machine, count, |nodes| near(&all, nodes), room).0)
     }
-}
-
-/// Whether a name is a valid extended resource name.
-fn is_extended(name: &str) -> bool {
-    let domain = name.split_once('/').map(|(domain, _)| domain);
-    domain.is_some_and(|domain| {
-        !domain.is_empty() && domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io")
-    }) && !name.starts_with("requests.")
-        && isopod_api::names::is_qualified_name(name).is_empty()
 }
 
 async fn register(cx: &Arc<Context>, request: RegisterRequest) -> Result<(), InvalidRegistration> {

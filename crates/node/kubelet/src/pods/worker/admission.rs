@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use isopod_kubelet_core::admit::{self, Refusal};
 use isopod_kubelet_core::{Ending, apparmor, preempt, shutdown, spec};
+use isopod_rules::pod::is_terminal;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Worker;
-use crate::pods::{PodShared, has_started, is_terminal};
+use crate::pods::{PodShared, has_started};
 use crate::{metrics, security};
 
 /// How long admission waits for the API server or for a pod that is being killed.
