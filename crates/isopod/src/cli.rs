@@ -1,8 +1,9 @@
 //! The list of subcommands. Doc comments here and on flags are the `--help` texts and the tables of
 //! `docs/command-line.md`.
 
-use crate::flags::{ParsedFlags, ServerArgs};
+use crate::flags::ServerArgs;
 use clap::{Parser, Subcommand};
+use isopod_cli::flags::ParsedFlags;
 
 /// Kubernetes in one static binary.
 // As in upstream, the last occurrence of a repeated flag wins, so that scripts can append overrides.
@@ -21,47 +22,47 @@ pub(crate) enum Command {
     /// Run a worker node that joins an existing cluster
     Agent(ParsedFlags<crate::agent::command::AgentArgs>),
     /// Start the server in the background, wait until the node is Ready and add a kubeconfig context
-    Up(crate::lifecycle::UpArgs),
+    Up(crate::up::UpArgs),
     /// Stop the server and its containers; with --purge, also remove everything it created
-    Down(crate::lifecycle::DownArgs),
+    Down(isopod_lifecycle::down::DownArgs),
     /// Join a cluster again with a new identity and store, and keep this machine's volumes and images
-    Rejoin(crate::lifecycle::RejoinArgs),
+    Rejoin(isopod_lifecycle::rejoin::RejoinArgs),
     /// Show whether the cluster and this node are healthy, and how to fix them
-    Status(crate::status::StatusArgs),
+    Status(isopod_status::StatusArgs),
     /// Check this machine for the requirements and suggest fixes
     Check(ParsedFlags<ServerArgs>),
     /// Write logs, status, rules and objects into one archive, without secrets
-    SupportBundle(crate::support_bundle::SupportBundleArgs),
+    SupportBundle(isopod_support_bundle::SupportBundleArgs),
     /// Import, list and remove the node's container images
-    Image(crate::image::ImageArgs),
+    Image(isopod_local_commands::image::ImageArgs),
     /// Print or open a web console URL that logs in as the kubeconfig's user
-    Console(crate::console::ConsoleArgs),
+    Console(isopod_admin::console::ConsoleArgs),
     /// Show nodes, the busiest pods, failing pods and recent events
-    Top(crate::top::TopArgs),
+    Top(isopod_status::top::TopArgs),
     /// Deploy a sample Deployment and Service and verify that requests reach the pods
-    Demo(crate::demo::DemoArgs),
+    Demo(isopod_local_commands::demo::DemoArgs),
     /// Write a directory for KUBEBUILDER_ASSETS, so that envtest suites run on isopod
     Envtest(crate::components::envtest::EnvtestArgs),
     /// Write certificates and kubeconfigs for a standalone kubelet and kube-proxy
     NodeFiles(crate::components::node_files::NodeFilesArgs),
     /// List and renew this server's certificates, and rotate the cluster's CAs
-    Certificate(crate::certificates::command::CertificateArgs),
+    Certificate(isopod_certificates::command::CertificateArgs),
     /// Print the admin kubeconfig, for use outside this machine or container
-    Kubeconfig(crate::kubeconfig::KubeconfigArgs),
+    Kubeconfig(isopod_admin::kubeconfig::KubeconfigArgs),
     /// Create, save and delete disposable clusters on this machine
-    Cluster(crate::local::ClusterArgs),
+    Cluster(isopod_local_commands::cluster::ClusterArgs),
     /// Create, list and delete join tokens for agents and servers
-    Token(crate::cluster::token_command::TokenArgs),
+    Token(isopod_admin::token::TokenArgs),
     /// List the servers of an HA cluster, and remove one
-    Member(crate::cluster::member_command::MemberArgs),
+    Member(isopod_admin::member::MemberArgs),
     /// Create, list and revoke expiring user kubeconfigs
-    User(crate::cluster::user_command::UserArgs),
+    User(isopod_admin::user::UserArgs),
     /// Save, list, restore and schedule cluster snapshots
-    Snapshot(crate::snapshot::command::SnapshotArgs),
+    Snapshot(isopod_backup::command::SnapshotArgs),
     /// Take over the k3s or kubeadm cluster on this machine
     Import(crate::import::ImportArgs),
     /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails
-    Upgrade(crate::upgrade::UpgradeArgs),
+    Upgrade(isopod_upgrade::UpgradeArgs),
     /// Run etcd as a standalone component
     Etcd(crate::components::etcd::Flags),
     /// Inspect and restore etcd snapshots, from isopod or upstream etcd
@@ -87,7 +88,7 @@ pub(crate) enum Command {
     ManPages(crate::manual::ManPagesArgs),
     /// Run the web server of the demo pods
     #[command(hide = true)]
-    DemoServer(crate::demo::ServerFlags),
+    DemoServer(isopod_local_commands::demo::ServerFlags),
 }
 
 #[cfg(test)]

@@ -6,12 +6,19 @@ mod remembered;
 mod tokens;
 
 use crate::components::kubelet::config_file::KubeletFile;
-use crate::flags::{Overlay, ParsedFlags, ServerArgs, component_args, config_file, proxy_mode};
+use crate::flags::{Overlay, ServerArgs, component_args, config_file, proxy_mode};
 use addresses::{by_family, nth, ranges};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ipnet::IpNet;
 use isopod_api::duration;
+use isopod_cli::flag_file;
+use isopod_cli::flags::ParsedFlags;
+use isopod_cli::output::format_error;
+use isopod_installation::node::hostname;
+use isopod_installation::rejoin;
+use isopod_installation::role::StoreKind;
 use isopod_membership::Join;
+use isopod_node_ip::{everywhere, node_addresses};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -19,9 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokens::ServerTokens;
 
-pub(crate) use addresses::{everywhere, list, node_addresses};
 pub(crate) use quota::Quota;
-pub(crate) use remembered::NodeRecord;
 pub(crate) use tokens::join;
 
 /// The configuration of `isopod server`: its flags, and the values that are computed from them.
@@ -74,12 +79,6 @@ pub(crate) struct ExternalEtcd {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// The machine's hostname in the form that node names have.
-pub(crate) fn hostname() -> Result<String> {
-    let name = nix::unistd::gethostname().context("failed to read the hostname")?;
-    Ok(name.to_string_lossy().trim().to_lowercase())
-}
-
 impl Config {
     /// Reads the flags and the configuration file. An error names the flag or field that caused it.
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
@@ -88,7 +87,7 @@ impl Config {
         component_args::expand_server(&mut flags, &mut notes)?;
         crate::import::settings::recall(&mut flags)?;
         let kubelet = KubeletFile::merge(&mut flags)?;
-        NodeRecord::recall(&mut flags)?;
+        remembered::recall(&mut flags)?;
         let published = flags.published();
         let ParsedFlags { mut args, locations, values, .. } = flags;
         let explicit = published.iter().filter(|(name, _)| {
@@ -100,7 +99,7 @@ impl Config {
         }
         Self::new(args, published, kubelet, notes)
             .map(|config| Self { explicit_flags, ..config })
-            .map_err(|error| anyhow!(locations.annotate(crate::output::format_error(&error))))
+            .map_err(|error| anyhow!(locations.annotate(format_error(&error))))
     }
 
     fn new(
@@ -141,7 +140,7 @@ impl Config {
                 Some(text) => quota::parse(text).context("--quota-backend-bytes")?,
                 None => None,
             },
-            join: crate::rejoin::target_of_server(&data_dir)?.or(tokens.join(flags.server.clone())?),
+            join: rejoin::target_of_server(&data_dir)?.or(tokens.join(flags.server.clone())?),
             tokens,
             proxy_mode: proxy_mode(flags.network.proxy_mode.as_deref())?,
             overlay: flags.network.overlay()?,
@@ -226,7 +225,7 @@ impl Config {
     /// The content of each `--service-account-key-file`.
     pub(crate) fn service_account_keys(&self) -> Result<Vec<String>> {
         let files = self.flags.service_account_key_file.iter();
-        files.map(|path| crate::flag_file::text("service-account-key-file", path)).collect()
+        files.map(|path| flag_file::text("service-account-key-file", path)).collect()
     }
 
     /// Applies the flags to the API server's configuration.
@@ -252,6 +251,37 @@ impl Config {
     /// The default path of the audit log.
     fn audit_log(&self) -> PathBuf {
         self.data_dir.join("log/audit/audit.log")
+    }
+
+    /// Where the cluster is stored.
+    pub(crate) fn store_kind(&self) -> StoreKind<'_> {
+        match (&self.etcd, &self.join) {
+            (Some(etcd), _) => StoreKind::External(&etcd.servers),
+            (None, Some(_)) => StoreKind::Joined,
+            (None, None) => StoreKind::Embedded,
+        }
+    }
+
+    /// The input for checking and following the node IPs.
+    pub(crate) fn addresses(&self) -> isopod_node_ip::Server {
+        isopod_node_ip::Server {
+            data_dir: self.data_dir.clone(),
+            node_ips: self.node_ips.clone(),
+            are_node_ips_given: !self.flags.node_ip.is_empty(),
+            bind_address: self.bind_address,
+            cluster_cidrs: self.cluster_cidrs.clone(),
+            service_cidrs: self.service_cidrs.clone(),
+            has_node: self.agent,
+            has_built_in_network: self.flags.node.has_built_in_network(&self.flags.directories.run_dir),
+            is_clustered: self.is_clustered(),
+        }
+    }
+
+    /// Whether this server is, or is about to become, part of an HA cluster.
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.flags.cluster_init
+            || self.join.is_some()
+            || isopod_membership::settings_path(&self.data_dir).exists()
     }
 
     /// The node's first address.
@@ -284,6 +314,7 @@ impl Config {
 mod tests {
     use super::*;
     use crate::flags::tests::{parse, with_file};
+    use isopod_cli::output::list;
 
     fn args(text: &str) -> ParsedFlags<ServerArgs> {
         with_file(text, &[]).expect("valid")

@@ -3,21 +3,21 @@
 //! Components keep the boundaries they would have over the network: the API server uses a `Store`, and every other
 //! component uses an API client with its own identity, which is subject to authorization.
 
-use crate::certificates::{self, ServedCertificates};
-use crate::cluster;
 use crate::components::controller_manager::certificate_signer::SigningCas;
 use crate::components::controller_manager::token_signer::Signer;
 use crate::components::feature_gates;
 use crate::config::{Config, ExternalEtcd, Quota};
 use crate::readers::Readers;
-use crate::snapshot;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_api::identity::{GROUP_MASTERS, GROUP_NODES, UserInfo};
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_apiserver::registry::encryption;
 use isopod_apiserver::{ApiServer, Gate};
+use isopod_certificates::ServedCertificates;
+use isopod_cli::tls_files::etcd_client;
 use isopod_client::{Clock, Informers, SystemClock};
+use isopod_installation::admin;
 use isopod_kv::Store;
 use isopod_membership::{Member, NodeSettings, Services, SharedTokens};
 use isopod_pki::Pki;
@@ -53,7 +53,7 @@ pub(crate) struct ControlPlane {
 }
 
 /// The names and addresses for this machine's certificates.
-pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
+fn pki_config(config: &Config) -> isopod_pki::Config {
     let mut names = vec![config.node_name.clone()];
     names.extend(config.flags.api_vip.map(|address| address.to_string()));
     let mut addresses = config.node_ips.clone();
@@ -88,15 +88,23 @@ async fn store(
     if let Some(etcd) = &config.etcd {
         return Ok((external_store(etcd).await?, None));
     }
-    let quota = Quota::new(config.quota_bytes, &config.data_dir);
-    if cluster::is_clustered(config) {
-        let server = cluster::server(config)?;
+    let (data_dir, owner) = (&config.data_dir, snapshot_owner(config));
+    let quota = Quota::new(config.quota_bytes, data_dir);
+    if config.is_clustered() {
+        let server = crate::high_availability::server(config)?;
         let member = Member::open(&server, quota.bytes(), pki, services).await?;
         // Serve snapshots before waiting for quorum: if quorum is lost, this member's data is all that is left.
-        let snapshots = snapshot::serve(config, member.engine.clone(), parts, shutdown)?;
+        let snapshots = isopod_backup::serve(
+            data_dir,
+            owner,
+            &config.flags.snapshots,
+            member.engine.clone(),
+            parts,
+            shutdown,
+        )?;
         member.take_part(&server, pki, shutdown).await?;
         quota.apply(&member.engine);
-        snapshot::keep_schedule(snapshots, parts, shutdown);
+        isopod_backup::keep_schedule(snapshots, parts, shutdown);
         return Ok((member.engine.clone(), Some(member)));
     }
     let engine = isopod_etcd::open(isopod_etcd::Config {
@@ -107,19 +115,14 @@ async fn store(
     });
     let engine = engine.context("failed to open the etcd store")?;
     quota.apply(&engine);
-    let snapshots = snapshot::serve(config, engine.clone(), parts, shutdown)?;
-    snapshot::keep_schedule(snapshots, parts, shutdown);
+    let snapshots =
+        isopod_backup::serve(data_dir, owner, &config.flags.snapshots, engine.clone(), parts, shutdown)?;
+    isopod_backup::keep_schedule(snapshots, parts, shutdown);
     Ok((engine, None))
 }
 
 async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
-    crate::components::etcd_client(
-        &etcd.servers,
-        etcd.ca.as_deref(),
-        etcd.cert.as_deref(),
-        etcd.key.as_deref(),
-    )
-    .await
+    etcd_client(&etcd.servers, etcd.ca.as_deref(), etcd.cert.as_deref(), etcd.key.as_deref()).await
 }
 
 fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
@@ -136,7 +139,7 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
     api.service_cidrs.clone_from(&config.service_cidrs);
     api.hostname = Some(config.node_name.clone());
     api.flags.clone_from(&config.published_flags);
-    api.upgrade_files = Some(crate::upgrade::served_directory(&config.data_dir));
+    api.upgrade_files = Some(isopod_upgrade::served_directory(&config.data_dir));
     api.kubelet_tls = Some(served.to_kubelets.clone());
     api.proxy_client = Some(served.proxy_client.clone());
     api.authentication.client_ca = Some(Arc::new(ClientTrust::new(pki.client_ca.certificate_pem())?));
@@ -256,15 +259,24 @@ impl ControlPlane {
             parts,
             store_services,
         };
-        certificates::write_kubeconfig(config, &plane.pki)?;
+        write_kubeconfig(config, &plane.pki)?;
         plane.spawn(shared_tokens.run(&plane.informers, plane.admin_client(), shutdown.clone()));
         plane.run_controllers(config, shutdown)?;
         plane.run_addons(config, shutdown);
         plane.offer_metrics(config, shutdown)?;
         plane.run_fake_nodes(config, shutdown);
         let (member, admin) = (served.member.as_ref(), plane.admin_client());
-        cluster::spawn_tasks(config, member, &plane.informers, admin, &mut plane.parts, shutdown);
-        plane.parts.spawn(served.keep(config.clone(), shutdown.clone()));
+        crate::high_availability::spawn_tasks(
+            config,
+            member,
+            &plane.informers,
+            admin,
+            &mut plane.parts,
+            shutdown,
+        );
+        let own = config.clone();
+        let on_renewal = Box::new(move |pki: &Pki| write_kubeconfig(&own, pki));
+        plane.parts.spawn(served.keep(pki_config(config), on_renewal, shutdown.clone()));
         let told = node_settings(config, &plane.pki).publish(plane.admin_client(), shutdown.clone());
         plane.parts.spawn(async move { Ok(told.await?) });
         let endpoint =
@@ -314,7 +326,7 @@ impl ControlPlane {
 
     /// Serves the metrics of the scheduler and the controller manager, and publishes the cluster's scrape targets.
     fn offer_metrics(&self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
-        let server = crate::monitoring::server::Config {
+        let server = isopod_monitoring::server::Config {
             name: &config.node_name,
             ip: config.node_ip(),
             forced: config.flags.metrics_targets,
@@ -323,7 +335,7 @@ impl ControlPlane {
             admin: self.admin_client(),
             scheduler: self.readers.scheduler.clone(),
         };
-        crate::monitoring::server::start(server, &self.informers, shutdown)
+        isopod_monitoring::server::start(server, &self.informers, shutdown)
     }
 
     /// Starts the simulator of `--fake-nodes`.
@@ -332,7 +344,7 @@ impl ControlPlane {
         let nodes = isopod_fake_nodes::Config {
             taint: config.agent,
             ip_families: config.cluster_cidrs.iter().map(Into::into).collect(),
-            identity: cluster::is_clustered(config).then(|| config.node_name.clone()),
+            identity: config.is_clustered().then(|| config.node_name.clone()),
             ..isopod_fake_nodes::Config::new(count, isopod_apiserver::GIT_VERSION)
         };
         let run =
@@ -342,7 +354,7 @@ impl ControlPlane {
 
     /// Starts the scheduler and the controllers, with leader election only in an HA cluster.
     fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
-        let identity = cluster::is_clustered(config).then(|| config.node_name.clone());
+        let identity = config.is_clustered().then(|| config.node_name.clone());
         let (client, informers) = (self.readers.scheduler.client(), self.readers.scheduler.clone());
         let scheduler = isopod_scheduler::Config {
             leader_elect: identity.as_deref().map(isopod_scheduler::leader_election),
@@ -409,4 +421,30 @@ fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_man
             .has(Gate::MaxUnavailableStatefulSet),
         ..isopod_controller_manager::Config::default()
     })
+}
+
+/// Writes the administrator's kubeconfig.
+fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
+    let text = isopod_pki::kubeconfig(
+        isopod_membership::user_kubeconfig::NAME,
+        &config.local_url(),
+        pki.serving_ca.certificate_pem(),
+        "isopod-admin",
+        &isopod_pki::Credentials::Certificate(&pki.admin),
+    );
+    let written = config.flags.kubeconfig.write(&config.kubeconfig, &text);
+    written.with_context(|| format!("failed to write {}", config.kubeconfig.display()))?;
+    admin::remember_kubeconfig(&config.data_dir, &config.kubeconfig)
+}
+
+/// What a snapshot records about this server.
+fn snapshot_owner(config: &Config) -> isopod_snapshot::Owner {
+    isopod_snapshot::Owner {
+        node: config.node_name.clone(),
+        pki: config.data_dir.join("pki"),
+        clustered: config.is_clustered(),
+        settings: crate::high_availability::settings(config),
+        flags: config.explicit_flags.clone(),
+        encryption_provider_config: config.flags.api.encryption_provider_config.clone(),
+    }
 }

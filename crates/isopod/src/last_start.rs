@@ -3,19 +3,22 @@
 //! A flag on the command line takes precedence, then the configuration file, which is read again, and then the
 //! remembered flag. `isopod server` uses none of them, so that its unit or script is the whole truth.
 
-use crate::agent::saved_flags::SavedFlags;
-use crate::flags::config_file::{self, CONFIG};
-use crate::flags::{DefaultFile, ParsedFlags, ServerArgs};
+use crate::flags::{ServerArgs, config_file};
 use anyhow::{Context, Result};
+use isopod_cli::config_file::CONFIG;
+use isopod_cli::flags::ParsedFlags;
+use isopod_installation::default_file::DefaultFile;
+use isopod_installation::directories::DATA_DIR;
+use isopod_installation::role::Role;
+use isopod_installation::saved_flags::SavedFlags;
+use isopod_installation::{data_dir, last_start};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// File in the data directory.
-const FILE: &str = "server-flags.json";
 /// The environment variable in which `isopod up` passes on what to remember. The server's own command line does not show
 /// which values came from the configuration file, and a flag for this would keep an older release from starting.
 pub(crate) const VARIABLE: &str = "ISOPOD_UP_FLAGS";
-/// Secrets, flags that only the first start needs, and those that [`NodeRecord`](crate::config::NodeRecord) remembers.
+/// Secrets, flags that only the first start needs, and those in the [node record](isopod_installation::node_record).
 pub(crate) const NOT_REMEMBERED: [&str; 9] = [
     "agent-token",
     "cluster-cidr",
@@ -48,40 +51,18 @@ pub(crate) fn of_this_process(flags: &ParsedFlags<ServerArgs>) -> Result<SavedFl
     }
 }
 
-/// Records the flags of a server that has started.
-pub(crate) fn save(flags: &SavedFlags, data_dir: &Path) -> Result<()> {
-    flags.write(&data_dir.join(FILE))
-}
-
-/// Changes the remembered flags, for a command that has replaced what they refer to.
-pub(crate) fn edit(data_dir: &Path, change: impl FnOnce(&mut SavedFlags)) -> Result<()> {
-    let mut flags = SavedFlags::read(&data_dir.join(FILE))?;
-    change(&mut flags);
-    save(&flags, data_dir)
-}
-
-/// Remembers the domain of a cluster that this server has taken over, unless that is the default.
-pub(crate) fn adopt_domain(data_dir: &Path, domain: &str) -> Result<()> {
-    const FLAG: &str = "cluster-domain";
-    let is_default = ParsedFlags::<ServerArgs>::parse([])?.args.cluster_domain == domain;
-    edit(data_dir, |flags| {
-        flags.0.remove(FLAG);
-        flags.0.extend((!is_default).then(|| (FLAG.to_owned(), vec![domain.to_owned()])));
-    })
-}
-
 /// Merges the flags of `isopod up` with the configuration file and the remembered flags. Also returns what the user should
 /// know about the latter. The flags for an agent's data directory are returned as they are.
 pub(crate) fn recall(mut given: ParsedFlags<ServerArgs>) -> Result<(ParsedFlags<ServerArgs>, Vec<String>)> {
     let mut merged = config_file::merge(given.clone())?;
     let data_dir = merged.args.directories.data_dir.clone();
-    crate::data_dir::require_entry(&data_dir)?;
-    if matches!(crate::role::Role::of(&data_dir)?, crate::role::Role::Agent(_)) {
+    data_dir::require_entry(&data_dir)?;
+    if matches!(Role::of(&data_dir)?, Role::Agent(_)) {
         return Ok((given, Vec::new()));
     }
-    let path = data_dir.join(FILE);
+    let path = last_start::path(&data_dir);
     // Unit tests must not depend on a cluster that runs on the same machine.
-    if !path.is_file() || cfg!(test) && data_dir == Path::new(crate::flags::DATA_DIR) {
+    if !path.is_file() || cfg!(test) && data_dir == Path::new(DATA_DIR) {
         return Ok((merged, Vec::new()));
     }
     let (mut saved, mut used, mut remarks) = (SavedFlags::read(&path)?, SavedFlags::default(), Vec::new());
@@ -123,7 +104,15 @@ pub(crate) fn recall(mut given: ParsedFlags<ServerArgs>) -> Result<(ParsedFlags<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::command::AgentArgs;
+    use crate::cli::{Cli, Command};
+    use crate::config::Config;
     use crate::flags::tests::parse;
+    use clap::Parser;
+    use isopod_backup::restored::adopt;
+    use isopod_installation::last_start::save;
+    use isopod_pki::shared::Settings;
+    use isopod_snapshot::Origin;
 
     #[test]
     fn flags_override_the_file_which_overrides_the_last_start() -> Result<()> {
@@ -159,6 +148,71 @@ mod tests {
         std::fs::remove_file(&file)?;
         assert!(up(&[]).is_err_and(|error| error.to_string().contains("--reset-flags")));
         assert_eq!(up(&["--config=/dev/null"])?.0, "Some(192.0.2.9) 6443 [] None");
+        Ok(())
+    }
+
+    fn saved_flags(line: &str) -> SavedFlags {
+        match Cli::try_parse_from(line.split(' ')).unwrap().command {
+            Command::Agent(flags) => SavedFlags::new(&flags).unwrap(),
+            Command::Up(args) => SavedFlags::new(&args.server).unwrap(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn up_repeats_an_agents_last_flags_except_for_the_token() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = "isopod agent --server https://a:6443 --token secret --data-dir /old --run-dir r --max-pods 7 \
+                     --node-labels a=b,c=d --single-process-oom-kill --cni-conf-dir cni --log-level debug";
+        saved_flags(first).save(dir.path()).unwrap();
+        let mut flags = SavedFlags::load(dir.path()).unwrap();
+        flags
+            .override_with::<AgentArgs>(saved_flags(
+                "isopod up --data-dir /new --no-context --log-level warn",
+            ))
+            .unwrap();
+        let arguments = flags.arguments();
+        let here = std::env::current_dir().unwrap();
+        assert_eq!(
+            arguments.join(" ".as_ref()).to_str().unwrap().replace(here.to_str().unwrap(), "$PWD"),
+            "agent --cni-conf-dir=$PWD/cni --data-dir=/new --log-level=warn --max-pods=7 --node-labels=a=b \
+             --node-labels=c=d --run-dir=$PWD/r --single-process-oom-kill=true"
+        );
+        assert_eq!(saved_flags(&format!("isopod {}", arguments.join(" ".as_ref()).display())), flags);
+    }
+
+    #[test]
+    fn up_refuses_server_flags_for_an_agent() {
+        for (line, flag) in
+            [("--cluster-init", "--cluster-init"), ("--server https://a --token t", "--server")]
+        {
+            let error = SavedFlags::default()
+                .override_with::<AgentArgs>(saved_flags(&format!("isopod up {line}")))
+                .unwrap_err();
+            assert_eq!(error.to_string(), format!("{flag} is only valid for servers"));
+        }
+    }
+
+    #[test]
+    fn a_restored_machine_adopts_the_snapshots_node_name_and_settings() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let settings = Settings {
+            cluster_cidr: "10.9.0.0/16".into(),
+            service_cidr: "10.8.0.0/16".into(),
+            cluster_domain: "example.org".into(),
+        };
+        let origin = Origin { node: "old".into(), settings, flags: vec!["--api-vip=192.0.2.9".into()] };
+        let output = adopt(directory.path(), &origin)?.join("\n");
+        assert!(
+            output.contains("takes the name old") && output.ends_with(": --api-vip=192.0.2.9"),
+            "{output}"
+        );
+        let (flags, _) = recall(parse(&[format!("--data-dir={}", directory.path().display())]))?;
+        let config = Config::load(flags)?;
+        assert_eq!(
+            (config.node_name.as_str(), crate::high_availability::settings(&config)),
+            ("old", origin.settings)
+        );
         Ok(())
     }
 }

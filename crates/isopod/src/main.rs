@@ -1,60 +1,32 @@
 //! isopod: Kubernetes in one static binary. Parses flags, builds configurations and wires up the components.
 //!
 //! Components receive values and do not read the environment, which can differ unnoticed between a shell, a service
-//! manager and a test. This crate reads only the invoking user's variables (`KUBECONFIG`, AWS credentials) and etcd's
-//! `ETCD_…`, which are converted to flags before parsing.
+//! manager and a test. This crate reads only the invoking user's variables and etcd's `ETCD_…`, which are converted to
+//! flags before parsing. Most other subcommands are crates of their own, in `crates/operations` and `crates/local`.
 
 #[macro_use]
-mod output;
+extern crate isopod_cli;
 
-mod access;
-mod admin;
 mod agent;
-mod certificates;
-mod check;
 mod cli;
-mod cluster;
 mod cluster_info;
 mod components;
 mod config;
-mod console;
-mod container;
 mod control_plane;
-mod data_dir;
-mod demo;
-mod flag_file;
 mod flags;
-mod foreign_entries;
-mod handover;
-mod image;
+mod high_availability;
 mod import;
-mod kubeconfig;
 mod last_start;
-mod lifecycle;
-mod local;
+mod local_nodes;
 mod manual;
 mod memory;
-mod monitoring;
-mod node_ip;
-mod process;
+mod process_info;
 mod readers;
 #[cfg(test)]
 mod reference;
-mod rejoin;
-mod restart;
-mod role;
 mod rootless;
-mod run_dir;
 mod server;
-mod server_log;
-mod shutdown;
-mod snapshot;
-mod status;
-mod store_status;
-mod support_bundle;
-mod systemd;
-mod top;
-mod upgrade;
+mod up;
 mod version;
 
 use anyhow::{Context, Result};
@@ -62,6 +34,9 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use components::upstream::{self, TranslatedArguments};
+use isopod_cli::output;
+use isopod_daemon::{container, handover, restart};
+use isopod_installation::default_file::DefaultFile;
 use nix::sys::prctl::set_thp_disable;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -115,7 +90,7 @@ fn parse(
         rootless::add_data_dir(own, &mut arguments, head);
     }
     let translated = match own {
-        Some(own) => flags::DefaultFile::default()
+        Some(own) => DefaultFile::default()
             .add_directories(own, &mut arguments, head)
             .and_then(|()| upstream::translate(own, arguments, head)),
         None => Ok(TranslatedArguments { arguments, ..TranslatedArguments::default() }),
@@ -164,32 +139,32 @@ async fn run(command: Command) -> Result<()> {
         isopod_runtime::open_files::raise();
     }
     if let Some(flags) = published_flags(&command) {
-        monitoring::process_info::publish(flags);
+        process_info::publish(flags);
     }
     match command {
         Command::Server(args) => server::run(args).await,
         Command::Agent(args) => agent::command::run(args).await,
-        Command::Up(args) => lifecycle::up(args).await,
-        Command::Down(args) => lifecycle::down(args).await,
-        Command::Rejoin(args) => lifecycle::rejoin(args).await,
-        Command::Status(args) => status::run(args).await,
-        Command::Check(args) => check::run(args).await,
-        Command::SupportBundle(args) => support_bundle::run(args).await,
-        Command::Image(args) => image::run(args),
+        Command::Up(args) => up::run(args).await,
+        Command::Down(args) => isopod_lifecycle::down::run(args).await,
+        Command::Rejoin(args) => up::rejoin(args).await,
+        Command::Status(args) => isopod_status::run(args).await,
+        Command::Check(args) => up::check(args).await,
+        Command::SupportBundle(args) => isopod_support_bundle::run(args, version::text()).await,
+        Command::Image(args) => isopod_local_commands::image::run(args),
         Command::Import(args) => import::run(&args),
-        Command::Console(args) => console::run(args).await,
-        Command::Top(args) => top::run(args).await,
-        Command::Demo(args) => demo::run(args).await,
+        Command::Console(args) => isopod_admin::console::run(args).await,
+        Command::Top(args) => isopod_status::top::run(args).await,
+        Command::Demo(args) => isopod_local_commands::demo::run(args).await,
         Command::Envtest(args) => components::envtest::run(&args),
         Command::NodeFiles(args) => components::node_files::run(args),
-        Command::Certificate(args) => certificates::command::run(args).await,
-        Command::Kubeconfig(args) => kubeconfig::run(args).await,
+        Command::Certificate(args) => isopod_certificates::command::run(args).await,
+        Command::Kubeconfig(args) => isopod_admin::kubeconfig::run(args).await,
         Command::Cluster(_) => unreachable!("it starts before there is a runtime"),
-        Command::Token(args) => cluster::token_command::run(args).await,
-        Command::Member(args) => cluster::member_command::run(args).await,
-        Command::User(args) => cluster::user_command::run(args).await,
-        Command::Snapshot(args) => snapshot::command::run(args).await,
-        Command::Upgrade(args) => upgrade::run(args).await,
+        Command::Token(args) => isopod_admin::token::run(args).await,
+        Command::Member(args) => isopod_admin::member::run(args).await,
+        Command::User(args) => isopod_admin::user::run(args).await,
+        Command::Snapshot(args) => isopod_backup::command::run(args).await,
+        Command::Upgrade(args) => isopod_upgrade::run(args).await,
         Command::Etcd(flags) => components::etcd::run(flags).await,
         Command::Etcdutl(flags) => components::etcdutl::run(flags),
         Command::KubeApiserver(flags) => components::apiserver::run(flags).await,
@@ -198,7 +173,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Kubelet(flags) => components::kubelet::run(flags.args).await,
         Command::KubeProxy(flags) => components::proxy::run(flags.args).await,
         Command::Runtime(flags) => components::runtime::run(flags).await,
-        Command::DemoServer(flags) => demo::serve(flags).await,
+        Command::DemoServer(flags) => isopod_local_commands::demo::serve(flags).await,
         Command::Completion(args) => {
             manual::completion(&args, Cli::command());
             Ok(())
@@ -249,8 +224,8 @@ fn main() -> ExitCode {
         let _ = set_thp_disable(false);
         return isopod_runtime::shim::main(&directory);
     }
-    if arguments.get(1).is_some_and(|a| a == rootless::HELPER_SUBCOMMAND) {
-        return rootless::helper_main(&arguments[2..]);
+    if arguments.get(1).is_some_and(|a| a == isopod_rootless::HELPER_SUBCOMMAND) {
+        return isopod_rootless::helper_main(&arguments[2..]);
     }
     if arguments.get(1).is_some_and(|a| a == isopod_local_cluster::SUBCOMMAND) {
         let _ = set_thp_disable(true);
@@ -286,9 +261,13 @@ fn main() -> ExitCode {
             }
         }
         if let Command::Cluster(args) = command {
-            return local::main(args);
+            return isopod_local_commands::cluster::main(args, local_nodes::parse_flags);
         }
-        container::enter(&command)?;
+        match &command {
+            Command::Server(flags) => container::enter(!flags.args.disable_agent, &flags.values)?,
+            Command::Agent(flags) => container::enter(true, &flags.values)?,
+            _ => {}
+        }
         // Only a process with one thread can enter a user namespace.
         let session = rootless::enter(&command)?;
         let runtime = memory::runtime()?;

@@ -1,11 +1,15 @@
 //! `isopod server`: control plane and node in one process.
 
-use crate::config::{Config, NodeRecord};
+use crate::agent;
+use crate::config::Config;
 use crate::control_plane::ControlPlane;
-use crate::flags::{ParsedFlags, ServerArgs};
-use crate::shutdown::stop_signal;
-use crate::{agent, data_dir, process, server_log};
+use crate::flags::ServerArgs;
 use anyhow::{Context, Result, bail};
+use isopod_cli::flags::ParsedFlags;
+use isopod_daemon::notify::say_ready;
+use isopod_daemon::shutdown::stop_signal;
+use isopod_installation::node_record::NodeRecord;
+use isopod_installation::{data_dir, last_start, process, rejoin, role, server_log};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -14,15 +18,28 @@ use tracing::{info, warn};
 const STOP_TIME_MAX: Duration = Duration::from_secs(15);
 
 async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlPlane> {
-    crate::certificates::clock::follow(&config.data_dir, shutdown);
-    let config = &crate::node_ip::follow_server(config, shutdown).await?;
-    crate::cluster::prepare(config).await?;
+    isopod_certificates::clock::follow(&config.data_dir, shutdown);
+    let mut config = config.clone();
+    if let Some(offline) = isopod_node_ip::follow_server(&config.addresses(), shutdown).await? {
+        config.bind_address =
+            config.flags.bind_address.unwrap_or_else(|| isopod_node_ip::everywhere(&offline));
+        config.node_ips = offline;
+    }
+    let config = &config;
+    crate::high_availability::prepare(config).await?;
     let mut plane = ControlPlane::start(config, shutdown).await?;
-    crate::node_ip::announce_server(config, &plane, shutdown);
+    isopod_node_ip::announce_server(
+        &config.node_name,
+        config.node_ip(),
+        &plane.pki,
+        || plane.admin_client(),
+        shutdown,
+    );
     if config.agent {
         agent::start(config, &mut plane, shutdown).await?;
-        crate::certificates::node_report::report_server(
-            config,
+        isopod_certificates::node_report::report_server(
+            &config.data_dir,
+            &config.node_name,
             &plane.pki,
             plane.kubelet_client(&config.node_name),
             shutdown,
@@ -41,17 +58,17 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     if config.agent && !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root (--disable-agent runs only the control plane)");
     }
-    let Some(upgrades) = crate::upgrade::prepare(&config.data_dir, &config.flags.upgrade).await? else {
+    let Some(upgrades) = isopod_upgrade::prepare(&config.data_dir, &config.flags.upgrade).await? else {
         return Ok(());
     };
-    crate::monitoring::process_info::publish(config.published_flags.clone());
+    crate::process_info::publish(config.published_flags.clone());
     config.check_files()?;
-    crate::role::check_server(&config)?;
-    crate::node_ip::check::server(&config).await?;
+    role::check_server(&config.data_dir, config.store_kind())?;
+    isopod_node_ip::check::server(&config.addresses()).await?;
     data_dir::prepare(&config.data_dir)?;
     let _lock = data_dir::lock(&config.data_dir)?;
     isopod_snapshot::refuse_unfinished(&config.data_dir)?;
-    crate::rejoin::set_server_aside(&config.data_dir)?;
+    rejoin::set_server_aside(&config.data_dir)?;
     process::write_pid_file(&config.data_dir)?;
     let shutdown = CancellationToken::new();
     let _cancel = shutdown.clone().drop_guard();
@@ -67,26 +84,21 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
             return Ok(());
         }
     };
-    crate::role::record_store(&config)?;
+    role::record_store(&config.data_dir, config.store_kind())?;
     let remembered = NodeRecord::new(&config.node_name, &config.cluster_cidrs, &config.service_cidrs);
     // A full disk must not keep the server from running.
     if let Err(error) = remembered.save(&config.data_dir) {
         warn!(error = format!("{error:#}"), "failed to record the node name and CIDRs");
     }
-    if let Err(error) = last_start.and_then(|flags| crate::last_start::save(&flags, &config.data_dir)) {
+    if let Err(error) = last_start.and_then(|flags| last_start::save(&flags, &config.data_dir)) {
         warn!(error = format!("{error:#}"), "failed to record the flags for `isopod up`");
     }
-    crate::rejoin::finish(&config.data_dir)?;
+    rejoin::finish(&config.data_dir)?;
     upgrades.follow(plane.admin_client(), &shutdown);
     if let Some(file) = config.flags.write_node_token.clone() {
-        crate::cluster::token_file::write_token(
-            file,
-            plane.admin_client(),
-            config.data_dir.clone(),
-            &shutdown,
-        );
+        isopod_admin::token_file::write_token(file, plane.admin_client(), config.data_dir.clone(), &shutdown);
     }
-    process::say_ready();
+    say_ready();
     let failed = tokio::select! {
         signal = &mut stop => {
             signal?;
@@ -125,5 +137,33 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         Some(Some(Ok(Ok(())))) | Some(None) => bail!("a component exited unexpectedly"),
         Some(Some(Ok(Err(error)))) => Err(error),
         Some(Some(Err(panic))) => Err(panic).context("a component panicked"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::tests::parse;
+    use isopod_installation::role::{check_server, has_external_store, record_store};
+
+    #[test]
+    fn omitting_a_recorded_external_etcd_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = |servers: &[&str]| {
+            let mut line = vec![format!("--data-dir={}", dir.path().display()), "--node-name=n".to_owned()];
+            line.extend(servers.iter().map(|server| format!("--etcd-servers={server}")));
+            Config::load(parse(&line)).unwrap()
+        };
+        let (built_in, external) = (config(&[]), config(&["http://192.0.2.1:2379"]));
+        check_server(dir.path(), built_in.store_kind()).unwrap();
+        record_store(dir.path(), external.store_kind()).unwrap();
+        check_server(dir.path(), external.store_kind()).unwrap();
+        let error = check_server(dir.path(), built_in.store_kind()).unwrap_err().to_string();
+        assert!(error.contains("pass --etcd-servers=http://192.0.2.1:2379 again"), "{error}");
+        // A restored snapshot moves the cluster into the built-in store.
+        std::fs::create_dir(dir.path().join("etcd")).unwrap();
+        check_server(dir.path(), built_in.store_kind()).unwrap();
+        record_store(dir.path(), built_in.store_kind()).unwrap();
+        assert!(!has_external_store(dir.path()));
     }
 }

@@ -2,16 +2,20 @@
 
 use super::dns::{ClusterDns, Role};
 use super::ingress::Ingress;
-use super::saved_flags::SavedFlags;
 use crate::components::kubelet::config_file::KubeletFile;
 use crate::flags::config_file::NodeCommand;
-use crate::flags::{
-    ComponentFlags, Directories, LogFlags, NodeFlags, NodeNetworkFlags, ParsedFlags, WorkerFlags,
-};
-use crate::{data_dir, process};
+use crate::flags::{ComponentFlags, LogFlags, NodeFlags, NodeNetworkFlags, WorkerFlags};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
+use isopod_cli::flags::ParsedFlags;
+use isopod_cli::output::format_error;
 use isopod_client::{Clock, SystemClock};
+use isopod_daemon::notify::say_ready;
+use isopod_daemon::shutdown::{until_one_ends, until_signal};
+use isopod_installation::directories::Directories;
+use isopod_installation::node::hostname;
+use isopod_installation::saved_flags::SavedFlags;
+use isopod_installation::{data_dir, process, rejoin, server_log};
 use isopod_kubelet::certificates;
 use isopod_membership::{Join, Joined, follow, join};
 use isopod_pki::tls::ClientTrust;
@@ -49,7 +53,7 @@ pub(crate) struct AgentArgs {
     #[command(flatten)]
     worker: WorkerFlags,
     #[command(flatten)]
-    upgrade: crate::flags::RemoteUpgradeFlags,
+    upgrade: isopod_upgrade::RemoteUpgradeFlags,
     #[command(flatten)]
     components: ComponentFlags,
     #[command(flatten)]
@@ -92,14 +96,14 @@ async fn cluster(args: &AgentArgs, target: Option<Join>, kubelet_dir: &std::path
     let Some(target) = target else {
         bail!("this machine has not joined a cluster yet: pass --server and --token");
     };
-    let name = args.node_name.clone().map_or_else(crate::config::hostname, Ok)?;
+    let name = args.node_name.clone().map_or_else(hostname, Ok)?;
     let faults = isopod_api::names::is_dns1123_subdomain(&name);
     if !faults.is_empty() {
         bail!("--node-name {name:?}: {}", faults.join("; "));
     }
     args.worker.node.registration.check_admissible()?;
     let attempt = || async { Ok(join(&target, &name, data_dir, kubelet_dir).await?) };
-    let joined = crate::certificates::clock::retry_until_set(SystemClock, attempt).await;
+    let joined = isopod_certificates::clock::retry_until_set(SystemClock, attempt).await;
     let joined = joined.with_context(|| format!("failed to join {}", target.server))?;
     info!(node = name, server = target.server, "joined the cluster");
     Ok(joined)
@@ -115,7 +119,7 @@ fn node(
     let settings = &joined.settings;
     Ok(super::Node {
         name: joined.node.clone(),
-        bind_address: crate::config::everywhere(&addresses),
+        bind_address: isopod_node_ip::everywhere(&addresses),
         addresses,
         api_server_addresses: None,
         data_dir: args.directories.data_dir.clone(),
@@ -147,7 +151,7 @@ pub(crate) async fn run(mut flags: ParsedFlags<AgentArgs>) -> Result<()> {
     let kubelet = KubeletFile::merge(&mut flags)?;
     crate::components::upstream::log_config_file(flags.args.config.as_deref());
     let ended = run_node(&flags.args, &kubelet, saved).await;
-    ended.map_err(|error| anyhow!(flags.locations.annotate(crate::output::format_error(&error))))
+    ended.map_err(|error| anyhow!(flags.locations.annotate(format_error(&error))))
 }
 
 async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) -> Result<()> {
@@ -155,29 +159,29 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
         bail!("running containers requires root");
     }
     args.worker.check()?;
-    crate::node_ip::check::node_ips(&args.node_ip)?;
+    isopod_node_ip::check::node_ips(&args.node_ip)?;
     let overlay = args.network.overlay()?;
     let trusted_proxies = args.network.ingress.trusted_proxies()?;
     let data_dir = &args.directories.data_dir;
-    let Some(upgrades) = crate::upgrade::prepare(data_dir, &args.upgrade).await? else { return Ok(()) };
+    let Some(upgrades) = isopod_upgrade::prepare(data_dir, &args.upgrade).await? else { return Ok(()) };
     data_dir::prepare(data_dir)?;
     let _lock = data_dir::lock(data_dir)?;
     let kubelet_dir = data_dir.join("kubelet");
     isopod_pki::make_directory(&kubelet_dir)?;
     process::write_pid_file(data_dir)?;
-    crate::rejoin::join_agent(data_dir, &kubelet_dir).await?;
+    rejoin::join_agent(data_dir, &kubelet_dir).await?;
     let target = crate::config::join(args.server.clone(), args.token.as_deref())?;
     let joined = cluster(args, target.clone(), &kubelet_dir).await?;
     saved.save(data_dir)?;
-    let ended = crate::shutdown::until_signal(async |shutdown| {
-        tokio::spawn(crate::server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
+    let ended = until_signal(async |shutdown| {
+        tokio::spawn(server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
-        let addresses = crate::node_ip::follow_agent(
+        let addresses = isopod_node_ip::follow_agent(
             &args.node_ip,
             settings,
-            &args.worker.node,
-            &args.directories,
+            data_dir,
+            args.worker.node.has_built_in_network(&args.directories.run_dir),
             &shutdown,
         )
         .await?;
@@ -194,7 +198,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
         let tls = isopod_kubelet::Tls { serving, clients: clients.clone() };
         let mut node = node(args, &joined, addresses, tls)?.prepare(kubelet)?;
         node.api_server_addresses =
-            Some(crate::node_ip::announce::add_callers(&servers, args.server.as_deref(), data_dir));
+            Some(isopod_node_ip::announce::add_callers(&servers, args.server.as_deref(), data_dir));
         let bind_address = node.bind_address;
         let dns = ClusterDns::new(&node, settings.cluster_dns);
         let ingress = Ingress {
@@ -235,7 +239,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
             super::run_routes(client.clone(), &joined.node, ranges, wireguard, &mut parts, &shutdown);
         }
         upgrades.follow(client.clone(), &shutdown);
-        crate::certificates::node_report::report(
+        isopod_certificates::node_report::report(
             data_dir,
             &joined.node,
             client.clone(),
@@ -262,8 +266,8 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
             Ok(())
         });
         super::replaced::run_proxy(&args.components, proxy, proxy_client, informers, &mut parts, &shutdown);
-        process::say_ready();
-        crate::shutdown::until_one_ends(parts, &shutdown).await
+        say_ready();
+        until_one_ends(parts, &shutdown).await
     })
     .await;
     process::remove_pid_file(data_dir);

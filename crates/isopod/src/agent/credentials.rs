@@ -1,7 +1,7 @@
 //! Uses `--server` and `--token` on a node that has joined, to replace credentials that no longer work.
 
-use crate::certificates::{self, clock};
 use anyhow::Result;
+use isopod_certificates::clock;
 use isopod_client::SystemClock;
 use isopod_membership::recovery::Recovery;
 use isopod_membership::{Join, Joined};
@@ -23,6 +23,6 @@ pub(super) fn keep(join: Option<Join>, data_dir: &Path, shutdown: &CancellationT
     let Some(recovery) = join.map(|join| recovery(join, data_dir)) else { return };
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         recovery.until_replaced().await;
-        certificates::restart("this node has new credentials");
+        isopod_certificates::restart("this node has new credentials");
     }));
 }

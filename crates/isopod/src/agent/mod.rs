@@ -10,32 +10,29 @@ mod pod_network;
 mod policy_gate;
 mod replaced;
 pub(crate) mod runtime;
-pub(crate) mod saved_flags;
 mod tunnels;
 
-pub(crate) use crate::flags::CRI_SOCKET;
 pub(crate) use ingress::Ingress;
-pub(crate) use other_runtime::{recorded as external_runtime, start_on};
+pub(crate) use other_runtime::start_on;
 pub(crate) use pod_network::NodeNetwork;
 
 use crate::components::kubelet::config_file::KubeletFile;
 use crate::components::kubelet::tuning::Tuning;
-use crate::config::{Config, everywhere};
+use crate::config::Config;
 use crate::control_plane::ControlPlane;
-use crate::data_dir::RUNTIME;
 use crate::flags::{ComponentFlags, NodeFlags, Overlay};
 use anyhow::{Context, Result};
 use dns::{ClusterDns, Role};
 use ipnet::IpNet;
 use isopod_client::{EventRecorder, Informers, SystemClock};
+use isopod_installation::node::{CRI_SOCKET, NETWORK};
+use isopod_installation::run_dir;
 use isopod_kubelet::SystemLogs;
 use isopod_kubelet::thresholds::{Signal, Value};
 use isopod_netpolicy::Policies;
 use isopod_network::{routes, wireguard};
-use isopod_runtime::Pods;
+use isopod_node_ip::everywhere;
 use k8s_openapi::api::core::v1::Node as NodeObject;
-use pod_network::NETWORK;
-use runtime::RUNTIME_STATE;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -113,14 +110,14 @@ impl Node {
         informers: Informers,
         shutdown: &CancellationToken,
     ) -> Result<()> {
-        let node = crate::monitoring::node::Config {
+        let node = isopod_monitoring::node::Config {
             name: &self.name,
             ip: *self.addresses.first().context("the node has no IP address")?,
             has_proxy: !self.components.disable_kube_proxy,
             tls: &self.tls,
             tls_options: &self.tls_options,
         };
-        crate::monitoring::node::start(&node, client, informers, shutdown)
+        isopod_monitoring::node::start(&node, client, informers, shutdown)
     }
 }
 
@@ -188,7 +185,7 @@ pub(crate) async fn start_node_with(
     let dns_service_ip = dns.as_ref().map(|dns| dns.service_ip);
     config.node_dns = dns.map(|dns| dns.listening);
     let network = NodeNetwork::start(&node, client.clone()).await?;
-    crate::run_dir::claim(&node.data_dir, &node.run_dir)?;
+    run_dir::claim(&node.data_dir, &node.run_dir)?;
     network.keep_rules(node.flags.manage_firewall, &node.data_dir, shutdown);
     let policies = Policies::default();
     let is_enforced = !node.components.disable_network_policy;
@@ -425,57 +422,5 @@ fn run_proxy(
         ..config.flags.network.proxy.config(&config.node_name)?
     };
     replaced::run_proxy(&config.flags.components, proxy, client, informers, parts, shutdown);
-    Ok(())
-}
-
-/// Why this node's pod network runs without nftables; `None` if it uses nftables.
-pub(crate) fn without_nftables(data_dir: &Path) -> Option<String> {
-    isopod_network::without_nftables(&data_dir.join(NETWORK))
-}
-
-/// Process IDs of the shims of the node with these directories.
-pub(crate) fn shim_pids(data_dir: &Path, run_dir: &Path) -> Vec<i32> {
-    isopod_runtime::shim_pids(&data_dir.join(RUNTIME), &run_dir.join(RUNTIME_STATE))
-}
-
-/// Removes the cgroups of this node's pods, and the QoS class cgroups once they are empty.
-fn remove_pod_groups(data_dir: &Path) -> Result<()> {
-    let cgroups =
-        isopod_runtime::cgroup::Cgroups::detect().context("failed to detect the cgroup hierarchy")?;
-    for entry in std::fs::read_dir(data_dir.join("kubelet/pods")).into_iter().flatten().flatten() {
-        let uid = entry.file_name().to_string_lossy().into_owned();
-        for class in ["", "/burstable", "/besteffort"] {
-            cgroups.remove(&format!("/kubepods{class}/pod{uid}")).context("failed to remove a pod cgroup")?;
-        }
-    }
-    cgroups.remove_if_unused("/kubepods");
-    Ok(())
-}
-
-/// Stops all containers and removes the node's network interfaces, nftables rules and mounts; `purge` also removes
-/// images and IP leases. The server must not be running.
-pub(crate) async fn stop_everything(data_dir: &Path, run_dir: &Path, purge: bool) -> Result<()> {
-    let (root, state) = (data_dir.join(RUNTIME), run_dir.join(RUNTIME_STATE));
-    // CNI DEL needs the pods' namespaces, and often an agent on the host network. A failure keeps nothing running.
-    let killed = isopod_runtime::kill_containers(&root, &state, Pods::OnPodNetwork).await;
-    let released = pod_network::detach_from_plugins(data_dir).await;
-    let killed = killed.and(isopod_runtime::kill_containers(&root, &state, Pods::OnHostNetwork).await);
-    if purge {
-        isopod_runtime::purge(&root, &state).context("failed to remove containers and images")?;
-    } else {
-        isopod_runtime::stop_all(&root, &state).context("failed to stop containers")?;
-    }
-    other_runtime::remove_pods(data_dir).await?;
-    remove_pod_groups(data_dir)?;
-    // The next start needs the administrator's disks, and a purge must not empty them.
-    let disks = if purge { Vec::new() } else { crate::data_dir::disks(data_dir) };
-    for directory in [data_dir, run_dir] {
-        isopod_kubelet::unmount_within_except(directory, &disks)?;
-    }
-    isopod_proxy::purge().await.context("failed to remove the kube-proxy rules")?;
-    isopod_netpolicy::purge().await.context("failed to remove the NetworkPolicy rules")?;
-    pod_network::remove(data_dir).await?;
-    killed.context("failed to stop containers").and(released)?;
-    println!("containers, links and rules removed");
     Ok(())
 }

@@ -9,26 +9,17 @@ use super::Node;
 use crate::flags::RuntimeEndpoints;
 use anyhow::{Context, Result, bail};
 use isopod_client::SystemClock;
-use isopod_cri::{RuntimeService, TcpDial, grpc, v1};
+use isopod_cri::{TcpDial, grpc};
+use isopod_installation::node::{ENDPOINT_FILE, external_runtime, shim_pids};
 use isopod_runtime::Runtime;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// File in the data directory with the endpoint of the external runtime.
-const ENDPOINT_FILE: &str = "runtime-endpoint";
 /// Names the built-in runtime in errors.
 const BUILT_IN: &str = "the built-in runtime";
-/// How long an external runtime may take to remove all pods.
-const REMOVAL_TIME_MAX: Duration = Duration::from_secs(120);
-
-/// The external runtime that the node has used since the last `isopod down`.
-pub(crate) fn recorded(data_dir: &Path) -> Option<String> {
-    std::fs::read_to_string(data_dir.join(ENDPOINT_FILE)).ok()
-}
 
 /// Records the runtime of a server or agent. Fails if the node's pods may still run on another one.
 pub(super) fn claim(node: &Node) -> Result<()> {
@@ -36,9 +27,9 @@ pub(super) fn claim(node: &Node) -> Result<()> {
     if endpoint.is_some() && node.flags.cni_conf_dir.is_some() {
         tracing::warn!("--cni-conf-dir has no effect: an external runtime has its own CNI configuration");
     }
-    let previous = match (recorded(&node.data_dir), endpoint) {
+    let previous = match (external_runtime(&node.data_dir), endpoint) {
         (Some(previous), _) if Some(previous.as_str()) != endpoint => previous,
-        (None, Some(_)) if !super::shim_pids(&node.data_dir, &node.run_dir).is_empty() => BUILT_IN.to_owned(),
+        (None, Some(_)) if !shim_pids(&node.data_dir, &node.run_dir).is_empty() => BUILT_IN.to_owned(),
         (None, Some(endpoint)) => {
             return Ok(isopod_pki::write_private(&node.data_dir.join(ENDPOINT_FILE), endpoint.as_bytes())?);
         }
@@ -49,51 +40,6 @@ pub(super) fn claim(node: &Node) -> Result<()> {
          runtime, or stop them first with `isopod down`",
         endpoint.unwrap_or(BUILT_IN)
     )
-}
-
-/// Removes the node's pods from its external runtime, if it has one. Pods of other kubelets stay.
-pub(super) async fn remove_pods(data_dir: &Path) -> Result<()> {
-    let Some(endpoint) = recorded(data_dir) else { return Ok(()) };
-    let failed = || format!("failed to stop the pods of {endpoint}");
-    let client = grpc::connect(&endpoint).with_context(failed)?;
-    let removal = async {
-        let sandboxes = match client.list_pod_sandbox(v1::ListPodSandboxRequest::default()).await {
-            Ok(list) => list.items,
-            Err(error) => {
-                println!("the pods of {endpoint} are left alone: {error}");
-                Vec::new()
-            }
-        };
-        let mut own = Vec::new();
-        for sandbox in sandboxes {
-            let uid = sandbox.metadata.unwrap_or_default().uid;
-            if !uid.is_empty() && data_dir.join("kubelet/pods").join(uid).exists() {
-                own.push((is_on_host_network(&client, &sandbox.id).await, sandbox.id));
-            }
-        }
-        // Pods on the host network last, since CNI DEL may need one of them.
-        own.sort();
-        let mut removed = Ok(());
-        for (_, id) in own {
-            let remove = async {
-                client.stop_pod_sandbox(v1::StopPodSandboxRequest { pod_sandbox_id: id.clone() }).await?;
-                client.remove_pod_sandbox(v1::RemovePodSandboxRequest { pod_sandbox_id: id.clone() }).await?;
-                anyhow::Ok(())
-            };
-            removed = removed.and(remove.await);
-        }
-        removed
-    };
-    tokio::time::timeout(REMOVAL_TIME_MAX, removal).await.with_context(failed)?.with_context(failed)?;
-    let file = data_dir.join(ENDPOINT_FILE);
-    std::fs::remove_file(&file).with_context(|| format!("failed to remove {}", file.display()))
-}
-
-async fn is_on_host_network(runtime: &impl RuntimeService, sandbox: &str) -> bool {
-    let request = v1::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: false };
-    let answer = runtime.pod_sandbox_status(request).await.ok();
-    let modes = answer.and_then(|answer| answer.status?.linux?.namespaces?.options);
-    modes.is_some_and(|modes| modes.network == v1::NamespaceMode::Node as i32)
 }
 
 /// Starts a kubelet that uses an external CRI runtime.

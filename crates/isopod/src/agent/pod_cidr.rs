@@ -4,11 +4,11 @@
 //! than the node. Upstream leaves the node's pods with addresses that nothing routes any more.
 
 use super::pod_network::NodeNetwork;
-use crate::restart;
 use anyhow::Result;
 use ipnet::IpNet;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::StopPodSandboxRequest;
+use isopod_daemon::restart;
 use isopod_runtime::Runtime;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

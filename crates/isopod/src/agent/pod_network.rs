@@ -5,6 +5,7 @@ use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_client::{EventRecorder, Informers};
 use isopod_cri::{PodNetwork, RuntimeService};
+use isopod_installation::node::{NETWORK, PLUGINS};
 use isopod_netpolicy::Sandbox;
 use isopod_network::addresses::Addresses;
 use isopod_network::cni::{self, Cni};
@@ -16,11 +17,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
-
-/// Leases of pod addresses, below the data directory.
-pub(super) const NETWORK: &str = "network";
-/// Records of CNI attachments, below the data directory.
-const PLUGINS: &str = "cni";
 
 /// The network that a node has.
 #[derive(Clone)]
@@ -173,24 +169,4 @@ impl NodeNetwork {
             Self::Plugins(_) | Self::External => node.to_vec(),
         }
     }
-}
-
-/// Runs CNI DEL for the pods of a stopped node, if it has used CNI plugins.
-pub(super) async fn detach_from_plugins(data_dir: &Path) -> Result<()> {
-    let state_dir = data_dir.join(PLUGINS);
-    if state_dir.exists() {
-        let config =
-            cni::Config { configuration: PathBuf::new(), plugins: Vec::new(), state_dir: state_dir.clone() };
-        for (pod, error) in Cni::open(config).context("failed to set up CNI plugins")?.detach_all().await {
-            eprintln!("warning: CNI DEL failed for pod {pod}: {}", error.report());
-        }
-        // Records of attachments that a plugin failed to delete are kept, and the next start retries them.
-        let _ = std::fs::remove_dir(&state_dir);
-    }
-    Ok(())
-}
-
-/// Removes the built-in pod network, whichever the node uses now.
-pub(super) async fn remove(data_dir: &Path) -> Result<()> {
-    isopod_network::purge(&data_dir.join(NETWORK)).await.context("failed to remove the pod network")
 }

@@ -1,17 +1,15 @@
 //! Opens the built-in container runtime, for a node in this process or for `isopod runtime`.
 
-use crate::data_dir::RUNTIME;
 use anyhow::{Context, Result};
 use isopod_cri::PodNetwork;
+use isopod_installation::data_dir::RUNTIME;
+use isopod_installation::node::RUNTIME_STATE;
 use isopod_runtime::images::{Registries, SharedStores};
 use isopod_runtime::{Runtime, Snapshotter};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-
-/// Volatile state of the runtime, below the run directory.
-pub(super) const RUNTIME_STATE: &str = "runtime";
 
 /// What differs between the commands that run the runtime.
 pub(crate) struct Options<'a> {

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use isopod_api::duration;
 use isopod_client::{ElectionSettings, LeaderElectionConfig};
+use isopod_installation::node::hostname;
 use std::time::Duration;
 
 /// Upstream's flags that are supported.
@@ -47,7 +48,7 @@ impl ElectionFlags {
             retry_period: self.leader_elect_retry_period,
         };
         // Hostname and PID are unique among the candidates.
-        let part = part(&format!("{}_{}", crate::config::hostname()?, std::process::id()));
+        let part = part(&format!("{}_{}", hostname()?, std::process::id()));
         flags.or(file).config(part).map_err(anyhow::Error::msg).context("invalid leader election settings")
     }
 }

@@ -17,14 +17,11 @@ pub(crate) mod runtime;
 pub(crate) mod scheduler;
 pub(crate) mod serving;
 mod serving_certificate;
-pub(crate) mod tls_files;
 pub(crate) mod upstream;
 
-use crate::flag_file::text as read;
 use anyhow::{Context, Result};
+use isopod_cli::flag_file::text as read;
 use std::path::Path;
-
-pub(crate) use tls_files::etcd_client;
 
 /// A client from the kubeconfig named by a flag.
 pub(crate) async fn client(path: &Path, component: isopod_client::Component) -> Result<kube::Client> {

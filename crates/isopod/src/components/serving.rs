@@ -1,9 +1,9 @@
 //! Flags for a standalone component's health and metrics endpoints, served over TLS and by default on loopback.
 
 use super::serving_certificate::CertificateSource;
-use super::tls_files::TlsFile;
 use anyhow::{Context, Result};
 use clap::Args;
+use isopod_cli::tls_files::TlsFile;
 use isopod_client::SystemClock;
 use isopod_component_server::{Delegated, Endpoint, ExtraMetrics, Memory};
 use isopod_metrics::Target;

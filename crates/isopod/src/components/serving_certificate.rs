@@ -3,8 +3,8 @@
 //! `--tls-cert-file` comes first, then the pair in `--cert-dir`. A missing pair is generated and self-signed. Unlike
 //! upstream, the API server has no default directory.
 
-use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
+use isopod_cli::tls_files::TlsFile;
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::tls::ServingCertificate;
 use isopod_pki::{Identity, Leaf};

@@ -1,7 +1,7 @@
 //! `--server`, `--token` and `--agent-token`: the cluster to join, and the secrets with which others may join this one.
 
-use crate::flag_file;
 use anyhow::{Context, Result, bail, ensure};
+use isopod_cli::flag_file;
 use isopod_membership::{Join, JoinToken, SharedSecret};
 use std::path::Path;
 

@@ -1,17 +1,17 @@
 //! Flags of the API server that `isopod server` and `isopod kube-apiserver` share, under upstream's names.
 
-use super::Switch;
 use super::audit_webhook::AuditWebhookFlags;
 use super::identity::IdentityFlags;
 use super::requests::RequestFlags;
 use super::service_accounts::ServiceAccountFlags;
 use super::tls::TlsFlags;
 use crate::components::feature_gates;
-use crate::flag_file;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_apiserver::registry::encryption::{self, Encryption};
 use isopod_apiserver::{RuntimeConfig, admission, audit, limits};
+use isopod_cli::flag_file;
+use isopod_cli::flags::Switch;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

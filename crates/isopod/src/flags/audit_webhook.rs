@@ -1,10 +1,10 @@
 //! The flags of the audit webhook, under upstream's names.
 
-use super::Switch;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use isopod_api::duration;
 use isopod_apiserver::audit::webhook::Config;
+use isopod_cli::flags::Switch;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -5,12 +5,12 @@
 //! that has one of the same name: the scheduler's `bind-address` is not the API server's.
 
 use super::config_file::{self, NodeCommand};
-use super::values::declarations;
-use super::{ApiFlags, ParsedFlags, ProxyFlags, ServerArgs};
+use super::{ApiFlags, ProxyFlags, ServerArgs};
 use crate::components::apiserver::oidc_flags::OidcFlags;
 use crate::components::upstream;
 use anyhow::{Result, anyhow, ensure};
 use clap::{Arg, Args};
+use isopod_cli::flags::{ParsedFlags, declarations};
 
 /// How the flags of one component map to those of the command.
 struct Component {

@@ -1,13 +1,11 @@
 //! Flags that replace built-in node components: the container runtime, kube-proxy and NetworkPolicy enforcement.
 
-use super::Switch;
 use anyhow::{Result, ensure};
 use clap::Args;
+use isopod_cli::flags::Switch;
+use isopod_installation::node::CRI_SOCKET;
 use isopod_runtime::Snapshotter;
 use std::path::{Path, PathBuf};
-
-/// Socket of the built-in runtime, below the run directory.
-pub(crate) const CRI_SOCKET: &str = "cri.sock";
 
 /// Selects the container runtime of any node.
 #[derive(Args, Debug, Clone)]

@@ -1,12 +1,12 @@
 //! API server flags for external authentication (OIDC, webhook) and authorization, under upstream's names.
 
-use crate::flag_file;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_api::{Value, duration, json};
 use isopod_apiserver::authn::oidc::{self, Issuers};
 use isopod_apiserver::authn::webhook::{self, TokenWebhook};
 use isopod_apiserver::authz::Configuration;
+use isopod_cli::flag_file;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

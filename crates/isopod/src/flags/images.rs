@@ -1,8 +1,8 @@
 //! Image and registry flags shared by servers, agents, the standalone kubelet and the runtime.
 
-use crate::flag_file;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use isopod_cli::flag_file;
 use isopod_kubelet::{CredentialProviders, CredentialVerification};
 use isopod_runtime::images::{Proxies, Registries, RegistryFiles, SharedStores};
 use std::path::{Path, PathBuf};

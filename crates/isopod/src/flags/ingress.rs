@@ -1,9 +1,9 @@
 //! The ingress controller's flags that `isopod server` and `isopod agent` share.
 
-use super::Switch;
 use anyhow::{Result, ensure};
 use clap::Args;
 use ipnet::IpNet;
+use isopod_cli::flags::Switch;
 use isopod_ingress::TrustedProxies;
 use std::net::IpAddr;
 

@@ -1,9 +1,9 @@
 //! Where the admin kubeconfig is written, and who may read it.
 
-use super::DATA_DIR;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_atomic_file::Options;
+use isopod_installation::directories::DATA_DIR;
 use std::fs::{DirBuilder, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};

@@ -1,13 +1,13 @@
 //! Kubelet, runtime and CNI flags, under the names of upstream's kubelet where it has them.
 
-use super::Switch;
 use super::components::RuntimeFlags;
 use super::images::ImageFlags;
 use super::registration::RegistrationFlags;
 use anyhow::{Context, Result};
 use clap::Args;
+use isopod_cli::flags::Switch;
 use isopod_kubelet::sysctl::Allowlist;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Settings of every node: `isopod server`, `isopod agent` and `isopod kubelet`.
 #[derive(Args, Debug, Clone)]
@@ -59,9 +59,14 @@ pub(crate) struct NodeFlags {
 }
 
 impl NodeFlags {
+    /// Whether the node uses neither CNI plugins nor an external runtime, which has its own.
+    pub(crate) fn has_built_in_network(&self, run_dir: &Path) -> bool {
+        self.cni_conf_dir.is_none() && self.runtime.external(run_dir).is_none()
+    }
+
     /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
     pub(crate) fn check(&self) -> Result<()> {
-        crate::node_ip::external::validate(&self.node_external_ip, self.cloud_provider.as_deref())?;
+        isopod_node_ip::external::validate(&self.node_external_ip, self.cloud_provider.as_deref())?;
         self.unsafe_sysctls()?;
         self.registration.check()?;
         self.runtime.check()?;

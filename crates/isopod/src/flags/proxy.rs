@@ -1,9 +1,9 @@
 //! kube-proxy's flags that `isopod server`, `isopod agent` and `isopod kube-proxy` share.
 
-use super::Switch;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_api::duration;
+use isopod_cli::flags::Switch;
 use isopod_proxy::{Config, Conntrack, NodePortAddresses};
 use std::time::Duration;
 

@@ -1,19 +1,11 @@
 //! `--rootless` and `--publish`.
 
-use super::Switch;
 use anyhow::{Result, ensure};
 use clap::Args;
+use isopod_cli::flags::Switch;
 use isopod_local_network::{Error, PublishedPort, Transport};
+use isopod_rootless::is_in_rootless_namespaces;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
-
-/// A directory that exists only in the mount namespace of a rootless cluster.
-pub(crate) const ROOTLESS_RUN_DIR: &str = "/run/isopod-rootless";
-
-/// Whether this process is in the namespaces of a rootless cluster.
-pub(crate) fn is_in_rootless_namespaces() -> bool {
-    nix::unistd::geteuid().is_root() && Path::new(ROOTLESS_RUN_DIR).exists()
-}
 
 /// Flags of a server that runs as an ordinary user.
 #[derive(Args, Debug, Clone)]

@@ -2,11 +2,14 @@
 
 use super::disable::PackagedComponent;
 use super::kubeconfig::KubeconfigFlags;
-use super::{ApiFlags, CommaSeparated, Directories, LogFlags, NodeFlags, NodeNetworkFlags, Switch};
+use super::{ApiFlags, LogFlags, NodeFlags, NodeNetworkFlags};
 use crate::components::apiserver::oidc_flags::OidcFlags;
-use crate::snapshot::SnapshotFlags;
 use anyhow::{Context, Result};
 use clap::Args;
+use isopod_backup::SnapshotFlags;
+use isopod_cli::flags::{CommaSeparated, Switch};
+use isopod_installation::directories::Directories;
+use isopod_installation::last_start::DEFAULT_CLUSTER_DOMAIN;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -59,7 +62,7 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_name = "IP", help_heading = "Networking")]
     pub(crate) cluster_dns: Option<IpAddr>,
     /// DNS domain of the cluster
-    #[arg(long, default_value = "cluster.local", value_name = "DOMAIN", help_heading = "Networking")]
+    #[arg(long, default_value = DEFAULT_CLUSTER_DOMAIN, value_name = "DOMAIN", help_heading = "Networking")]
     pub(crate) cluster_domain: String,
     #[command(flatten)]
     pub(crate) kubeconfig: KubeconfigFlags,
@@ -166,7 +169,7 @@ pub(crate) struct ServerArgs {
     #[command(flatten)]
     pub(crate) snapshots: SnapshotFlags,
     #[command(flatten)]
-    pub(crate) upgrade: super::RemoteUpgradeFlags,
+    pub(crate) upgrade: isopod_upgrade::RemoteUpgradeFlags,
     #[command(flatten)]
     pub(crate) node: NodeFlags,
     #[command(flatten)]

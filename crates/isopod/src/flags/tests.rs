@@ -1,15 +1,15 @@
 //! Checks every declared flag in the configuration file and through `isopod up`, and the errors for bad files.
 
+use super::ServerArgs;
 use super::config_file::{self, merge};
-use super::values::{declarations, has_type};
-use super::{ParsedFlags, ServerArgs};
 use crate::agent::command::AgentArgs;
-use crate::agent::saved_flags::SavedFlags;
 use crate::config::Config;
-use crate::lifecycle::server_arguments;
+use crate::up::server_arguments;
 use anyhow::Result;
 use clap::{Arg, ArgAction, Args};
 use isopod_api::yaml::Document;
+use isopod_cli::flags::{ParsedFlags, declarations, has_type};
+use isopod_installation::saved_flags::SavedFlags;
 use isopod_testkit::saved;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -168,7 +168,8 @@ fn up_passes_on_list_flags_and_the_stdout_path() {
 #[test]
 fn config_files_parse_in_any_encoding_and_errors_name_the_line() {
     let read = |bytes: &[u8]| {
-        let values = Document::parse(bytes).and_then(|document| config_file::read::<ServerArgs>(&document));
+        let values = Document::parse(bytes)
+            .and_then(|document| isopod_cli::config_file::read::<ServerArgs>(&document));
         values.map(|values| format!("{values:?}")).map_err(|error| error.to_string())
     };
     let text = "node-name: n1\nhttps-port: 16443\ndisable-agent: yes\nnode-ip: 10.0.0.1\ncni-bin-dir:\n- /réel\n\

@@ -2,14 +2,14 @@
 
 pub(crate) mod settings;
 
-use crate::config::{self, NodeRecord};
-use crate::data_dir;
-use crate::flags::Directories;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use isopod_client::{Clock, SystemClock};
 use isopod_containerd_images::Images;
 use isopod_import::{Cluster, Plan, Root, k3s, kubeadm};
+use isopod_installation::data_dir;
+use isopod_installation::directories::Directories;
+use isopod_installation::node_record::NodeRecord;
 use std::path::PathBuf;
 
 /// Flags of `isopod import`.
@@ -51,7 +51,7 @@ enum SourceArgs {
 
 fn read(args: &ImportArgs) -> Result<Cluster> {
     let root = Root::new(std::path::absolute(&args.source_root)?);
-    let (snapshot, hostname) = (args.etcd_snapshot.clone(), config::hostname()?);
+    let (snapshot, hostname) = (args.etcd_snapshot.clone(), isopod_installation::node::hostname()?);
     Ok(match args.source.clone() {
         SourceArgs::K3s { k3s_data_dir: data_dir, k3s_config: config } => {
             k3s::read(&k3s::Options { root, data_dir, config, snapshot, hostname })?

@@ -1,14 +1,17 @@
 //! `imported.yaml`: the flags that an imported cluster needs, in its data directory.
 //!
 //! It has the format of the `--config` file, and supplies the flags that neither that file nor the command line sets.
-//! The node name and the CIDRs are not in it, since [`NodeRecord`](crate::config::NodeRecord) remembers those.
+//! The node name and the CIDRs are not in it, since the [node record](isopod_installation::node_record) has those.
 
-use crate::config::{Config, list};
-use crate::flags::{DATA_DIR, ParsedFlags, ServerArgs, config_file};
+use crate::config::Config;
+use crate::flags::{ServerArgs, config_file};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{ArgAction, Args, Command};
 use isopod_api::{Map, Value, json, yaml};
+use isopod_cli::flags::ParsedFlags;
+use isopod_cli::output::{format_error, list};
 use isopod_import::{Cluster, DataFile};
+use isopod_installation::directories::DATA_DIR;
 use std::path::Path;
 
 const FILE: &str = "imported.yaml";
@@ -30,8 +33,12 @@ pub(crate) fn recall(flags: &mut ParsedFlags<ServerArgs>) -> Result<()> {
     }
     let mut given = flags.values.clone();
     let added = given.0.remove(SANS);
-    let mut merged: ParsedFlags<ServerArgs> =
-        config_file::merge_document(given, &path, &config_file::document(&path)?, config_file::parse)?;
+    let mut merged: ParsedFlags<ServerArgs> = isopod_cli::config_file::merge_document(
+        given,
+        &path,
+        &isopod_cli::config_file::document(&path)?,
+        config_file::parse,
+    )?;
     if let Some(added) = added {
         merged.values.0.entry(SANS.to_owned()).or_default().extend(added);
     }
@@ -110,9 +117,9 @@ fn try_out(cluster: &Cluster) -> Result<Config> {
         arguments.push(format!("--cluster-cidr={}", list(&cluster.cluster_cidrs)));
     }
     let config = ParsedFlags::parse(arguments.into_iter().map(Into::into)).and_then(Config::load);
-    config.and_then(|config| config.check_files().map(|()| config)).map_err(|error| {
-        anyhow!(crate::output::format_error(&error).replace(&format!("{}/", directory.display()), ""))
-    })
+    config
+        .and_then(|config| config.check_files().map(|()| config))
+        .map_err(|error| anyhow!(format_error(&error).replace(&format!("{}/", directory.display()), "")))
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ mod tests {
         let overrides = given.map(|text| EtcdOverride::parse(text).expect("valid"));
         // A client connects only when it is used.
         let client =
-            async |servers: &[String]| crate::components::etcd_client(servers, None, None, None).await;
+            async |servers: &[String]| isopod_cli::tls_files::etcd_client(servers, None, None, None).await;
         let all = connect(&overrides, client).await.expect("clients");
         assert!(Arc::ptr_eq(&all[0].store, &all[2].store) && !Arc::ptr_eq(&all[0].store, &all[1].store));
     }

@@ -5,14 +5,15 @@ pub(crate) mod oidc_flags;
 
 use super::envtest::Components;
 use super::serving_certificate::CertificateSource;
-use super::tls_files::{self, TlsFile};
-use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use etcd_overrides::EtcdOverride;
 use isopod_apiserver::authn::{IdentityHeaders, ServiceAccountTokens};
 use isopod_apiserver::egress::Egress;
 use isopod_apiserver::{ApiServer, Controllers};
+use isopod_cli::flags::ParsedFlags;
+use isopod_cli::tls_files::{self, TlsFile, etcd_client};
+use isopod_daemon::shutdown::until_signal;
 use isopod_pki::Identity;
 use isopod_pki::tls::{Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -295,7 +296,7 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let advertised = flags.advertise_address.unwrap_or_else(|| {
         // envtest binds to loopback, which the `kubernetes` Endpoints cannot hold.
         if flags.bind_address.is_unspecified() || flags.envtest.is_some() {
-            crate::config::node_addresses(&flags.service_cluster_ip_range[..1])[0]
+            isopod_node_ip::node_addresses(&flags.service_cluster_ip_range[..1])[0]
         } else {
             flags.bind_address
         }
@@ -309,13 +310,12 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let shown = source.load(&identity(&flags, advertised))?;
     let tls = server_config_with(shown, &clients, &["h2", "http/1.1"], &options)?;
     let (ca, cert, key) = (&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile);
-    let client = async |servers: &[String]| {
-        super::etcd_client(servers, ca.as_deref(), cert.as_deref(), key.as_deref()).await
-    };
+    let client =
+        async |servers: &[String]| etcd_client(servers, ca.as_deref(), cert.as_deref(), key.as_deref()).await;
     let store = client(&flags.etcd_servers).await?;
     config.store_overrides = etcd_overrides::connect(&flags.etcd_servers_overrides, client).await?;
     let api = ApiServer::new(config.clone(), store).await.context("failed to start the API server")?;
-    crate::shutdown::until_signal(async |shutdown| {
+    until_signal(async |shutdown| {
         let closing = CancellationToken::new();
         let serve = || tokio::spawn(api.clone().serve(listener, tls, closing.clone()));
         let start = shutdown.run_until_cancelled(start(&api, &flags, &config, &shutdown));

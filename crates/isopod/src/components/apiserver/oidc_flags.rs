@@ -1,10 +1,10 @@
 //! Upstream's `--oidc-*` flags: shorthand for an `AuthenticationConfiguration` with one issuer.
 
-use crate::components::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_api::{Value, json};
 use isopod_apiserver::authn::oidc::{ALGORITHMS, Issuers};
+use isopod_cli::tls_files::TlsFile;
 use isopod_pki::CaBundle;
 use std::path::PathBuf;
 

@@ -7,16 +7,18 @@ pub(crate) mod token_signer;
 use super::election::ElectionFlags;
 use super::feature_gates;
 use super::serving::{self, ServingFlags};
-use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use certificate_signer::SigningCas;
 use clap::Args;
 use isopod_apiserver::Gate;
 use isopod_apiserver::authn::ServiceAccountTokens;
+use isopod_cli::flag_file;
+use isopod_cli::tls_files::TlsFile;
 use isopod_client::{ElectionSettings, Informers, SystemClock};
 use isopod_controller_manager::{
     Accounts, Autoscaling, CertificateSigner, Config, TokenSigner, leader_election, without_credentials,
 };
+use isopod_daemon::shutdown::until_signal;
 use isopod_pki::Authority;
 use isopod_pki::reload::Reloading;
 use std::path::PathBuf;
@@ -174,8 +176,8 @@ fn signing_cas(flags: &Flags) -> Result<SigningCas> {
             let (cert, key) = (cert.clone(), key.clone());
             let (cert_flag, key_flag) = (format!("{flag}-cert-file"), format!("{flag}-key-file"));
             Reloading::new(move |files| {
-                let cert_pem = crate::flag_file::text(&cert_flag, files.add(&cert))?;
-                let key_pem = crate::flag_file::text(&key_flag, files.add(&key))?;
+                let cert_pem = flag_file::text(&cert_flag, files.add(&cert))?;
+                let key_pem = flag_file::text(&key_flag, files.add(&key))?;
                 anyhow::Ok(Arc::new(Authority::from_pem((&cert, &cert_pem), (&key, &key_pem))?))
             })
             .map(|authority| Some(Arc::new(authority)))
@@ -284,7 +286,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let own = flags.use_service_account_credentials;
     let path = flags.kubeconfig.clone();
     let serving_flags = flags.serving.clone();
-    crate::shutdown::until_signal(async |shutdown| {
+    until_signal(async |shutdown| {
         serving::start(
             &serving_flags,
             "kube-controller-manager",

@@ -11,6 +11,7 @@ pub(super) use components::Components;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_atomic_file::Options;
+use isopod_daemon::restart;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -34,7 +35,7 @@ pub(crate) struct EnvtestArgs {
 /// Runs the command.
 pub(crate) fn run(args: &EnvtestArgs) -> Result<()> {
     let directory = std::path::absolute(&args.directory).context("DIR")?;
-    write_scripts(&directory, &crate::restart::program())?;
+    write_scripts(&directory, &restart::program())?;
     let search = std::env::var_os("PATH").unwrap_or_default();
     if !link_kubectl(&directory, std::env::split_paths(&search))? {
         eprintln!("isopod: kubectl is not in PATH; tests that run it need TEST_ASSET_KUBECTL");

@@ -3,10 +3,11 @@
 mod features;
 mod tls;
 
-use super::tls_files::TlsFile;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use isopod_cli::tls_files::TlsFile;
 use isopod_client::clock::{Clock, SystemClock};
+use isopod_daemon::shutdown::until_signal;
 use isopod_pki::TlsOptions;
 use isopod_pki::tls::{Clients, client_config, server_config_with};
 use std::ffi::OsString;
@@ -323,7 +324,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     };
     flags.features.apply(&mut config)?;
     let engine = isopod_etcd::open_member(config, bootstrap).context("failed to open the etcd store")?;
-    crate::shutdown::until_signal(async |shutdown| {
+    until_signal(async |shutdown| {
         // Stopped last, since pending client requests may need the peers.
         let end = CancellationToken::new();
         let peers = tokio::spawn(isopod_etcd::serve_peers(engine.clone(), peers, peer_tls, end.clone()));

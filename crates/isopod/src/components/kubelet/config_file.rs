@@ -7,9 +7,11 @@ use super::tuning::Tuning;
 use crate::components::upstream;
 use crate::flags::component_args;
 use crate::flags::config_file::{self, NodeCommand};
-use crate::flags::{FlagValues, NodeFlags, ParsedFlags, TlsFlags};
+use crate::flags::{NodeFlags, TlsFlags};
 use anyhow::{Result, anyhow};
 use clap::{Arg, Args, Command};
+use isopod_cli::flags::{FlagValues, ParsedFlags};
+use isopod_cli::output::format_error;
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
 use isopod_pki::{Identity, Leaf, TlsOptions};
@@ -86,7 +88,7 @@ fn translate(path: Option<&OsString>, given: &[String]) -> Result<upstream::Tran
     let given = given.iter().map(|argument| component_args::split(argument));
     line.extend(given.clone().map(|(name, value)| format!("--{name}={value}").into()));
     let mut translated = upstream::translate(&kubelet_command(), line, 1).map_err(|error| {
-        let text = crate::output::format_error(&error);
+        let text = format_error(&error);
         match text.strip_prefix("--config") {
             Some(rest) => anyhow!("--{FLAG}{rest}"),
             None => anyhow!(text),
@@ -143,8 +145,7 @@ impl KubeletFile {
             }
         }
         let cluster_domain = locations.annotate("--cluster-domain".to_owned());
-        let annotate =
-            |error: anyhow::Error| anyhow!(locations.annotate(crate::output::format_error(&error)));
+        let annotate = |error: anyhow::Error| anyhow!(locations.annotate(format_error(&error)));
         let file = Self::new(own, &flags.values, cluster_domain).map_err(annotate)?;
         flags.args = config_file::parse::<A>(&shared).map_err(annotate)?.args;
         flags.values = shared;

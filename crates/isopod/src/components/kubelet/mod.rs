@@ -11,12 +11,16 @@ mod root;
 mod shutdown;
 pub(crate) mod tuning;
 
-use super::tls_files::TlsFile;
 use crate::agent::{self, Node};
 use crate::flags::{ComponentFlags, WorkerFlags};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use isopod_cli::tls_files::TlsFile;
 use isopod_client::Informers;
+use isopod_daemon::notify::feed_watchdog;
+use isopod_daemon::shutdown::{until_one_ends, until_signal};
+use isopod_installation::directories::RUN_DIR;
+use isopod_installation::node::hostname;
 use isopod_kubelet::certificates::{self, Kubeconfigs};
 use isopod_kubelet::{Standalone, Tls};
 use isopod_pki::Leaf;
@@ -56,7 +60,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "DIR")]
     root_dir: Option<PathBuf>,
     /// Directory for runtime state that need not survive a reboot
-    #[arg(long, default_value = crate::flags::RUN_DIR, value_name = "DIR")]
+    #[arg(long, default_value = RUN_DIR, value_name = "DIR")]
     run_dir: PathBuf,
     /// IP address to listen on [default: all interfaces]
     #[arg(long, value_name = "IP", help_heading = "Serving and certificates")]
@@ -111,7 +115,7 @@ pub(crate) struct Flags {
 impl Flags {
     /// The node, and the serving certificate that it starts with unless it must request one.
     fn node(&self, root: &Root) -> Result<(Node, Option<Leaf>)> {
-        let name = self.hostname_override.clone().map_or_else(crate::config::hostname, Ok)?;
+        let name = self.hostname_override.clone().map_or_else(hostname, Ok)?;
         let own = certificates::self_signed(&name, &self.node_ip)?;
         // Without a CA, nobody can sign a client certificate that is trusted.
         let clients = match &self.client_ca_file {
@@ -132,14 +136,14 @@ impl Flags {
             _ => (ServingCertificate::new(&own)?, None),
         };
         let addresses = if self.node_ip.is_empty() {
-            crate::config::node_addresses(&self.cluster_cidr)
+            isopod_node_ip::node_addresses(&self.cluster_cidr)
         } else {
             self.node_ip.clone()
         };
         let registration = &self.worker.node.registration;
         let node = Node {
             name,
-            bind_address: self.address.unwrap_or_else(|| crate::config::everywhere(&addresses)),
+            bind_address: self.address.unwrap_or_else(|| isopod_node_ip::everywhere(&addresses)),
             addresses,
             api_server_addresses: None,
             data_dir: root.data_dir.clone(),
@@ -233,8 +237,8 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     // Errors in it are reported before anything is written.
     flags.kubelet_config(&node, &root)?;
     let certificate_dir = root.prepare()?;
-    crate::shutdown::until_signal(async |shutdown| {
-        tokio::spawn(crate::process::feed_watchdog());
+    until_signal(async |shutdown| {
+        tokio::spawn(feed_watchdog());
         let client = flags.connect(&node, given, &certificate_dir, &shutdown).await?;
         let config = flags.kubelet_config(&node, &root)?;
         let informers = Informers::new(client.clone(), shutdown.clone());
@@ -260,7 +264,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
                 network.set_pod_cidrs(&flags.pod_cidr).await.context("--pod-cidr")?;
             }
         }
-        crate::shutdown::until_one_ends(parts, &shutdown).await
+        until_one_ends(parts, &shutdown).await
     })
     .await
 }

@@ -4,8 +4,9 @@
 //! containers have their volumes there, drivers their sockets, and `kubeadm reset` cleans it. The built-in runtime's
 //! images and the local volumes stay in the data directory, which a reset does not touch.
 
-use crate::flags::DATA_DIR;
 use anyhow::{Context, Result};
+use isopod_installation::data_dir;
+use isopod_installation::directories::DATA_DIR;
 use isopod_kubelet::{Config, HostPaths, certificates};
 use std::path::{Path, PathBuf};
 
@@ -40,7 +41,7 @@ impl Root {
     /// Creates the directories, and returns the one for certificates.
     pub(super) fn prepare(&self) -> Result<PathBuf> {
         if self.upstream.as_ref() != Some(&self.data_dir) {
-            crate::data_dir::prepare(&self.data_dir)?;
+            data_dir::prepare(&self.data_dir)?;
         }
         let Some(root) = &self.upstream else {
             let directory = self.data_dir.join("kubelet");

@@ -3,10 +3,11 @@
 //! The certificates are issued by the CAs in the data directory, so the command runs on a control plane machine, and
 //! its output directory is then copied to the node.
 
-use crate::flags::Directories;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::{Clock, SystemClock};
+use isopod_installation::data_dir;
+use isopod_installation::directories::Directories;
 use isopod_pki::{Authority, Credentials, Identity};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ pub(crate) struct NodeFilesArgs {
 
 /// Writes the files.
 pub(crate) fn run(args: NodeFilesArgs) -> Result<()> {
-    crate::data_dir::require_entry(&args.directories.data_dir)?;
+    data_dir::require_entry(&args.directories.data_dir)?;
     let pki = args.directories.data_dir.join("pki");
     let authority = |name: &str| {
         Authority::from_files(&pki.join(format!("{name}.crt")), &pki.join(format!("{name}.key")))

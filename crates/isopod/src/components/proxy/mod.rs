@@ -3,6 +3,8 @@
 use crate::flags::ProxyFlags;
 use anyhow::Result;
 use clap::Args;
+use isopod_daemon::shutdown::until_signal;
+use isopod_installation::node::hostname;
 use isopod_proxy::{Config, DetectLocal};
 use std::net::{AddrParseError, SocketAddr};
 use std::path::PathBuf;
@@ -66,7 +68,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let mode = crate::flags::proxy_mode(flags.proxy_mode.as_deref())?;
     let node_name = match flags.hostname_override {
         Some(name) => name,
-        None => crate::config::hostname()?,
+        None => hostname()?,
     };
     let detect_local = match flags.detect_local_mode.as_str() {
         "NodeCIDR" => DetectLocal::NodeCidr,
@@ -88,7 +90,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         ..flags.proxy.config(&node_name)?
     };
     let client = super::client(&flags.kubeconfig, isopod_client::Component::Proxy).await?;
-    crate::shutdown::until_signal(async |shutdown| {
+    until_signal(async |shutdown| {
         let mut parts = tokio::task::JoinSet::new();
         // Routes to other nodes' pods only need to read Nodes, which kube-proxy may. WireGuard needs more permissions.
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);

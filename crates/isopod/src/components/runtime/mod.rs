@@ -4,11 +4,15 @@
 //! alone whether to wait for this process or to run a runtime itself, whichever of the two starts first.
 
 use crate::agent::{NodeNetwork, runtime};
-use crate::flags::{CRI_SOCKET, Directories, Switch};
-use crate::{data_dir, process, run_dir};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use ipnet::IpNet;
+use isopod_cli::flags::Switch;
+use isopod_daemon::notify::say_ready;
+use isopod_daemon::shutdown::until_signal;
+use isopod_installation::directories::Directories;
+use isopod_installation::node::CRI_SOCKET;
+use isopod_installation::{data_dir, process, run_dir};
 use isopod_network::Network;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -64,7 +68,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     );
     run_dir::claim(data_dir, run_dir)?;
     process::write_pid_file(data_dir)?;
-    let served = crate::shutdown::until_signal(async |shutdown| {
+    let served = until_signal(async |shutdown| {
         // Not a graceful shutdown, which would wait for a kubelet's endless event stream.
         shutdown.run_until_cancelled(serve(&flags, &shutdown)).await.unwrap_or(Ok(()))
     })
@@ -105,7 +109,7 @@ async fn serve(flags: &Flags, shutdown: &CancellationToken) -> Result<()> {
     };
     let announce = async {
         // `calls` has bound the socket when it was first polled.
-        process::say_ready();
+        say_ready();
         if let Some(network) = network.built_in() {
             check_pod_cidrs(network, &flags.cluster_cidr).await;
         }

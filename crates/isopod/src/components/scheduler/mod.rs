@@ -6,6 +6,7 @@ use super::serving::{self, ServingFlags};
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::Informers;
+use isopod_daemon::shutdown::until_signal;
 use isopod_metrics::Target;
 use isopod_scheduler::{Config, leader_election};
 use std::path::PathBuf;
@@ -48,10 +49,10 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     feature_gates::warn_about_ignored(&flags.feature_gates);
     config.leader_elect = flags.election.config(config.election.clone(), leader_election)?;
     let client = super::client(&flags.kubeconfig, isopod_client::Component::Scheduler).await?;
-    crate::shutdown::until_signal(async |shutdown| {
+    until_signal(async |shutdown| {
         let informers = Informers::new(client.clone(), shutdown.clone());
         let (target, resources) =
-            (Target::Scheduler, crate::monitoring::server::resources(informers.clone()));
+            (Target::Scheduler, isopod_monitoring::server::resources(informers.clone()));
         let (reviewer, stop) = (client.clone(), shutdown.clone());
         serving::start(&flags.serving, "kube-scheduler", target, Some(resources), PORT, reviewer, stop)
             .await?;

@@ -3,10 +3,10 @@
 //! In upstream's types, and in the files that its tools write, an empty string, an empty list or a zero duration means
 //! the default, so such fields are ignored.
 
-use crate::flag_file;
 use anyhow::{Context, Result, ensure};
 use isopod_api::yaml::Document;
 use isopod_api::{Map, Value};
+use isopod_cli::flag_file;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 

@@ -9,10 +9,10 @@ mod syntax;
 mod table;
 
 use super::feature_gates;
-use crate::flag_file::SettingLocations;
 use anyhow::{Result, bail};
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
+use isopod_cli::flag_file::SettingLocations;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use table::{Flag, Handling, Table};

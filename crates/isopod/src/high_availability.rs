@@ -1,0 +1,131 @@
+//! High availability (HA) settings and tasks of a server.
+
+use crate::config::Config;
+use anyhow::{Context, Result, bail};
+use isopod_cli::output::list;
+use isopod_client::{Informers, SystemClock};
+use isopod_membership::{
+    Member, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
+};
+use isopod_pki::shared::Settings;
+use std::pin::Pin;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+/// The settings that must be equal on all servers.
+pub(crate) fn settings(config: &Config) -> Settings {
+    Settings {
+        cluster_cidr: list(&config.cluster_cidrs),
+        service_cidr: list(&config.service_cidrs),
+        cluster_domain: config.flags.cluster_domain.clone(),
+    }
+}
+
+/// This server as a member of an HA cluster.
+pub(crate) fn server(config: &Config) -> Result<Server> {
+    Ok(Server {
+        data_dir: config.data_dir.clone(),
+        name: config.node_name.clone(),
+        address: config.node_ip(),
+        settings: settings(config),
+        join: config.join.clone(),
+        disk_reserve_bytes: config.disk_reserve_bytes,
+        tls_options: config.flags.api.tls.parse()?,
+    })
+}
+
+/// Validates the HA settings and, when joining, fetches the cluster's shared keys. Runs before anything else.
+pub(crate) async fn prepare(config: &Config) -> Result<()> {
+    if let Some(vip) = virtual_ip(config) {
+        check_virtual_ip(config, &vip).with_context(|| format!("--api-vip {}", vip.address))?;
+    }
+    if !config.is_clustered() {
+        return Ok(());
+    }
+    if config.etcd.is_some() {
+        bail!("--cluster-init and --server require the embedded etcd and cannot be used with --etcd-servers");
+    }
+    if config.node_ip().is_loopback() {
+        bail!("an HA server needs an IP address that the other servers can reach: pass --node-ip");
+    }
+    let store = config.data_dir.join("etcd");
+    let has_data =
+        isopod_etcd::is_member(&store).with_context(|| format!("failed to read {}", store.display()))?;
+    // --cluster-init usually stays in the first server's configuration. It must not create a second cluster with the
+    // same CAs, which clients and agents would trust. The kubeconfig shows that an earlier start got as far as the API.
+    let settings = settings_path(&config.data_dir);
+    let has_served = settings.exists() && config.kubeconfig.exists();
+    if !has_data && config.join.is_none() && (has_served || !config.flags.cluster_init) {
+        bail!(
+            "this server belongs to an HA cluster, but {} has no data: run `isopod rejoin --server URL \
+             --token TOKEN` or, to \
+             create an empty cluster, delete {} and pass --cluster-init",
+            store.display(),
+            settings.display()
+        );
+    }
+    let server = server(config)?;
+    isopod_certificates::clock::retry_until_set(SystemClock, || async { Ok(server.prepare().await?) }).await
+}
+
+fn virtual_ip(config: &Config) -> Option<VirtualIp> {
+    let address = config.flags.api_vip?;
+    Some(VirtualIp {
+        address,
+        port: config.flags.https_port,
+        node_name: config.node_name.clone(),
+        node_ip: config.node_ip(),
+    })
+}
+
+fn check_virtual_ip(config: &Config, vip: &VirtualIp) -> Result<()> {
+    // An IPv6 socket also accepts IPv4.
+    let bound = config.bind_address;
+    if !bound.is_unspecified() || (bound.is_ipv4() && vip.address.is_ipv6()) {
+        let all = isopod_node_ip::everywhere(&[vip.address]);
+        bail!("the API server listens only on {bound}: pass --bind-address {all}");
+    }
+    Ok(vip.prepare()?)
+}
+
+/// Competes for the virtual IP until `stop`. A restart hands it over as soon as the API server stops accepting: clients
+/// that waited for this server would lose their connections when the address moves.
+fn hold_virtual_ip(
+    vip: VirtualIp,
+    admin: kube::Client,
+    stop: CancellationToken,
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    Box::pin(async move {
+        let resign = stop.child_token();
+        tokio::join!(vip.run(admin, resign.clone()), async {
+            stop.run_until_cancelled(isopod_handover::Stage::Api.paused()).await;
+            resign.cancel();
+            stop.cancelled().await;
+        });
+    })
+}
+
+/// Starts the tasks of an etcd member and of the virtual IP, once the API server is ready. `admin` is in-process.
+pub(crate) fn spawn_tasks(
+    config: &Config,
+    member: Option<&Member>,
+    informers: &Informers,
+    admin: kube::Client,
+    parts: &mut JoinSet<Result<()>>,
+    stop: &CancellationToken,
+) {
+    let mut tasks = Vec::new();
+    tasks.extend(virtual_ip(config).map(|vip| hold_virtual_ip(vip, admin.clone(), stop.clone())));
+    if let Some(Member { engine, .. }) = member {
+        let (data_dir, informers) = (config.data_dir.clone(), informers.clone());
+        let restart = || isopod_certificates::restart("the CA rotation has reached this server");
+        tasks.push(shared_cas::receive(engine.clone(), &data_dir, restart, stop.clone()));
+        tasks.push(remove_members_of_deleted_nodes(engine.clone(), data_dir, informers, admin, stop.clone()));
+    }
+    for task in tasks {
+        parts.spawn(async move {
+            task.await;
+            Ok(())
+        });
+    }
+}

@@ -1,0 +1,64 @@
+//! `isopod snapshot`, and the scheduled snapshots of `isopod server`.
+//!
+//! `isopod-snapshot` has the files, their locations and the schedule. This crate turns the flags of the [`command`] and
+//! of [the server](SnapshotFlags) into its values, and prepares the next start of a server that was [`restored`].
+
+#![warn(missing_docs)]
+
+#[macro_use]
+extern crate isopod_cli;
+
+pub mod command;
+mod location_flags;
+pub mod restored;
+mod server_flags;
+
+use anyhow::Result;
+use isopod_etcd::Engine;
+use isopod_installation::admin;
+use isopod_snapshot::{Owner, Scheduler, Source, socket};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+pub use server_flags::SnapshotFlags;
+
+/// Serves the control socket until `shutdown`. The schedule runs only once [`keep_schedule`] is called.
+pub fn serve(
+    data_dir: &Path,
+    owner: Owner,
+    flags: &SnapshotFlags,
+    engine: Arc<Engine>,
+    parts: &mut JoinSet<Result<()>>,
+    shutdown: &CancellationToken,
+) -> Result<Arc<Scheduler>> {
+    let schedule = flags.schedule(data_dir)?;
+    let allows_default = !flags.disable_default_snapshots;
+    // A server writes its kubeconfig once it serves the API, also after a restore to a new machine or an import.
+    if allows_default && !admin::kubeconfig(data_dir).exists() {
+        isopod_snapshot::begin_default_schedule(data_dir)?;
+    }
+    let scheduler = Scheduler::new(data_dir, Source { engine, owner }, schedule, allows_default)?;
+    let scheduler = Arc::new(scheduler);
+    let listener = socket::listen(data_dir)?;
+    let (serving, stop) = (scheduler.clone(), shutdown.clone());
+    parts.spawn(async move {
+        socket::serve(listener, serving, stop).await;
+        Ok(())
+    });
+    Ok(scheduler)
+}
+
+/// Runs the schedule until `shutdown`.
+pub fn keep_schedule(
+    scheduler: Arc<Scheduler>,
+    parts: &mut JoinSet<Result<()>>,
+    shutdown: &CancellationToken,
+) {
+    let stop = shutdown.clone();
+    parts.spawn(async move {
+        scheduler.run(&stop).await;
+        Ok(())
+    });
+}

@@ -1,0 +1,66 @@
+//! Prepares the next start of a server whose store was restored, and says what is left to do.
+
+use anyhow::Result;
+use isopod_installation::last_start;
+use isopod_installation::node_record::NodeRecord;
+use isopod_snapshot::{Origin, RestoreOutcome};
+use std::path::Path;
+
+/// Makes a plain `isopod up` start the restored cluster, and returns the lines to print.
+pub(super) fn prepare_start(data_dir: &Path, done: &RestoreOutcome) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    lines.extend(
+        done.aside.iter().map(|aside| format!("the previous store was moved to {}", aside.display())),
+    );
+    if done.keys {
+        lines.push("the cluster's CAs and keys were restored from the snapshot".to_owned());
+    }
+    if let Some(path) = &done.encryption_provider_config {
+        lines.push(format!(
+            "the server was started with --encryption-provider-config: pass it {}",
+            path.display()
+        ));
+    }
+    // The cluster is in the embedded store now.
+    last_start::edit(data_dir, |flags| {
+        for name in ["etcd-servers", "etcd-cafile", "etcd-certfile", "etcd-keyfile"] {
+            flags.0.remove(name);
+        }
+    })?;
+    match &done.origin {
+        Some(origin) => lines.extend(adopt(data_dir, origin)?),
+        None => NodeRecord::after_restore(data_dir)?,
+    }
+    if done.clustered {
+        lines.push(
+            "this server is now the only member of its cluster: start it, then run `isopod rejoin --server URL \
+             --token TOKEN` on the others"
+                .to_owned(),
+        );
+    }
+    Ok(lines)
+}
+
+/// Takes over the snapshot's CIDRs and domain. A new machine also takes the server's name, to which its volumes are tied.
+/// Returns the lines to print.
+pub fn adopt(data_dir: &Path, origin: &Origin) -> Result<Vec<String>> {
+    let (own, node) = (NodeRecord::node_name(data_dir)?, &origin.node);
+    NodeRecord::adopt(data_dir, own.as_ref().unwrap_or(node), &origin.settings, true)?;
+    last_start::adopt_domain(data_dir, &origin.settings.cluster_domain)?;
+    let mut lines = Vec::new();
+    match own {
+        Some(own) if own == *node => return Ok(lines),
+        Some(own) => lines.push(format!("the snapshot is from server {node}; this one keeps its name {own}")),
+        None => lines.push(format!(
+            "this server takes the name {node} from the snapshot; a snapshot has no volumes, so copy them to {}",
+            data_dir.join(isopod_kubelet::LOCAL_VOLUME_DIR).display()
+        )),
+    }
+    if !origin.flags.is_empty() {
+        lines.push(format!(
+            "{node} had these flags; pass those that this machine needs: {}",
+            origin.flags.join(" ")
+        ));
+    }
+    Ok(lines)
+}

@@ -1,0 +1,16 @@
+//! How a server, an agent or a standalone component runs as a long-lived process.
+//!
+//! It [notifies](notify) its service manager, stops at a [signal](shutdown), and can [`restart`] in place, with a
+//! [`handover`] of its listening sockets. It may be a [`systemd`] service, or the main process of a [`container`].
+
+#![warn(missing_docs)]
+
+#[macro_use]
+extern crate isopod_cli;
+
+pub mod container;
+pub mod handover;
+pub mod notify;
+pub mod restart;
+pub mod shutdown;
+pub mod systemd;

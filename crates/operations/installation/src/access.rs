@@ -1,0 +1,98 @@
+//! Selects the cluster and the user for a CLI command, in the same way as kubectl.
+
+use futures::future::LocalBoxFuture;
+use std::env;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use isopod_membership::user_kubeconfig::Files;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+
+use crate::directories::Directories;
+
+/// Flags that select a kubeconfig and its context.
+#[derive(Args, Debug, Clone)]
+pub struct AccessFlags {
+    /// Kubeconfig that selects the cluster and the user [default: $KUBECONFIG, else ~/.kube/config, else the admin
+    /// kubeconfig in <data-dir>]
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context to use [default: the current context]
+    #[arg(long, global = true, value_name = "NAME")]
+    context: Option<String>,
+    #[command(flatten)]
+    directories: Directories,
+}
+
+/// A connection to the API server.
+pub struct Access {
+    /// Has the identity of the kubeconfig's user.
+    pub client: kube::Client,
+    /// The server's URL, without a trailing slash.
+    pub server: String,
+    /// The kubeconfig's CA certificates, in DER.
+    pub ca_certificates: Vec<Vec<u8>>,
+    /// The name to verify in the server's certificate, if it differs from the URL's host.
+    pub tls_server_name: Option<String>,
+    /// The user's bearer token, if the kubeconfig has one.
+    pub token: Option<String>,
+}
+
+impl AccessFlags {
+    fn files(&self) -> Result<Vec<PathBuf>> {
+        if let Some(path) = &self.kubeconfig {
+            return Ok(vec![path.clone()]);
+        }
+        let named = env::var_os("KUBECONFIG").unwrap_or_default();
+        let named: Vec<PathBuf> = env::split_paths(&named).filter(|path| path.is_file()).collect();
+        if !named.is_empty() {
+            return Ok(named);
+        }
+        let own = env::home_dir().map(|home| home.join(".kube/config"));
+        let admin = crate::admin::kubeconfig(&self.directories.data_dir);
+        match own.into_iter().chain([admin]).find(|path| path.is_file()) {
+            Some(path) => Ok(vec![path]),
+            None => bail!(
+                "no kubeconfig found: pass --kubeconfig, or use sudo to read the local server's admin kubeconfig"
+            ),
+        }
+    }
+
+    /// Reads the kubeconfig. Sends no request.
+    pub fn open(&self) -> LocalBoxFuture<'_, Result<Access>> {
+        Box::pin(async move {
+            let mut merged = Kubeconfig::default();
+            for path in self.files()? {
+                merged = merged
+                    .merge(isopod_client::read_user_kubeconfig(&path)?)
+                    .context("failed to merge kubeconfigs")?;
+            }
+            let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
+            let mut config = kube::Config::from_custom_kubeconfig(merged, &options)
+                .await
+                .context("failed to load the kubeconfig")?;
+            // The API server is reached directly, whatever proxy the environment names for other traffic.
+            config.proxy_url = None;
+            let user = serde_json::to_value(&config.auth_info)
+                .context("failed to read the kubeconfig's credentials")?;
+            let mut token = user["token"].as_str().map(str::to_owned);
+            if let (None, Some(path)) = (&token, user["tokenFile"].as_str()) {
+                let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
+                token = Some(text.trim().to_owned());
+            }
+            let server = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+            let ca_certificates = config.root_cert.clone().unwrap_or_default();
+            let tls_server_name = config.tls_server_name.clone();
+            isopod_client::Component::Command.identify(&mut config);
+            let client = isopod_client::connect::unmeasured(&config)
+                .with_context(|| format!("failed to create a client for {server}"))?;
+            Ok(Access { client, server, ca_certificates, tls_server_name, token })
+        })
+    }
+}
+
+/// The files in which the user's kubectl may look for contexts.
+pub fn user_files(admin: &Path) -> Files {
+    Files::new(&std::env::var_os("KUBECONFIG").unwrap_or_default(), std::env::home_dir(), admin)
+}

@@ -1,0 +1,50 @@
+//! Admin access to the server of a data directory, and the health queries that several commands share.
+
+use crate::process::Process;
+use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::Node;
+use std::path::{Path, PathBuf};
+
+/// File in the data directory that holds the admin kubeconfig's path, if it is not the default.
+const KUBECONFIG_AT: &str = "kubeconfig.path";
+
+/// Remembers where the administrator's kubeconfig of this data directory was written to.
+pub fn remember_kubeconfig(data_dir: &Path, path: &Path) -> Result<()> {
+    let text = path.to_string_lossy();
+    isopod_pki::write_private(&data_dir.join(KUBECONFIG_AT), text.as_bytes())
+        .context("failed to record the kubeconfig's path")
+}
+
+/// Where the administrator's kubeconfig is.
+pub fn kubeconfig(data_dir: &Path) -> PathBuf {
+    match std::fs::read_to_string(data_dir.join(KUBECONFIG_AT)) {
+        Ok(path) => PathBuf::from(path),
+        Err(_) => data_dir.join("admin.kubeconfig"),
+    }
+}
+
+/// A client with the administrator's rights on the cluster of a data directory.
+pub async fn admin_client(data_dir: &Path) -> Result<kube::Client> {
+    Process::running_server(data_dir)?;
+    let path = kubeconfig(data_dir);
+    if !path.exists() {
+        bail!("the server on {} has not written {} yet", data_dir.display(), path.display());
+    }
+    isopod_client::from_kubeconfig(&path).await.with_context(|| format!("failed to load {}", path.display()))
+}
+
+/// The text of a path such as `/readyz?verbose`, whatever its status code.
+pub async fn text_of(client: &kube::Client, path: &str) -> Result<String> {
+    let request = http::Request::get(path).body(Vec::new())?;
+    match client.request_text(request).await {
+        Ok(text) => Ok(text),
+        Err(kube::Error::Api(status)) => Ok(status.message.clone()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Whether a node's Ready condition is true.
+pub fn is_ready(node: &Node) -> bool {
+    let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
+    conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True")
+}

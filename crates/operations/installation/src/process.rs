@@ -1,0 +1,163 @@
+//! The server as a process: its pid file, and whether it runs.
+//!
+//! The pid file holds the pid and the process's start time, so that a pid taken over by another process after a
+//! crash is not mistaken for ours. The data directory must also be locked: a copy of the directory has the pid file too.
+
+use crate::role::Role;
+use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Name of the pid file in the data directory.
+const PID_FILE: &str = "server.pid";
+
+/// A process, identified by PID and start time so that PID reuse is detected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Process {
+    /// The process ID.
+    pub pid: i32,
+    /// Ticks after boot.
+    pub start: u64,
+}
+
+/// Ticks after boot at which a process started, unless it is gone or a zombie.
+fn start_time(pid: i32) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The command may contain anything, so count from its closing bracket.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    let state = fields.next()?;
+    if state == "Z" {
+        return None;
+    }
+    fields.nth(18)?.parse().ok()
+}
+
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join(PID_FILE)
+}
+
+fn is_locked(data_dir: &Path) -> bool {
+    std::fs::File::open(data_dir.join("lock")).is_ok_and(|lock| lock.try_lock_shared().is_err())
+}
+
+impl Process {
+    /// This process.
+    pub fn own() -> Result<Self> {
+        let pid = i32::try_from(std::process::id()).context("pid is out of range")?;
+        Self::with_pid(pid).context("failed to read /proc/self/stat")
+    }
+
+    fn alive(&self) -> bool {
+        start_time(self.pid) == Some(self.start)
+    }
+
+    /// The process that has this PID now.
+    pub fn with_pid(pid: i32) -> Option<Self> {
+        start_time(pid).map(|start| Self { pid, start })
+    }
+
+    /// The running server of a data directory.
+    pub fn of(data_dir: &Path) -> Option<Self> {
+        let text = std::fs::read_to_string(path(data_dir)).ok()?;
+        let (pid, start) = text.trim().split_once(' ')?;
+        let process = Process { pid: pid.parse().ok()?, start: start.parse().ok()? };
+        (process.alive() && is_locked(data_dir)).then_some(process)
+    }
+
+    /// The running server or agent, for a command that needs one.
+    pub fn running(data_dir: &Path) -> Result<Self> {
+        crate::data_dir::require_entry(data_dir)?;
+        match (Self::of(data_dir), Role::of(data_dir)?) {
+            (Some(process), _) => Ok(process),
+            (None, Role::Agent(_)) => {
+                bail!("the agent of {} is stopped: start it with `isopod up`", data_dir.display())
+            }
+            (None, _) => bail!("no server is running on {}: start one with `isopod up`", data_dir.display()),
+        }
+    }
+
+    /// The running server, for a command that an agent cannot serve.
+    pub fn running_server(data_dir: &Path) -> Result<Self> {
+        crate::data_dir::require_entry(data_dir)?;
+        crate::role::refuse_agent(data_dir)?;
+        Self::running(data_dir)
+    }
+
+    /// Resident memory in bytes.
+    pub fn memory(&self) -> Option<u64> {
+        memory(self.pid)
+    }
+
+    /// Asks the process to stop and waits; after `patience` it is killed.
+    pub fn stop(&self, patience: Duration) {
+        self.signal_and_wait(Signal::SIGTERM, patience);
+        self.kill();
+    }
+
+    /// Kills the process and waits for it to exit.
+    pub fn kill(&self) {
+        if self.alive() {
+            self.signal_and_wait(Signal::SIGKILL, Duration::from_secs(5));
+        }
+    }
+
+    /// Asks the server to check its certificates (SIGHUP).
+    pub fn hang_up(&self) {
+        // The caller waits for the effect, and notices if the process is gone.
+        let _ = kill(Pid::from_raw(self.pid), Signal::SIGHUP);
+    }
+
+    fn signal_and_wait(&self, signal: Signal, patience: Duration) {
+        // The process may have exited since the check, which is fine.
+        let _ = kill(Pid::from_raw(self.pid), signal);
+        let until = Instant::now() + patience;
+        while self.alive() && Instant::now() < until {
+            pause(Duration::from_millis(10));
+        }
+    }
+}
+
+/// Resident memory of a process in bytes.
+pub fn memory(pid: i32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+}
+
+/// Waits; the commands around the server have no runtime of their own.
+#[allow(clippy::disallowed_methods, reason = "a command line that polls, without a runtime")]
+pub fn pause(time: Duration) {
+    std::thread::sleep(time);
+}
+
+/// Writes the pid file of this process.
+pub fn write_pid_file(data_dir: &Path) -> Result<()> {
+    let Process { pid, start } = Process::own()?;
+    let file = path(data_dir);
+    isopod_pki::write_private(&file, format!("{pid} {start}\n").as_bytes())
+        .with_context(|| format!("failed to write {}", file.display()))
+}
+
+/// Removes the pid file.
+pub fn remove_pid_file(data_dir: &Path) {
+    let _ = std::fs::remove_file(path(data_dir));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copied_pid_file_does_not_identify_a_running_server() {
+        let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let _lock = crate::data_dir::lock(original.path()).expect("locked");
+        write_pid_file(original.path()).expect("written");
+        for name in ["lock", PID_FILE] {
+            std::fs::copy(original.path().join(name), copy.path().join(name)).expect("copied");
+        }
+        assert!(Process::of(original.path()).is_some());
+        assert_eq!(Process::of(copy.path()), None);
+    }
+}

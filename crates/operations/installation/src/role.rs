@@ -1,0 +1,90 @@
+//! What a data directory is for: a server or an agent.
+//!
+//! A server that finds no store creates a new cluster. Commands therefore ask for the role first, so that a forgotten
+//! flag or the wrong command never turns a member of one cluster into an empty cluster of its own.
+
+use anyhow::{Context, Result, bail};
+use isopod_membership::Joined;
+use std::path::Path;
+
+/// File with the `--etcd-servers` of the last start, if there were any.
+const EXTERNAL_STORE: &str = "etcd-servers";
+
+/// The role of a data directory.
+#[derive(Debug)]
+pub enum Role {
+    /// Neither a server nor an agent has used it.
+    Unused,
+    /// It has a control plane's CAs.
+    Server,
+    /// It has joined a cluster as a node.
+    Agent(Box<Joined>),
+}
+
+impl Role {
+    /// A directory with the files of both is a server's, since its store may hold data.
+    pub fn of(data_dir: &Path) -> Result<Self> {
+        if data_dir.join("pki").exists() {
+            return Ok(Self::Server);
+        }
+        Ok(Joined::read(data_dir)?.map_or(Self::Unused, |joined| Self::Agent(Box::new(joined))))
+    }
+}
+
+/// Fails if the directory is an agent's.
+pub fn refuse_agent(data_dir: &Path) -> Result<()> {
+    if let Role::Agent(joined) = Role::of(data_dir)? {
+        bail!(
+            "{} is the data directory of the agent {:?}, not of a server: run this command on a server ({}), or start the \
+             agent with `isopod up` or `isopod agent`",
+            data_dir.display(),
+            joined.node,
+            joined.servers.join(", ")
+        );
+    }
+    Ok(())
+}
+
+/// Where the flags of a server say that its cluster is stored.
+#[derive(Debug, Clone, Copy)]
+pub enum StoreKind<'a> {
+    /// In the data directory, which gets a new cluster if it has none.
+    Embedded,
+    /// In the HA cluster that the server joins.
+    Joined,
+    /// In the etcd with these URLs.
+    External(&'a [String]),
+}
+
+/// Fails if a server with this store would create a new cluster in a directory that belongs to one.
+pub fn check_server(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
+    refuse_agent(data_dir)?;
+    let marker = data_dir.join(EXTERNAL_STORE);
+    let has_store = !matches!(store, StoreKind::Embedded) || data_dir.join("etcd").exists();
+    match std::fs::read_to_string(&marker) {
+        Ok(servers) if !has_store => bail!(
+            "the cluster of {} is stored in an external etcd: pass --etcd-servers={servers} again, or remove {} to \
+             create an empty cluster",
+            data_dir.display(),
+            marker.display()
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Whether the server last ran on an external etcd.
+pub fn has_external_store(data_dir: &Path) -> bool {
+    data_dir.join(EXTERNAL_STORE).exists()
+}
+
+/// Records which store the server has started with, for [`check_server`].
+pub fn record_store(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
+    let marker = data_dir.join(EXTERNAL_STORE);
+    match store {
+        StoreKind::External(servers) => Ok(isopod_pki::write_private(&marker, servers.join(",").as_bytes())?),
+        _ if marker.exists() => {
+            std::fs::remove_file(&marker).with_context(|| format!("failed to remove {}", marker.display()))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,74 @@
+//! `isopod up` on the data directory of an agent: starts the agent again, with the flags of its last start.
+
+use crate::background::{Background, step};
+use anyhow::{Context, Result, bail};
+use futures::future::LocalBoxFuture;
+use isopod_client::Servers;
+use isopod_installation::admin;
+use isopod_installation::process::Process;
+use isopod_installation::saved_flags::SavedFlags;
+use isopod_membership::Joined;
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// How long one server may take to answer before another is asked.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Starts the agent with these flags unless it runs, and waits for its node to be Ready.
+pub fn up<'a>(
+    data_dir: &'a Path,
+    flags: &'a SavedFlags,
+    joined: &'a Joined,
+    timeout: Duration,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let (begin, mut since) = (Instant::now(), Timestamp::now());
+        let mut started = None;
+        if let Some(agent) = Process::of(data_dir) {
+            step(begin, &format!("agent is already running, pid {}", agent.pid));
+            since = Timestamp::MIN;
+        } else {
+            started = Some(Background::start("agent", flags.arguments(), data_dir, begin)?);
+        }
+        loop {
+            if let Some(agent) = &mut started {
+                agent.check_running()?;
+            }
+            let checked = tokio::time::timeout(REQUEST_TIMEOUT, check_ready(data_dir, joined, since)).await;
+            match checked.context("no API server is responding").flatten() {
+                Ok(()) => break,
+                Err(why) if begin.elapsed() > timeout => {
+                    bail!(
+                        "the agent is running, but its node is not ready after {} s: {why:#}",
+                        timeout.as_secs()
+                    )
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+        step(begin, &format!("node {} is Ready", joined.node));
+        Ok(())
+    })
+}
+
+/// Asks with the node's own identity. The Ready condition outlives a short stop, so the node's lease must also have been
+/// renewed after `since`.
+async fn check_ready(data_dir: &Path, joined: &Joined, since: Timestamp) -> Result<()> {
+    let path = data_dir.join("kubelet").join(isopod_kubelet::certificates::CLIENT_FILE);
+    let pem = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    let servers = Servers::new(joined.config()?)?;
+    servers.set_certificate(&pem, &pem)?;
+    let lease = Api::<Lease>::namespaced(servers.client(), "kube-node-lease").get(&joined.node).await?;
+    if lease.spec.and_then(|spec| spec.renew_time).is_none_or(|renewed| renewed.0 < since) {
+        bail!("the kubelet has not renewed its lease");
+    }
+    if !admin::is_ready(&Api::<Node>::all(servers.client()).get(&joined.node).await?) {
+        bail!("its Ready condition is not true");
+    }
+    Ok(())
+}

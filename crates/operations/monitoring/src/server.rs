@@ -1,0 +1,237 @@
+//! A server's part: serves the metrics of the scheduler and the controller manager, and writes the [`objects`].
+
+use crate::listener::{self, Credentials, Listener, RETRY};
+use crate::objects::{self, CONTROLLER_MANAGER, Component, NAMESPACE, Observed, PROXY, SCHEDULER};
+use anyhow::Result;
+use isopod_client::{Change, Informer, Informers, Scope};
+use isopod_component_server::ExtraMetrics;
+use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind, PartialObjectMeta};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+const MONITORS: &str = "servicemonitors.monitoring.coreos.com";
+/// Changes within this time are handled together, since all nodes announce their ports at once.
+const SETTLE: Duration = Duration::from_millis(200);
+
+/// The server whose components are offered.
+pub struct Config<'a> {
+    /// The server's node name.
+    pub name: &'a str,
+    /// The primary node IP.
+    pub ip: IpAddr,
+    /// `--metrics-targets`.
+    pub forced: Option<bool>,
+    /// The kubelet's serving certificate and client CA, which the metrics ports use too.
+    pub tls: &'a isopod_kubelet::Tls,
+    /// The TLS versions and cipher suites to serve.
+    pub tls_options: &'a isopod_pki::TlsOptions,
+    /// Writes the objects.
+    pub admin: kube::Client,
+    /// The scheduler's informers, which have its identity.
+    pub scheduler: Informers,
+}
+
+/// Runs in the background until `shutdown`. `informers` are the controller manager's.
+pub fn start(config: Config<'_>, informers: &Informers, shutdown: &CancellationToken) -> Result<()> {
+    let credentials = Credentials::new(config.tls, config.tls_options)?;
+    let endpoints = [
+        (
+            SCHEDULER,
+            credentials.endpoint(SCHEDULER, config.scheduler.client(), Some(resources(config.scheduler))),
+        ),
+        (CONTROLLER_MANAGER, credentials.endpoint(CONTROLLER_MANAGER, informers.client(), None)),
+    ];
+    let on = |ip| -> Vec<Listener> {
+        endpoints
+            .iter()
+            .map(|(component, endpoint)| Listener::new(*component, ip, endpoint.clone()))
+            .collect()
+    };
+    let mut loopback = on(Ipv4Addr::LOCALHOST.into());
+    let published = if objects::is_publishable(config.ip) { on(config.ip) } else { Vec::new() };
+    let definitions = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+    let monitors = Scope::fields(&format!("metadata.name={MONITORS}"));
+    let publisher = Publisher {
+        name: config.name.to_owned(),
+        ip: config.ip,
+        forced: config.forced,
+        client: config.admin,
+        definitions: informers.metadata(&ApiResource::from_gvk(&definitions), monitors),
+        services: informers.get(),
+        slices: informers.get(),
+        nodes: informers.get(),
+        monitored: None,
+    };
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        listener::switch(&mut loopback, true).await;
+        publisher.run(published).await;
+    }));
+    Ok(())
+}
+
+/// The scheduler's `/metrics/resources`.
+pub fn resources(informers: Informers) -> ExtraMetrics {
+    Arc::new(move || {
+        let metrics = isopod_scheduler::resource_metrics(&informers);
+        Box::pin(async move { tokio::time::timeout(RETRY, metrics).await.ok() })
+    })
+}
+
+struct Publisher {
+    name: String,
+    ip: IpAddr,
+    forced: Option<bool>,
+    client: kube::Client,
+    definitions: Informer<PartialObjectMeta<DynamicObject>>,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    nodes: Informer<Node>,
+    /// The UIDs of the CRD and the Service for which the ServiceMonitor was created. Later changes to it are kept.
+    monitored: Option<(String, String)>,
+}
+
+impl Publisher {
+    async fn run(mut self, mut listeners: Vec<Listener>) {
+        let changed = self.watch().await;
+        let mut has_failed = false;
+        loop {
+            let is_on = self.forced.unwrap_or_else(|| !self.definitions.store().is_empty());
+            let open = listener::switch(&mut listeners, is_on).await;
+            let synced = self.sync(is_on, &open).await;
+            // A single failure is a stale cache, or a CRD that is not established yet.
+            if let (Err(error), true) = (&synced, has_failed) {
+                warn!(%error, "failed to publish the metrics targets, retrying");
+            }
+            has_failed = synced.is_err();
+            if has_failed || is_on && open.len() < listeners.len() {
+                let _ = tokio::time::timeout(RETRY, changed.notified()).await;
+            } else {
+                changed.notified().await;
+            }
+            tokio::time::sleep(SETTLE).await;
+        }
+    }
+
+    /// Waits for the caches, and returns what is notified when something relevant changes in them.
+    async fn watch(&self) -> Arc<Notify> {
+        let changed = Arc::new(Notify::new());
+        let waker = || {
+            let changed = changed.clone();
+            move |is_relevant: bool| {
+                if is_relevant {
+                    changed.notify_one();
+                }
+            }
+        };
+        let wake = waker();
+        self.definitions.on_change(move |_| wake(true));
+        let wake = waker();
+        self.services.on_change(move |change| wake(objects::is_managed(&change.object().metadata)));
+        let wake = waker();
+        self.slices.on_change(move |change| {
+            let metadata = &change.object().metadata;
+            wake(objects::is_managed(metadata) || metadata.name.as_deref() == Some("kubernetes"));
+        });
+        let wake = waker();
+        self.nodes.on_change(move |change| match change {
+            Change::Updated { old, new } => wake(objects::announced(old) != objects::announced(new)),
+            _ => wake(objects::announced(change.object()).is_some()),
+        });
+        self.definitions.wait_synced().await;
+        self.services.wait_synced().await;
+        self.slices.wait_synced().await;
+        self.nodes.wait_synced().await;
+        changed
+    }
+
+    /// Tries every write, and returns the first error.
+    async fn sync(&mut self, is_on: bool, open: &[Component]) -> kube::Result<()> {
+        let kubernetes = self.slices.store().find("default", "kubernetes");
+        let servers: Vec<IpAddr> = kubernetes.iter().flat_map(|slice| objects::addresses(slice)).collect();
+        let mut present = self.slices.store().list_namespace(NAMESPACE);
+        present.retain(|slice| objects::is_managed(&slice.metadata));
+        let (server, nodes) = ((self.name.as_str(), self.ip), self.nodes.store().list());
+        let (services, slices) =
+            Observed { is_on, server, open, servers: &servers, nodes: &nodes, slices: &present }.wanted();
+        // Slices come first: they tell the other servers that the Services are wanted.
+        let mut results = self.write_slices(&present, slices).await;
+        results.extend(self.write_services(&services).await);
+        results.push(self.create_monitor().await);
+        results.into_iter().collect()
+    }
+
+    async fn write_slices(
+        &self,
+        present: &[Arc<EndpointSlice>],
+        wanted: Vec<EndpointSlice>,
+    ) -> Vec<kube::Result<()>> {
+        let api = Api::<EndpointSlice>::namespaced(self.client.clone(), NAMESPACE);
+        let (mut results, params) = (Vec::new(), PostParams::default());
+        for slice in present {
+            if !wanted.iter().any(|wanted| wanted.metadata.name == slice.metadata.name) {
+                results.push(unless(404, api.delete(name(&slice.metadata), &DeleteParams::default()).await));
+            }
+        }
+        for mut slice in wanted {
+            match present.iter().find(|present| present.metadata.name == slice.metadata.name) {
+                None => results.push(unless(409, api.create(&params, &slice).await)),
+                Some(present) if present.endpoints == slice.endpoints && present.ports == slice.ports => {}
+                Some(present) => {
+                    slice.metadata.resource_version.clone_from(&present.metadata.resource_version);
+                    results.push(unless(409, api.replace(name(&slice.metadata), &params, &slice).await));
+                }
+            }
+        }
+        results
+    }
+
+    /// A Service that exists is left as it is, so that an administrator can add labels.
+    async fn write_services(&self, wanted: &[Service]) -> Vec<kube::Result<()>> {
+        let api = Api::<Service>::namespaced(self.client.clone(), NAMESPACE);
+        let (mut results, present) = (Vec::new(), self.services.store().list_namespace(NAMESPACE));
+        for service in present.iter().filter(|service| objects::is_managed(&service.metadata)) {
+            if !wanted.iter().any(|wanted| wanted.metadata.name == service.metadata.name) {
+                results
+                    .push(unless(404, api.delete(name(&service.metadata), &DeleteParams::default()).await));
+            }
+        }
+        for service in wanted {
+            if !present.iter().any(|present| present.metadata.name == service.metadata.name) {
+                results.push(unless(409, api.create(&PostParams::default(), service).await));
+            }
+        }
+        results
+    }
+
+    async fn create_monitor(&mut self) -> kube::Result<()> {
+        let definition = self.definitions.store().find("", MONITORS).and_then(|crd| crd.metadata.uid.clone());
+        let service = self.services.store().find(NAMESPACE, PROXY.service);
+        let uids = definition.zip(service.and_then(|service| service.metadata.uid.clone()));
+        let Some(uids) = uids.filter(|uids| Some(uids) != self.monitored.as_ref()) else { return Ok(()) };
+        let path = format!("/apis/monitoring.coreos.com/v1/namespaces/{NAMESPACE}/servicemonitors");
+        let body = objects::proxy_monitor(&uids.1).to_string().into_bytes();
+        let request = kube::core::Request::new(path).create(&PostParams::default(), body);
+        unless(409, self.client.request_text(request.map_err(kube::Error::BuildRequest)?).await)?;
+        self.monitored = Some(uids);
+        Ok(())
+    }
+}
+
+fn name(metadata: &ObjectMeta) -> &str {
+    metadata.name.as_deref().unwrap_or_default()
+}
+
+/// The error of a write, unless it has this status code, which means that another server was first.
+fn unless<T>(code: u16, result: kube::Result<T>) -> kube::Result<()> {
+    match result {
+        Err(kube::Error::Api(status)) if status.code == code => Ok(()),
+        other => other.map(drop),
+    }
+}

@@ -1,0 +1,273 @@
+//! Derives problems and warnings from a report. Pure.
+//!
+//! A problem that explains others is reported alone: without quorum, failing health checks are no news.
+
+use crate::certificates;
+use crate::report::{AddonStatus, LostVolume, ProcessRole, Report, VirtualIpStatus, VolumeStatus};
+use isopod_installation::data_dir::FREE_BYTES_MIN;
+use jiff::Timestamp;
+
+/// Names that a sentence lists.
+const NAMES_MAX: usize = 5;
+/// Free disk below which the kubelet evicts pods by default.
+const DISK_AVAILABLE_PERCENT_MIN: u64 = 5;
+
+/// Sets `problems`, `warnings` and `healthy`.
+pub(super) fn assess(report: &mut Report, now: Timestamp) {
+    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    match unavailability(report) {
+        Some(problem) => problems.push(problem),
+        None => {
+            cluster(report, &mut problems);
+            volumes(&report.volumes, &mut problems, &mut warnings);
+            virtual_ips(&report.virtual_ips, &mut problems, &mut warnings);
+        }
+    }
+    if let Some(store) = &report.store {
+        problems.extend(store.alarms.iter().map(|alarm| format!("the store rejects writes: {alarm}")));
+        if store.alarms.is_empty() && store.is_nearly_full() {
+            warnings.push(
+                "the store has used over 80% of its quota: delete objects, or raise --quota-backend-bytes"
+                    .to_owned(),
+            );
+        }
+    }
+    if let Some(disk) = &report.disk
+        && (disk.available_bytes < FREE_BYTES_MIN || disk.available_percent() < DISK_AVAILABLE_PERCENT_MIN)
+    {
+        warnings.push(format!(
+            "the disk of {} is nearly full: free space to avoid evictions",
+            disk.path.display()
+        ));
+    }
+    certificates::assess(&report.certificates, report.role, now, &mut problems, &mut warnings);
+    if let Some(error) = report.snapshots.as_ref().and_then(|snapshots| snapshots.error.as_ref()) {
+        warnings.push(format!("the last scheduled snapshot failed: {error}"));
+    }
+    addons(&report.addons, &mut warnings);
+    report.healthy = problems.is_empty();
+    (report.problems, report.warnings) = (problems, warnings);
+}
+
+/// A faulty add-on does not make the server unhealthy.
+fn addons(addons: &AddonStatus, warnings: &mut Vec<String>) {
+    warnings.extend(addons.error.iter().map(|error| format!("addons: {error}")));
+    warnings
+        .extend(addons.failed.iter().take(NAMES_MAX).map(|(file, error)| format!("addons/{file}: {error}")));
+    let more = addons.failed.keys().skip(NAMES_MAX).map(String::as_str);
+    warnings.extend(
+        names(more.collect()).map(|names| format!("more add-ons are faulty ({names}): -o json shows why")),
+    );
+    warnings.extend(names(addons.misplaced.iter().map(String::as_str).collect()).map(|names| {
+        format!(
+            "manifests/ is only for static pods: move other kinds ({names}) to addons/ in the data directory"
+        )
+    }));
+}
+
+/// Why nothing else can be judged.
+fn unavailability(report: &Report) -> Option<String> {
+    let role = report.role.name();
+    let Some(process) = &report.process else {
+        return Some(format!("the {role} is not running: start it with `isopod up`"));
+    };
+    if process.suspended {
+        return Some(format!("the {role} is suspended: resume it with `kill -CONT {}`", process.pid));
+    }
+    if report.quorum == Some(false) {
+        let voters = report.members.iter().filter(|member| !member.learner).count();
+        return Some(format!(
+            "the store has no quorum, which takes {} of its {voters} voting members: start the other servers or, if they \
+             are lost, see \"Recover from quorum loss\" in docs/high-availability.md",
+            voters / 2 + 1
+        ));
+    }
+    let error = report.api.error.as_ref()?;
+    Some(match report.role {
+        // Unlike the health checks, the version needs no store.
+        ProcessRole::Server if report.api.version.is_some() => format!(
+            "the API server runs, but requests fail ({error}): check that its store is reachable or, on a busy \
+             machine, raise --timeout-seconds"
+        ),
+        ProcessRole::Server => format!(
+            "the API server does not answer ({error}): unless it is starting or the machine is busy \
+             (raise --timeout-seconds), read its log and restart it"
+        ),
+        ProcessRole::Agent if certificates::is_rejection(error) => format!(
+            "this node's credentials do not work ({error}), as after a long absence or a CA rotation that it has \
+             missed: check the clock, then {}",
+            certificates::NEW_TOKEN
+        ),
+        ProcessRole::Agent => format!(
+            "no server returns this node ({error}): check that {} is reachable, and run `isopod status` there",
+            report.api.servers.join(" or ")
+        ),
+    })
+}
+
+fn cluster(report: &Report, problems: &mut Vec<String>) {
+    let failing = report.api.checks.iter().filter_map(|check| check.strip_prefix("[-]")?.split(' ').next());
+    problems
+        .extend(names(failing.collect()).map(|names| {
+            format!("health checks fail ({names}): `kubectl get --raw /readyz/NAME` shows why")
+        }));
+    let lost = report.members.iter().filter(|member| !member.healthy).map(|member| member.name.as_str());
+    problems.extend(names(lost.collect()).map(|names| {
+        format!(
+            "members of the store are down ({names}): start them, or remove them with `isopod member remove`"
+        )
+    }));
+    let unready = report.nodes.iter().filter(|node| !node.ready).map(|node| node.name.as_str());
+    problems.extend(names(unready.collect()).map(|names| {
+        format!("nodes are not Ready ({names}): run `isopod status` on them, or `kubectl describe node`")
+    }));
+    for (condition, remedy) in [
+        ("DiskPressure", "free disk space"),
+        ("MemoryPressure", "free memory"),
+        ("PIDPressure", "stop processes"),
+    ] {
+        let nodes = report.nodes.iter().filter(|node| node.pressure.iter().any(|has| has == condition));
+        problems.extend(
+            names(nodes.map(|node| node.name.as_str()).collect())
+                .map(|names| format!("nodes have {condition} and evict pods ({names}): {remedy} on them")),
+        );
+    }
+    if let Some(error) = &report.network.error {
+        let role = report.role.name();
+        problems.push(format!(
+            "the {role} does not answer a request to test pod traffic ({error}): raise --timeout-seconds on \
+             a busy machine, or read its log and restart it"
+        ));
+    }
+    let diagnoses = report.network.traffic.iter().flat_map(|traffic| &traffic.diagnoses);
+    problems.extend(diagnoses.map(|diagnosis| diagnosis.message.clone()));
+}
+
+fn volumes(volumes: &VolumeStatus, problems: &mut Vec<String>, warnings: &mut Vec<String>) {
+    for LostVolume { claim, node, path, is_node_deleted } in volumes.lost.iter().take(NAMES_MAX) {
+        let cause =
+            if *is_node_deleted { "the Node is deleted".to_owned() } else { format!("{path} is missing") };
+        problems.push(format!(
+            "the claim {claim} has lost its data on node {node} ({cause}): see \"Lost volumes\" in docs/storage.md"
+        ));
+    }
+    let more = volumes.lost.iter().skip(NAMES_MAX).map(|volume| volume.claim.as_str());
+    problems.extend(
+        names(more.collect())
+            .map(|names| format!("more claims have lost their data ({names}): -o json lists them")),
+    );
+    warnings.extend(volumes.error.iter().map(|error| format!("not all local volumes were checked: {error}")));
+}
+
+fn virtual_ips(all: &[VirtualIpStatus], problems: &mut Vec<String>, warnings: &mut Vec<String>) {
+    for VirtualIpStatus { address, lease, holder, is_configured } in all {
+        let restart = format!("restart this server with --api-vip {address}");
+        match (holder, is_configured) {
+            (Some(_), true) => {}
+            (Some(_), false) => warnings.push(format!("this server cannot take over the virtual IP {address}: {restart}")),
+            (None, true) => {
+                problems.push(format!("no server holds the virtual IP {address}: this server's log says why"));
+            }
+            (None, false) => problems.push(format!(
+                "no server holds the virtual IP {address}: {restart} or, if no client uses it, run `kubectl -n \
+                 kube-system delete lease {}`",
+                lease.as_deref().unwrap_or_default()
+            )),
+        }
+    }
+}
+
+/// A list for a sentence; `None` if it is empty.
+pub(super) fn names(all: Vec<&str>) -> Option<String> {
+    match all.len() {
+        0 => None,
+        1..=NAMES_MAX => Some(all.join(", ")),
+        count => Some(format!("{} and {} more", all[..NAMES_MAX].join(", "), count - NAMES_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{DiskStatus, NodeStatus, ProcessStatus};
+
+    /// The findings up to their remedies, at second 1000.
+    fn findings(change: impl FnOnce(&mut Report)) -> String {
+        let mut report = Report { process: Some(ProcessStatus::default()), ..Report::default() };
+        change(&mut report);
+        assess(&mut report, Timestamp::from_second(1000).unwrap());
+        assert_eq!(report.healthy, report.problems.is_empty());
+        let symptom = |text: &String| text.split(": ").next().unwrap().to_owned();
+        let warnings = report.warnings.iter().map(|text| format!("warning {}", symptom(text)));
+        report.problems.iter().map(symptom).chain(warnings).collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn only_the_root_cause_of_a_failure_is_reported() {
+        assert_eq!(findings(|_| {}), "");
+        assert_eq!(findings(|report| report.process = None), "the server is not running");
+        let failing = |report: &mut Report| report.api.checks.push("[-]etcd failed: reason withheld".into());
+        assert_eq!(findings(failing), "health checks fail (etcd)");
+        let without_quorum = findings(|report| {
+            failing(report);
+            (report.quorum, report.api.error) = (Some(false), Some("timed out".into()));
+        });
+        assert!(without_quorum.starts_with("the store has no quorum") && !without_quorum.contains(';'));
+    }
+
+    #[test]
+    fn lost_data_and_an_abandoned_virtual_ip_are_problems() {
+        let found = findings(|report| {
+            let (claim, node, path) = ("shop/data".to_owned(), "n1".to_owned(), "/v".to_owned());
+            report.volumes.lost.push(LostVolume { claim, node, path, is_node_deleted: false });
+            report.virtual_ips = [(1, None, true), (2, Some("n2"), false), (3, Some("n1"), true)]
+                .map(|(host, holder, is_configured)| VirtualIpStatus {
+                    address: [192, 0, 2, host].into(),
+                    lease: None,
+                    holder: holder.map(str::to_owned),
+                    is_configured,
+                })
+                .into();
+        });
+        assert_eq!(
+            found,
+            "the claim shop/data has lost its data on node n1 (/v is missing); no server holds the virtual IP \
+             192.0.2.1; warning this server cannot take over the virtual IP 192.0.2.2"
+        );
+    }
+
+    #[test]
+    fn long_node_lists_are_truncated() {
+        let node = |n| NodeStatus { name: format!("n{n}"), ready: n == 0, pressure: Vec::new() };
+        assert_eq!(
+            findings(|report| report.nodes = (0..8).map(node).collect()),
+            "nodes are not Ready (n1, n2, n3, n4, n5 and 2 more)"
+        );
+    }
+
+    #[test]
+    fn disk_pressure_is_a_problem_and_a_low_disk_a_warning() {
+        let found = findings(|report| {
+            report.nodes.push(NodeStatus {
+                name: "n".into(),
+                ready: true,
+                pressure: vec!["DiskPressure".into()],
+            });
+            report.disk =
+                Some(DiskStatus { path: "/d".into(), available_bytes: 4 << 30, capacity_bytes: 100 << 30 });
+        });
+        assert_eq!(
+            found,
+            "nodes have DiskPressure and evict pods (n); warning the disk of /d is nearly full"
+        );
+    }
+
+    #[test]
+    fn an_unauthorized_agent_reports_credentials_not_the_network() {
+        let found = |error: &str| {
+            findings(|report| (report.role, report.api.error) = (ProcessRole::Agent, Some(error.into())))
+        };
+        assert!(found("Unauthorized").starts_with("this node's credentials do not work"));
+        assert!(found("timed out").starts_with("no server returns this node"));
+    }
+}

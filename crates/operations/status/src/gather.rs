@@ -1,0 +1,230 @@
+//! Collects the status. Every request has the same deadline and none waits for another's answer, so a component that
+//! hangs costs only its own part of the report.
+
+use crate::report::{
+    ApiStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report, SnapshotStatus, VirtualIpStatus,
+    VolumeStatus,
+};
+use crate::store::StoreStatus;
+use crate::{assess, local, snapshots, virtual_ips, volumes};
+use anyhow::{Context, Result, anyhow};
+use futures::future::LocalBoxFuture;
+use isopod_cli::output::format_error;
+use isopod_cli::tls_files::etcd_client;
+use isopod_client::Servers;
+use isopod_installation::admin::{self, text_of};
+use isopod_installation::directories::Directories;
+use isopod_installation::role::Role;
+use isopod_installation::{data_dir, node};
+use isopod_membership::Joined;
+use isopod_membership::members::{self, Health};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::ListParams;
+use std::path::Path;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// kube-proxy's endpoint that reports its mode.
+const PROXY_MODE: &str = "http://127.0.0.1:10249/proxyMode";
+/// The client port of an HA server's member of the store.
+const LOCAL_MEMBER: &str = "https://127.0.0.1:2379";
+const PRESSURES: [&str; 3] = ["DiskPressure", "MemoryPressure", "PIDPressure"];
+
+/// The status of the server or agent of these directories, after `patience` at the latest.
+pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'_, Result<Report>> {
+    Box::pin(async move {
+        let (data_dir, deadline) = (&directories.data_dir, Instant::now() + patience);
+        data_dir::require_entry(data_dir)?;
+        let role = Role::of(data_dir)?;
+        let mut report = Report {
+            role: if matches!(role, Role::Agent(_)) { ProcessRole::Agent } else { ProcessRole::Server },
+            process: local::process(directories),
+            disk: local::disk(data_dir),
+            addons: local::addons(data_dir),
+            certificates: local::certificates(data_dir, &role),
+            ..Report::default()
+        };
+        if report.process.as_ref().is_some_and(|process| !process.suspended) {
+            let cluster = async {
+                match &role {
+                    Role::Agent(joined) => agent(&mut report, data_dir, joined, deadline).await,
+                    _ => server(&mut report, data_dir, deadline).await,
+                }
+            };
+            let ((), network, data) =
+                tokio::join!(cluster, network(data_dir, deadline), data(data_dir, &role, deadline));
+            report.network = network;
+            (report.volumes, report.virtual_ips, report.snapshots) = data;
+        }
+        assess::assess(&mut report, Timestamp::now());
+        Ok(report)
+    })
+}
+
+/// The volumes, virtual IPs and snapshots. If the API server does not answer, that is reported as a problem of its own.
+async fn data(
+    data_dir: &Path,
+    role: &Role,
+    deadline: Instant,
+) -> (VolumeStatus, Vec<VirtualIpStatus>, Option<SnapshotStatus>) {
+    let unchecked = |error| VolumeStatus { lost: Vec::new(), error: Some(format_error(&error)) };
+    if let Role::Agent(joined) = role {
+        let own =
+            async { volumes::of_own_pods(own_node(data_dir, joined).await?.0.client(), &joined.node).await };
+        return (within(deadline, own).await.unwrap_or_else(unchecked), Vec::new(), None);
+    }
+    let Ok(client) = within(deadline, admin::admin_client(data_dir)).await else { return Default::default() };
+    let (volumes, virtual_ips, snapshots) = tokio::join!(
+        volumes::of_cluster(&client, deadline),
+        within(deadline, virtual_ips::gather(&client)),
+        within(deadline, snapshots::gather(data_dir, Timestamp::now())),
+    );
+    (volumes.unwrap_or_else(unchecked), virtual_ips.unwrap_or_default(), snapshots.ok())
+}
+
+async fn within<T, E>(deadline: Instant, request: impl Future<Output = Result<T, E>>) -> Result<T>
+where
+    anyhow::Error: From<E>,
+{
+    Ok(tokio::time::timeout_at(deadline, request).await.map_err(|_| anyhow!("timed out"))??)
+}
+
+async fn server(report: &mut Report, data_dir: &Path, deadline: Instant) {
+    report.api.kubeconfig = Some(admin::kubeconfig(data_dir));
+    let is_clustered = isopod_membership::settings_path(data_dir).exists();
+    let store = async {
+        if !is_clustered {
+            return (None, None);
+        }
+        let members = within(deadline, members::list(data_dir));
+        let (members, alarms) = tokio::join!(members, within(deadline, corruption_alarms(data_dir)));
+        (members.ok(), alarms.ok())
+    };
+    let (asked, (members, alarms)) = tokio::join!(ask_api(report, data_dir, deadline), store);
+    report.api.error = asked.err().map(|error| format_error(&error));
+    for alarm in alarms.into_iter().flatten() {
+        report.store.get_or_insert_default().add_corruption_alarm(&alarm);
+    }
+    let Some(members) = members else { return };
+    // A firewall may hide members from this command only. A store that passes its health check has quorum.
+    let passes = report.api.checks.iter().any(|check| check == "[+]etcd ok");
+    report.quorum = Some(passes || members::has_quorum(&members));
+    for member in members {
+        report.members.push(MemberStatus {
+            id: format!("{:x}", member.id),
+            healthy: member.is_healthy(),
+            leader: matches!(member.health, Health::Leader),
+            learner: member.is_learner,
+            name: member.label(),
+            address: member.address,
+        });
+    }
+}
+
+/// The API server reports only the alarms about space.
+async fn corruption_alarms(data_dir: &Path) -> Result<Vec<String>> {
+    let file = |name: &str| data_dir.join("pki").join(name);
+    let [ca, cert, key] = ["etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key"].map(file);
+    let store = etcd_client(&[LOCAL_MEMBER.to_owned()], Some(&ca), Some(&cert), Some(&key)).await?;
+    Ok(store.status().await?.errors.into_iter().filter(|error| error.contains("alarm:CORRUPT")).collect())
+}
+
+/// Records the answers that arrive, and returns the first failure.
+async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Result<()> {
+    let client = within(deadline, admin::admin_client(data_dir)).await?;
+    let text = |path| within(deadline, text_of(&client, path));
+    // The watch cache answers this even without quorum.
+    let (nodes, cached) = (Api::<Node>::all(client.clone()), ListParams::default().match_any());
+    let (version, checks, metrics, space, nodes) = tokio::join!(
+        within(deadline, client.apiserver_version()),
+        text("/readyz?verbose"),
+        text("/metrics"),
+        text("/readyz/etcd-space"),
+        within(deadline, nodes.list(&cached)),
+    );
+    if let Ok(metrics) = &metrics {
+        report.store = Some(StoreStatus::new(metrics, space.as_deref().unwrap_or_default()));
+    }
+    if let Ok(nodes) = &nodes {
+        report.nodes = nodes.items.iter().map(node_status).collect();
+    }
+    report.api.version = Some(version?.git_version);
+    let checks = checks.context("/readyz")?;
+    let lines = checks.lines().filter(|line| line.starts_with("[+]") || line.starts_with("[-]"));
+    report.api.checks = lines.map(str::to_owned).collect();
+    nodes.context("failed to list nodes")?;
+    metrics.and(space).map(drop).context("failed to query the store")
+}
+
+fn node_status(node: &Node) -> NodeStatus {
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let pressure = conditions.iter().filter(|c| c.status == "True" && PRESSURES.contains(&c.type_.as_str()));
+    NodeStatus {
+        name: node.metadata.name.clone().unwrap_or_default(),
+        ready: admin::is_ready(node),
+        pressure: pressure.map(|condition| condition.type_.clone()).collect(),
+    }
+}
+
+async fn agent(report: &mut Report, data_dir: &Path, joined: &Joined, deadline: Instant) {
+    report.api = ApiStatus { servers: joined.servers.clone(), ..ApiStatus::default() };
+    match within(deadline, own_node(data_dir, joined)).await {
+        Ok((_, node)) => {
+            let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+            report.api.version = info.map(|info| info.kubelet_version.clone());
+            report.nodes.push(node_status(&node));
+        }
+        Err(error) => report.api.error = Some(format_error(&error)),
+    }
+}
+
+/// An agent's Node from the first server that answers, and a connection to that server with the node's identity.
+pub async fn own_node(data_dir: &Path, joined: &Joined) -> Result<(Servers, Node)> {
+    let path = data_dir.join("kubelet").join(isopod_kubelet::certificates::CLIENT_FILE);
+    let pem = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    let mut requests = JoinSet::new();
+    for url in &joined.servers {
+        let mut config = joined.config()?;
+        config.cluster_url = url.parse().with_context(|| format!("{url:?} is not a URL"))?;
+        let (servers, name) = (Servers::new(config)?, joined.node.clone());
+        servers.set_certificate(&pem, &pem)?;
+        requests.spawn(async move {
+            let node = Api::<Node>::all(servers.client()).get(&name).await;
+            node.map(|node| (servers, node))
+        });
+    }
+    let mut failure = anyhow!("no API server is known");
+    while let Some(answer) = requests.join_next().await {
+        match answer? {
+            Ok(found) => return Ok(found),
+            Err(error) => failure = error.into(),
+        }
+    }
+    Err(failure)
+}
+
+async fn network(data_dir: &Path, deadline: Instant) -> NetworkStatus {
+    let (traffic, proxy_mode, routes) = tokio::join!(
+        within(deadline, isopod_network::check::socket::request(data_dir)),
+        within(deadline, proxy_mode()),
+        within(deadline, isopod_network::reached()),
+    );
+    NetworkStatus {
+        error: traffic.as_ref().err().map(format_error),
+        traffic: traffic.ok().flatten(),
+        proxy_mode: proxy_mode.ok(),
+        // There are no such routes with CNI plugins or without a node.
+        other_pod_cidrs: routes.unwrap_or_default(),
+        without_nftables: node::without_nftables(data_dir),
+    }
+}
+
+/// The mode reported by the kube-proxy in this network namespace.
+async fn proxy_mode() -> Result<String, reqwest::Error> {
+    // Plain HTTP needs no CAs, and loading the system's fails on a machine that has none.
+    let client = reqwest::Client::builder().tls_certs_only([]).no_proxy().build()?;
+    client.get(PROXY_MODE).send().await?.error_for_status()?.text().await
+}

@@ -1,0 +1,196 @@
+//! What `isopod status` has found. These types are the output of `-o json`, so fields may only be added.
+
+use crate::store::StoreStatus;
+use isopod_network::check::traffic;
+use jiff::Timestamp;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// The state of a server or agent. What could not be determined is `None` or empty.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// Whether there are no problems.
+    pub(crate) healthy: bool,
+    /// One sentence each, with the remedy.
+    pub(crate) problems: Vec<String>,
+    /// What works now, but needs attention.
+    pub(crate) warnings: Vec<String>,
+    pub(crate) role: ProcessRole,
+    /// `None` if it is stopped.
+    pub(crate) process: Option<ProcessStatus>,
+    pub(crate) api: ApiStatus,
+    pub(crate) store: Option<StoreStatus>,
+    /// `None` unless this is an HA server.
+    pub(crate) quorum: Option<bool>,
+    pub(crate) members: Vec<MemberStatus>,
+    /// On an agent, only its own.
+    pub(crate) nodes: Vec<NodeStatus>,
+    pub(crate) disk: Option<DiskStatus>,
+    /// The first to expire comes first.
+    pub(crate) certificates: Vec<CertificateStatus>,
+    pub(crate) network: NetworkStatus,
+    pub(crate) addons: AddonStatus,
+    pub(crate) volumes: VolumeStatus,
+    pub(crate) virtual_ips: Vec<VirtualIpStatus>,
+    /// `None` without an embedded store.
+    pub(crate) snapshots: Option<SnapshotStatus>,
+}
+
+/// The `local` PersistentVolumes that are bound to claims. On an agent, only those of its own pods.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct VolumeStatus {
+    pub(crate) lost: Vec<LostVolume>,
+    /// Why some could not be checked.
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct LostVolume {
+    /// As `NAMESPACE/NAME`.
+    pub(crate) claim: String,
+    pub(crate) node: String,
+    pub(crate) path: String,
+    /// The Node has been deleted; otherwise the path is missing on it.
+    pub(crate) is_node_deleted: bool,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct VirtualIpStatus {
+    pub(crate) address: IpAddr,
+    /// The name of its Lease, if it has one.
+    pub(crate) lease: Option<String>,
+    /// The server that renews the Lease.
+    pub(crate) holder: Option<String>,
+    /// Whether it is this server's `--api-vip`.
+    pub(crate) is_configured: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SnapshotStatus {
+    /// Of the newest in the default directory or of the schedule.
+    pub(crate) age_seconds: Option<i64>,
+    /// Until the next scheduled one; `None` without a schedule.
+    pub(crate) next_seconds: Option<i64>,
+    /// Why the last scheduled one failed.
+    pub(crate) error: Option<String>,
+}
+
+/// The manifests in a server's add-on directory.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AddonStatus {
+    pub(crate) applied: Vec<String>,
+    pub(crate) pending: Vec<String>,
+    /// The error of each faulty file.
+    pub(crate) failed: BTreeMap<String, String>,
+    /// Why the directory cannot be read.
+    pub(crate) error: Option<String>,
+    /// The files among the static pod manifests that have other kinds of objects.
+    pub(crate) misplaced: Vec<String>,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum ProcessRole {
+    #[default]
+    Server,
+    Agent,
+}
+
+impl ProcessRole {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Agent => "agent",
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ProcessStatus {
+    pub(crate) pid: i32,
+    /// Whether a signal or a debugger has stopped it.
+    pub(crate) suspended: bool,
+    pub(crate) memory_bytes: Option<u64>,
+    pub(crate) shims: usize,
+    pub(crate) shim_memory_bytes: u64,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ApiStatus {
+    pub(crate) version: Option<String>,
+    /// Why the API server could not be asked.
+    pub(crate) error: Option<String>,
+    /// The lines of `/readyz?verbose`.
+    pub(crate) checks: Vec<String>,
+    pub(crate) kubeconfig: Option<PathBuf>,
+    /// The servers that an agent knows.
+    pub(crate) servers: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct MemberStatus {
+    /// Hexadecimal, as etcdctl prints it.
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) healthy: bool,
+    pub(crate) leader: bool,
+    pub(crate) learner: bool,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NodeStatus {
+    pub(crate) name: String,
+    pub(crate) ready: bool,
+    /// The pressure conditions that are true, such as `DiskPressure`.
+    pub(crate) pressure: Vec<String>,
+}
+
+/// The filesystem of the data directory.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DiskStatus {
+    pub(crate) path: PathBuf,
+    pub(crate) available_bytes: u64,
+    pub(crate) capacity_bytes: u64,
+}
+
+impl DiskStatus {
+    pub(crate) fn available_percent(&self) -> u64 {
+        self.available_bytes / (self.capacity_bytes / 100).max(1)
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CertificateStatus {
+    pub(crate) name: String,
+    pub(crate) not_before: Timestamp,
+    pub(crate) not_after: Timestamp,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NetworkStatus {
+    /// `None` without a node, and with CNI plugins.
+    pub(crate) traffic: Option<traffic::Report>,
+    /// Why the node did not test its traffic when asked.
+    pub(crate) error: Option<String>,
+    pub(crate) proxy_mode: Option<String>,
+    /// The numbers of other nodes' pod CIDRs, by how they are reached.
+    pub(crate) other_pod_cidrs: BTreeMap<&'static str, usize>,
+    /// Why nftables is not used.
+    pub(crate) without_nftables: Option<String>,
+}

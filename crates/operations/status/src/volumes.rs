@@ -1,0 +1,132 @@
+//! Finds the claims whose `local` volume is missing from its node, whether or not a pod uses them.
+
+use crate::report::{LostVolume, VolumeStatus};
+use anyhow::{Context, Result};
+use isopod_api::local_directory::DirectoryState;
+use isopod_api::well_known::FAKE_NODE;
+use isopod_cli::output::format_error;
+use isopod_installation::admin;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Paths in one request to a kubelet, so that its URL stays below 8 KiB.
+const PATHS_PER_REQUEST: usize = 40;
+/// Requests at a time, so that a large cluster's API server is not flooded.
+const REQUESTS_MAX: usize = 32;
+
+/// A bound volume that has had its directory, described as if it were lost. `node` is the label in its node affinity.
+fn candidate(volume: &PersistentVolume) -> Option<LostVolume> {
+    let spec = volume.spec.as_ref()?;
+    let is_bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
+    if !is_bound || DirectoryState::of(volume) == Some(DirectoryState::Pending) {
+        return None;
+    }
+    let [term] = &spec.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms[..] else {
+        return None;
+    };
+    let mut expressions = term.match_expressions.iter().flatten();
+    let on_host = expressions.find(|expression| expression.key == HOSTNAME && expression.operator == "In")?;
+    let [node] = on_host.values.as_deref()? else { return None };
+    let claim = spec.claim_ref.as_ref()?;
+    Some(LostVolume {
+        claim: format!("{}/{}", claim.namespace.as_deref()?, claim.name.as_deref()?),
+        node: node.clone(),
+        path: spec.local.as_ref()?.path.clone(),
+        is_node_deleted: false,
+    })
+}
+
+/// Asks each Ready node about its volumes.
+pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Result<VolumeStatus> {
+    let cached = ListParams::default().match_any();
+    let volumes = timeout_at(deadline, Api::<PersistentVolume>::all(client.clone()).list(&cached)).await??;
+    let mut by_host: BTreeMap<String, Vec<LostVolume>> = BTreeMap::new();
+    for volume in volumes.iter().filter_map(candidate) {
+        by_host.entry(volume.node.clone()).or_default().push(volume);
+    }
+    let mut status = VolumeStatus::default();
+    if by_host.is_empty() {
+        return Ok(status);
+    }
+    let nodes = timeout_at(deadline, Api::<Node>::all(client.clone()).list(&cached)).await??;
+    let (mut requests, slots) = (JoinSet::new(), Arc::new(Semaphore::new(REQUESTS_MAX)));
+    for node in &nodes {
+        let volumes = node.labels().get(HOSTNAME).and_then(|host| by_host.remove(host)).unwrap_or_default();
+        if !admin::is_ready(node) || node.annotations().contains_key(FAKE_NODE) {
+            continue;
+        }
+        for volumes in volumes.chunks(PATHS_PER_REQUEST) {
+            let (request, slots) =
+                (missing(client.clone(), node.name_any(), volumes.to_vec()), slots.clone());
+            let failed = format!("node {}", node.name_any());
+            requests.spawn(async move {
+                let _slot = slots.acquire().await?;
+                timeout_at(deadline, request).await.context("timed out").flatten().context(failed)
+            });
+        }
+    }
+    let without_node = by_host.into_values().flatten();
+    status.lost.extend(without_node.map(|volume| LostVolume { is_node_deleted: true, ..volume }));
+    while let Some(answer) = requests.join_next().await {
+        match answer? {
+            Ok(lost) => status.lost.extend(lost),
+            Err(error) => status.error = Some(format_error(&error)),
+        }
+    }
+    status.lost.sort();
+    Ok(status)
+}
+
+/// Those of the volumes that the node's kubelet does not find.
+async fn missing(
+    client: kube::Client,
+    node: String,
+    mut volumes: Vec<LostVolume>,
+) -> Result<Vec<LostVolume>> {
+    let paths = volumes.iter().map(|volume| ("path", &volume.path));
+    let url = reqwest::Url::parse_with_params("https://node", paths)?;
+    let path = format!("/api/v1/nodes/{node}/proxy/localVolumes?{}", url.query().unwrap_or_default());
+    let answer = client.request_text(http::Request::get(path).body(Vec::new())?).await?;
+    let missing: BTreeSet<String> = serde_json::from_str(&answer)?;
+    volumes.retain(|volume| missing.contains(&volume.path));
+    Ok(volumes)
+}
+
+/// Checks the volumes of this node's pods, which are all that its identity may read.
+pub(super) async fn of_own_pods(client: kube::Client, node: &str) -> Result<VolumeStatus> {
+    let own = ListParams::default().match_any().fields(&format!("spec.nodeName={node}"));
+    let mut claims = BTreeSet::new();
+    for pod in Api::<Pod>::all(client.clone()).list(&own).await? {
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let names =
+            volumes.filter_map(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.clone()));
+        claims.extend(names.map(|name| (pod.namespace().unwrap_or_default(), name)));
+    }
+    let mut requests = JoinSet::new();
+    for (namespace, name) in claims {
+        let client = client.clone();
+        requests.spawn(async move {
+            let claim =
+                Api::<PersistentVolumeClaim>::namespaced(client.clone(), &namespace).get_opt(&name).await?;
+            match claim.and_then(|claim| claim.spec?.volume_name) {
+                Some(name) => Api::<PersistentVolume>::all(client).get_opt(&name).await,
+                None => Ok(None),
+            }
+        });
+    }
+    let mut status = VolumeStatus::default();
+    while let Some(volume) = requests.join_next().await {
+        let volume = volume??.as_ref().and_then(candidate);
+        status.lost.extend(volume.filter(|volume| matches!(Path::new(&volume.path).try_exists(), Ok(false))));
+    }
+    status.lost.sort();
+    Ok(status)
+}

@@ -1,0 +1,201 @@
+//! The command's view of the cluster: finds the nodes, checks their health, gives them orders and collects the reports.
+
+use crate::binary::served_directory;
+use crate::health::{Limits, LocalNode, read_text};
+use crate::order::{self, Action, Announcement, Order, OrderId, Report};
+use crate::plan::Rank;
+use crate::{quorum, signature};
+use anyhow::{Context, Result, bail, ensure};
+use isopod_api::json;
+use isopod_cli::wait::{POLL_INTERVAL, poll};
+use isopod_client::{Clock, SystemClock};
+use isopod_installation::admin::is_ready;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use kube::Api;
+use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// How long a node may begin to execute an order, by its own clock, which may be wrong by minutes.
+const ORDER_LIFETIME: Duration = Duration::from_secs(60 * 60);
+
+/// A cluster, reached through the server that the command runs on.
+pub(super) struct Coordinator {
+    pub(super) local: LocalNode,
+    pub(super) limits: Limits,
+    /// All nodes that are not skipped, including servers without a Node.
+    pub(super) nodes: BTreeMap<String, Rank>,
+    client: kube::Client,
+}
+
+/// The Nodes that have a binary to upgrade.
+async fn list_nodes(client: &kube::Client) -> Result<Vec<Node>> {
+    let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
+    let mut nodes = nodes.context("failed to list the Nodes")?.items;
+    nodes.retain(|node| !isopod_fake_nodes::is_fake(node));
+    Ok(nodes)
+}
+
+fn name_of(node: &Node) -> &str {
+    node.metadata.name.as_deref().unwrap_or_default()
+}
+
+impl Coordinator {
+    pub(super) async fn connect(local: LocalNode, skip: &[String], limits: Limits) -> Result<Self> {
+        let client = local.client().await?;
+        let (objects, members) = poll(limits.patience(), || async {
+            Ok((list_nodes(&client).await?, quorum::members(&local).await?))
+        })
+        .await?;
+        let mut nodes = BTreeMap::new();
+        for node in &objects {
+            let is_server =
+                node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(CONTROL_PLANE_LABEL));
+            // With the embedded etcd its members are the servers, whatever labels the Nodes were given.
+            let rank = if is_server && members.is_empty() { Rank::Server } else { Rank::Agent };
+            nodes.insert(name_of(node).to_owned(), rank);
+        }
+        // A member that has never started has no name.
+        let servers = members.into_iter().map(|member| member.name).filter(|name| !name.is_empty());
+        nodes.extend(servers.map(|name| (name, Rank::Server)));
+        nodes.insert(local.name.clone(), Rank::LocalServer);
+        for name in skip {
+            ensure!(*name != local.name, "--skip: {name} is this server; run the command on another one");
+            nodes.remove(name).with_context(|| format!("--skip: the cluster has no node {name}"))?;
+        }
+        Ok(Self { local, limits, nodes, client })
+    }
+
+    fn config_maps(&self) -> Api<ConfigMap> {
+        Api::namespaced(self.client.clone(), order::NAMESPACE)
+    }
+
+    /// Waits until all Nodes are Ready and all etcd members are healthy.
+    pub(super) async fn wait_healthy(&self, limit: Duration) -> Result<()> {
+        poll(limit, || async {
+            for member in quorum::members(&self.local).await? {
+                let name = &member.name;
+                ensure!(
+                    member.is_healthy() || !self.nodes.contains_key(name),
+                    "the etcd member {name} is down"
+                );
+            }
+            for node in list_nodes(&self.client).await? {
+                let name = name_of(&node);
+                ensure!(is_ready(&node) || !self.nodes.contains_key(name), "{name} is not Ready");
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Creates the ConfigMap, or takes it over from an interrupted command on this server.
+    pub(super) async fn claim(&self) -> Result<()> {
+        // Addressed to nobody, since it has no order.
+        let (server, node) = (self.local.name.clone(), Some(String::new()));
+        let announcement = Announcement { id: OrderId::random()?, server, node };
+        let map = ConfigMap {
+            metadata: ObjectMeta { name: Some(order::CONFIG_MAP.to_owned()), ..ObjectMeta::default() },
+            data: Some([(order::ANNOUNCEMENT_KEY.to_owned(), serde_json::to_string(&announcement)?)].into()),
+            ..ConfigMap::default()
+        };
+        let maps = self.config_maps();
+        let claimed = poll(self.limits.patience(), || async {
+            Ok(match maps.get_opt(order::CONFIG_MAP).await? {
+                Some(existing) => existing,
+                None => maps.create(&PostParams::default(), &map).await?,
+            })
+        });
+        let claimed = claimed.await.context("failed to announce the upgrade")?;
+        match Announcement::read(&claimed) {
+            Some(Announcement { server, .. }) if server != self.local.name => bail!(
+                "an upgrade was started on {server:?}: resume it there, or if that server is gone, run `kubectl -n {} \
+                 delete configmap {}`",
+                order::NAMESPACE,
+                order::CONFIG_MAP
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Withdraws the last order and deletes the ConfigMap.
+    pub(super) async fn release(&self) -> Result<()> {
+        self.remove_orders();
+        let maps = self.config_maps();
+        let deleted = poll(self.limits.patience(), || async {
+            match maps.delete(order::CONFIG_MAP, &DeleteParams::default()).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+                other => Ok(other.map(drop)?),
+            }
+        });
+        deleted.await.with_context(|| format!("failed to delete the ConfigMap {}", order::CONFIG_MAP))
+    }
+
+    pub(super) fn remove_orders(&self) {
+        for entry in std::fs::read_dir(served_directory(&self.local.data_dir)).into_iter().flatten().flatten()
+        {
+            if entry.file_name().to_string_lossy().starts_with(order::ORDER_FILE_PREFIX) {
+                // Nodes ask only for the order that is announced.
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
+    }
+
+    /// Gives an order, and returns the reports that arrive within `limit`.
+    pub(super) async fn order(
+        &self,
+        nodes: Vec<String>,
+        action: Action,
+        limit: Duration,
+    ) -> Result<BTreeMap<String, Report>> {
+        let id = OrderId::random()?;
+        let order = Order { nodes, action, expires: SystemClock.now() + ORDER_LIFETIME };
+        let key = read_text(&self.local.data_dir.join("pki/serving-ca.key"))?;
+        let signed = signature::sign(&id, &order, &key).context("failed to sign an order")?;
+        self.remove_orders();
+        let path = served_directory(&self.local.data_dir).join(id.file_name());
+        isopod_pki::write_private(&path, signed.as_bytes())?;
+        let node = order.nodes.first().filter(|_| order.nodes.len() == 1).cloned();
+        let announcement = Announcement { id: id.clone(), server: self.local.name.clone(), node };
+        let mut data = json!({});
+        data[order::ANNOUNCEMENT_KEY] = json!(serde_json::to_string(&announcement)?);
+        let (maps, patch) = (self.config_maps(), Patch::Merge(json!({"data": data})));
+        let announced = poll(self.limits.patience(), || async {
+            Ok(maps.patch(order::CONFIG_MAP, &PatchParams::default(), &patch).await?)
+        });
+        announced.await.context("failed to announce an order")?;
+        let (end, mut reports) = (Instant::now() + limit, BTreeMap::new());
+        while reports.len() < order.nodes.len() && Instant::now() < end {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // The API is unavailable for a moment when a server restarts.
+            let found = poll(Duration::ZERO, || self.reports(announcement.node.as_deref())).await;
+            let found = found.into_iter().flatten();
+            reports.extend(found.filter(|(node, report)| report.order == id && order.nodes.contains(node)));
+        }
+        Ok(reports)
+    }
+
+    /// The latest reports of all nodes, or at least of `only`.
+    async fn reports(&self, only: Option<&str>) -> Result<Vec<(String, Report)>> {
+        let mut reports = Vec::new();
+        for (key, text) in self.config_maps().get(order::CONFIG_MAP).await?.data.unwrap_or_default() {
+            reports.extend(
+                key.strip_prefix(order::REPORT_KEY_PREFIX).map(str::to_owned).zip(Report::parse(&text)),
+            );
+        }
+        let nodes = match only {
+            Some(name) => Api::<Node>::all(self.client.clone()).get_opt(name).await?.into_iter().collect(),
+            None => list_nodes(&self.client).await?,
+        };
+        // More users can annotate a Node than can write the ConfigMap, so an annotation never speaks for a server.
+        for node in nodes.iter().filter(|node| self.nodes.get(name_of(node)) == Some(&Rank::Agent)) {
+            let text = node.metadata.annotations.as_ref().and_then(|all| all.get(order::REPORT_ANNOTATION));
+            reports.extend(
+                text.and_then(|text| Report::parse(text)).map(|report| (name_of(node).to_owned(), report)),
+            );
+        }
+        Ok(reports)
+    }
+}

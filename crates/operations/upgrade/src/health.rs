@@ -1,0 +1,259 @@
+//! This machine's server or agent, seen through its data directory, and whether it is healthy.
+//!
+//! Only files and requests that every release has are used, so that any binary can be judged.
+
+use anyhow::{Context, Result, bail, ensure};
+use isopod_cli::wait::{CHECK_TIME_MAX, POLL_INTERVAL, in_time, poll};
+use isopod_client::Servers;
+use isopod_installation::admin;
+use isopod_installation::process::Process;
+use isopod_installation::role::Role;
+use isopod_membership::Joined;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::Api;
+use kube::api::ListParams;
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A name that only API servers get a certificate for. Kubelets' certificates have the same CA.
+const API_SERVER_NAME: &str = "kubernetes.default.svc";
+
+/// The time limits of one node's upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Limits {
+    /// Until the node is healthy.
+    pub(super) timeout: Duration,
+    /// For which it must stay healthy.
+    pub(super) min_ready: Duration,
+}
+
+impl Limits {
+    /// For a wait that does not judge a new binary, and that a short `--timeout` must not cut short.
+    pub(super) fn patience(self) -> Duration {
+        self.timeout.max(Duration::from_secs(30))
+    }
+
+    /// For a whole switch: two stops, the trial, and the start after it.
+    pub(super) fn switch_time_max(self) -> Duration {
+        self.timeout + self.min_ready + self.patience() + Duration::from_secs(60)
+    }
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
+}
+
+/// The server or agent of a data directory.
+#[derive(Debug, Clone)]
+pub(super) struct LocalNode {
+    pub(super) name: String,
+    pub(super) data_dir: PathBuf,
+    /// `None` on a server.
+    joined: Option<Box<Joined>>,
+}
+
+impl LocalNode {
+    pub(super) fn open(data_dir: &Path) -> Result<Self> {
+        let (name, joined) = match Role::of(data_dir)? {
+            Role::Agent(joined) => (joined.node.clone(), Some(joined)),
+            _ => (server_name(&data_dir.join("pki/kubelet-client.crt"))?, None),
+        };
+        Ok(Self { name, data_dir: data_dir.to_owned(), joined })
+    }
+
+    pub(super) fn is_server(&self) -> bool {
+        self.joined.is_none()
+    }
+
+    /// The bundle of serving CAs that the node trusts.
+    pub(super) fn serving_ca(&self) -> Result<String> {
+        match &self.joined {
+            Some(joined) => Ok(joined.settings.serving_ca.clone()),
+            None => read_text(&self.data_dir.join("pki/serving-ca.crt")),
+        }
+    }
+
+    /// A client with the node's identity for the API server at `url`.
+    pub(super) fn client_of(&self, url: &str) -> Result<kube::Client> {
+        let read = |name: &str| read_text(&self.data_dir.join(name));
+        let ca = self.serving_ca()?;
+        let (certificate, key) = match &self.joined {
+            Some(_) => {
+                let pem = read(&format!("kubelet/{}", isopod_kubelet::certificates::CLIENT_FILE))?;
+                (pem.clone(), pem)
+            }
+            None => (read("pki/kubelet-client.crt")?, read("pki/kubelet-client.key")?),
+        };
+        let mut config = kube::Config::new(url.parse().with_context(|| format!("{url:?} is not a URL"))?);
+        config.root_cert = Some(isopod_pki::tls::certificates(&ca)?.iter().map(|der| der.to_vec()).collect());
+        config.tls_server_name = Some(API_SERVER_NAME.to_owned());
+        isopod_client::Component::Command.identify(&mut config);
+        let server = Servers::new(config)?;
+        server.set_certificate(&certificate, &key)?;
+        Ok(server.client())
+    }
+
+    /// A server's own API as the administrator, or for an agent that of a random server.
+    pub(super) async fn client(&self) -> Result<kube::Client> {
+        match &self.joined {
+            Some(joined) => self.client_of(&joined.config()?.cluster_url.to_string()),
+            None => Ok(isopod_client::from_kubeconfig(&admin::kubeconfig(&self.data_dir)).await?),
+        }
+    }
+
+    async fn pods(&self, client: kube::Client) -> Result<Vec<Pod>> {
+        let own = ListParams::default().fields(&format!("spec.nodeName={}", self.name));
+        Ok(Api::<Pod>::all(client).list(&own).await.context("failed to list pods")?.items)
+    }
+
+    /// The UIDs of the node's pods that are Ready.
+    pub(super) async fn ready_pods(&self) -> Result<Vec<String>> {
+        let pods = poll(CHECK_TIME_MAX, || async { self.pods(self.client().await?).await }).await?;
+        Ok(pods.into_iter().filter(is_pod_ready).filter_map(|pod| pod.metadata.uid).collect())
+    }
+
+    /// One check. `client` keeps a connection that has worked.
+    async fn check(
+        &self,
+        client: &mut Option<kube::Client>,
+        since: Timestamp,
+        pods: &[String],
+    ) -> Result<()> {
+        ensure!(Process::of(&self.data_dir).is_some(), "the process has not started");
+        let api = match client.take() {
+            Some(api) => api,
+            None => self.client().await?,
+        };
+        if self.is_server() {
+            let ready = admin::text_of(&api, "/readyz").await.context("the API server is not responding")?;
+            let failed: Vec<&str> = ready.lines().filter(|line| !line.starts_with("[+]")).collect();
+            ensure!(ready.trim() == "ok", "the API server is not ready: {}", failed.join(", "));
+        }
+        match Api::<Node>::all(api.clone()).get_opt(&self.name).await.context("failed to get the Node")? {
+            Some(node) => check_node(&node, since)?,
+            // With --disable-agent.
+            None if self.is_server() => {}
+            None => bail!("the Node does not exist"),
+        }
+        if !pods.is_empty() {
+            check_pods(&self.pods(api.clone()).await?, pods)?;
+        }
+        *client = Some(api);
+        Ok(())
+    }
+
+    /// Waits until a process that started at `since` has been healthy without interruption for `limits.min_ready`.
+    pub(super) async fn wait_stable(&self, since: Timestamp, pods: &[String], limits: Limits) -> Result<()> {
+        let (end, mut client, mut healthy) = (Instant::now() + limits.timeout, None, None);
+        loop {
+            match in_time(self.check(&mut client, since, pods)).await {
+                Ok(()) if healthy.get_or_insert_with(Instant::now).elapsed() >= limits.min_ready => {
+                    return Ok(());
+                }
+                Ok(()) => {}
+                Err(error) if Instant::now() >= end => {
+                    let timeout = isopod_api::duration::format(limits.timeout);
+                    return Err(error.context(format!("not healthy within {timeout}")));
+                }
+                Err(_) => healthy = None,
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until a process that started at `since` passes one check.
+    pub(super) async fn wait_started(&self, since: Timestamp, limits: Limits) -> Result<()> {
+        self.wait_stable(since, &[], Limits { timeout: limits.patience(), min_ready: Duration::ZERO }).await
+    }
+
+    /// Waits until the running process passes one check.
+    pub(super) async fn wait_healthy(&self, limits: Limits) -> Result<()> {
+        self.wait_started(Timestamp::UNIX_EPOCH, limits).await
+    }
+}
+
+/// A server's node name, from the client certificate of its kubelet.
+fn server_name(path: &Path) -> Result<String> {
+    let chain = isopod_pki::tls::certificates(&read_text(path)?)?;
+    let parsed = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+    let name = parsed.as_ref().and_then(|(_, certificate)| {
+        certificate.subject().iter_common_name().next()?.as_str().ok()?.strip_prefix("system:node:")
+    });
+    name.map(str::to_owned).with_context(|| format!("{} is not a node's certificate", path.display()))
+}
+
+/// The Ready condition outlives a short stop, so it must have been written since. A kubelet writes it when it starts.
+fn check_node(node: &Node, since: Timestamp) -> Result<()> {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let ready = conditions.find(|condition| condition.type_ == "Ready").context("the Node has no status")?;
+    let is_recent =
+        ready.last_heartbeat_time.as_ref().is_some_and(|at| at.0.as_second() >= since.as_second());
+    ensure!(is_recent, "the kubelet has not reported the Node's status");
+    ensure!(
+        ready.status == "True",
+        "the Node is not Ready: {}",
+        ready.message.as_deref().unwrap_or_default()
+    );
+    Ok(())
+}
+
+fn is_pod_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// Pods that were Ready must still be, unless they have finished or are being deleted.
+fn check_pods(pods: &[Pod], were_ready: &[String]) -> Result<()> {
+    for pod in pods {
+        let (metadata, phase) =
+            (&pod.metadata, pod.status.as_ref().and_then(|status| status.phase.as_deref()));
+        let is_ending =
+            metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
+        if !is_ending
+            && !is_pod_ready(pod)
+            && metadata.uid.as_ref().is_some_and(|uid| were_ready.contains(uid))
+        {
+            let [namespace, name] = [&metadata.namespace, &metadata.name].map(|part| part.as_deref());
+            bail!("pod {}/{} is no longer Ready", namespace.unwrap_or_default(), name.unwrap_or_default());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::json;
+    use isopod_api::object::typed;
+
+    #[test]
+    fn a_ready_condition_of_the_previous_process_does_not_count() {
+        let check = |status: &str, since: &str| {
+            let ready =
+                json!({"type": "Ready", "status": status, "lastHeartbeatTime": "2026-01-01T00:00:10Z"});
+            let node = typed(&json!({"metadata": {}, "status": {"conditions": [ready]}})).expect("a Node");
+            check_node(&node, since.parse().expect("a time")).is_ok()
+        };
+        assert!(check("True", "2026-01-01T00:00:10.9Z"));
+        assert!(!check("True", "2026-01-01T00:00:11Z"));
+        assert!(!check("False", "2026-01-01T00:00:00Z"));
+    }
+
+    #[test]
+    fn only_pods_that_were_ready_and_should_run_count() {
+        for (uid, phase, ready, healthy) in [
+            ("old", "Running", "True", true),
+            ("old", "Running", "False", false),
+            ("old", "Succeeded", "False", true),
+            ("new", "Pending", "False", true),
+        ] {
+            let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]});
+            let pod = typed(&json!({"metadata": {"uid": uid}, "status": status})).expect("a Pod");
+            assert_eq!(check_pods(&[pod], &["old".to_owned()]).is_ok(), healthy, "{uid} {phase} {ready}");
+        }
+    }
+}
