@@ -62,7 +62,7 @@ fn wait_for_output(cluster: &Cluster, arguments: &str, is_wanted: impl Fn(&str) 
 
 /// Waits until these are the ConfigMaps that add-ons define.
 fn wait_for_maps(cluster: &Cluster, want: &str) -> Result<()> {
-    let names = "get configmaps -A -l isopod.dev/addon -o jsonpath={.items[*].metadata.name}";
+    let names = "get configmaps -A -l isopod.io/addon,isopod.dev/addon -o jsonpath={.items[*].metadata.name}";
     wait_for_output(cluster, names, |found| found == want)
 }
 

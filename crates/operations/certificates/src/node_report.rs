@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use isopod_api::json;
+use isopod_api::keys::CA_ROTATION;
 use isopod_backoff::Backoff;
 use isopod_cli::output::format_error;
 use isopod_installation::admin;
@@ -20,7 +21,6 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-const ANNOTATION: &str = "isopod.dev/ca-rotation";
 /// Delays between looks at a node that is catching up.
 const POLL: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// How often a node that has caught up says so again, since its Node may have been deleted and registered again.
@@ -36,6 +36,12 @@ struct CaReport {
     renewed: bool,
     /// The UID of a pod whose `ca.crt` lacks one of the serving CAs.
     stale_pod: Option<String>,
+}
+
+impl CaReport {
+    fn of(node: &Node) -> Option<Self> {
+        serde_json::from_str(CA_ROTATION.get(node.annotations())?).ok()
+    }
 }
 
 /// Identifies the CAs and their order, which changes with each step of a rotation.
@@ -91,8 +97,7 @@ async fn keep_reporting(
             let report = observe(&data_dir, in_use)?;
             let is_complete = report.renewed && report.stale_pod.is_none();
             if is_complete || sent.as_ref() != Some(&report) {
-                let mut annotations = json!({});
-                annotations[ANNOTATION] = json!(serde_json::to_string(&report)?);
+                let annotations = CA_ROTATION.entries(&serde_json::to_string(&report)?);
                 let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
                 nodes.patch(&node, &PatchParams::default(), &patch).await?;
                 sent = Some(report);
@@ -193,8 +198,7 @@ pub(super) async fn lagging(data_dir: &Path) -> Result<Vec<LaggingNode>> {
     let cas = fingerprints(&stored_bundles(data_dir)?)?;
     let stage = isopod_pki::rotation::stage(&data_dir.join("pki"))?;
     let lagging = real_nodes(admin::admin_client(data_dir).await?).await?.into_iter().filter_map(|node| {
-        let report = node.annotations().get(ANNOTATION).and_then(|text| serde_json::from_str(text).ok());
-        let lag = Lag::of(report, &cas, stage)?;
+        let lag = Lag::of(CaReport::of(&node), &cas, stage)?;
         Some(LaggingNode { name: node.name_any(), is_ready: admin::is_ready(&node), lag })
     });
     Ok(lagging.collect())
@@ -250,5 +254,14 @@ mod tests {
         assert_eq!(stale_after("own-ca", &old), None);
         assert_eq!(stale_after("kube-api-access-abcde", &old).as_deref(), Some("u"));
         assert_eq!(stale_after("kube-api-access-abcde", &both), None);
+    }
+
+    #[test]
+    fn ca_report_is_read_from_either_spelling_of_its_annotation() {
+        for key in ["isopod.io/ca-rotation", "isopod.dev/ca-rotation"] {
+            let mut node = Node::default();
+            node.annotations_mut().insert(key.to_owned(), r#"{"cas": ["a"], "renewed": true}"#.to_owned());
+            assert_eq!(CaReport::of(&node).unwrap().cas, ["a"], "{key}");
+        }
     }
 }

@@ -3,9 +3,10 @@
 //! A node may not write EndpointSlices. It announces its open ports on its Node, and the servers publish them.
 
 use crate::listener::{self, Credentials, Listener, RETRY};
-use crate::objects::{self, ANNOTATION, DNS, NAMESPACE, PROXY};
+use crate::objects::{self, DNS, NAMESPACE, PROXY};
 use anyhow::Result;
 use isopod_api::json;
+use isopod_api::keys::METRICS_TARGETS;
 use isopod_client::{Informers, Scope};
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::api::{Api, Patch, PatchParams};
@@ -74,7 +75,8 @@ async fn follow(
         let wanted = objects::announcement(&open, ip);
         if nodes.store().find("", &name).is_some_and(|node| objects::announced(&node) != wanted.as_deref()) {
             let mut patch = json!({"metadata": {"annotations": {}}});
-            patch["metadata"]["annotations"][ANNOTATION] = wanted.map_or(json!(null), |wanted| json!(wanted));
+            patch["metadata"]["annotations"][METRICS_TARGETS] =
+                wanted.map_or(json!(null), |wanted| json!(wanted));
             if let Err(error) = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
                 warn!(%error, "failed to announce the metrics ports on the Node, retrying");
                 is_done = false;

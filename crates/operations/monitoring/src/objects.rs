@@ -3,6 +3,7 @@
 //! Labels and port names are those that kube-prometheus selects. Every server computes the same objects from the same
 //! cluster state, so none needs to lead.
 
+use isopod_api::keys::{METRICS_MANAGER, METRICS_TARGETS};
 use isopod_api::{Value, json};
 use isopod_metrics::Target;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -12,10 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 pub(super) const NAMESPACE: &str = "kube-system";
-/// A Node's annotation with the ports that are open on it, as `COMPONENT=IP,…`.
-pub(super) const ANNOTATION: &str = "isopod.io/metrics-targets";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-const MANAGER: &str = "isopod-metrics";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The API's limit.
 const SLICE_ENDPOINTS_MAX: usize = 1000;
@@ -63,7 +61,7 @@ impl Component {
             "metadata": {"name": self.service, "namespace": NAMESPACE,
                 "labels": {"app.kubernetes.io/name": self.name}},
             "spec": {"clusterIP": "None", "ports": [{"name": self.port_name(), "port": self.port}]}});
-        service["metadata"]["labels"][MANAGED_BY] = json!(MANAGER);
+        service["metadata"]["labels"][MANAGED_BY] = json!(METRICS_MANAGER);
         if self == DNS {
             service["metadata"]["labels"]["k8s-app"] = json!("kube-dns");
         }
@@ -79,10 +77,10 @@ impl Component {
         let name = format!("{}-{}-{suffix}", self.service, family.to_lowercase());
         let mut slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
             "metadata": {"name": name, "namespace": NAMESPACE,
-                "labels": {"endpointslice.kubernetes.io/managed-by": MANAGER}},
+                "labels": {"endpointslice.kubernetes.io/managed-by": METRICS_MANAGER}},
             "addressType": family, "endpoints": endpoints,
             "ports": [{"name": self.port_name(), "port": self.port, "protocol": "TCP"}]});
-        slice["metadata"]["labels"][MANAGED_BY] = json!(MANAGER);
+        slice["metadata"]["labels"][MANAGED_BY] = json!(METRICS_MANAGER);
         slice["metadata"]["labels"][SERVICE_NAME] = json!(self.service);
         isopod_api::object::typed(&slice).expect("an EndpointSlice")
     }
@@ -90,7 +88,7 @@ impl Component {
 
 /// Whether an object is one of these.
 pub(super) fn is_managed(metadata: &ObjectMeta) -> bool {
-    metadata.namespace.as_deref() == Some(NAMESPACE) && label(metadata, MANAGED_BY) == Some(MANAGER)
+    metadata.namespace.as_deref() == Some(NAMESPACE) && label(metadata, MANAGED_BY) == Some(METRICS_MANAGER)
 }
 
 fn label<'a>(metadata: &'a ObjectMeta, name: &str) -> Option<&'a str> {
@@ -106,12 +104,12 @@ pub(super) fn is_publishable(ip: IpAddr) -> bool {
     !(is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
 }
 
-/// A Node's [`ANNOTATION`].
+/// A Node's [`METRICS_TARGETS`].
 pub(super) fn announced(node: &Node) -> Option<&str> {
-    node.metadata.annotations.as_ref()?.get(ANNOTATION).map(String::as_str)
+    node.metadata.annotations.as_ref()?.get(METRICS_TARGETS).map(String::as_str)
 }
 
-/// The [`ANNOTATION`] for a node whose `open` ports are on `ip`.
+/// The [`METRICS_TARGETS`] for a node whose `open` ports are on `ip`.
 pub(super) fn announcement(open: &[Component], ip: IpAddr) -> Option<String> {
     let entries: Vec<_> = open.iter().map(|component| format!("{}={ip}", component.name)).collect();
     (!open.is_empty()).then(|| entries.join(","))
@@ -189,7 +187,7 @@ pub(super) fn proxy_monitor(service_uid: &str) -> Value {
             "endpoints": [{"port": PROXY.port_name(), "interval": "30s", "scheme": "https",
                 "bearerTokenFile": "/var/run/secrets/kubernetes.io/serviceaccount/token",
                 "tlsConfig": {"caFile": "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"}}]}});
-    monitor["spec"]["selector"]["matchLabels"][MANAGED_BY] = json!(MANAGER);
+    monitor["spec"]["selector"]["matchLabels"][MANAGED_BY] = json!(METRICS_MANAGER);
     monitor
 }
 
@@ -204,7 +202,7 @@ mod tests {
     fn node(name: &str, annotation: &str) -> Arc<Node> {
         let mut node = Node::default();
         node.metadata.name = Some(name.to_owned());
-        node.metadata.annotations = Some([(ANNOTATION.to_owned(), annotation.to_owned())].into());
+        node.metadata.annotations = Some([(METRICS_TARGETS.to_owned(), annotation.to_owned())].into());
         Arc::new(node)
     }
 

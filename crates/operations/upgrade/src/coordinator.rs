@@ -7,6 +7,7 @@ use crate::plan::Rank;
 use crate::{quorum, signature};
 use anyhow::{Context, Result, bail, ensure};
 use isopod_api::json;
+use isopod_api::keys;
 use isopod_cli::wait::{POLL_INTERVAL, poll};
 use isopod_client::{Clock, SystemClock};
 use isopod_installation::admin::is_ready;
@@ -191,7 +192,7 @@ impl Coordinator {
         };
         // More users can annotate a Node than can write the ConfigMap, so an annotation never speaks for a server.
         for node in nodes.iter().filter(|node| self.nodes.get(name_of(node)) == Some(&Rank::Agent)) {
-            let text = node.metadata.annotations.as_ref().and_then(|all| all.get(order::REPORT_ANNOTATION));
+            let text = node.metadata.annotations.as_ref().and_then(|all| all.get(keys::UPGRADE));
             reports.extend(
                 text.and_then(|text| Report::parse(text)).map(|report| (name_of(node).to_owned(), report)),
             );

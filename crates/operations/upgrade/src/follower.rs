@@ -8,6 +8,7 @@ use crate::{RemoteUpgradeFlags, signature, trial};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
 use isopod_api::json;
+use isopod_api::keys;
 use isopod_backoff::Backoff;
 use isopod_cli::output::format_error;
 use isopod_client::{Clock, SystemClock, Watch};
@@ -288,7 +289,7 @@ async fn publish(node: &LocalNode, client: kube::Client, report: &Report) -> Res
         let maps = Api::<ConfigMap>::namespaced(client, order::NAMESPACE);
         maps.patch(order::CONFIG_MAP, &params, &Patch::Merge(json!({"data": entry}))).await?;
     } else {
-        entry[order::REPORT_ANNOTATION] = json!(text);
+        entry[keys::UPGRADE] = json!(text);
         let patch = Patch::Merge(json!({"metadata": {"annotations": entry}}));
         Api::<Node>::all(client).patch(&node.name, &params, &patch).await?;
     }

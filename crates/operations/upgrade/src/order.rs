@@ -21,7 +21,6 @@ pub(super) const CONFIG_MAP: &str = "isopod-upgrade";
 pub(super) const ANNOUNCEMENT_KEY: &str = "announcement";
 /// In the ConfigMap, followed by a server's name.
 pub(super) const REPORT_KEY_PREFIX: &str = "report.";
-pub(super) const REPORT_ANNOTATION: &str = "isopod.io/upgrade";
 pub(super) const ORDER_FILE_PREFIX: &str = "order-";
 
 /// A UUID.

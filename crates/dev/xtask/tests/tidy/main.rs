@@ -6,6 +6,7 @@ mod cycles;
 mod environment;
 mod fields;
 mod fuzz_targets;
+mod keys;
 mod linking;
 mod manual;
 mod modules;

@@ -1,5 +1,6 @@
 //! The CAs behind the controller manager's CertificateSigningRequest signers.
 
+use isopod_api::keys::PREVIOUS_CERTIFICATE;
 use isopod_controller_manager::certificate::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, Subject};
 use isopod_controller_manager::{CertificateSigner, SignerError};
 use isopod_pki::reload::Reloading;
@@ -57,8 +58,7 @@ impl CertificateSigner for SigningCas {
     }
 
     fn proven_expiry(&self, request: &[u8], annotations: &BTreeMap<String, String>) -> Option<Timestamp> {
-        let (proof, ca) =
-            isopod_api::keys::PREVIOUS_CERTIFICATE.get(annotations).zip(self.of(KUBELET_CLIENT))?;
+        let (proof, ca) = PREVIOUS_CERTIFICATE.get(annotations).zip(self.of(KUBELET_CLIENT))?;
         possession::expiry(proof).filter(|_| possession::verify(proof, request, ca.certificate_pem()))
     }
 
@@ -81,5 +81,39 @@ impl CertificateSigner for SigningCas {
         let usages = usages.collect::<Result<Vec<_>, _>>()?;
         let request = std::str::from_utf8(request).map_err(|_| "the request is not PEM")?;
         Ok(authority.sign_request(request, &usages, life, now)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proof_of_possession_is_read_from_either_spelling_of_its_annotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let now = "2026-05-01T00:00:00Z".parse().unwrap();
+        let config = isopod_pki::Config {
+            directory: directory.path().join("pki"),
+            node_name: "server".into(),
+            server_names: Vec::new(),
+            node_addresses: Vec::new(),
+            service_address: [10, 43, 0, 1].into(),
+            cluster_domain: "cluster.local".into(),
+        };
+        let ca = isopod_pki::ensure(&config, now).unwrap().client_ca;
+        let node = isopod_pki::Identity::client("system:node:a", Some("system:nodes"));
+        let previous = ca.issue(&node, Duration::from_secs(60), now).unwrap();
+        let request = isopod_pki::certificate_request(&node).unwrap().0.into_bytes();
+        let proof = possession::prove(&previous, &request).unwrap();
+        let kubelet_client = Some(Arc::new(Reloading::fixed(ca)));
+        let cas = SigningCas { kubelet_client, ..SigningCas::default() };
+        for (key, is_read) in [
+            ("isopod.io/previous-certificate", true),
+            ("isopod.dev/previous-certificate", true),
+            ("other", false),
+        ] {
+            let annotations = BTreeMap::from([(key.to_owned(), proof.clone())]);
+            assert_eq!(cas.proven_expiry(&request, &annotations).is_some(), is_read, "{key}");
+        }
     }
 }
