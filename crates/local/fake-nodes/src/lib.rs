@@ -24,7 +24,6 @@ use isopod_precompiled_serde as _;
 use tokio_util::sync::CancellationToken;
 
 pub use addresses::IpFamily;
-pub use node::is_fake;
 
 /// The most nodes that can be asked for: upstream's limit for a cluster.
 pub const COUNT_MAX: u32 = 5000;

@@ -28,11 +28,6 @@ const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "
 /// The kubelet's default.
 const LEASE_SECONDS: i32 = 40;
 
-/// Whether no machine is behind this Node. It need not be simulated at present.
-pub fn is_fake(node: &Node) -> bool {
-    node.annotations().contains_key(FAKE_NODE)
-}
-
 pub(crate) fn is_simulated(node: &Node) -> bool {
     node.annotations().get(FAKE_NODE).is_some_and(|value| value == FAKE)
 }

@@ -6,6 +6,8 @@
 
 use crate::error::Context;
 use crate::{ClusterDir, Error, Name, NodeSize, Result, wait};
+use isopod_cgroup_delegation::wait::{TIMEOUT, retry_while_busy};
+use isopod_cgroup_delegation::{LEAF, controllers, delegate_cgroup};
 use isopod_mount_table::Mount;
 use isopod_userns::{CGROUP_MOUNT, Delegation};
 use nix::unistd::{AccessFlags, access};
@@ -14,16 +16,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// The start of the names of clusters' cgroups, and of the systemd scopes that are made for them.
 const PREFIX: &str = "isopod-";
-/// The cgroup v2 leaf for the processes of a cgroup that enables controllers. Container engines put `docker exec` there
-/// too, with PID 1.
-const LEAF: &str = "init";
 const CPU_PERIOD_MICROS: u64 = 100_000;
-/// How long processes may take to leave a cgroup, or to freeze.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cgroup in every hierarchy. It may not exist, and has no hierarchy if the user cannot create cgroups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +39,7 @@ impl CgroupDir {
     /// cgroup v1, so the unified hierarchy is left as it is, even if it has a controller such as `hugetlb`.
     fn controllers_for_nodes(&self, directory: &Path) -> Result<Vec<String>> {
         if self.is_v2 && self.mount_point == Path::new(CGROUP_MOUNT) {
-            controllers(directory)
+            Ok(controllers(directory)?)
         } else {
             Ok(Vec::new())
         }
@@ -203,31 +199,6 @@ impl Cgroup {
     }
 }
 
-/// Moves all processes of a cgroup v2 into its child `init` and enables the controllers, which the kernel allows only in
-/// a cgroup without processes.
-pub fn delegate_cgroup(root: &Path) -> Result<()> {
-    let leaf = root.join(LEAF);
-    fs::create_dir_all(&leaf).failed_on("create", &leaf)?;
-    // In one write: with processes left, `cpu` alone would succeed and make the subtree unusable for `memory`.
-    let controllers = controllers(root)?.join(" ");
-    // `docker exec` may enter the cgroup at any time.
-    let enabled = retry_while_busy(|| {
-        for pid in fs::read_to_string(root.join("cgroup.procs"))?.lines() {
-            // It may have exited. If it stays, the next write fails.
-            let _ = fs::write(leaf.join("cgroup.procs"), pid);
-        }
-        fs::write(root.join("cgroup.subtree_control"), &controllers)
-    });
-    enabled.failed_on("enable the controllers of", root)
-}
-
-/// The controllers of a cgroup v2, as written to enable them.
-fn controllers(directory: &Path) -> Result<Vec<String>> {
-    let path = directory.join("cgroup.controllers");
-    let names = fs::read_to_string(&path).failed_on("read", &path)?;
-    Ok(names.split_whitespace().map(|name| format!("+{name}")).collect())
-}
-
 /// The delegated scope of a process with this `/proc/PID/cgroup`. Other cgroups that the user may write, such as a
 /// terminal's, are not isopod's to rearrange.
 fn scope(own: &str) -> Option<PathBuf> {
@@ -238,15 +209,6 @@ fn scope(own: &str) -> Option<PathBuf> {
 
 fn write(path: &Path, value: &str) -> Result<()> {
     fs::write(path, value).failed_on(&format!("write {} to", value.trim()), path)
-}
-
-fn retry_while_busy(mut attempt: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-    let mut outcome = Ok(());
-    wait::until(TIMEOUT, || {
-        outcome = attempt();
-        !outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::ResourceBusy)
-    });
-    outcome
 }
 
 fn remove_tree(path: &Path) -> io::Result<()> {

@@ -88,6 +88,12 @@ pub enum Error {
 /// A result with this crate's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+impl From<isopod_cgroup_delegation::Error> for Error {
+    fn from(error: isopod_cgroup_delegation::Error) -> Self {
+        Self::Io { action: error.action, source: error.source }
+    }
+}
+
 impl Error {
     /// The message with its causes, for another process.
     pub(crate) fn describe(&self) -> String {

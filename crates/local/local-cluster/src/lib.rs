@@ -22,9 +22,9 @@ mod run_lock;
 mod spec;
 mod stage;
 mod supervisor;
-mod wait;
 
-pub use cgroup::delegate_cgroup;
+use isopod_cgroup_delegation::wait;
+
 pub use client::{Client, Frozen};
 pub use error::{Error, Result};
 pub use layout::{

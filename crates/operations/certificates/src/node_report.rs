@@ -208,7 +208,7 @@ pub(super) async fn lagging(data_dir: &Path) -> Result<Vec<LaggingNode>> {
 pub(super) async fn real_nodes(client: kube::Client) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client).list(&ListParams::default()).await;
     let mut nodes = nodes.context("failed to list the Nodes")?.items;
-    nodes.retain(|node| !isopod_fake_nodes::is_fake(node));
+    nodes.retain(|node| !isopod_rules::node::is_fake(node));
     Ok(nodes)
 }
 

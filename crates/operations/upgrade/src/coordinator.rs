@@ -35,7 +35,7 @@ pub(super) struct Coordinator {
 async fn list_nodes(client: &kube::Client) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
     let mut nodes = nodes.context("failed to list the Nodes")?.items;
-    nodes.retain(|node| !isopod_fake_nodes::is_fake(node));
+    nodes.retain(|node| !isopod_rules::node::is_fake(node));
     Ok(nodes)
 }
 

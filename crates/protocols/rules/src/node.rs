@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use isopod_api::well_known::FAKE_NODE;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 
 fn condition_in<'a>(status: &'a NodeStatus, kind: &str) -> Option<&'a NodeCondition> {
@@ -31,6 +32,11 @@ pub fn is_ready(node: &Node) -> bool {
 /// Whether the kubelet's heartbeats have stopped. `Ready=False` is reported by a process that is alive.
 pub fn is_unreachable(node: &Node) -> bool {
     condition_status(node, "Ready") == Some("Unknown")
+}
+
+/// Whether no machine is behind this Node. It need not be simulated at present.
+pub fn is_fake(node: &Node) -> bool {
+    node.metadata.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(FAKE_NODE))
 }
 
 /// The region and zone in a node's labels, each empty if unset. The deprecated labels take precedence.

@@ -5,6 +5,7 @@ mod advisories;
 mod cycles;
 mod environment;
 mod fields;
+mod folders;
 mod fuzz_targets;
 mod keys;
 mod linking;
@@ -146,6 +147,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-streaming"
         | "isopod-netfilter"
         | "isopod-mount-table"
+        | "isopod-cgroup-delegation"
         | "isopod-tree-copy"
         | "isopod-userns"
         | "isopod-dir-tree" => 2,

@@ -5,7 +5,7 @@
 
 use super::mounts::set_propagation;
 use anyhow::{Context, Result};
-use isopod_local_cluster::delegate_cgroup;
+use isopod_cgroup_delegation::delegate_cgroup;
 use isopod_mount_table::Mount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};

@@ -1,0 +1,49 @@
+//! The direction of dependencies between the folders of `crates/`, as ARCHITECTURE.md describes it.
+
+use std::path::Path;
+
+use super::{metadata, root};
+
+/// Each folder, and the others whose crates it may depend on. `dev` may depend on all.
+const ALLOWED: [(&str, &[&str]); 7] = [
+    ("isopod", &["local", "operations", "control-plane", "node", "protocols", "support"]),
+    ("local", &["operations", "control-plane", "node", "protocols", "support"]),
+    ("operations", &["control-plane", "node", "protocols", "support"]),
+    ("control-plane", &["protocols", "support"]),
+    ("node", &["protocols", "support"]),
+    ("protocols", &["support"]),
+    ("support", &["protocols"]),
+];
+
+fn may_depend(from: &str, to: &str) -> bool {
+    from == to
+        || from == "dev"
+        || ALLOWED.iter().any(|(folder, below)| *folder == from && below.contains(&to))
+}
+
+/// The folder of `crates/` that a path is in.
+fn folder(path: &serde_json::Value) -> Option<String> {
+    let path = Path::new(path.as_str()?).strip_prefix(root().join("crates")).expect("a path in crates/");
+    Some(path.iter().next()?.to_string_lossy().into_owned())
+}
+
+#[test]
+fn dependencies_between_folders_point_down() {
+    assert!(may_depend("operations", "node") && !may_depend("control-plane", "node"));
+    let mut faults = Vec::new();
+    let metadata = metadata();
+    for package in metadata["packages"].as_array().expect("packages") {
+        let from = folder(&package["manifest_path"]).expect("a manifest");
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            // Tests run several components together, and only fuzz targets enable this crate.
+            let is_for_tests = dependency["kind"] == "dev"
+                || (dependency["name"] == "isopod-fuzzing" && dependency["optional"] == true);
+            let Some(to) = folder(&dependency["path"]).filter(|_| !is_for_tests) else { continue };
+            if !may_depend(&from, &to) {
+                faults
+                    .push(format!("{} in {from} depends on {} in {to}", package["name"], dependency["name"]));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}

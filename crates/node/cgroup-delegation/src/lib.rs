@@ -1,0 +1,51 @@
+//! Prepares a cgroup v2 for children with limits, for a node in a container and for the nodes of a local cluster.
+
+#![warn(missing_docs)]
+
+pub mod wait;
+
+use std::path::Path;
+use std::{fs, io};
+
+/// The cgroup v2 leaf for the processes of a cgroup that enables controllers. Container engines put `docker exec` there
+/// too, with PID 1.
+pub const LEAF: &str = "init";
+
+/// A failed operation on a cgroup's files.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to {action}")]
+pub struct Error {
+    /// The operation and its object, such as "create /a/b".
+    pub action: String,
+    /// The kernel's answer.
+    pub source: io::Error,
+}
+
+/// Moves all processes of a cgroup v2 into its child `init` and enables the controllers, which the kernel allows only in
+/// a cgroup without processes.
+pub fn delegate_cgroup(root: &Path) -> Result<(), Error> {
+    let leaf = root.join(LEAF);
+    fs::create_dir_all(&leaf).map_err(failed("create", &leaf))?;
+    // In one write: with processes left, `cpu` alone would succeed and make the subtree unusable for `memory`.
+    let controllers = controllers(root)?.join(" ");
+    // `docker exec` may enter the cgroup at any time.
+    let enabled = wait::retry_while_busy(|| {
+        for pid in fs::read_to_string(root.join("cgroup.procs"))?.lines() {
+            // It may have exited. If it stays, the next write fails.
+            let _ = fs::write(leaf.join("cgroup.procs"), pid);
+        }
+        fs::write(root.join("cgroup.subtree_control"), &controllers)
+    });
+    enabled.map_err(failed("enable the controllers of", root))
+}
+
+/// The controllers of a cgroup v2, as written to enable them.
+pub fn controllers(directory: &Path) -> Result<Vec<String>, Error> {
+    let path = directory.join("cgroup.controllers");
+    let names = fs::read_to_string(&path).map_err(failed("read", &path))?;
+    Ok(names.split_whitespace().map(|name| format!("+{name}")).collect())
+}
+
+fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |source| Error { action: format!("{action} {}", path.display()), source }
+}
