@@ -1,5 +1,5 @@
-//! No part reads the environment below the binary: what a part does is decided by its configuration alone, and a switch
-//! that somebody left in is found.
+//! No component reads the environment: its configuration alone decides what it does, and a leftover switch is found.
+//! Commands do so only in the files that are listed here.
 
 use super::{check, root};
 use std::path::Path;
@@ -8,11 +8,30 @@ use std::path::Path;
 const ALLOWED_DIRECTORIES: [&str; 4] =
     ["crates/isopod/", "crates/dev/testkit/", "crates/dev/xtask/", "crates/node/runtime/src/shim/"];
 
+/// Where commands read the variables of their user, of the service manager, or of the process that restarted into them.
+const ALLOWED_FILES: [&str; 14] = [
+    "crates/local/local-commands/src/clusters_dir.rs",
+    "crates/local/local-commands/src/demo.rs",
+    "crates/local/rootless/src/cgroup.rs",
+    "crates/local/rootless/src/defaults.rs",
+    "crates/local/rootless/src/helper.rs",
+    "crates/local/rootless/src/ids.rs",
+    "crates/operations/admin/src/console.rs",
+    "crates/operations/backup/src/location_flags.rs",
+    "crates/operations/daemon/src/container/mod.rs",
+    "crates/operations/daemon/src/handover.rs",
+    "crates/operations/daemon/src/notify.rs",
+    "crates/operations/installation/src/access.rs",
+    "crates/operations/node-ip/src/select.rs",
+    "crates/operations/upgrade/src/trial.rs",
+];
+
 fn is_library_source(path: &Path) -> bool {
     let path = path.strip_prefix(root()).expect("a file of the workspace").to_string_lossy();
     path.starts_with("crates/")
         && path.contains("/src/")
         && !ALLOWED_DIRECTORIES.iter().any(|place| path.starts_with(place))
+        && !ALLOWED_FILES.contains(&&*path)
 }
 
 #[test]

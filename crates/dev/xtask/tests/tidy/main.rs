@@ -12,6 +12,7 @@ mod linking;
 mod manual;
 mod modules;
 mod places;
+mod printing;
 mod targets;
 mod words;
 
@@ -157,7 +158,22 @@ fn layer(name: &str) -> u8 {
         "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" => 4,
         // They stand on shells: the store, and a kubelet's certificates.
         "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 6,
-        "isopod" => 7,
+        // What the commands share. No component may use it, so none prints, parses flags or knows the data directory.
+        "isopod-cli" => 7,
+        "isopod-installation" => 8,
+        "isopod-daemon" | "isopod-rootless" => 9,
+        // The commands, and the tasks of a server or agent that belong to no component.
+        "isopod-admin"
+        | "isopod-backup"
+        | "isopod-certificates"
+        | "isopod-local-commands"
+        | "isopod-monitoring"
+        | "isopod-node-ip"
+        | "isopod-status"
+        | "isopod-upgrade" => 10,
+        // They use `node-ip` and `status`.
+        "isopod-lifecycle" | "isopod-support-bundle" => 11,
+        "isopod" => 12,
         _ => 5,
     }
 }
