@@ -135,13 +135,13 @@ fn collect_once(release: u64) {
 mod tests {
     use super::*;
 
-    type Simulated = Arc<Reclaimer<Box<dyn Fn() -> Duration + Send + Sync>>>;
+    type SimulatedReclaimer = Arc<Reclaimer<Box<dyn Fn() -> Duration + Send + Sync>>>;
 
     /// A running reclaimer in a process that uses a whole core in these seconds of paused time, and no CPU otherwise.
-    fn busy_during(seconds: std::ops::Range<u64>) -> Simulated {
+    fn busy_during(seconds: std::ops::Range<u64>) -> SimulatedReclaimer {
         let start = tokio::time::Instant::now();
         let [from, to] = [seconds.start, seconds.end].map(Duration::from_secs);
-        let reclaimer: Simulated =
+        let reclaimer: SimulatedReclaimer =
             Arc::new(Reclaimer::new(Box::new(move || start.elapsed().clamp(from, to) - from)));
         let running = Arc::clone(&reclaimer);
         tokio::spawn(async move {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     /// The number of releases after more seconds, in each of which a worker parks.
-    async fn releases_after(reclaimer: &Simulated, seconds: u32) -> u64 {
+    async fn releases_after(reclaimer: &SimulatedReclaimer, seconds: u32) -> u64 {
         for _ in 0..seconds {
             reclaimer.report_burst();
             tokio::time::sleep(SAMPLE_INTERVAL).await;

@@ -173,7 +173,7 @@ mod tests {
             "AnonymousAuthConfigurableEndpoints=true",
             "WinDSR=true",
         ];
-        let told = notes("x.yaml", pairs);
+        let warnings = notes("x.yaml", pairs);
         let want = [
             "x.yaml: NodeSwap=false has no effect: the feature is always enabled in isopod",
             "x.yaml: KMSv1=true has no effect: isopod does not implement the feature: only KMS v2 plugins are supported",
@@ -184,7 +184,7 @@ mod tests {
              but not extended to other paths",
             "x.yaml: WinDSR=true has no effect: it applies to Windows nodes",
         ];
-        assert_eq!(told, want);
+        assert_eq!(warnings, want);
     }
 
     #[test]

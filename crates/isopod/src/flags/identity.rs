@@ -184,13 +184,13 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         flags: IdentityFlags,
     }
 
     /// Describes the resulting configuration; `FILE` stands for a valid kubeconfig.
-    fn told(flags: &[&str]) -> String {
+    fn describe_config(flags: &[&str]) -> String {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("kubeconfig");
         let cluster = "{server: 'https://hook.example', insecure-skip-tls-verify: true}";
@@ -199,7 +199,7 @@ mod tests {
         );
         std::fs::write(&path, text).expect("written");
         let words = flags.iter().map(|flag| flag.replace("FILE", &path.display().to_string()));
-        let flags = Line::parse_from(std::iter::once("x".to_owned()).chain(words)).flags;
+        let flags = CommandLine::parse_from(std::iter::once("x".to_owned()).chain(words)).flags;
         let mut config = isopod_apiserver::Config::new(
             [127, 0, 0, 1].into(),
             6443,
@@ -252,7 +252,7 @@ mod tests {
                 "--authorization-config and --authorization-mode are mutually exclusive",
             ),
         ] {
-            assert_eq!(told(flags), want);
+            assert_eq!(describe_config(flags), want);
         }
     }
 }

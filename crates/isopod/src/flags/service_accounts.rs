@@ -89,7 +89,7 @@ mod tests {
     use crate::flags::tests::parse;
     use isopod_pki::{Identity, Leaf};
 
-    fn described(built_in: Option<&str>, line: &str) -> String {
+    fn describe_issuer(built_in: Option<&str>, line: &str) -> String {
         let identity = Identity::client("any", None);
         let leaf =
             Leaf::self_signed(&identity, Duration::from_secs(60), "2026-05-01T00:00:00Z".parse().unwrap())
@@ -117,8 +117,8 @@ mod tests {
                 "--service-account-max-token-expiration must",
             ),
         ] {
-            let described = described(built_in, line);
-            assert!(described.starts_with(want), "{line}: {described}");
+            let description = describe_issuer(built_in, line);
+            assert!(description.starts_with(want), "{line}: {description}");
         }
     }
 }

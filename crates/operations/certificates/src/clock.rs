@@ -79,7 +79,7 @@ mod tests {
     const BOOT: Timestamp = Timestamp::constant(20, 0);
 
     /// Whether a server restarts that got its certificates at `issued`, started at `start` and then finds the time `now`.
-    async fn restarts(issued: Timestamp, start: Timestamp, now: Timestamp) -> bool {
+    async fn is_restart_requested(issued: Timestamp, start: Timestamp, now: Timestamp) -> bool {
         let directory = tempfile::tempdir().unwrap();
         let config = isopod_pki::Config {
             directory: directory.path().to_owned(),
@@ -97,14 +97,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_server_restarts_only_for_clock_steps_that_affect_certificates() {
-        assert!(restarts(BOOT, BOOT, TODAY).await, "a first start in 1970");
-        assert!(restarts(TODAY - DAY, BOOT, TODAY).await, "a later start in 1970");
-        assert!(restarts(TODAY - 396 * DAY, TODAY - 396 * DAY, TODAY).await, "a saved time of 13 months ago");
-        assert!(restarts(TODAY + DAY, TODAY + DAY, TODAY).await, "a clock that was ahead");
-        assert!(!restarts(TODAY, TODAY, TODAY).await, "no step");
-        assert!(!restarts(TODAY - DAY, TODAY - DAY, TODAY).await, "a night in suspend");
-        assert!(!restarts(TODAY, TODAY, BOOT).await, "a clock that was reset");
-        assert!(!restarts(TODAY, BOOT, BOOT).await, "a clock that is still not set");
+        assert!(is_restart_requested(BOOT, BOOT, TODAY).await, "a first start in 1970");
+        assert!(is_restart_requested(TODAY - DAY, BOOT, TODAY).await, "a later start in 1970");
+        assert!(
+            is_restart_requested(TODAY - 396 * DAY, TODAY - 396 * DAY, TODAY).await,
+            "a saved time of 13 months ago"
+        );
+        assert!(is_restart_requested(TODAY + DAY, TODAY + DAY, TODAY).await, "a clock that was ahead");
+        assert!(!is_restart_requested(TODAY, TODAY, TODAY).await, "no step");
+        assert!(!is_restart_requested(TODAY - DAY, TODAY - DAY, TODAY).await, "a night in suspend");
+        assert!(!is_restart_requested(TODAY, TODAY, BOOT).await, "a clock that was reset");
+        assert!(!is_restart_requested(TODAY, BOOT, BOOT).await, "a clock that is still not set");
     }
 
     #[tokio::test(start_paused = true)]

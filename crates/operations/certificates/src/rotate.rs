@@ -172,11 +172,11 @@ pub(super) async fn is_published(data_dir: &Path) -> Result<bool> {
         .get("kube-root-ca.crt")
         .await
         .context("failed to get the trusted CAs from the running server")?;
-    let told = map.data.unwrap_or_default().remove("ca.crt").unwrap_or_default();
+    let published = map.data.unwrap_or_default().remove("ca.crt").unwrap_or_default();
     // By their keys, since each server renews a CA's certificate by itself.
-    let told = isopod_pki::key_fingerprints(&told)?;
+    let published = isopod_pki::key_fingerprints(&published)?;
     let own = isopod_pki::key_fingerprints(&node_report::stored_bundles(data_dir)?.serving)?;
-    Ok(own.iter().all(|ca| told.contains(ca)))
+    Ok(own.iter().all(|ca| published.contains(ca)))
 }
 
 /// Waits until every server has the step, since an earlier restart would not put it into use.

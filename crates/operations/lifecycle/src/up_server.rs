@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long the API server has to answer, even if `--timeout-seconds` ends before that.
-const LOOK_TIME_MIN: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Waits until the API server of the admin `kubeconfig` is ready, and `node` too if the server runs one. Fails as soon
 /// as the process exits, if this command has `started` it.
@@ -25,22 +25,22 @@ pub fn wait_ready<'a>(
 ) -> LocalBoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let until = begin + Duration::from_secs(timeout_seconds);
-        let mut said = 0;
+        let mut reported = 0;
         loop {
             started.as_deref_mut().map_or(Ok(()), Background::check_running)?;
             // Without quorum, the server accepts connections and does not answer.
-            let left = until.saturating_duration_since(Instant::now()).max(LOOK_TIME_MIN);
-            let looked = tokio::time::timeout(left, look(kubeconfig, node)).await;
-            let (done, why) = looked
+            let left = until.saturating_duration_since(Instant::now()).max(REQUEST_TIMEOUT_MIN);
+            let probed = tokio::time::timeout(left, probe(kubeconfig, node)).await;
+            let (done, why) = probed
                 .unwrap_or_else(|_| (false, "the API server is not responding: run `isopod status`".into()));
             let reached = match (done, why.as_str()) {
                 (true, _) => 3,
                 (_, "the node is not Ready") => 2,
-                _ => said,
+                _ => reported,
             };
-            if reached >= 2 && said < 2 {
+            if reached >= 2 && reported < 2 {
                 step(begin, "API server is ready");
-                said = 2;
+                reported = 2;
             }
             if done {
                 step(begin, if node.is_some() { "node is Ready" } else { "control plane is ready" });
@@ -55,7 +55,7 @@ pub fn wait_ready<'a>(
 }
 
 /// Whether the server is ready, and otherwise why not.
-async fn look(kubeconfig: &Path, node: Option<&str>) -> (bool, String) {
+async fn probe(kubeconfig: &Path, node: Option<&str>) -> (bool, String) {
     if !kubeconfig.exists() {
         return (false, "the server has not written its kubeconfig".into());
     }
@@ -80,7 +80,7 @@ async fn look(kubeconfig: &Path, node: Option<&str>) -> (bool, String) {
 pub fn warn_of_other_virtual_ips(data_dir: &Path, own: Option<IpAddr>) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
         let listed = async { anyhow::Ok(VirtualIpLease::list(admin::admin_client(data_dir).await?).await?) };
-        let Ok(Ok(leases)) = tokio::time::timeout(LOOK_TIME_MIN, listed).await else { return };
+        let Ok(Ok(leases)) = tokio::time::timeout(REQUEST_TIMEOUT_MIN, listed).await else { return };
         for lease in leases.iter().filter(|lease| Some(lease.address) != own) {
             eprintln!(
                 "warning: the cluster has the virtual IP {0}, but this server lacks --api-vip {0}",

@@ -207,7 +207,7 @@ mod tests {
     }
 
     /// The number of Services, and each slice with its addresses.
-    fn wanted(observed: &Observed<'_>) -> (usize, Vec<String>) {
+    fn describe_wanted_objects(observed: &Observed<'_>) -> (usize, Vec<String>) {
         let (services, slices) = observed.wanted();
         let describe = |slice: &EndpointSlice| {
             format!(
@@ -234,10 +234,10 @@ mod tests {
         };
         let [own, other] =
             ["a [192.0.2.1]", "b [192.0.2.2]"].map(|end| format!("kube-scheduler-metrics-ipv4-{end}"));
-        assert_eq!(wanted(&on), (4, vec![other.clone(), own]));
+        assert_eq!(describe_wanted_objects(&on), (4, vec![other.clone(), own]));
         let off = Observed { is_on: false, open: &[], ..on };
-        assert_eq!(wanted(&off), (4, vec![other]));
-        assert_eq!(wanted(&Observed { slices: &slices[..1], ..off }), (0, vec![]));
+        assert_eq!(describe_wanted_objects(&off), (4, vec![other]));
+        assert_eq!(describe_wanted_objects(&Observed { slices: &slices[..1], ..off }), (0, vec![]));
     }
 
     #[test]
@@ -260,6 +260,6 @@ mod tests {
             "kube-dns-metrics-ipv4-0 [192.0.2.1]",
             "kube-dns-metrics-ipv6-0 [2001:db8::1]",
         ];
-        assert_eq!(wanted(&observed).1, expected);
+        assert_eq!(describe_wanted_objects(&observed).1, expected);
     }
 }

@@ -175,7 +175,7 @@ mod tests {
     }
 
     /// Checks the node IPs of a dual-stack node after each state of its machine.
-    fn check(steps: &[(&str, &str)]) {
+    fn assert_selects(steps: &[(&str, &str)]) {
         let ranges = ["10.42.0.0/16", "fd42::/48"].map(|range| range.parse().expect("a CIDR"));
         let mut last = Selection::default();
         for (addresses, want) in steps {
@@ -188,15 +188,15 @@ mod tests {
 
     #[test]
     fn a_start_prefers_the_default_route() {
-        check(&[("eth0=10.0.0.2/24 eth1=10.1.0.2/24*", "10.1.0.2")]);
-        check(&[("docker0=172.17.0.1/16 eth0=10.0.0.2/24", "10.0.0.2")]);
-        check(&[("eth0=fd00::7/64*~ eth1=fd01::2/64 eth0=fd00::2/64", "fd00::2")]);
-        check(&[("lo=127.0.0.1/8 lo=192.0.0.8/32 isopod0=10.42.0.1/24* eth0=169.254.3.4/16", "")]);
+        assert_selects(&[("eth0=10.0.0.2/24 eth1=10.1.0.2/24*", "10.1.0.2")]);
+        assert_selects(&[("docker0=172.17.0.1/16 eth0=10.0.0.2/24", "10.0.0.2")]);
+        assert_selects(&[("eth0=fd00::7/64*~ eth1=fd01::2/64 eth0=fd00::2/64", "fd00::2")]);
+        assert_selects(&[("lo=127.0.0.1/8 lo=192.0.0.8/32 isopod0=10.42.0.1/24* eth0=169.254.3.4/16", "")]);
     }
 
     #[test]
     fn an_address_is_kept_while_the_machine_has_it() {
-        check(&[
+        assert_selects(&[
             ("eth0=10.0.0.2/24*", "10.0.0.2"),
             ("eth0=10.0.0.2/24 tun0=10.8.0.2/24*", "10.0.0.2"),
             ("eth0=10.0.0.3/24 tun0=10.8.0.2/24*", "10.0.0.3"),
@@ -204,7 +204,10 @@ mod tests {
             ("eth0=10.0.0.3/24~ eth0=10.0.0.4/24*", "10.0.0.4"),
             ("wlan0=10.5.0.2/24*", "10.5.0.2"),
         ]);
-        check(&[("br-ex=10.0.0.2/24*", "10.0.0.2"), ("br-ex=10.0.0.2/24 tun0=10.8.0.2/24*", "10.0.0.2")]);
+        assert_selects(&[
+            ("br-ex=10.0.0.2/24*", "10.0.0.2"),
+            ("br-ex=10.0.0.2/24 tun0=10.8.0.2/24*", "10.0.0.2"),
+        ]);
     }
 
     #[test]
@@ -229,7 +232,7 @@ mod tests {
 
     #[test]
     fn neither_another_interface_nor_a_virtual_ip_replaces_a_lost_address() {
-        check(&[
+        assert_selects(&[
             ("eth0=10.0.0.2/24* eth1=10.1.0.2/24", "10.0.0.2"),
             ("eth0=10.0.0.100/32*~ eth0=10.0.0.101/32~ eth1=10.1.0.2/24", ""),
             ("eth0=10.0.0.101/32 docker0=172.17.0.1/16", ""),
@@ -239,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_network_that_appears_later_is_used() {
-        check(&[
+        assert_selects(&[
             ("", ""),
             ("docker0=172.17.0.1/16", "172.17.0.1"),
             ("docker0=172.17.0.1/16 eth0=10.0.0.2/24", "10.0.0.2"),

@@ -192,7 +192,7 @@ mod tests {
     use crate::report::{DiskStatus, NodeStatus, ProcessStatus};
 
     /// The findings up to their remedies, at second 1000.
-    fn findings(change: impl FnOnce(&mut Report)) -> String {
+    fn problems_and_warnings(change: impl FnOnce(&mut Report)) -> String {
         let mut report = Report { process: Some(ProcessStatus::default()), ..Report::default() };
         change(&mut report);
         assess(&mut report, Timestamp::from_second(1000).unwrap());
@@ -204,11 +204,11 @@ mod tests {
 
     #[test]
     fn only_the_root_cause_of_a_failure_is_reported() {
-        assert_eq!(findings(|_| {}), "");
-        assert_eq!(findings(|report| report.process = None), "the server is not running");
+        assert_eq!(problems_and_warnings(|_| {}), "");
+        assert_eq!(problems_and_warnings(|report| report.process = None), "the server is not running");
         let failing = |report: &mut Report| report.api.checks.push("[-]etcd failed: reason withheld".into());
-        assert_eq!(findings(failing), "health checks fail (etcd)");
-        let without_quorum = findings(|report| {
+        assert_eq!(problems_and_warnings(failing), "health checks fail (etcd)");
+        let without_quorum = problems_and_warnings(|report| {
             failing(report);
             (report.quorum, report.api.error) = (Some(false), Some("timed out".into()));
         });
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn lost_data_and_an_abandoned_virtual_ip_are_problems() {
-        let found = findings(|report| {
+        let found = problems_and_warnings(|report| {
             let (claim, node, path) = ("shop/data".to_owned(), "n1".to_owned(), "/v".to_owned());
             report.volumes.lost.push(LostVolume { claim, node, path, is_node_deleted: false });
             report.virtual_ips = [(1, None, true), (2, Some("n2"), false), (3, Some("n1"), true)]
@@ -240,14 +240,14 @@ mod tests {
     fn long_node_lists_are_truncated() {
         let node = |n| NodeStatus { name: format!("n{n}"), ready: n == 0, pressure: Vec::new() };
         assert_eq!(
-            findings(|report| report.nodes = (0..8).map(node).collect()),
+            problems_and_warnings(|report| report.nodes = (0..8).map(node).collect()),
             "nodes are not Ready (n1, n2, n3, n4, n5 and 2 more)"
         );
     }
 
     #[test]
     fn disk_pressure_is_a_problem_and_a_low_disk_a_warning() {
-        let found = findings(|report| {
+        let found = problems_and_warnings(|report| {
             report.nodes.push(NodeStatus {
                 name: "n".into(),
                 ready: true,
@@ -265,7 +265,9 @@ mod tests {
     #[test]
     fn an_unauthorized_agent_reports_credentials_not_the_network() {
         let found = |error: &str| {
-            findings(|report| (report.role, report.api.error) = (ProcessRole::Agent, Some(error.into())))
+            problems_and_warnings(|report| {
+                (report.role, report.api.error) = (ProcessRole::Agent, Some(error.into()))
+            })
         };
         assert!(found("Unauthorized").starts_with("this node's credentials do not work"));
         assert!(found("timed out").starts_with("no server returns this node"));

@@ -85,7 +85,7 @@ mod tests {
     }
 
     /// Nodes are `NAME=STATE`. `z` is the local server, and the other servers start with `s`.
-    fn check(cluster: &str) -> String {
+    fn describe_plan(cluster: &str) -> String {
         let (mut nodes, mut reports) = (BTreeMap::new(), BTreeMap::new());
         for (name, state) in cluster.split(' ').filter_map(|node| node.split_once('=')) {
             let rank = match &name[..1] {
@@ -116,20 +116,20 @@ mod tests {
 
     #[test]
     fn servers_are_upgraded_before_agents() {
-        assert_eq!(check("a=old s1=old s2=old z=old"), "z s1 s2 a//false");
-        assert_eq!(check("a=old s1=new s2=old z=new"), "s2 a//false");
+        assert_eq!(describe_plan("a=old s1=old s2=old z=old"), "z s1 s2 a//false");
+        assert_eq!(describe_plan("a=old s1=new s2=old z=new"), "s2 a//false");
     }
 
     #[test]
     fn agents_wait_for_manual_servers() {
-        assert_eq!(check("a=out b=old z=out"), "z b/a/false");
-        assert_eq!(check("a=silent b=old z=old"), "z b/a/true");
-        assert_eq!(check("a=old s1=out s2=old z=old"), "z s2/s1/true");
-        assert_eq!(check("a=silent b=old s=silent z=new"), "/s a/true");
+        assert_eq!(describe_plan("a=out b=old z=out"), "z b/a/false");
+        assert_eq!(describe_plan("a=silent b=old z=old"), "z b/a/true");
+        assert_eq!(describe_plan("a=old s1=out s2=old z=old"), "z s2/s1/true");
+        assert_eq!(describe_plan("a=silent b=old s=silent z=new"), "/s a/true");
     }
 
     #[test]
     fn every_architecture_needs_a_binary() {
-        assert_eq!(check("a=arm z=old"), "a needs a binary for arm64: add one, or pass --skip a");
+        assert_eq!(describe_plan("a=arm z=old"), "a needs a binary for arm64: add one, or pass --skip a");
     }
 }

@@ -99,14 +99,14 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         flags: OidcFlags,
     }
 
     fn flags(more: &[&str]) -> OidcFlags {
         let words = ["x", "--oidc-issuer-url=https://a", "--oidc-client-id=b"];
-        Line::parse_from(words.iter().chain(more)).flags
+        CommandLine::parse_from(words.iter().chain(more)).flags
     }
 
     #[test]
@@ -132,13 +132,17 @@ mod tests {
     #[test]
     fn validation_errors_name_the_flag() {
         assert!(flags(&[]).issuers(&[]).expect("fine").is_some());
-        let told = |flags: OidcFlags, own: &str| {
+        let error_of = |flags: OidcFlags, own: &str| {
             format!("{:#}", flags.issuers(&[own.to_owned()]).expect_err("a fault"))
         };
-        assert!(told(flags(&["--oidc-signing-algs=none"]), "").starts_with("--oidc-signing-algs: \"none\""));
-        assert!(told(flags(&["--oidc-required-claim=hd"]), "").starts_with("--oidc-required-claim: \"hd\""));
-        assert!(told(flags(&[]), "https://a").starts_with("--oidc-issuer-url: "));
-        let alone = Line::parse_from(["x", "--oidc-client-id=b"]).flags;
-        assert!(told(alone, "").contains("must be specified together"));
+        assert!(
+            error_of(flags(&["--oidc-signing-algs=none"]), "").starts_with("--oidc-signing-algs: \"none\"")
+        );
+        assert!(
+            error_of(flags(&["--oidc-required-claim=hd"]), "").starts_with("--oidc-required-claim: \"hd\"")
+        );
+        assert!(error_of(flags(&[]), "https://a").starts_with("--oidc-issuer-url: "));
+        let alone = CommandLine::parse_from(["x", "--oidc-client-id=b"]).flags;
+        assert!(error_of(alone, "").contains("must be specified together"));
     }
 }

@@ -123,13 +123,13 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         features: Features,
     }
 
     fn config(args: &[&str]) -> Result<isopod_etcd::Config> {
-        let features = Line::try_parse_from(["etcd"].iter().chain(args))?.features;
+        let features = CommandLine::try_parse_from(["etcd"].iter().chain(args))?.features;
         let mut config = isopod_etcd::Config::new("data");
         features.apply(&mut config)?;
         Ok(config)

@@ -354,18 +354,18 @@ mod tests {
     use isopod_etcd::member::Bootstrap;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         flags: Flags,
     }
 
     fn flags(args: &[&str]) -> Flags {
-        Line::try_parse_from(["etcd"].iter().chain(args)).expect("flags that parse").flags
+        CommandLine::try_parse_from(["etcd"].iter().chain(args)).expect("flags that parse").flags
     }
 
     #[test]
     fn flags_are_consistent() {
-        Line::command().debug_assert();
+        CommandLine::command().debug_assert();
         let flags = flags(&["--pre-vote=false", "--strict-reconfig-check", "--election-timeout", "500"]);
         assert!(!flags.pre_vote && flags.strict_reconfig_check);
         assert_eq!(flags.election_timeout, 500);
@@ -384,7 +384,9 @@ mod tests {
         let variables = || variables.iter().map(|(name, value)| (name.into(), value.into()));
         let line = |arguments: &[&str]| {
             let arguments = arguments.iter().map(OsString::from).collect();
-            Line::try_parse_from(with_environment(arguments, variables())).expect("flags that parse").flags
+            CommandLine::try_parse_from(with_environment(arguments, variables()))
+                .expect("flags that parse")
+                .flags
         };
         let flags = line(&["etcd", "--listen-client-urls", "http://127.0.0.1:3"]);
         assert_eq!((flags.name.as_str(), flags.pre_vote), ("b", false));

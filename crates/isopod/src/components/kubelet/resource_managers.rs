@@ -124,7 +124,7 @@ mod tests {
         placing: Placing,
     }
 
-    fn read(words: &[&str]) -> Result<isopod_kubelet::Placing, String> {
+    fn parse_flags(words: &[&str]) -> Result<isopod_kubelet::Placing, String> {
         let flags = Flags::try_parse_from(["kubelet"].iter().chain(words)).expect("flags").placing;
         let mut to = isopod_kubelet::Placing::default();
         flags.apply(&mut to).map(|()| to).map_err(|error| error.to_string())
@@ -132,9 +132,9 @@ mod tests {
 
     #[test]
     fn cpu_memory_and_topology_manager_flags_are_parsed_and_validated() {
-        let none = read(&[]).expect("nothing");
+        let none = parse_flags(&[]).expect("nothing");
         assert!(none.cpus.is_none() && none.memory.is_none() && none.topology == Policy::None);
-        let all = read(&[
+        let all = parse_flags(&[
             "--cpu-manager-policy=static",
             "--cpu-manager-policy-options=full-pcpus-only=true,strict-cpu-reservation=true",
             "--memory-manager-policy=Static",
@@ -150,7 +150,8 @@ mod tests {
         assert_eq!((memory[&0]["hugepages-2Mi"], memory[&1]["memory"]), (64 << 20, 2 << 30));
         assert!(all.topology == Policy::Restricted && all.whole_pods && all.closest);
         // In the form that a configuration file produces, with only commas.
-        let memory = read(&["--memory-manager-policy=Static", "--reserved-memory=0:memory=1Gi,1:memory=2Gi"]);
+        let memory =
+            parse_flags(&["--memory-manager-policy=Static", "--reserved-memory=0:memory=1Gi,1:memory=2Gi"]);
         assert_eq!(memory.expect("flags").memory.expect("static")[&1]["memory"], 2 << 30);
         for wrong in [
             &["--cpu-manager-policy-options=nope=true"][..],
@@ -162,7 +163,7 @@ mod tests {
                 "--topology-manager-policy=single-numa-node",
             ],
         ] {
-            assert!(read(wrong).is_err(), "{wrong:?}");
+            assert!(parse_flags(wrong).is_err(), "{wrong:?}");
         }
     }
 }

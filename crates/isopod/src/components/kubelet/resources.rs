@@ -171,13 +171,13 @@ mod tests {
         resources: Resources,
     }
 
-    fn read(words: &[&str]) -> Resources {
+    fn parse_flags(words: &[&str]) -> Resources {
         Flags::try_parse_from(["kubelet"].iter().chain(words)).expect("flags").resources
     }
 
     fn eviction(words: &[&str]) -> Result<Vec<(Signal, Value, i64)>, String> {
         let mut eviction = Eviction::default();
-        read(words).evict(&mut eviction).map_err(|error| error.to_string())?;
+        parse_flags(words).evict(&mut eviction).map_err(|error| error.to_string())?;
         Ok(eviction.thresholds.iter().map(|t| (t.signal, t.value, t.grace_ms)).collect())
     }
 
@@ -209,7 +209,7 @@ mod tests {
     fn reservation_and_allocatable_flags_are_parsed_and_validated() {
         let reserve = |words: &[&str]| {
             let mut reserve = Reserve::default();
-            read(words).set_apart(&mut reserve).map(|()| reserve).map_err(|error| error.to_string())
+            parse_flags(words).set_apart(&mut reserve).map(|()| reserve).map_err(|error| error.to_string())
         };
         let given = reserve(&[
             "--kube-reserved=cpu=200m,memory=1Gi",

@@ -74,7 +74,7 @@ mod tests {
         shutdown: Shutdown,
     }
 
-    fn read(words: &[&str]) -> Result<Vec<(i32, i64)>, String> {
+    fn parse_flags(words: &[&str]) -> Result<Vec<(i32, i64)>, String> {
         let flags = Flags::try_parse_from(["kubelet"].iter().chain(words)).expect("flags").shutdown;
         let mut to = isopod_kubelet::Shutdown::default();
         flags.apply(&mut to, Some("unix:path=/run/bus,guid=1")).map_err(|error| error.to_string())?;
@@ -84,18 +84,18 @@ mod tests {
 
     #[test]
     fn shutdown_grace_periods_are_parsed_by_pod_priority() {
-        assert_eq!(read(&[]), Ok(vec![]));
+        assert_eq!(parse_flags(&[]), Ok(vec![]));
         let two = ["--shutdown-grace-period=30s", "--shutdown-grace-period-critical-pods=10s"];
-        assert_eq!(read(&two), Ok(vec![(0, 20), (2_000_000_000, 10)]));
+        assert_eq!(parse_flags(&two), Ok(vec![(0, 20), (2_000_000_000, 10)]));
         let own = "--shutdown-grace-period-by-pod-priority=100:5,-1:20";
-        assert_eq!(read(&[own]), Ok(vec![(-1, 20), (100, 5)]));
+        assert_eq!(parse_flags(&[own]), Ok(vec![(-1, 20), (100, 5)]));
         for wrong in [
             &["--shutdown-grace-period=500ms"][..],
             &["--shutdown-grace-period=5s", "--shutdown-grace-period-critical-pods=10s"],
             &["--shutdown-grace-period=5s", own],
             &["--shutdown-grace-period-by-pod-priority=1"],
         ] {
-            assert!(read(wrong).is_err(), "{wrong:?}");
+            assert!(parse_flags(wrong).is_err(), "{wrong:?}");
         }
     }
 }

@@ -203,13 +203,13 @@ mod tests {
     use crate::cli::Cli;
     use clap::CommandFactory;
 
-    fn part(name: &str) -> Command {
+    fn subcommand(name: &str) -> Command {
         Cli::command().find_subcommand(name).expect("a part").clone()
     }
 
     pub(super) fn translated(name: &str, words: &[&str]) -> Result<(Vec<String>, Vec<String>), String> {
         let arguments = [name].iter().chain(words).map(OsString::from).collect();
-        let translated = translate(&part(name), arguments, 1).map_err(|error| format!("{error:#}"))?;
+        let translated = translate(&subcommand(name), arguments, 1).map_err(|error| format!("{error:#}"))?;
         let rest = translated.arguments[1..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
         Ok((rest, translated.notes))
     }
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn the_flag_table_omits_flags_that_components_declare() {
         for name in COMPONENTS {
-            let (command, table) = (part(name), Table::of(name));
+            let (command, table) = (subcommand(name), Table::of(name));
             assert!(table.names().count() > 20, "{name}");
             let twice = table.names().filter(|flag| !Table::is_shared(flag) && own(&command, flag).is_some());
             assert_eq!(twice.collect::<Vec<_>>(), [""; 0], "{name} has these itself");
@@ -263,8 +263,8 @@ mod tests {
         ];
         let (rest, notes) = translated("kube-apiserver", &words).expect("taken");
         assert_eq!(rest, ["--secure-port=1"]);
-        let told = ["--watch-cache-sizes has no effect: every resource has a watch cache"];
-        assert_eq!(notes[..1], told);
+        let expected_notes = ["--watch-cache-sizes has no effect: every resource has a watch cache"];
+        assert_eq!(notes[..1], expected_notes);
         assert_eq!(notes.len(), 3, "{notes:?}");
         let (_, notes) =
             translated("kubelet", &["--feature-gates=NodeSwap=true,EventedPLEG=true"]).expect("taken");
@@ -322,11 +322,11 @@ mod tests {
         ];
         assert_eq!(rest, want);
         let place = file.display();
-        let told = [
+        let expected_notes = [
             format!("{place}: line 7: cgroupsPerQOS has no effect: this behavior is fixed"),
             format!("{place}: line 10: nope has no effect: unknown field"),
         ];
-        assert_eq!(notes, told);
+        assert_eq!(notes, expected_notes);
         let error = read(&format!("{head}port: many\n"), &[]).expect_err("no port");
         assert!(error.starts_with(&format!("{place}: line 3: port: ")), "{error}");
         let error = read("kind: KubeProxyConfiguration\n", &[]).expect_err("another kind");
@@ -383,7 +383,7 @@ mod tests {
             format!("--config={}", path("k.yaml").display()).into(),
             format!("--config-dir={}", directory.path().display()).into(),
         ];
-        let locations = translate(&part("kubelet"), words.into(), 1).expect("read").locations;
+        let locations = translate(&subcommand("kubelet"), words.into(), 1).expect("read").locations;
         for (fault, want) in [
             ("kubelet configuration: maxPods must be positive", "1.conf: line 4: maxPods must be positive"),
             ("--eviction-hard: \"x\" is no limit", "k.yaml: line 4: evictionHard: \"x\" is no limit"),

@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn host_or_read_only_cgroup_hierarchies_are_remounted() {
         let own = "3:name=systemd:/docker/a\n2:cpuset:/docker/a\n1:cpu,cpuacct:/docker/a\n0::/docker/a\n";
-        for (mount, filesystem, wanted) in [
+        for (mount, filesystem, expected) in [
             ("/ /sys/fs/cgroup rw", "cgroup2 cgroup rw,nsdelegate", None),
             ("/ /sys/fs/cgroup ro", "cgroup2 cgroup rw,nsdelegate", Some("")),
             ("/../.. /sys/fs/cgroup rw", "cgroup2 cgroup rw,nsdelegate", Some("")),
@@ -96,7 +96,7 @@ mod tests {
         ] {
             let entry = &isopod_mount_table::parse(format!("2 1 0:1 {mount} - {filesystem}").as_bytes())[0];
             let options = needs_remount(entry).then(|| hierarchy_options(entry, own));
-            assert_eq!(options.as_deref(), wanted, "{mount}");
+            assert_eq!(options.as_deref(), expected, "{mount}");
         }
     }
 }

@@ -69,7 +69,7 @@ impl Terminal {
 
     /// Waits for `q` or a termination signal.
     pub(super) async fn ended(&mut self) {
-        let told = async |signal: &mut Option<Signal>| match signal {
+        let received = async |signal: &mut Option<Signal>| match signal {
             Some(signal) => drop(signal.recv().await),
             None => std::future::pending().await,
         };
@@ -84,8 +84,8 @@ impl Terminal {
         };
         tokio::select! {
             () = quit => {}
-            () = told(&mut self.interrupt) => {}
-            () = told(&mut self.terminate) => {}
+            () = received(&mut self.interrupt) => {}
+            () = received(&mut self.terminate) => {}
         }
     }
 }
