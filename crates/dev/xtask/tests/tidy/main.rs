@@ -156,7 +156,7 @@ fn layer(name: &str) -> u8 {
         "isopod-client" => 3,
         // For shells too, and stands on the layer below.
         "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" => 4,
-        // They stand on shells: the store, and a kubelet's certificates.
+        // They stand on shells of their own folder, such as the store.
         "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 6,
         // What the commands share. No component may use it, so none prints, parses flags or knows the data directory.
         "isopod-cli" => 7,
@@ -166,6 +166,7 @@ fn layer(name: &str) -> u8 {
         "isopod-admin"
         | "isopod-backup"
         | "isopod-certificates"
+        | "isopod-containerd-images"
         | "isopod-local-commands"
         | "isopod-monitoring"
         | "isopod-node-ip"
