@@ -1,5 +1,6 @@
 //! cgroup names and values, matching upstream's cgroupfs driver.
 
+pub use isopod_rules::cgroup::weight;
 use isopod_rules::priority::{NODE_CRITICAL, has_system_priority};
 use isopod_rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -35,24 +36,6 @@ pub fn of_pod(pod: &Pod) -> String {
 #[must_use]
 pub fn shares(milli: i64) -> i64 {
     (milli.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
-}
-
-/// `cpu.weight` (v2) for `cpu.shares` (v1).
-#[must_use]
-pub fn weight(shares: i64) -> i64 {
-    if shares <= 2 {
-        return 1;
-    }
-    if shares >= 262_144 {
-        return 10_000;
-    }
-    #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "between 1 and 10,000")]
-    let weight = {
-        let l = (shares as f64).log2();
-        // A quadratic in the exponent that maps the minimum, the default (1024 to 100) and the maximum.
-        10f64.powf((l * l + 125.0 * l) / 612.0 - 7.0 / 34.0).ceil() as i64
-    };
-    weight
 }
 
 /// CFS quota in microseconds per period for a limit in milli-CPUs; -1 for no limit.

@@ -10,6 +10,7 @@
 
 #[cfg(test)]
 mod arbitrary;
+pub mod cgroup;
 pub mod classes;
 pub mod devices;
 pub mod host_ports;

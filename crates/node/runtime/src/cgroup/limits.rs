@@ -83,7 +83,8 @@ impl Limits {
         let mut files = Vec::new();
         let mut set = |name: &str, value: String| files.push(("", name.to_owned(), value));
         if self.cpu_shares > 0 {
-            set("cpu.weight", weight_of_shares(self.cpu_shares).to_string());
+            let shares = i64::try_from(self.cpu_shares).unwrap_or(i64::MAX);
+            set("cpu.weight", isopod_rules::cgroup::weight(shares).to_string());
         }
         if self.cpu_quota != 0 || self.cpu_period > 0 {
             let period = if self.cpu_period > 0 { self.cpu_period } else { 100_000 };
@@ -110,28 +111,6 @@ impl Limits {
         }
         files
     }
-}
-
-/// Converts cgroup v1 CPU shares to a v2 weight as OCI runtimes have since 2025: the default of 1024 shares maps to the
-/// default weight of 100.
-fn weight_of_shares(shares: u64) -> u64 {
-    if shares <= 2 {
-        return 1;
-    }
-    if shares >= 262_144 {
-        return 10_000;
-    }
-    #[allow(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "between 1 and 10,000"
-    )]
-    let weight = {
-        let l = (shares as f64).log2();
-        10f64.powf((l * l + 125.0 * l) / 612.0 - 7.0 / 34.0).ceil() as u64
-    };
-    weight
 }
 
 #[cfg(test)]
