@@ -130,12 +130,7 @@ mod tests {
         };
         reaches(&old).await?;
         write(&new)?;
-        let reloaded = async {
-            while reaches(&new).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), reloaded).await?;
+        isopod_testkit::until_reloaded(async || reaches(&new).await.is_ok()).await;
         assert!(reaches(&old).await.is_err());
         Ok(())
     }
