@@ -154,11 +154,7 @@ fn is_registered(api_version: &str) -> bool {
 
 /// Parses a boolean as Go's `strconv.ParseBool` does; a key without a value is true.
 fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
+    if text.is_empty() { Some(true) } else { isopod_api::boolean::parse_bool(text) }
 }
 
 #[cfg(test)]

@@ -129,7 +129,7 @@ pub(super) fn switch(pair: &str) -> Result<(&str, bool)> {
         pair.split_once('=').with_context(|| format!("--feature-gates: {pair:?} is not NAME=true"))?;
     // Upstream allows a component prefix; `kube` is the only component.
     let gate = gate.trim().trim_start_matches("kube:");
-    let on = super::upstream::boolean(value.trim());
+    let on = isopod_api::boolean::parse_bool(value.trim());
     Ok((gate, on.with_context(|| format!("--feature-gates: {pair:?} must be true or false"))?))
 }
 

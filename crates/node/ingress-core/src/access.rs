@@ -4,12 +4,13 @@
 //! legacy prefix. Any other [access annotation](crate::annotations), and any invalid value, denies every request.
 
 use crate::item::{Item, list, text};
-use crate::nginx::{Annotations, RANGES, boolean, items, made_of, ranges};
+use crate::nginx::{Annotations, RANGES, items, made_of, ranges};
 use crate::policy::{AuthUrl, ExternalAuth, Template};
 use crate::tls::Secret;
 use crate::warning::Problem;
 use http::{HeaderName, Method};
 use ipnet::IpNet;
+use isopod_api::boolean::parse_bool;
 use std::net::IpAddr;
 
 /// These only save requests or connections to the auth service.
@@ -219,7 +220,7 @@ fn external_auth(
         request_redirect: parsed(annotations, "auth-request-redirect", URL, Template::parse)?,
         response_headers: parsed(annotations, "auth-response-headers", "a list of header names", headers)?
             .unwrap_or_default(),
-        always_set_cookie: parsed(annotations, "auth-always-set-cookie", "true or false", boolean)?
+        always_set_cookie: parsed(annotations, "auth-always-set-cookie", "true or false", parse_bool)?
             .unwrap_or_default(),
     }))
 }

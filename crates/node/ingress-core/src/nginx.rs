@@ -6,6 +6,7 @@ use crate::annotations::{Effect, effect};
 use crate::item::Item;
 use crate::warning::Problem;
 use ipnet::IpNet;
+use isopod_api::boolean::parse_bool;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -86,12 +87,12 @@ impl<'a> Annotations<'a> {
     }
 
     pub(crate) fn flag(&mut self, name: &'static str) -> Option<bool> {
-        self.parse(name, "true or false", boolean)
+        self.parse(name, "true or false", parse_bool)
     }
 
     /// A flag that also counts under the legacy prefix.
     pub(crate) fn legacy_flag(&mut self, name: &'static str) -> Option<bool> {
-        let legacy = self.read(LEGACY_PREFIX, name).and_then(boolean);
+        let legacy = self.read(LEGACY_PREFIX, name).and_then(parse_bool);
         self.flag(name).or(legacy)
     }
 
@@ -124,15 +125,6 @@ impl<'a> Annotations<'a> {
             }
         }
         found
-    }
-}
-
-/// As Go's `strconv.ParseBool`.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
     }
 }
 

@@ -4,6 +4,7 @@
 //! cluster state, so none needs to lead.
 
 use isopod_api::keys::{METRICS_MANAGER, METRICS_TARGETS};
+use isopod_api::well_known::SERVICE_NAME;
 use isopod_api::{Value, json};
 use isopod_metrics::Target;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -14,7 +15,6 @@ use std::sync::Arc;
 
 pub(super) const NAMESPACE: &str = "kube-system";
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The API's limit.
 const SLICE_ENDPOINTS_MAX: usize = 1000;
 

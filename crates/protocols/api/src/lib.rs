@@ -8,6 +8,7 @@
 //! in this process, use the structs of `k8s-openapi`.
 #![warn(missing_docs)]
 
+pub mod boolean;
 pub mod codec;
 pub mod convert;
 pub mod defaults;

@@ -1,5 +1,6 @@
 //! ServiceAccount: assigns every pod a service account, mounts its token and adds its image pull secrets.
 
+use isopod_api::boolean::parse_bool;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_rules::pod::untyped::is_mirror;
@@ -124,8 +125,7 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
         return validate_mirror(request);
     }
     let account = account(request, view)?;
-    // The true values of Go's `ParseBool`.
-    if !matches!(annotation(account, ENFORCE_MOUNTABLE), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
+    if annotation(account, ENFORCE_MOUNTABLE).and_then(parse_bool) != Some(true) {
         return Ok(());
     }
     let spec = &request.object["spec"];

@@ -139,7 +139,7 @@ fn indented(ctx: &Ctx, mut accept: Accept) -> Accept {
     let agent = ctx.header(header::USER_AGENT);
     accept.pretty = match ctx.query.get("pretty") {
         "" => ["curl/", "Wget/", "Mozilla/"].iter().any(|a| agent.starts_with(a)),
-        text => matches!(text, "1" | "t" | "T" | "true" | "True" | "TRUE"),
+        text => isopod_api::boolean::parse_bool(text) == Some(true),
     };
     accept
 }

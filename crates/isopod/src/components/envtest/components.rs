@@ -43,7 +43,7 @@ impl Components {
     /// Parses the flag's value.
     pub(in crate::components) fn parse(text: &str) -> Result<Self> {
         let mut components = Self::default();
-        let word = match crate::components::upstream::boolean(text) {
+        let word = match isopod_api::boolean::parse_bool(text) {
             Some(true) => "all",
             Some(false) => "",
             None => text,

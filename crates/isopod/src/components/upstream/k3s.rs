@@ -3,10 +3,10 @@
 //! A flag that differs only by name is an alias of the declared one. Messages never repeat a value, since several of
 //! these flags take credentials.
 
-use super::syntax::boolean;
 use super::table::{Handling, Table};
 use anyhow::{Context, Result, bail};
 use clap::{Arg, Command};
+use isopod_api::boolean::parse_bool;
 use std::ffi::OsString;
 
 const FLAGS: &str = include_str!("k3s.txt");
@@ -46,7 +46,7 @@ impl K3sFlags {
         notes: &mut Vec<String>,
     ) -> Result<Option<Setting>> {
         let flag = self.0.flag(name).with_context(|| format!("{named} is not a flag of k3s"))?;
-        let spelled = boolean(value).filter(|_| flag.switch).map(|on| on.to_string());
+        let spelled = parse_bool(value).filter(|_| flag.switch).map(|on| on.to_string());
         let value = spelled.as_deref().unwrap_or(value);
         if let Some(setting) = equivalent(name, value) {
             return Ok(Some(setting));

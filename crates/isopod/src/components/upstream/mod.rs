@@ -12,12 +12,11 @@ use super::feature_gates;
 use anyhow::{Result, bail};
 use clap::error::ErrorKind;
 use clap::{Arg, Command};
+use isopod_api::boolean::parse_bool;
 use isopod_cli::flag_file::SettingLocations;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use table::{Flag, Handling, Table};
-
-pub(super) use syntax::boolean;
 
 /// A component's command line, without the upstream flags that isopod does not declare.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -67,9 +66,9 @@ pub(crate) fn translate(
             continue;
         };
         let value = match value {
-            Some(value) => {
-                boolean(value).filter(|_| flag.switch).map_or_else(|| value.to_owned(), |on| on.to_string())
-            }
+            Some(value) => parse_bool(value)
+                .filter(|_| flag.switch)
+                .map_or_else(|| value.to_owned(), |on| on.to_string()),
             None if flag.switch => "true".to_owned(),
             None => match rest.next() {
                 Some(value) => value.to_string_lossy().into_owned(),
@@ -181,7 +180,7 @@ fn check(command: &Command, place: &str, word: &str) -> Result<()> {
 pub(crate) fn requested_version(part: Option<&OsStr>, arguments: &[OsString]) -> Option<String> {
     let part = COMPONENTS.into_iter().find(|name| part.is_some_and(|part| part == *name))?;
     let asks = |word: &OsString| match word.to_str().and_then(flag) {
-        Some(("version", value)) => value.map_or(Some(true), boolean) == Some(true),
+        Some(("version", value)) => value.map_or(Some(true), parse_bool) == Some(true),
         _ => false,
     };
     arguments.iter().any(asks).then(|| match part {

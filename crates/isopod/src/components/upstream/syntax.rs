@@ -5,21 +5,13 @@
 
 use super::{flag, own};
 use clap::{Arg, Command};
-use std::any::TypeId;
+use isopod_api::boolean::parse_bool;
+use isopod_cli::flags::has_type;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Flags for which an empty value differs from the default: it means none at all.
 const EMPTY_MEANS_NONE: [&str; 3] = ["enforce-node-allocatable", "eviction-hard", "resolv-conf"];
-
-/// Parses a boolean as Go's `strconv.ParseBool` does.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
-    }
-}
 
 /// Normalizes a flag name: upstream accepts `_` for `-`.
 pub(super) fn dashed(word: OsString) -> OsString {
@@ -40,7 +32,7 @@ pub(super) fn spell_booleans(command: &Command, arguments: &mut [OsString]) {
     for word in arguments.iter_mut().take_while(|word| *word != "--") {
         if let Some((name, Some(text))) = word.to_str().and_then(flag)
             && own(command, name).is_some_and(has_type::<bool>)
-            && let Some(value) = boolean(text)
+            && let Some(value) = parse_bool(text)
         {
             *word = format!("--{name}={value}").into();
         }
@@ -78,10 +70,6 @@ fn is_optional_text(flag: &Arg) -> bool {
         flag.get_value_delimiter().is_some() || has_type::<String>(flag) || has_type::<PathBuf>(flag);
     let means_none = flag.get_long().is_some_and(|name| EMPTY_MEANS_NONE.contains(&name));
     is_text && flag.get_default_values().is_empty() && !means_none
-}
-
-fn has_type<T: 'static>(flag: &Arg) -> bool {
-    flag.get_value_parser().type_id() == TypeId::of::<T>()
 }
 
 #[cfg(test)]

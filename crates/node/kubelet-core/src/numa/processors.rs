@@ -69,13 +69,10 @@ impl Options {
                 "prefer-align-cpus-by-uncorecache" => &mut out.prefer_cache,
                 _ => return Err(OptionsError::Unknown(name.to_owned())),
             };
-            *place = match text {
-                "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
-                "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
-                _ => {
-                    return Err(OptionsError::InvalidValue { name: name.to_owned(), value: text.to_owned() });
-                }
-            };
+            *place = isopod_api::boolean::parse_bool(text).ok_or_else(|| OptionsError::InvalidValue {
+                name: name.to_owned(),
+                value: text.to_owned(),
+            })?;
         }
         let exclude = [
             (out.full_cores_only && out.distribute_cores, "full-pcpus-only", "distribute-cpus-across-cores"),

@@ -1,5 +1,6 @@
 //! Operators, conversions and the standard functions of CEL.
 
+use isopod_api::boolean::parse_bool;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -342,12 +343,4 @@ fn written<'v>(value: &Value<'v>) -> Result<Option<Value<'v>>, Fault> {
         },
         _ => return Ok(None),
     })))
-}
-
-fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
-        "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
-        _ => None,
-    }
 }
