@@ -24,15 +24,15 @@ use tracing::{info, warn};
 
 use crate::error::{Error, refused};
 use crate::group::{RETRY, read_client_tls};
-use crate::members::{BUSY_STATUS_TIME_MAX, MemberState, remove_member, survey};
+use crate::members::{
+    BUSY_STATUS_TIME_MAX, ELECTION_MAX, MemberState, after_election, remove_member, survey,
+};
 
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// Deletions that are less than this apart count as one, such as those of `kubectl delete nodes --all`.
 const SETTLE: Duration = Duration::from_secs(2);
 /// A busy member may miss one health check, and removing a member that is down can make room for removing a running one.
 const ATTEMPTS: u32 = 4;
-/// How long a deletion waits for a Raft election.
-const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// How long a server waits for the leader to remove a member.
 const REMOVAL_MAX: Duration = Duration::from_secs(10);
 
@@ -122,7 +122,8 @@ async fn remove_all(engine: &Engine, data_dir: &Path, deleted: &DeletedNodes, ev
 /// Removes a member; it may be gone already.
 async fn remove_one(engine: &Engine, data_dir: &Path, id: u64, deleted: &DeletedNodes) -> Result<(), Error> {
     let tls = read_client_tls(data_dir)?;
-    let members = survey(&engine.members(), &tls, BUSY_STATUS_TIME_MAX).await;
+    let listed = engine.members();
+    let members = after_election(|| survey(&listed, &tls, BUSY_STATUS_TIME_MAX)).await;
     let Some(target) = members.iter().find(|member| member.id == id) else { return Ok(()) };
     check_intent(&members, id, deleted)?;
     remove_member(&members, target, &tls).await

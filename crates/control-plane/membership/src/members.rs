@@ -9,9 +9,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use isopod_kv::grpc::TlsConfig;
 use isopod_kv::{Member, StatusResponse};
+use tokio::time::Instant;
 
 use crate::error::{Context, Error, refused};
-use crate::group::{Group, STATUS_TIME_MAX, member_host, read_client_tls, statuses};
+use crate::group::{Group, RETRY, STATUS_TIME_MAX, member_host, read_client_tls, statuses};
 
 /// Where a server's own member listens.
 pub(crate) const LOCAL_HOST: &str = "127.0.0.1";
@@ -19,6 +20,8 @@ pub(crate) const LOCAL_HOST: &str = "127.0.0.1";
 const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a removal waits for a member's status, so that a busy member is not taken for one that is down.
 pub(crate) const BUSY_STATUS_TIME_MAX: Duration = Duration::from_secs(4);
+/// How long a removal waits for a Raft election: several rounds, since a vote can be split.
+pub(crate) const ELECTION_MAX: Duration = Duration::from_secs(6);
 /// Timeout for a removal.
 const REMOVE_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -84,6 +87,27 @@ pub fn has_quorum(members: &[MemberState]) -> bool {
     voters().filter(|voter| voter.is_healthy()).count() > voters().count() / 2
 }
 
+/// Whether a majority of the voting members runs, but has no leader yet.
+fn is_electing(members: &[MemberState]) -> bool {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let running = voters().filter(|voter| voter.health != Health::Unreachable).count();
+    running > voters().count() / 2 && !has_quorum(members)
+}
+
+/// Repeats a survey while the members elect a leader, so that an election is not reported as a loss of quorum.
+pub(crate) async fn after_election<F: Future<Output = Vec<MemberState>>>(
+    mut survey: impl FnMut() -> F,
+) -> Vec<MemberState> {
+    let until = Instant::now() + ELECTION_MAX;
+    loop {
+        let members = survey().await;
+        if !is_electing(&members) || Instant::now() >= until {
+            return members;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
 /// Asks all members for their health at once.
 pub(crate) fn survey<'a>(
     members: &'a [Member],
@@ -106,19 +130,20 @@ pub(crate) fn survey<'a>(
 /// # Errors
 /// The server's own member does not answer.
 pub fn list(data_dir: &Path) -> BoxFuture<'_, Result<Vec<MemberState>, Error>> {
-    list_within(data_dir, STATUS_TIME_MAX)
-}
-
-fn list_within(data_dir: &Path, time_max: Duration) -> BoxFuture<'_, Result<Vec<MemberState>, Error>> {
     Box::pin(async move {
         let tls = read_client_tls(data_dir)?;
-        let local = Group::new(&[LOCAL_HOST.to_owned()], &tls);
-        let listed = tokio::time::timeout(LIST_TIME_MAX, local.list(false)).await;
-        let failed = "failed to list the etcd members";
-        let mut members = survey(&listed.context(failed)?.context(failed)?.members, &tls, time_max).await;
-        members.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(members)
+        Ok(survey(&local_members(&tls).await?, &tls, STATUS_TIME_MAX).await)
     })
+}
+
+/// The members that the member on this host knows, sorted by name.
+async fn local_members(tls: &TlsConfig) -> Result<Vec<Member>, Error> {
+    let local = Group::new(&[LOCAL_HOST.to_owned()], tls);
+    let listed = tokio::time::timeout(LIST_TIME_MAX, local.list(false)).await;
+    let failed = "failed to list the etcd members";
+    let mut members = listed.context(failed)?.context(failed)?.members;
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(members)
 }
 
 /// Removes the member with a name or a hexadecimal ID, and returns its last state.
@@ -127,9 +152,11 @@ fn list_within(data_dir: &Path, time_max: Duration) -> BoxFuture<'_, Result<Vec<
 /// There is no such member, or the cluster would have no quorum without it.
 pub fn remove<'a>(data_dir: &'a Path, name: &'a str) -> BoxFuture<'a, Result<MemberState, Error>> {
     Box::pin(async move {
-        let members = list_within(data_dir, BUSY_STATUS_TIME_MAX).await?;
+        let tls = read_client_tls(data_dir)?;
+        let listed = local_members(&tls).await?;
+        let members = after_election(|| survey(&listed, &tls, BUSY_STATUS_TIME_MAX)).await;
         let target = find(&members, name)?;
-        remove_member(&members, target, &read_client_tls(data_dir)?).await?;
+        remove_member(&members, target, &tls).await?;
         Ok(target.clone())
     })
 }
@@ -192,14 +219,19 @@ pub(crate) mod tests {
     use super::*;
     use isopod_kv::ResponseHeader;
 
-    /// One member for each letter, with IDs from 1: `u` is up, `d` is down, `l` is a learner that is up.
+    /// One member for each letter, with IDs from 1: `u` is up, `d` is down, `e` is up without a leader, `l` is a
+    /// learner that is up.
     pub(crate) fn cluster(letters: &str) -> Vec<MemberState> {
         let member = |(id, letter)| MemberState {
             id,
             name: format!("n{id}"),
             address: format!("192.0.2.{id}"),
             is_learner: letter == 'l',
-            health: if letter == 'd' { Health::Unreachable } else { Health::Follower },
+            health: match letter {
+                'd' => Health::Unreachable,
+                'e' => Health::NoLeader,
+                _ => Health::Follower,
+            },
         };
         (1_u64..).zip(letters.chars()).map(member).collect()
     }
@@ -226,6 +258,22 @@ pub(crate) mod tests {
                 (Err(error), Some(want)) => assert!(error.to_string().contains(want), "{letters}: {error}"),
                 (outcome, _) => panic!("{letters}: {outcome:?}"),
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_removal_waits_for_an_election_but_not_for_a_lost_quorum() {
+        for (surveys, want) in [
+            (&["eed", "ued", "uud", "uuu"][..], "uud"),
+            (&["edd", "uud"], "edd"),
+            (&["edl", "uul"], "edl"),
+            (&["uue", "uuu"], "uue"),
+            // The last survey repeats for ever.
+            (&["eee"], "eee"),
+        ] {
+            let mut answers = surveys.iter().chain(std::iter::repeat(&surveys[surveys.len() - 1]));
+            let members = after_election(|| std::future::ready(cluster(answers.next().unwrap()))).await;
+            assert_eq!(members, cluster(want), "{surveys:?}");
         }
     }
 
