@@ -15,7 +15,7 @@ use crate::runtime_config::RuntimeConfig;
 use crate::stores::StoreOverride;
 
 /// Configuration of an [`ApiServer`](crate::ApiServer).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, isopod_thread_safe::ThreadSafe)]
 pub struct Config {
     /// The address advertised to in-cluster clients in the `kubernetes` Endpoints.
     pub advertise_address: IpAddr,

@@ -23,7 +23,7 @@ use crate::warnings::Warnings;
 const ANSWER_AFTER_MAX: Duration = Duration::from_secs(34);
 
 /// The context of an authenticated request.
-#[derive(Debug)]
+#[derive(Debug, isopod_thread_safe::ThreadSafe)]
 pub struct Ctx {
     /// The authenticated user.
     pub user: UserInfo,

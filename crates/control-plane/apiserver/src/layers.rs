@@ -252,7 +252,7 @@ pub struct VirtualRequest<'a> {
 }
 
 /// The pluggable layers of one server, in the order they run.
-#[derive(Default, Clone)]
+#[derive(Default, Clone, isopod_thread_safe::ThreadSafe)]
 pub struct Layers {
     /// Authenticators; an in-process caller skips them, its identity came with the request.
     pub authenticators: Vec<Arc<dyn Authenticator>>,

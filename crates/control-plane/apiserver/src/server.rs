@@ -42,6 +42,7 @@ pub enum Error {
 }
 
 /// The Kubernetes API server.
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub struct ApiServer {
     pub(crate) config: Arc<Config>,
     pub(crate) registry: Arc<Registry>,

@@ -31,6 +31,7 @@ use crate::{csi, images, volumes};
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 
 /// Shared by everything that belongs to one kubelet.
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Kubelet {
     pub(crate) config: Arc<Config>,
     pub(crate) client: kube::Client,

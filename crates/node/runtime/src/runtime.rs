@@ -79,6 +79,7 @@ impl std::fmt::Debug for Runtime {
     }
 }
 
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Inner {
     pub(crate) config: Config,
     pub(crate) images: NodeImages,

@@ -46,6 +46,7 @@ const PLURAL: &str = "apiservices";
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Watches APIServices and tracks their extension API servers.
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Aggregator {
     registry: Arc<Registry>,
     objects: Arc<Writer>,

@@ -43,6 +43,7 @@ pub use resource::{Resource, StorageConfig, Stored};
 pub use served::Served;
 
 /// All served resources and where they are stored.
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub struct Registry {
     /// The stores. That of a resource is [`Stored::store`].
     pub stores: Stores,

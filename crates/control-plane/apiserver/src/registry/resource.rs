@@ -32,7 +32,7 @@ pub struct StorageConfig {
 }
 
 /// A resource in one version.
-#[derive(Debug)]
+#[derive(Debug, isopod_thread_safe::ThreadSafe)]
 pub struct Resource {
     /// Its names, verbs and subresources.
     pub facts: ResourceFacts,
@@ -119,6 +119,7 @@ impl Resource {
 }
 
 /// The storage of a resource, in one version.
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub struct Stored {
     /// The form in which they are stored.
     pub form: Form,

@@ -30,6 +30,7 @@ use crate::request_info::RequestInfo;
 const SYSTEM_USER: &str = "system:apiserver";
 
 /// Writes objects: for requests through [`Write`], and for the server itself through [`Objects`].
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub struct Writer {
     pub(super) config: Arc<Config>,
     pub(super) registry: Arc<Registry>,

@@ -118,6 +118,7 @@ impl Spec {
 }
 
 /// The cache of one resource.
+#[derive(isopod_thread_safe::ThreadSafe)]
 pub struct Cache {
     /// The description of the resource.
     pub spec: Spec,
