@@ -10,6 +10,7 @@ use isopod_installation::role::Role;
 use isopod_kubelet::certificates::{CLIENT_FILE, CaBundles, SERVING_FILE};
 use isopod_pki::rotation::Stage;
 use isopod_pki::{Leaf, Pki, key_fingerprints};
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
@@ -199,7 +200,7 @@ pub(super) async fn lagging(data_dir: &Path) -> Result<Vec<LaggingNode>> {
     let stage = isopod_pki::rotation::stage(&data_dir.join("pki"))?;
     let lagging = real_nodes(admin::admin_client(data_dir).await?).await?.into_iter().filter_map(|node| {
         let lag = Lag::of(CaReport::of(&node), &cas, stage)?;
-        Some(LaggingNode { name: node.name_any(), is_ready: admin::is_ready(&node), lag })
+        Some(LaggingNode { name: node.name_any(), is_ready: is_ready(&node), lag })
     });
     Ok(lagging.collect())
 }

@@ -12,6 +12,7 @@ use isopod_installation::process::Process;
 use isopod_membership::shared_cas::{Progress, Publisher};
 use isopod_membership::{NodeSettings, members};
 use isopod_pki::rotation::{self, Stage};
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, ResourceExt};
 use std::collections::BTreeSet;
@@ -231,7 +232,7 @@ impl Rollout<'_> {
             let mut silent = Vec::new();
             for node in node_report::real_nodes(client.clone()).await? {
                 let name = node.name_any();
-                if admin::is_ready(&node) && !answered.contains(&name) {
+                if is_ready(&node) && !answered.contains(&name) {
                     match admin::text_of(&client, &format!("/api/v1/nodes/{name}/proxy/healthz")).await? {
                         text if text.trim() == "ok" => drop(answered.insert(name)),
                         _ => silent.push(name),

@@ -2,7 +2,6 @@
 
 use crate::process::Process;
 use anyhow::{Context, Result, bail};
-use k8s_openapi::api::core::v1::Node;
 use std::path::{Path, PathBuf};
 
 /// File in the data directory that holds the admin kubeconfig's path, if it is not the default.
@@ -41,10 +40,4 @@ pub async fn text_of(client: &kube::Client, path: &str) -> Result<String> {
         Err(kube::Error::Api(status)) => Ok(status.message.clone()),
         Err(error) => Err(error.into()),
     }
-}
-
-/// Whether a node's Ready condition is true.
-pub fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True")
 }

@@ -4,10 +4,10 @@ use crate::background::{Background, step};
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
 use isopod_client::Servers;
-use isopod_installation::admin;
 use isopod_installation::process::Process;
 use isopod_installation::saved_flags::SavedFlags;
 use isopod_membership::Joined;
+use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -67,7 +67,7 @@ async fn check_ready(data_dir: &Path, joined: &Joined, since: Timestamp) -> Resu
     if lease.spec.and_then(|spec| spec.renew_time).is_none_or(|renewed| renewed.0 < since) {
         bail!("the kubelet has not renewed its lease");
     }
-    if !admin::is_ready(&Api::<Node>::all(servers.client()).get(&joined.node).await?) {
+    if !is_ready(&Api::<Node>::all(servers.client()).get(&joined.node).await?) {
         bail!("its Ready condition is not true");
     }
     Ok(())

@@ -5,6 +5,7 @@ use anyhow::{Result, bail};
 use futures::future::LocalBoxFuture;
 use isopod_installation::admin;
 use isopod_membership::VirtualIpLease;
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use std::net::IpAddr;
@@ -70,7 +71,7 @@ async fn probe(kubeconfig: &Path, node: Option<&str>) -> (bool, String) {
     }
     let Some(name) = node else { return (true, String::new()) };
     match Api::<Node>::all(client).get_opt(name).await {
-        Ok(Some(node)) if admin::is_ready(&node) => (true, String::new()),
+        Ok(Some(node)) if is_ready(&node) => (true, String::new()),
         Ok(_) => (false, "the node is not Ready".into()),
         Err(error) => (false, format!("the API server is not responding: {error}")),
     }

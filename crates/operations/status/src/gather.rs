@@ -18,6 +18,7 @@ use isopod_installation::role::Role;
 use isopod_installation::{data_dir, node};
 use isopod_membership::Joined;
 use isopod_membership::members::{self, Health};
+use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
@@ -164,7 +165,7 @@ fn node_status(node: &Node) -> NodeStatus {
     let pressure = conditions.iter().filter(|c| c.status == "True" && PRESSURES.contains(&c.type_.as_str()));
     NodeStatus {
         name: node.metadata.name.clone().unwrap_or_default(),
-        ready: admin::is_ready(node),
+        ready: is_ready(node),
         pressure: pressure.map(|condition| condition.type_.clone()).collect(),
     }
 }

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use isopod_api::local_directory::DirectoryState;
 use isopod_api::well_known::FAKE_NODE;
 use isopod_cli::output::format_error;
-use isopod_installation::admin;
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
@@ -60,7 +60,7 @@ pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Resu
     let (mut requests, slots) = (JoinSet::new(), Arc::new(Semaphore::new(REQUESTS_MAX)));
     for node in &nodes {
         let volumes = node.labels().get(HOSTNAME).and_then(|host| by_host.remove(host)).unwrap_or_default();
-        if !admin::is_ready(node) || node.annotations().contains_key(FAKE_NODE) {
+        if !is_ready(node) || node.annotations().contains_key(FAKE_NODE) {
             continue;
         }
         for volumes in volumes.chunks(PATHS_PER_REQUEST) {

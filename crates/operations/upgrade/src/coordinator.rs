@@ -10,7 +10,7 @@ use isopod_api::json;
 use isopod_api::keys;
 use isopod_cli::wait::{POLL_INTERVAL, poll};
 use isopod_client::{Clock, SystemClock};
-use isopod_installation::admin::is_ready;
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};

@@ -9,6 +9,8 @@ use isopod_installation::admin;
 use isopod_installation::process::Process;
 use isopod_installation::role::Role;
 use isopod_membership::Joined;
+use isopod_rules::node::condition;
+use isopod_rules::pod::{is_ready as is_pod_ready, is_terminal};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
@@ -188,8 +190,7 @@ fn server_name(path: &Path) -> Result<String> {
 
 /// The Ready condition outlives a short stop, so it must have been written since. A kubelet writes it when it starts.
 fn check_node(node: &Node, since: Timestamp) -> Result<()> {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let ready = conditions.find(|condition| condition.type_ == "Ready").context("the Node has no status")?;
+    let ready = condition(node, "Ready").context("the Node has no status")?;
     let is_recent =
         ready.last_heartbeat_time.as_ref().is_some_and(|at| at.0.as_second() >= since.as_second());
     ensure!(is_recent, "the kubelet has not reported the Node's status");
@@ -201,18 +202,11 @@ fn check_node(node: &Node, since: Timestamp) -> Result<()> {
     Ok(())
 }
 
-fn is_pod_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-}
-
 /// Pods that were Ready must still be, unless they have finished or are being deleted.
 fn check_pods(pods: &[Pod], were_ready: &[String]) -> Result<()> {
     for pod in pods {
-        let (metadata, phase) =
-            (&pod.metadata, pod.status.as_ref().and_then(|status| status.phase.as_deref()));
-        let is_ending =
-            metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
+        let metadata = &pod.metadata;
+        let is_ending = metadata.deletion_timestamp.is_some() || is_terminal(pod);
         if !is_ending
             && !is_pod_ready(pod)
             && metadata.uid.as_ref().is_some_and(|uid| were_ready.contains(uid))

@@ -9,7 +9,7 @@ use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_client::{Clock, Informer, Informers, SystemClock};
 use isopod_installation::access::Access;
-use isopod_installation::admin;
+use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -151,7 +151,7 @@ fn node_line(node: &Node, uses: &UsageByName, pods_on: &dyn Fn(&str) -> usize) -
         text.parse::<Quantity>().map_or(0.0, |quantity| quantity.as_f64())
     };
     NodeLine {
-        ready: admin::is_ready(node),
+        ready: is_ready(node),
         used: uses.get(&name).copied(),
         allocatable: ResourceUsage { cores: amount("cpu"), bytes: amount("memory") },
         pods: pods_on(&name),

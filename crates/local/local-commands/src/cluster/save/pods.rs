@@ -6,7 +6,9 @@
 use crate::cluster::progress::Progress;
 use crate::cluster::ready::object;
 use anyhow::{Context, Result};
-use serde_json::Value;
+use isopod_api::Value;
+use isopod_api::object::value_of;
+use isopod_rules::pod::untyped::{is_ready, is_terminal};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -84,8 +86,7 @@ impl SavedPods {
         };
         let mut containers =
             items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]));
-        let is_over = matches!(text(&status["phase"]), "Succeeded" | "Failed")
-            || !metadata["deletionTimestamp"].is_null();
+        let is_over = is_terminal(pod) || !metadata["deletionTimestamp"].is_null();
         self.nodes.contains(text(&pod["spec"]["nodeName"]))
             && !is_over
             && (containers.any(is_original)
@@ -94,12 +95,8 @@ impl SavedPods {
 }
 
 async fn list(client: &kube::Client) -> Result<Vec<Value>> {
-    let mut list = tokio::time::timeout(REQUEST_TIMEOUT, object(client, "/api/v1/pods")).await??;
+    let mut list = value_of(&tokio::time::timeout(REQUEST_TIMEOUT, object(client, "/api/v1/pods")).await??);
     Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
-}
-
-fn is_ready(pod: &Value) -> bool {
-    items(&pod["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -113,7 +110,7 @@ fn text(value: &Value) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn pod_status_restored_from_a_snapshot_does_not_count_as_ready() {
