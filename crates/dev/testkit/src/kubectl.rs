@@ -42,6 +42,8 @@ impl Kubectl {
     /// A kubectl command, to be run by the caller.
     pub fn kubectl_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.host.command("kubectl");
+        // Garbage collection is a quarter of the CPU time of a short run.
+        command.env("GOGC", "1000");
         command.env("KUBECONFIG", &self.kubeconfig).env("HOME", &self.home).args(arguments);
         command
     }

@@ -3,21 +3,28 @@
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 
-#[allow(clippy::disallowed_methods, reason = "polls real processes, outside any runtime")]
-fn pause() {
-    std::thread::sleep(Duration::from_millis(50));
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(750);
+
+/// The pause after a poll that took `last`, in a wait that has taken `total`.
+///
+/// A poll that starts kubectl costs about 80 ms of CPU time, so a long wait for one would take a core from the cluster.
+fn pause_after(last: Duration, total: Duration) -> Duration {
+    (last * 5).min(total / 2).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
 /// Polls `look` until it returns a value. Fails with its last error once `limit` has passed.
+#[allow(clippy::disallowed_methods, reason = "polls real processes, outside any runtime")]
 pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Result<T>) -> Result<T> {
-    let end = Instant::now() + limit;
+    let begun = Instant::now();
     loop {
+        let polled = Instant::now();
         match look() {
             Ok(value) => return Ok(value),
-            Err(reason) if Instant::now() > end => {
+            Err(reason) if begun.elapsed() > limit => {
                 bail!("{what}: not within {limit:?}: {reason:#}")
             }
-            Err(_) => pause(),
+            Err(_) => std::thread::sleep(pause_after(polled.elapsed(), begun.elapsed())),
         }
     }
 }
