@@ -1,4 +1,4 @@
-# What people run: up, down, check, test, bench, docs, release. Everything else is cargo.
+# What people run: up, down, check, test, bench, docs, release. CONTRIBUTING.md describes the others.
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
@@ -7,15 +7,22 @@ DIST := $(subst /release/isopod,/dist/isopod,$(BIN))
 ARCHITECTURES ?= amd64 arm64
 RELEASE_DIR ?= $(or $(CARGO_TARGET_DIR),target)/release-files
 dist_of = $(or $(CARGO_TARGET_DIR),target)/$(subst amd64,x86_64,$(subst arm64,aarch64,$1))-unknown-linux-gnu/dist/isopod
-export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH)
-# Crates whose unit tests mount, change owners, or use nftables and other system packages.
-NEED_ROOT := kubelet runtime dir-tree trusted-file proxy network netfilter netpolicy l4-forwarder dns local-network local-snapshot
-# End-to-end tests mostly wait, so more of them run at once than there are cores.
-E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
+export CARGO
+export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH):$(CURDIR)/target/tools/nextest/bin:$(CURDIR)/target/tools/deny/bin
+# Many tests wait for processes, so more of them run at once than there are cores.
+TEST_THREADS ?= $(or $(E2E_THREADS),$(shell echo $$(($$(nproc) + 2))))
 RELEASE_BUILD = $(CARGO) build --release --package isopod
-E2E = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test e2e -- --test-threads=$(E2E_THREADS)
+# Clippy compiles the workspace's crates for the tests, so that linting needs no compilation of its own.
+WITH_CLIPPY = env RUSTC_WORKSPACE_WRAPPER=clippy-driver
+NEXTEST = $(WITH_CLIPPY) $(CARGO) nextest run --workspace --test-threads=$(TEST_THREADS)
+TEST_BINARY = $(WITH_CLIPPY) $(CARGO) test --workspace --test
+COMPAT = test(/(^|::)compat::/)
+# TEST selects the tests whose names contain it.
+SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
+ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
-.PHONY: all build deb pgo-profile release sign up down purge check test test-compat test-vm bench audit lint lint-scripts docs deps clean
+.PHONY: all build deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
+	test-release test-simulation test-faults test-vm test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
 
@@ -44,15 +51,20 @@ purge:
 
 # The edit loop: no root, no installs, incremental.
 check:
-	@scripts/stage "format and clippy" $(MAKE) --no-print-directory lint
-	@scripts/stage "unit tests" $(CARGO) test --quiet --workspace $(NEED_ROOT:%=--exclude isopod-%) --lib --test tidy \
-		-- --skip=compat::
+	@$(WITH_CLIPPY) scripts/check
 
-# `--all-targets` leaves out the tests that are run by name.
+check-all:
+	@$(WITH_CLIPPY) scripts/check --all
+
+# This also builds all tests. `--all-targets` leaves out those that are run by name.
 lint:
 	@$(CARGO) fmt --all --check
-	@$(CARGO) clippy --workspace --all-targets -- -D warnings
-	@$(CARGO) clippy --workspace --test '*' -- -D warnings
+	@$(WITH_CLIPPY) scripts/lint-build build --workspace --all-targets
+	@$(WITH_CLIPPY) scripts/lint-build build --workspace --test '*'
+
+licences:
+	@scripts/install-deps deny
+	@$(CARGO) deny --log-level error check licenses bans sources
 
 # actionlint also runs shellcheck on the steps of the workflows.
 lint-scripts: export PATH := $(PATH):$(CURDIR)/target/tools/actionlint/bin
@@ -68,29 +80,51 @@ docs:
 	@scripts/docs
 
 # A clean build is faster without incremental compilation.
-test test-compat: export CARGO_INCREMENTAL ?= 0
+test test-compat test-nightly: export CARGO_INCREMENTAL ?= 0
 
 # Needs root, Debian and the Rust toolchain; installs the rest.
 test:
 	@scripts/stage install scripts/install-deps test
-	@scripts/stage "format and clippy" $(MAKE) --no-print-directory lint
-	@scripts/stage licences $(CARGO) deny --log-level error check licenses bans sources
-	@scripts/stage "test build" $(CARGO) test --workspace --no-run
-	@scripts/stage "tests and release build" scripts/meanwhile '$(RELEASE_BUILD)' \
-		scripts/stage "unit and integration tests" $(CARGO) test --workspace --no-fail-fast -- --skip=compat::
-	@$(RELEASE_BUILD)
-	@scripts/stage "end-to-end tests" $(E2E) --skip=compat::
+	@scripts/stage licences $(MAKE) --no-print-directory licences
+	@scripts/stage "build and lint" $(MAKE) --no-print-directory lint
+	@scripts/stage "unit and integration tests" $(MAKE) --no-print-directory test-crates
+	@scripts/stage "end-to-end tests" $(MAKE) --no-print-directory test-e2e
+
+test-deps:
+	@scripts/install-deps test
+
+test-crates: test-deps
+	@$(NEXTEST) -E '$(SELECTED)'
+	$(if $(TEST),,@$(WITH_CLIPPY) $(CARGO) test --quiet --workspace --doc)
+
+# On the debug binary, or on ISOPOD. Cargo builds only the programs of the package that has the tests.
+test-e2e: test-deps
+	@$(WITH_CLIPPY) $(CARGO) build --workspace --bin isopod-test-operator --test e2e
+	@$(NEXTEST) --test e2e -E '$(SELECTED)'
 
 # Tests with other projects' files and programs; scripts/install-deps says what is missing.
-test-compat: build
+test-compat:
 	@scripts/stage "compat install" scripts/install-deps compat
 	@scripts/stage "scripts and workflows" $(MAKE) --no-print-directory lint-scripts
 	@scripts/stage "docs site" $(MAKE) --no-print-directory docs
-	@scripts/stage "compat tests" $(CARGO) test --workspace --lib --test api -- compat::
-	@scripts/stage "compat end-to-end tests" $(E2E) compat::
-	@scripts/stage "etcd takeover" $(CARGO) test --workspace --test takeover
-	@scripts/stage "differential test" env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test differential
-	@scripts/stage "fault test" env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test faults
+	@scripts/stage "compat tests" $(NEXTEST) -E '$(COMPAT)'
+	@scripts/stage "compat end-to-end tests" $(NEXTEST) --test e2e -E '$(COMPAT)'
+	@scripts/stage "etcd takeover" $(TEST_BINARY) takeover
+	@scripts/stage "differential test" $(TEST_BINARY) differential
+
+# What needs an optimized build.
+test-nightly:
+	@$(MAKE) --no-print-directory --keep-going test-release test-simulation test-faults
+
+test-release: build
+	@scripts/stage "end-to-end tests on the release binary" $(ON_RELEASE) $(MAKE) --no-print-directory test-e2e
+
+SEEDS ?= 10000
+test-simulation: deps
+	@scripts/stage simulation $(CARGO) run --release --package isopod-sim -- --seeds $(SEEDS)
+
+test-faults: build test-deps
+	@scripts/stage "fault test" $(ON_RELEASE) $(TEST_BINARY) faults
 
 deb:
 	@scripts/install-deps deb
@@ -123,6 +157,7 @@ test-vm:
 
 # Needs to reach the RustSec database.
 audit:
+	@scripts/install-deps deny
 	$(CARGO) deny check advisories
 
 # BENCH selects benchmarks, and BUILD describes another binary in ISOPOD; see docs/performance.md.
@@ -130,7 +165,7 @@ bench: $(if $(ISOPOD),deps,build)
 	@[ -z "$(ISOPOD)" ] || [ -n "$$BUILD" ] || { echo "set BUILD to say how ISOPOD was built, e.g. BUILD='with PGO'" >&2; exit 1; }
 	@scripts/install-deps test
 	$(if $(if $(BENCH),$(filter peer% scale% envtest%,$(BENCH)),all),@scripts/install-peer)
-	CARGO='$(CARGO)' scripts/bench $(or $(ISOPOD),$(BIN)) $(BENCH)
+	scripts/bench $(or $(ISOPOD),$(BIN)) $(BENCH)
 
 clean:
 	$(CARGO) clean

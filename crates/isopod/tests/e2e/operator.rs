@@ -8,9 +8,6 @@ use isopod_testkit::{Image, until};
 
 use crate::{local_cluster, sandbox};
 
-/// `operator/main.rs`, compiled by `scripts/install-deps test`.
-const OPERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/operator/bin/operator");
-
 const DEPLOYMENT: &str = r#"
 apiVersion: v1
 kind: ServiceAccount
@@ -52,9 +49,10 @@ spec: {whom: you}
 #[test]
 fn an_operator_creates_its_crd_and_reconciles_its_objects() -> Result<()> {
     sandbox!();
-    ensure!(Path::new(OPERATOR).exists(), "{OPERATOR} is missing: run scripts/install-deps test");
+    let operator = Path::new(env!("CARGO_BIN_EXE_isopod")).with_file_name("isopod-test-operator");
+    ensure!(operator.exists(), "{} is missing: `make test-e2e` builds it", operator.display());
     let cluster = local_cluster()?;
-    let mut image = Image::new("test.local/greeter:1").copy(Path::new(OPERATOR), "/operator")?;
+    let mut image = Image::new("test.local/greeter:1").copy(&operator, "/operator")?;
     image.entrypoint = vec!["/operator".to_owned()];
     cluster.import(&image.write(cluster.directory.path())?)?;
     cluster.apply(DEPLOYMENT)?;
