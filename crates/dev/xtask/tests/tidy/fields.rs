@@ -45,6 +45,11 @@ const ALLOWED: &[(&str, &str)] = &[
         "addedAffinity hardPodAffinityWeight ignoredResourceGroups minCandidateNodesAbsolute \
          minCandidateNodesPercentage requestedToCapacityRatio scoringStrategy shape",
     ),
+    (
+        "Gateway API resources",
+        "backendtlspolicies gatewayclasses gateways grpcroutes httproutes listenersets referencegrants tcproutes \
+         tlsroutes udproutes",
+    ),
     ("Gateway API references", "caCertificateRefs clientCertificateRef perPort spec.from spec.to"),
     (
         "CNI",
@@ -56,7 +61,8 @@ const ALLOWED: &[(&str, &str)] = &[
          noNewPrivileges oomScoreAdj process rootfsPropagation seccomp selinuxLabel User",
     ),
     ("verbose CRI status", "info"),
-    ("k3s, containerd metadata", "chart digest K3S_CONFIG_FILE"),
+    ("k3s", "chart K3S_CONFIG_FILE"),
+    ("kube-proxy's health response", "nodeEligible"),
     ("local-path provisioner", "nodePathMap sharedFileSystemPath storageClassConfigs"),
     ("continue tokens, snapshot keys", "form rv v"),
     (

@@ -126,6 +126,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-csi-translation"
         | "isopod-rules"
         | "isopod-precompiled-serde"
+        | "isopod-thread-safe"
         | "isopod-trusted-file"
         | "isopod-kv"
         | "isopod-cri"
