@@ -1,14 +1,29 @@
 //! The whole lifecycle of a typical set of workload manifests, with kubectl.
 
 use crate::{BUSYBOX, BUSYBOX_2, local_cluster, sandbox};
-use anyhow::{Result, ensure};
-use isopod_testkit::{LocalCluster, eventually, run, until};
+use anyhow::{Context, Result, ensure};
+use isopod_testkit::{Kubectl, LocalCluster, eventually, run, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn manifest() -> String {
     include_str!("manifests/shop.yaml").replace("BUSYBOX", BUSYBOX)
+}
+
+/// Applies a manifest with a ResourceQuota in `shop`, which refuses what it counts until its usage is known.
+pub(crate) fn apply_with_quota(cluster: &Kubectl, manifest: &str) -> Result<String> {
+    let quota = manifest.find("kind: ResourceQuota").context("the manifest has no quota")?;
+    let end = quota + manifest[quota..].find("\n---").context("nothing follows the quota")?;
+    cluster.apply(&manifest[..end])?;
+    until("the quota's usage is known", MINUTE, || {
+        let list = cluster.kubectl(&["-n", "shop", "get", "resourcequotas", "-ojson"])?;
+        let quota = &serde_json::from_str::<serde_json::Value>(&list)?["items"][0];
+        let mut limited = quota["spec"]["hard"].as_object().context("the quota has no limits")?.keys();
+        ensure!(limited.all(|name| quota["status"]["used"][name].is_string()), "{quota}");
+        Ok(())
+    })?;
+    cluster.apply(manifest)
 }
 
 fn contains(text: &str, wanted: &str) -> Result<()> {
@@ -21,7 +36,7 @@ fn typical_workloads_work_from_apply_to_delete() -> Result<()> {
     sandbox!();
     let cluster = local_cluster()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
-    contains(&cluster.apply(&manifest())?, "deployment.apps/web created")?;
+    contains(&apply_with_quota(&cluster, &manifest())?, "deployment.apps/web created")?;
     k(&["-n", "shop", "rollout", "status", "deployment/web", "--timeout=60s"])?;
     job_completes(&cluster)?;
     mounts_and_environment(&cluster)?;

@@ -55,7 +55,7 @@ fn kube_prometheus_has_data_and_alerts_on_faults_only() -> Result<()> {
     let image = &busybox_images(cluster.directory.path())?[0];
     let mut agent = Agent::join(&cluster, host.clone(), "node-2", image)?;
     until("node-2 is ready", TIMEOUT, || cluster.kubectl(&["wait", "node/node-2", "--for=condition=Ready"]))?;
-    cluster.apply(&include_str!("shop.yaml").replace("BUSYBOX", BUSYBOX))?;
+    crate::workloads::apply_with_quota(&cluster, &include_str!("shop.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "-n=shop", "statefulset/store", "--timeout=120s"])?;
     let prometheus = Prometheus::start(&cluster, &host)?;
     let mut test = MonitoredCluster { cluster: &cluster, prometheus, queries: stock::queries()?, rounds: 0 };
