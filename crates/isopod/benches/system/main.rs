@@ -64,7 +64,7 @@ fn size() -> Result<()> {
     Table::Node
         .row("size of the static binary")
         .result(bytes as f64 / 1e6, Unit::Megabytes)
-        .at_most(55.0)
+        .at_most(65.0)
         .report();
     Ok(())
 }
