@@ -7,7 +7,7 @@
 use crate::error::Context;
 use crate::{ClusterDir, Error, Name, NodeSize, Result, wait};
 use isopod_cgroup_delegation::wait::{TIMEOUT, retry_while_busy};
-use isopod_cgroup_delegation::{LEAF, controllers, delegate_cgroup};
+use isopod_cgroup_delegation::{LEAF, controllers, delegate_cgroup, scope_of};
 use isopod_mount_table::Mount;
 use isopod_userns::{CGROUP_MOUNT, Delegation};
 use nix::unistd::{AccessFlags, access};
@@ -202,9 +202,7 @@ impl Cgroup {
 /// The delegated scope of a process with this `/proc/PID/cgroup`. Other cgroups that the user may write, such as a
 /// terminal's, are not isopod's to rearrange.
 fn scope(own: &str) -> Option<PathBuf> {
-    let path = Path::new(CGROUP_MOUNT).join(own.lines().find_map(|line| line.strip_prefix("0::/"))?);
-    let scope = if path.ends_with(LEAF) { path.parent()? } else { &path };
-    scope.file_name()?.to_str()?.starts_with(PREFIX).then(|| scope.to_owned())
+    scope_of(own, Path::new(CGROUP_MOUNT), PREFIX)
 }
 
 fn write(path: &Path, value: &str) -> Result<()> {

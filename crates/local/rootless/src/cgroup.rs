@@ -6,6 +6,7 @@
 
 use crate::helper;
 use anyhow::{Context, Result, ensure};
+use isopod_cgroup_delegation::{LEAF, scope_of};
 use isopod_installation::process::{Process, pause};
 use nix::unistd::geteuid;
 use std::fs;
@@ -15,7 +16,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 pub(super) const ROOT: &str = "/sys/fs/cgroup";
-const LEAF: &str = "init";
 const PREFIX: &str = "isopod-rootless-";
 /// How long systemd may take to move a process, as for a D-Bus call.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(25);
@@ -38,9 +38,7 @@ impl Scope {
     }
 
     fn parse(cgroups: &str) -> Option<Self> {
-        let path = Path::new(ROOT).join(cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?);
-        let scope = if path.ends_with(LEAF) { path.parent()? } else { &path };
-        scope.file_name()?.to_str()?.starts_with(PREFIX).then(|| Self(scope.to_owned()))
+        scope_of(cgroups, Path::new(ROOT), PREFIX).map(Self)
     }
 
     fn name(&self) -> &str {

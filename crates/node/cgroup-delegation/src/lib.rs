@@ -4,7 +4,7 @@
 
 pub mod wait;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The cgroup v2 leaf for the processes of a cgroup that enables controllers. Container engines put `docker exec` there
@@ -19,6 +19,14 @@ pub struct Error {
     pub action: String,
     /// The kernel's answer.
     pub source: io::Error,
+}
+
+/// The directory of the systemd scope that holds a process with this `/proc/PID/cgroup`, directly or in its [`LEAF`], if
+/// the scope's name has this prefix. `mount` is where cgroup v2 is mounted.
+pub fn scope_of(cgroups: &str, mount: &Path, prefix: &str) -> Option<PathBuf> {
+    let path = mount.join(cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    let scope = if path.ends_with(LEAF) { path.parent()? } else { &path };
+    scope.file_name()?.to_str()?.starts_with(prefix).then(|| scope.to_owned())
 }
 
 /// Moves all processes of a cgroup v2 into its child `init` and enables the controllers, which the kernel allows only in

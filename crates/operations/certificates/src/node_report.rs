@@ -12,7 +12,7 @@ use isopod_pki::rotation::Stage;
 use isopod_pki::{Leaf, Pki, key_fingerprints};
 use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -198,19 +198,12 @@ impl fmt::Display for LaggingNode {
 pub(super) async fn lagging(data_dir: &Path) -> Result<Vec<LaggingNode>> {
     let cas = fingerprints(&stored_bundles(data_dir)?)?;
     let stage = isopod_pki::rotation::stage(&data_dir.join("pki"))?;
-    let lagging = real_nodes(admin::admin_client(data_dir).await?).await?.into_iter().filter_map(|node| {
+    let nodes = admin::real_nodes(&admin::admin_client(data_dir).await?).await?;
+    let lagging = nodes.into_iter().filter_map(|node| {
         let lag = Lag::of(CaReport::of(&node), &cas, stage)?;
         Some(LaggingNode { name: node.name_any(), is_ready: is_ready(&node), lag })
     });
     Ok(lagging.collect())
-}
-
-/// The Nodes that have certificates.
-pub(super) async fn real_nodes(client: kube::Client) -> Result<Vec<Node>> {
-    let nodes = Api::<Node>::all(client).list(&ListParams::default()).await;
-    let mut nodes = nodes.context("failed to list the Nodes")?.items;
-    nodes.retain(|node| !isopod_rules::node::is_fake(node));
-    Ok(nodes)
 }
 
 /// The nodes and their reasons, for a sentence.

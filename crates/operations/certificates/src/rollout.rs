@@ -230,7 +230,7 @@ impl Rollout<'_> {
         let waited = poll(KUBELETS_MAX, || async {
             let (client, mut answered) = (admin::admin_client(self.data_dir).await?, answered.lock().await);
             let mut silent = Vec::new();
-            for node in node_report::real_nodes(client.clone()).await? {
+            for node in admin::real_nodes(&client).await? {
                 let name = node.name_any();
                 if is_ready(&node) && !answered.contains(&name) {
                     match admin::text_of(&client, &format!("/api/v1/nodes/{name}/proxy/healthz")).await? {

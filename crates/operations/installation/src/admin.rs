@@ -2,6 +2,8 @@
 
 use crate::process::Process;
 use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::Node;
+use kube::api::{Api, ListParams};
 use std::path::{Path, PathBuf};
 
 /// File in the data directory that holds the admin kubeconfig's path, if it is not the default.
@@ -30,6 +32,14 @@ pub async fn admin_client(data_dir: &Path) -> Result<kube::Client> {
         bail!("the server on {} has not written {} yet", data_dir.display(), path.display());
     }
     isopod_client::from_kubeconfig(&path).await.with_context(|| format!("failed to load {}", path.display()))
+}
+
+/// The Nodes that are not simulated.
+pub async fn real_nodes(client: &kube::Client) -> Result<Vec<Node>> {
+    let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
+    let mut nodes = nodes.context("failed to list the Nodes")?.items;
+    nodes.retain(|node| !isopod_rules::node::is_fake(node));
+    Ok(nodes)
 }
 
 /// The text of a path such as `/readyz?verbose`, whatever its status code.

@@ -10,10 +10,11 @@ use isopod_api::json;
 use isopod_api::keys;
 use isopod_cli::wait::{POLL_INTERVAL, poll};
 use isopod_client::{Clock, SystemClock};
+use isopod_installation::admin::real_nodes;
 use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::Api;
-use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,14 +32,6 @@ pub(super) struct Coordinator {
     client: kube::Client,
 }
 
-/// The Nodes that have a binary to upgrade.
-async fn list_nodes(client: &kube::Client) -> Result<Vec<Node>> {
-    let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
-    let mut nodes = nodes.context("failed to list the Nodes")?.items;
-    nodes.retain(|node| !isopod_rules::node::is_fake(node));
-    Ok(nodes)
-}
-
 fn name_of(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
@@ -47,7 +40,7 @@ impl Coordinator {
     pub(super) async fn connect(local: LocalNode, skip: &[String], limits: Limits) -> Result<Self> {
         let client = local.client().await?;
         let (objects, members) = poll(limits.patience(), || async {
-            Ok((list_nodes(&client).await?, quorum::members(&local).await?))
+            Ok((real_nodes(&client).await?, quorum::members(&local).await?))
         })
         .await?;
         let mut nodes = BTreeMap::new();
@@ -83,7 +76,7 @@ impl Coordinator {
                     "the etcd member {name} is down"
                 );
             }
-            for node in list_nodes(&self.client).await? {
+            for node in real_nodes(&self.client).await? {
                 let name = name_of(&node);
                 ensure!(is_ready(&node) || !self.nodes.contains_key(name), "{name} is not Ready");
             }
@@ -188,7 +181,7 @@ impl Coordinator {
         }
         let nodes = match only {
             Some(name) => Api::<Node>::all(self.client.clone()).get_opt(name).await?.into_iter().collect(),
-            None => list_nodes(&self.client).await?,
+            None => real_nodes(&self.client).await?,
         };
         // More users can annotate a Node than can write the ConfigMap, so an annotation never speaks for a server.
         for node in nodes.iter().filter(|node| self.nodes.get(name_of(node)) == Some(&Rank::Agent)) {
