@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use isopod_api::codec::{self, FieldValidation};
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::schema::Schema;
-use isopod_api::{Value, facts, names};
+use isopod_api::{Value, facts, names, stored};
 
 use crate::structural::{Additional, Structural};
 
@@ -77,6 +77,17 @@ pub fn coerce(value: &mut Value, schema: &Structural) -> Result<Vec<String>, Err
         }
     });
     wrong.map_or(Ok(dropped), Err)
+}
+
+/// Drops the values of the wrong type that [`coerce`] fails on, except for metadata that is no object.
+pub fn repair(value: &mut Value, schema: &Structural) {
+    each(&Path::root(), value, schema, &mut |_, object| {
+        let Some(fields) = object.as_object_mut() else { return };
+        fields.retain(|name, value| value.is_string() || !matches!(name.as_str(), "apiVersion" | "kind"));
+        if let Some(metadata) = fields.get_mut("metadata") {
+            stored::repair_metadata(metadata);
+        }
+    });
 }
 
 /// Validates kind and metadata of every embedded object.

@@ -215,11 +215,13 @@ impl Version {
         Ok(dropped)
     }
 
-    /// Prunes an object that was accepted once. Embedded metadata that a later schema makes invalid is left as it is,
-    /// so that the object can still be read, repaired and deleted.
+    /// Prunes an object that was accepted once. Embedded metadata that a later schema makes invalid is dropped field by
+    /// field, so that the object can still be read and updated.
     pub fn prune_stored(&self, object: &mut Value) {
         // The error is reported only after everything else has been pruned.
-        let _ = self.prune(object);
+        if self.prune(object).is_err() {
+            embedded::repair(object, &self.compiled().structural);
+        }
     }
 
     /// Fills in the defaults.
@@ -412,5 +414,17 @@ mod tests {
         let mut object = json!({"a": {"key": {}}});
         Version::new(&json!({"schema": {"openAPIV3Schema": schema}})).default(&mut object);
         assert_eq!(object, json!({"a": {"key": {"b": {}}}}));
+    }
+
+    #[test]
+    fn wrongly_typed_embedded_metadata_is_dropped_from_stored_objects() {
+        let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
+        let schema = json!({"type": "object", "properties": {"a": embedded}});
+        let version = Version::new(&json!({"schema": {"openAPIV3Schema": schema}}));
+        let mut object =
+            json!({"a": {"apiVersion": "v1", "kind": 7, "metadata": {"name": "n", "labels": ["b"]}}});
+        assert!(version.prune(&mut object.clone()).is_err());
+        version.prune_stored(&mut object);
+        assert_eq!(object, json!({"a": {"apiVersion": "v1", "metadata": {"name": "n"}}}));
     }
 }

@@ -148,9 +148,11 @@ async fn invalid_embedded_metadata_does_not_make_an_object_unreadable() {
     crd["spec"]["validation"]["openAPIV3Schema"]["properties"]["spec"] = json!({"type": "object",
         "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
     let spec = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"labels": {"a": 1}}});
+    let repaired = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}});
     let (_, server) = server_with(&crd, &thing(&spec)).await;
     let caller = Caller::new(&server);
-    assert_eq!(caller.get("/apis/example.org/v1/things").await.body["items"][0]["spec"], spec);
+    assert_eq!(caller.get("/apis/example.org/v1/things").await.body["items"][0]["spec"], repaired);
+    assert_eq!(caller.patch(THING, "merge-patch+json", &json!({"spec": {"a": 1}})).await.code, 200);
     assert_eq!(caller.delete(THING, &Value::Null).await.code, 200);
     server.stop();
 }

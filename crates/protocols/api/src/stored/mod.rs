@@ -10,7 +10,7 @@ mod on_read;
 
 use crate::codec::{self, DecodeError, FieldValidation, MediaType, proto};
 use crate::convert::{ConvertError, convert_lossless};
-use crate::{Value, defaults, facts, object};
+use crate::{Map, Value, defaults, facts, object};
 
 pub use on_read::{IpFamily, drop_hidden};
 
@@ -100,11 +100,33 @@ pub fn decode_custom(bytes: &[u8]) -> Result<Value, Error> {
     media_type(bytes)?;
     let mut object: Value = serde_json::from_slice(bytes)
         .map_err(|error| Error::Malformed(DecodeError::Syntax(format!("invalid JSON: {error}"))))?;
-    // Custom resources that were last written by Kubernetes 1.10 or older have no generation.
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.get_or_insert_with("generation", || 1.into());
+    // Kubernetes 1.10 and older set no generation, and did not check the types in the metadata.
+    if let Some(metadata) = object.get_mut("metadata")
+        && metadata.is_object()
+        && metadata["generation"].as_i64().unwrap_or(0) == 0
+    {
+        repair_metadata(metadata);
+        metadata["generation"] = 1.into();
     }
     Ok(object)
+}
+
+/// Drops the fields of stored metadata that are unknown or have the wrong type. Anything but an object is left as it is.
+pub fn repair_metadata(metadata: &mut Value) {
+    let (Some(schema), Some(fields)) =
+        (facts::builtin().schema("meta/v1", "ObjectMeta"), metadata.as_object_mut())
+    else {
+        return;
+    };
+    let normalize = |value: Value| codec::normalize(value, &schema, FieldValidation::Ignore);
+    fields.retain(|name, value| {
+        let mut alone = Map::new();
+        alone.insert(name.clone(), value.clone());
+        normalize(alone.into()).is_ok()
+    });
+    if let Ok(decoded) = normalize(metadata.clone()) {
+        *metadata = decoded.value;
+    }
 }
 
 /// Whether an object is nested too deeply to be decoded again. A patch, or the `managedFields` of an object, can go deeper

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::facts::KindFacts;
+use crate::json;
 use crate::schema::{Node, Ty};
-use crate::{Map, json};
 
 const CRD: (&str, &str, &str) = ("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
 
@@ -277,4 +277,15 @@ fn decode_errors_name_the_kind_and_version() {
     let invalid = error(br#"{"apiVersion":"resource.k8s.io/v1beta1","kind":"ResourceClaim","spec":7}"#);
     assert!(invalid.starts_with(r#"invalid object in version "resource.k8s.io/v1beta1""#), "{invalid}");
     assert_eq!(decode_custom(&[0xd9, 0xd9, 0xf7, 0xa0]), Err(Error::Cbor));
+}
+
+#[test]
+fn the_metadata_of_a_custom_resource_without_a_generation_is_repaired() {
+    let read = |metadata: Value| {
+        decode_custom(&json!({"metadata": metadata}).to_json()).unwrap()["metadata"].clone()
+    };
+    let repaired = json!({"name": "a", "generation": 1});
+    assert_eq!(read(json!({"name": "a"})), repaired);
+    assert_eq!(read(json!({"name": "a", "generation": 0, "labels": ["b"], "unknown": 1})), repaired);
+    assert_eq!(read(json!({"name": "a", "generation": 7}))["generation"], 7);
 }
