@@ -1,7 +1,8 @@
 //! Delete and deletecollection: preconditions, grace periods, finalizers and propagation.
 //!
 //! An object is removed immediately unless it has a grace period (pods on a node) or finalizers. In that case it gets a
-//! `deletionTimestamp` and is removed when neither remains.
+//! `deletionTimestamp` and is removed when neither remains. As in upstream, a pod is marked even if its grace period is
+//! zero, so that watchers can tell a forced deletion.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use isopod_api::object::child_mut;
@@ -127,10 +128,26 @@ impl Write<'_> {
         if options.dry_run {
             return Ok(Step::Done(Deleted::Gone(object)));
         }
-        Ok(match stored.remove(self.namespace, &name, current.revision).await? {
+        let mut expected = current.revision;
+        if grace_of(&object) != grace_of(&current.object) {
+            match stored.put(object.clone(), expected, 0, ResponseFormat::Value).await {
+                Ok(Outcome::Done(marked)) => expected = revision_of(&marked.into_value()),
+                Ok(Outcome::Conflict(now)) => return Ok(Step::Again(now)),
+                // A store that is full still takes deletes.
+                Err(status) => tracing::debug!(%status, name, "failed to mark an object before deleting it"),
+            }
+        }
+        let is_same =
+            |now: &CurrentObject| now.object["metadata"]["uid"] == current.object["metadata"]["uid"];
+        Ok(match stored.remove(self.namespace, &name, expected).await? {
             Outcome::Done(revision) => {
                 set_revision(&mut object, revision);
                 self.writer.after_delete(stored, &object).await;
+                Step::Done(Deleted::Gone(object))
+            }
+            // Any other write to the marked object has removed it.
+            Outcome::Conflict(now) if expected != current.revision && !now.as_ref().is_some_and(is_same) => {
+                set_revision(&mut object, expected);
                 Step::Done(Deleted::Gone(object))
             }
             Outcome::Conflict(now) => Step::Again(now),
@@ -180,7 +197,7 @@ impl Write<'_> {
     fn mark(&self, object: &mut Value, options: &DeleteOptions) -> bool {
         let stored = &self.resource.stored;
         let strategy = stored.form.strategy;
-        let grace = strategy.graceful_seconds.and_then(|f| f(object, options.grace_seconds)).unwrap_or(0);
+        let grace = strategy.graceful_seconds.and_then(|f| f(object, options.grace_seconds));
         let meta = child_mut(object, "metadata");
         // The garbage collector ignores Events, so it would never remove its finalizers from one.
         if stored.form.definition().is_some() || stored.kind() != "Event" {
@@ -196,8 +213,8 @@ impl Write<'_> {
             }
         } else if stored.form.is_namespace() {
             meta.insert("deletionTimestamp", timestamp(self.ctx.now));
-        } else if held || grace > 0 {
-            set_deletion(meta, self.ctx.now, grace);
+        } else if held || grace.is_some() {
+            set_deletion(meta, self.ctx.now, grace.unwrap_or(0));
             if let Some(generation) = meta.get("generation").and_then(Value::as_i64).filter(|g| *g > 0) {
                 meta.insert("generation", (generation + 1).into());
             }
@@ -236,6 +253,14 @@ impl Write<'_> {
 enum Step {
     Done(Deleted),
     Again(Option<CurrentObject>),
+}
+
+fn grace_of(object: &Value) -> Option<i64> {
+    object["metadata"]["deletionGracePeriodSeconds"].as_i64()
+}
+
+fn revision_of(object: &Value) -> i64 {
+    object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// A negative grace period means the shortest one that is not a forced deletion.

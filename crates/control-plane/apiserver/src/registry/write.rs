@@ -84,14 +84,8 @@ impl Write<'_> {
         if meta.get("resourceVersion").and_then(Value::as_str).is_none_or(|v| v.is_empty() || v == "0") {
             meta.remove("resourceVersion");
         }
-        for key in [
-            "selfLink",
-            "uid",
-            "creationTimestamp",
-            "deletionTimestamp",
-            "deletionGracePeriodSeconds",
-            "generation",
-        ] {
+        for key in ["selfLink", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"]
+        {
             meta.remove(key);
         }
         self.settle_namespace(meta)
