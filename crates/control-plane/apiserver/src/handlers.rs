@@ -406,6 +406,8 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
     let mut fields = options.fields.clone();
     for (label, _, _) in &mut fields.requirements {
         let known = resource.form.selectable_label(&resource.facts.group, label).map(Cow::into_owned);
+        let has_no_namespace = !resource.facts.namespaced && resource.form.definition().is_some();
+        let known = known.filter(|label| !(has_no_namespace && label == "metadata.namespace"));
         *label = known.ok_or_else(|| Status::bad_request(format!("field label not supported: {label}")))?;
     }
     // The request was authorized for this name, so it must select no other object.
