@@ -98,13 +98,15 @@ impl Ctx {
     }
 
     /// Warns that the requested API is deprecated, and marks the request in the audit log and the metrics.
-    pub(crate) fn deprecated(&self, warning: impl Into<String>) {
+    /// `removed` is the release that no longer serves it.
+    pub(crate) fn deprecated(&self, warning: String, removed: Option<&'static str>) {
         self.warn(warning);
         if let Some(observation) = &self.observation {
             observation.deprecated();
         }
         if let Some(record) = &self.audit {
             record.annotate("k8s.io/deprecated", "true");
+            removed.into_iter().for_each(|release| record.annotate("k8s.io/removed-release", release));
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
 use isopod_api::{Value, codec, json};
+use isopod_apiserver_core::kinds::Deprecation;
 use isopod_apiserver_core::verb::Verb;
 
 use crate::authn::token_request::issued_credential_id;
@@ -29,12 +30,6 @@ use crate::server::ApiServer;
 use crate::subresources::projection::Project;
 use crate::{components, definitions, nonresource, subresources, usage};
 
-/// Deprecated kinds: apiVersion, kind, and the text that gives the release and the replacement.
-const DEPRECATED: &[(&str, &str, &str)] = &[
-    ("v1", "ComponentStatus", "v1.19+"),
-    ("v1", "Endpoints", "v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
-];
-
 impl ApiServer {
     /// Proxies an authorized request.
     pub(crate) async fn dispatch(self: Arc<Self>, ctx: Arc<Ctx>, body: RequestBody) -> HandlerResult {
@@ -47,11 +42,15 @@ impl ApiServer {
             None => definitions::awaited(&self.registry, info).await.ok_or_else(Status::no_such_resource)?,
         };
         check_scope(&ctx, &resource)?;
-        resource.form.deprecation().into_iter().for_each(|warning| ctx.deprecated(warning));
-        let (group, version, kind) = resource.form.gvk();
-        let deprecated = DEPRECATED.iter().find(|(v, k, _)| group.is_empty() && (*v, *k) == (version, kind));
-        if let Some((_, _, since)) = deprecated {
-            ctx.deprecated(format!("{version} {kind} is deprecated in {since}"));
+        if let Some(warning) = resource.form.deprecation() {
+            ctx.deprecated(warning, None);
+        } else if let Some(deprecation) = Deprecation::of(&info.group, &info.version, &info.resource)
+            && resource.form.definition().is_none()
+        {
+            ctx.deprecated(
+                deprecation.warning(&resource.api_version(), &resource.form.kind),
+                deprecation.removed,
+            );
         }
         if info.subresource.is_empty() {
             self.resource(&ctx, &resource, body).await

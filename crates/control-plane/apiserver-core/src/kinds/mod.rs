@@ -14,6 +14,7 @@ mod deprecated;
 pub mod gates;
 pub mod inert;
 mod ip;
+mod lifecycle;
 pub mod meta;
 mod pem;
 mod shared;
@@ -50,6 +51,7 @@ mod storage;
 
 pub use certificates::date_conditions as date_csr_conditions;
 pub use columns::{AGE, Column, NAME, age, human_duration};
+pub use lifecycle::Deprecation;
 pub use meta::NameRule;
 pub use strategy::{Absent, Context, GraceRule, Strategy};
 

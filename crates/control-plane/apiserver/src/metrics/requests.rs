@@ -1,5 +1,6 @@
 //! The request metrics of one resource: counts, latencies, response sizes and open streams.
 
+use isopod_apiserver_core::kinds::Deprecation;
 use isopod_metrics::{Exposition, Type};
 use parking_lot::Mutex;
 
@@ -135,10 +136,10 @@ pub(super) fn write(out: &mut Exposition, rows: &[Row<'_>]) {
     let help = "[STABLE] 1 for each deprecated API that has been requested.";
     out.family("apiserver_requested_deprecated_apis", Type::Gauge, help);
     for (group, resource, subresource, version) in apis {
-        // None of the APIs that are known to be deprecated has a planned removal.
+        let removed = Deprecation::of(group, version, resource).and_then(|deprecation| deprecation.removed);
         let labels = [
             ("group", group),
-            ("removed_release", ""),
+            ("removed_release", removed.unwrap_or_default()),
             ("resource", resource),
             ("subresource", subresource),
             ("version", version),
