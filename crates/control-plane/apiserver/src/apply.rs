@@ -7,7 +7,7 @@ use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_apiserver_core::managedfields::{
-    Apply, ManagerIdentity, Managers, conflict_status, record_update, undeclared,
+    Apply, ManagerIdentity, Managers, Writable, conflict_status, record_update, undeclared,
 };
 
 use crate::context::timestamp;
@@ -18,9 +18,9 @@ use crate::registry::write::{Part, Write, name_of};
 /// Serves an apply patch: creates the object if there is none.
 pub(crate) async fn serve(write: &Write<'_>, part: Part, document: &[u8]) -> Result<Updated, Status> {
     let config = parse(write, document)?;
-    let mut change = |current: &Value| applied(write, part, current, &config);
+    let mut change = |current: &Value| applied(write, current, &config);
     let mut absent = || {
-        let mut object = applied(write, part, &Value::Null, &config)?;
+        let mut object = applied(write, &Value::Null, &config)?;
         let metadata = child_mut(&mut object, "metadata");
         if let Some(uid) = metadata.get("uid").and_then(Value::as_str).filter(|uid| !uid.is_empty()) {
             let facts = &write.resource.facts;
@@ -84,13 +84,9 @@ fn untyped(config: &Value, faults: &[String]) -> String {
     )
 }
 
-/// Applies the configuration to the current object, and returns the result in the storage version.
-pub(crate) fn applied(
-    write: &Write<'_>,
-    part: Part,
-    current: &Value,
-    config: &Value,
-) -> Result<Value, Status> {
+/// Merges the configuration into the current object, and returns the result in the version of the request, without
+/// defaults.
+pub(crate) fn merged(write: &Write<'_>, current: &Value, config: &Value) -> Result<Value, Status> {
     let resource = write.resource;
     let form = &resource.form;
     let live = if current.is_null() { Value::Null } else { resource.to_version(current.clone()) };
@@ -102,18 +98,17 @@ pub(crate) fn applied(
         versions: &write.ctx.conversions.with(form),
         who: write.manager_identity(&api_version, true, &time),
         force: write.options.force,
-        owns: &|key| write.may_set(part, key),
+        owns: write.writable(),
     };
-    let result = request.over(&live).map_err(|conflicts| conflict_status(&conflicts))?;
-    let mut object = result.object;
-    // The resourceVersion is a precondition even where the request cannot set metadata.
-    if !write.may_set(part, "metadata")
-        && let Some(revision) = config["metadata"]["resourceVersion"].as_str().filter(|text| !text.is_empty())
-    {
-        child_mut(&mut object, "metadata").insert("resourceVersion", revision.into());
-    }
+    Ok(request.over(&live).map_err(|conflicts| conflict_status(&conflicts))?.object)
+}
+
+/// Applies the configuration to the current object, and returns the result in the storage version.
+fn applied(write: &Write<'_>, current: &Value, config: &Value) -> Result<Value, Status> {
+    let (resource, form) = (write.resource, &write.resource.form);
+    let mut object = merged(write, current, config)?;
     if let Some(map) = object.as_object_mut() {
-        map.insert("apiVersion", api_version.as_str().into());
+        map.insert("apiVersion", resource.api_version().into());
         map.insert("kind", form.kind.as_ref().into());
     }
     if let Some(version) = form.definition() {
@@ -140,15 +135,12 @@ impl Write<'_> {
         }
     }
 
-    /// Whether a request may set a top-level field. Other fields that it sends are ignored and get no manager.
-    fn may_set(&self, part: Part, key: &str) -> bool {
-        match part {
-            // For a custom resource only the status is written, not the metadata.
-            Part::Status => {
-                key == "status" || (key == "metadata" && self.resource.form.definition().is_none())
-            }
-            Part::Subresource if self.subresource == "approval" => matches!(key, "status" | "metadata"),
-            _ => key != "status" || !self.resource.has_status(),
+    /// The fields that the request can own.
+    fn writable(&self) -> Writable {
+        let (form, has_status) = (&self.resource.form, self.resource.has_status());
+        match form.definition() {
+            Some(_) => Writable::of_custom(self.subresource, has_status),
+            None => Writable::of_built_in(&form.kind, self.subresource, has_status),
         }
     }
 
@@ -169,14 +161,14 @@ impl Write<'_> {
     }
 
     /// Records the client's changes in `metadata.managedFields`, before anything else modifies the object.
-    pub(crate) fn record_fields(&self, new: &mut Value, old: Option<&Value>, part: Part) {
+    pub(crate) fn record_fields(&self, new: &mut Value, old: Option<&Value>) {
         if self.manager.recorded {
             return;
         }
         let resource = self.resource;
         let (api_version, time) = (resource.api_version(), timestamp(self.ctx.now));
         let who = self.manager_identity(&api_version, false, &time);
-        let owns = |key: &str| self.may_set(part, key);
+        let owns = self.writable();
         let versions = self.ctx.conversions.with(&resource.form);
         if resource.is_storage_version() {
             let old = old.unwrap_or(&resource.stored.empty);

@@ -16,6 +16,7 @@ use super::record::take;
 use super::set::FieldSet;
 use super::versions::{Changes, Versions};
 use super::walk::{fields_of, shape_of_node};
+use super::writable::Writable;
 
 /// The manager of the fields that existed before the first apply.
 const BEFORE_FIRST: &str = "before-first-apply";
@@ -51,8 +52,8 @@ pub struct Apply<'a> {
     pub who: ManagerIdentity<'a>,
     /// Whether to take ownership of conflicting fields.
     pub force: bool,
-    /// Which top-level fields of the object the request may set.
-    pub owns: &'a dyn Fn(&str) -> bool,
+    /// The fields that the request can own. The others are merged too, and the caller resets them.
+    pub owns: Writable,
 }
 
 impl Apply<'_> {
@@ -83,11 +84,8 @@ impl Apply<'_> {
     fn attempt(&self, live: &Value) -> Result<Applied, Vec<Conflict>> {
         let Apply { schema, versions, who, owns, .. } = *self;
         let mut config = self.config.clone();
-        if let Some(map) = config.as_object_mut() {
-            map.retain(|key, _| owns(key));
-            if let Some(meta) = map.get_mut("metadata").and_then(Value::as_object_mut) {
-                meta.remove("managedFields");
-            }
+        if let Some(meta) = config.get_mut("metadata").and_then(Value::as_object_mut) {
+            meta.remove("managedFields");
         }
         let mut base = if live.is_null() { Value::Object(Map::new()) } else { live.clone() };
         let mut managers = Managers::of(live).unwrap_or_default();
@@ -106,6 +104,7 @@ impl Apply<'_> {
         });
         let mut fields = fields_of(&config, schema.root());
         strip(&mut fields);
+        owns.restrict(&mut fields);
         let last = managers.0.iter().position(|managed| managed.is(&who)).map(|at| managers.0.remove(at));
         let own = ManagerEntry {
             time: last.as_ref().map(|last| last.time.clone()).unwrap_or_default(),
@@ -275,7 +274,7 @@ mod tests {
     fn apply(live: &Value, config: &Value, manager: &str, force: bool) -> Result<Applied, Vec<Conflict>> {
         let versions = &BuiltIn("Deployment");
         let schema = versions.schema("apps/v1").unwrap();
-        Apply { config, schema, versions, who: applier(manager), force, owns: &|_| true }.over(live)
+        Apply { config, schema, versions, who: applier(manager), force, owns: Writable::All }.over(live)
     }
 
     fn deployment(replicas: Option<i64>, containers: &[(&str, &str)], labels: Value) -> Value {
@@ -369,7 +368,7 @@ mod tests {
         let mut live = old.clone();
         live["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap()[1]["image"] = "2".into();
         let updater = ManagerIdentity { apply: false, ..applier("kubectl-set") };
-        super::super::record_update(&mut live, &old, &BuiltIn("Deployment"), &updater, |_| true);
+        super::super::record_update(&mut live, &old, &BuiltIn("Deployment"), &updater, Writable::All);
         let less = deployment(None, &[("a", "1")], json!({"x": "1"}));
         let live = apply(&live, &less, "one", false).unwrap().object;
         assert_eq!(live["spec"]["template"]["spec"]["containers"].as_array().unwrap().len(), 1);
@@ -383,7 +382,7 @@ mod tests {
         live["metadata"]["annotations"] = json!({key: first.to_string()});
         let versions = &BuiltIn("Deployment");
         let client = ManagerIdentity { apply: false, ..applier("kubectl-client-side-apply") };
-        super::super::record_update(&mut live, &json!({"metadata": {}}), versions, &client, |_| true);
+        super::super::record_update(&mut live, &json!({"metadata": {}}), versions, &client, Writable::All);
         let next = deployment(Some(4), &[("a", "1")], json!({"x": "1"}));
         let conflict = "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using apps/v1: .spec.replicas";
         assert_eq!(conflict_status(&apply(&live, &next, "other", false).unwrap_err()).message, conflict);
@@ -404,7 +403,7 @@ mod tests {
             let live = versions.convert(live, api_version).unwrap_or_default();
             let who = ManagerIdentity { api_version, ..applier(manager) };
             let schema = versions.schema(api_version).unwrap();
-            Apply { config, schema, versions, who, force: false, owns: &|_| true }.over(&live)
+            Apply { config, schema, versions, who, force: false, owns: Writable::All }.over(&live)
         };
         let cpu = |percent: i64| {
             json!({"maxReplicas": 3, "metrics": [{"type": "Resource", "resource": {"name": "cpu",

@@ -15,6 +15,7 @@ mod record;
 mod set;
 mod versions;
 mod walk;
+mod writable;
 
 pub use apply::{Applied, Apply, Conflict, conflict_status};
 pub use declared::undeclared;
@@ -24,3 +25,4 @@ pub use record::{keep_times, record_update};
 pub use set::FieldSet;
 pub use versions::Versions;
 pub use walk::{Comparison, compare, fields_of};
+pub use writable::Writable;

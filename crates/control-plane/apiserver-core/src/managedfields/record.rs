@@ -8,15 +8,16 @@ use isopod_api::object::child_mut;
 
 use super::managers::{ManagerEntry, ManagerIdentity, Managers, strip};
 use super::versions::{Changes, Versions};
+use super::writable::Writable;
 
 /// Records an update in the new object's `managedFields`. `old` is the stored object, or an empty one in canonical form
-/// for a create; both are in the version of the request. `owns` says which top-level fields the request may set.
+/// for a create; both are in the version of the request. `owns` limits the fields that the request can own.
 pub fn record_update(
     new: &mut Value,
     old: &Value,
     versions: &dyn Versions,
     who: &ManagerIdentity<'_>,
-    owns: impl Fn(&str) -> bool,
+    owns: Writable,
 ) {
     let created = old["metadata"]["uid"].as_str().is_none_or(str::is_empty);
     let sent = match child_mut(new, "metadata").remove("managedFields") {
@@ -34,7 +35,7 @@ pub fn record_update(
     };
     // Tracking of an object without `managedFields` starts with its first apply.
     if created || !managers.is_empty() {
-        take(&mut managers, new, old, versions, who, &owns);
+        take(&mut managers, new, old, versions, who, owns);
         managers.join_old();
     }
     managers.write(new);
@@ -53,7 +54,7 @@ pub(super) fn take(
     old: &Value,
     versions: &dyn Versions,
     who: &ManagerIdentity<'_>,
-    owns: &dyn Fn(&str) -> bool,
+    owns: Writable,
 ) {
     managers.reconcile(versions);
     let api_version = who.api_version;
@@ -119,7 +120,7 @@ mod tests {
     #[test]
     fn updates_take_ownership_of_changed_fields() {
         let versions = BuiltIn("ConfigMap");
-        let all = |_: &str| true;
+        let all = Writable::All;
         let mut a = json!({"metadata": {"name": "n"}, "data": {"x": "1", "y": "1"}});
         record_update(&mut a, &json!({"metadata": {}}), &versions, &updater("first", "v1", "1"), all);
         a["metadata"]["uid"] = "u".into();
@@ -155,7 +156,7 @@ mod tests {
     #[test]
     fn managed_fields_are_recorded_in_each_managers_api_version() {
         let versions = BuiltIn("Event");
-        let all = |_: &str| true;
+        let all = Writable::All;
         let time = "2026-01-02T03:04:05Z";
         let mut core = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": "m", "reason": "r"});
         record_update(&mut core, &json!({"metadata": {}}), &versions, &updater("old", "v1", time), all);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use isopod_api::Value;
 use isopod_api::schema::Schema;
 
-use super::set::FieldSet;
 use super::walk::{Comparison, compare};
+use super::writable::Writable;
 
 /// The versions of a kind.
 pub trait Versions {
@@ -24,8 +24,8 @@ pub(super) struct Changes<'a> {
     /// The version of the old and the new object.
     pub(super) api_version: &'a str,
     pub(super) versions: &'a dyn Versions,
-    /// Which top-level fields the request may set.
-    pub(super) owns: &'a dyn Fn(&str) -> bool,
+    /// The fields that the request can own.
+    pub(super) owns: Writable,
     pub(super) known: BTreeMap<String, Option<Comparison>>,
 }
 
@@ -50,14 +50,9 @@ impl Changes<'_> {
             }
         };
         for set in [&mut out.added, &mut out.modified, &mut out.removed] {
-            self.may_set(set);
+            self.owns.restrict(set);
         }
         Some(out)
-    }
-
-    /// Leaves out what the request may not set.
-    pub(super) fn may_set(&self, set: &mut FieldSet) {
-        set.retain(|element| (self.owns)(element.trim_start_matches("f:")));
     }
 }
 

@@ -13,7 +13,7 @@ use isopod_apiserver_core::verb::Verb;
 use rand::Rng as _;
 
 use super::storage::{CurrentObject, Outcome, WrittenObject};
-use super::write::{AFTER_MUTATION, Part, Write, name_of};
+use super::write::{AFTER_MUTATION, Write, name_of};
 use crate::layers::{Operation, Rollbacks};
 use crate::limits;
 
@@ -60,7 +60,7 @@ impl Write<'_> {
         }
         self.clean_metadata(&mut object)?;
         self.dedup_owners(&mut object, "");
-        self.record_fields(&mut object, None, Part::Object);
+        self.record_fields(&mut object, None);
         let mut rollbacks = Rollbacks::default();
         let result = self.create_mutated(object, &mut rollbacks).await;
         self.settle(result, &mut rollbacks).await

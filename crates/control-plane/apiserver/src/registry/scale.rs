@@ -27,7 +27,7 @@ fn missing_replicas(resource: &Resource, object: &Value) -> Option<String> {
 }
 
 /// Refuses a write to `scale` that leaves the object without a replica count.
-pub(crate) fn require_replicas(resource: &Resource, object: &Value) -> Result<(), Status> {
+fn require_replicas(resource: &Resource, object: &Value) -> Result<(), Status> {
     match missing_replicas(resource, object) {
         Some(path) => Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty"))),
         None => Ok(()),
@@ -84,6 +84,27 @@ pub(crate) fn rescaled(
             meta.insert(key, value.clone());
         }
     }
+    Ok(new)
+}
+
+/// Takes the replica count and the managers from the result of an apply to `scale`. A count that the apply removed is 0,
+/// as in a Scale, and not the kind's default.
+pub(crate) fn rescaled_by_apply(
+    resource: &Resource,
+    current: &Value,
+    applied: &Value,
+    name: &str,
+) -> Result<Value, Status> {
+    let mut scale = scale_to_patch(resource, applied);
+    if missing_replicas(resource, applied).is_some() && missing_replicas(resource, current).is_none() {
+        scale["spec"] = json!({});
+    }
+    let mut new = rescaled(resource, current, &scale, name)?;
+    let metadata = child_mut(&mut new, "metadata");
+    match applied["metadata"].get("managedFields") {
+        Some(managers) => metadata.insert("managedFields", managers.clone()),
+        None => metadata.remove("managedFields"),
+    };
     Ok(new)
 }
 

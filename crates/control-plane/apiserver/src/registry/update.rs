@@ -87,12 +87,12 @@ impl Write<'_> {
     }
 
     /// The object as the client changes it, with its `managedFields`.
-    async fn changed(&self, part: Part, old: &Value, change: Change<'_>) -> Result<Value, Status> {
+    async fn changed(&self, old: &Value, change: Change<'_>) -> Result<Value, Status> {
         let form = &self.resource.form;
         loop {
             let new = change(old).map(|mut new| {
                 self.dedup_owners(&mut new, "");
-                self.record_fields(&mut new, Some(old), part);
+                self.record_fields(&mut new, Some(old));
                 new
             });
             if !form.asks_webhook() {
@@ -116,7 +116,7 @@ impl Write<'_> {
     ) -> Result<Step, Status> {
         let stored = &self.resource.stored;
         let old = &current.object;
-        let mut new = self.changed(part, old, change).await?;
+        let mut new = self.changed(old, change).await?;
         self.check_name(&mut new)?;
         self.check_revision(&mut new, current.revision)?;
         self.admit(Operation::Update, AdmissionPhase::Mutating, &mut new, old, rollbacks).await?;

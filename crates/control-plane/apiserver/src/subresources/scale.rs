@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Status;
 use isopod_api::{Value, codec, json, patch};
 use isopod_apiserver_core::verb::Verb;
@@ -13,7 +14,7 @@ use crate::options::WriteOptions;
 use crate::registry::Resource;
 use crate::registry::decode::{decode_kind, media, read_body};
 use crate::registry::patch::{Patch, patch_error};
-use crate::registry::scale::{require_replicas, rescaled, scale_of, scale_to_patch};
+use crate::registry::scale::{rescaled, rescaled_by_apply, scale_of, scale_to_patch};
 use crate::registry::write::{Manager, Part};
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
@@ -29,10 +30,18 @@ fn in_accepted_form(ctx: &Ctx, scale: Value, accept: &Accept) -> Value {
 }
 
 /// Translates an applied Scale into an apply configuration for its parent, so that the replica count gets a manager.
-fn configuration(resource: &Resource, scale: &Value, name: &str) -> Result<Value, Status> {
+fn configuration(resource: &Resource, scale: &Value, document: &[u8], name: &str) -> Result<Value, Status> {
     let kind: &str = &resource.form.kind;
     let bare = json!({"apiVersion": resource.api_version(), "kind": kind});
-    if scale["spec"]["replicas"].is_null() { Ok(bare) } else { rescaled(resource, &bare, scale, name) }
+    if scale["spec"]["replicas"].is_null() {
+        // A decoded Scale omits a count of 0, so only the document tells whether it has one.
+        let any = Schema::new(isopod_api::facts::builtin().types().clone(), Ty::Any);
+        let written = codec::decode(document, codec::MediaType::Yaml, &any, codec::FieldValidation::Ignore);
+        if written.map(|written| written.value).unwrap_or_default()["spec"]["replicas"].is_null() {
+            return Ok(bare);
+        }
+    }
+    rescaled(resource, &bare, scale, name)
 }
 
 /// Serves a request to a scale subresource.
@@ -81,9 +90,9 @@ pub(super) async fn serve(
                     let applied =
                         codec::decode(document, codec::MediaType::Yaml, schema, options.field_validation)
                             .map_err(|e| Status::bad_request(e.bad_request("Scale", "v1")))?;
-                    let config = configuration(resource, &applied.value, &info.name)?;
-                    let object = crate::apply::applied(&write, Part::Subresource, current, &config)?;
-                    return require_replicas(resource, &object).map(|()| object);
+                    let config = configuration(resource, &applied.value, document, &info.name)?;
+                    let merged = crate::apply::merged(&write, current, &config)?;
+                    return rescaled_by_apply(resource, current, &merged, &info.name);
                 }
             }
             let scale = codec::normalize(scale, schema, options.field_validation)
