@@ -27,8 +27,20 @@ pub struct PeerCertificates(pub Arc<[CertificateDer<'static>]>);
 
 /// Why credentials were refused; the text goes to the log only, never to the client.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct AuthenticationError(pub String);
+#[error("{message}")]
+pub struct AuthenticationError {
+    /// The reason.
+    pub message: String,
+    /// An audit annotation about the credentials.
+    pub annotation: Option<(&'static str, String)>,
+}
+
+impl AuthenticationError {
+    /// An error without an audit annotation.
+    pub fn new(message: String) -> Self {
+        Self { message, annotation: None }
+    }
+}
 
 /// The result of successful authentication.
 #[derive(Debug, Clone)]

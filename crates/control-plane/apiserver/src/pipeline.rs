@@ -182,8 +182,10 @@ impl ApiServer {
         }
         let Authenticated { user, annotations, warning } = match authenticated {
             Ok(authenticated) => authenticated,
-            Err(status) => {
+            Err(annotation) => {
+                let status = Status::unauthorized();
                 if let Some(record) = record_of(None) {
+                    annotation.into_iter().for_each(|(name, value)| record.annotate(name, value));
                     record.refused(&status);
                 }
                 return Err(status);
@@ -265,14 +267,17 @@ impl ApiServer {
         }
     }
 
-    /// Layer 1: authentication.
-    async fn authenticate(&self, parts: &http::request::Parts) -> Result<Authenticated, Status> {
+    /// Layer 1: authentication. A refusal may have an audit annotation.
+    async fn authenticate(
+        &self,
+        parts: &http::request::Parts,
+    ) -> Result<Authenticated, Option<(&'static str, String)>> {
         if let Some(identity) = parts.extensions.get::<InProcessIdentity>() {
             return Ok(identity.user().clone().into());
         }
         let nobody = PeerCertificates::default();
         let peer = parts.extensions.get::<PeerCertificates>().unwrap_or(&nobody);
-        let mut refused = false;
+        let (mut refused, mut annotation) = (false, None);
         for authenticator in &self.layers().authenticators {
             match authenticator.authenticate(parts, peer).await {
                 Ok(Some(authenticated)) => return Ok(authenticated),
@@ -280,6 +285,7 @@ impl ApiServer {
                 Err(error) => {
                     tracing::debug!(authenticator = authenticator.name(), %error, "credentials refused");
                     refused = true;
+                    annotation = annotation.or(error.annotation);
                 }
             }
         }
@@ -288,7 +294,7 @@ impl ApiServer {
             ANONYMOUS.iter().any(|a| path == *a || path.strip_prefix(a).is_some_and(|r| r.starts_with('/')));
         let only = self.config.authentication.anonymous.as_ref();
         let open = open && only.is_none_or(|only| only.iter().any(|allowed| allowed == path));
-        if refused || !open { Err(Status::unauthorized()) } else { Ok(UserInfo::anonymous().into()) }
+        if refused || !open { Err(annotation) } else { Ok(UserInfo::anonymous().into()) }
     }
 
     /// Layer 2: API Priority and Fairness. Container streams and proxied requests are long-running and take no seat; a

@@ -56,7 +56,9 @@ impl BearerTokens {
         };
         match (webhook.identify(token, audiences, self.audiences(), &self.objects).await, here) {
             (Ok(None), here) => here,
-            (Err(there), Err(here)) => Err(AuthenticationError(format!("{here}, {there}"))),
+            (Err(there), Err(here)) => {
+                Err(AuthenticationError { message: format!("{here}, {there}"), ..here })
+            }
             (there, _) => there,
         }
     }
@@ -114,7 +116,7 @@ impl Authenticator for BearerTokens {
         let Some(Accepted { user, overdue_seconds, secret, .. }) =
             self.identify(&token, self.audiences()).await?
         else {
-            return Err(AuthenticationError("bearer token: nobody knows it".into()));
+            return Err(AuthenticationError::new("bearer token: nobody knows it".into()));
         };
         let overdue = overdue_seconds.map(|seconds| extended::annotation(&user, seconds));
         let annotations = overdue.into_iter().chain(secret.as_ref().map(TokenSecret::annotation)).collect();

@@ -30,7 +30,8 @@ pub(super) async fn authenticate(
     let Some((id, secret)) = split(token) else { return Ok(None) };
     let name = format!("bootstrap-token-{id}");
     let found = objects.get("", "secrets", "kube-system", &name).await;
-    let found = found.map_err(|_| AuthenticationError("bootstrap token: Secrets cannot be read".into()))?;
+    let found =
+        found.map_err(|_| AuthenticationError::new("bootstrap token: Secrets cannot be read".into()))?;
     let Some(object) = found else { return Ok(None) };
     Ok(check(&object, id, secret, now))
 }

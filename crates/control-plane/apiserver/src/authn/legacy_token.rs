@@ -73,7 +73,13 @@ impl ServiceAccountTokens {
         // A refused use counts too, so that the cleaner keeps a Secret that is still needed.
         note_use(objects, &kept, now).await;
         if is_invalidated(&kept) {
-            return Err(refused(&format!("its secret has the label {INVALID_SINCE}")));
+            // The name comes first, as in upstream.
+            let annotation =
+                Some(("authentication.k8s.io/legacy-token-invalidated", format!("{secret}/{namespace}")));
+            return Err(AuthenticationError {
+                annotation,
+                ..refused(&format!("its secret has the label {INVALID_SINCE}"))
+            });
         }
         let ours: Vec<String> = audiences.iter().filter(|a| self.audiences().contains(a)).cloned().collect();
         if ours.is_empty() {
@@ -198,6 +204,9 @@ mod tests {
             verdict(&token, ours, &objects).await,
             format!("its secret has the label {INVALID_SINCE}")
         );
+        let refusal = tokens.authenticate(&token, &[ours.to_owned()], &objects, now).await.err();
+        let annotation = ("authentication.k8s.io/legacy-token-invalidated", "s/ns".to_owned());
+        assert_eq!(refusal.and_then(|refusal| refusal.annotation), Some(annotation));
         unused["metadata"]["labels"] = json!({INVALID_SINCE: ""});
         objects.set("secrets", "ns", "s", Some(unused));
         assert_eq!(verdict(&token, ours, &objects).await, "system:serviceaccount:ns:bot for https://issuer");

@@ -93,7 +93,7 @@ impl Authenticator for RequestHeader {
         // An ordinary client's certificate is not an error here: the next authenticator looks at it.
         let Ok(subject) = self.verifier.verify(&peer.0) else { return Ok(None) };
         if !self.names.is_empty() && !self.names.contains(&subject.common_name) {
-            return Err(AuthenticationError(format!(
+            return Err(AuthenticationError::new(format!(
                 "x509: {:?} is not a trusted front proxy",
                 subject.common_name
             )));

@@ -271,7 +271,7 @@ impl ServiceAccountTokens {
 }
 
 pub(super) fn refused(why: &str) -> AuthenticationError {
-    AuthenticationError(format!("service account token: {why}"))
+    AuthenticationError::new(format!("service account token: {why}"))
 }
 
 /// `aud` may be one string or a list of them.

@@ -98,7 +98,7 @@ impl TokenWebhook {
             None => self
                 .answer(key, token, audiences, objects)
                 .await
-                .map_err(|error| AuthenticationError(error.to_string()))?,
+                .map_err(|error| AuthenticationError::new(error.to_string()))?,
         };
         let Some((user, named)) = found else { return Ok(None) };
         let good = if named.is_empty() { ours } else { &named[..] };

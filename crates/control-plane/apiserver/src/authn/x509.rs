@@ -74,7 +74,9 @@ impl Verifier {
             return Ok(subject.clone());
         }
         let seconds = u64::try_from(now).unwrap_or(0);
-        self.trust.verify(chain, seconds).map_err(|error| AuthenticationError(format!("x509: {error}")))?;
+        self.trust
+            .verify(chain, seconds)
+            .map_err(|error| AuthenticationError::new(format!("x509: {error}")))?;
         let subject = Arc::new(subject_of(chain)?);
         let mut verified = self.verified.lock();
         if verified.len() >= CACHE_ENTRIES_MAX {
@@ -86,7 +88,7 @@ impl Verifier {
 }
 
 fn subject_of(chain: &[CertificateDer<'static>]) -> Result<Subject, AuthenticationError> {
-    let unreadable = || AuthenticationError("x509: certificate cannot be parsed".into());
+    let unreadable = || AuthenticationError::new("x509: certificate cannot be parsed".into());
     let leaf = chain.first().ok_or_else(unreadable)?;
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| unreadable())?;
     let name = certificate.subject();
@@ -95,7 +97,9 @@ fn subject_of(chain: &[CertificateDer<'static>]) -> Result<Subject, Authenticati
     let uid = match uids.map(text).collect::<Vec<_>>().as_slice() {
         [] => String::new(),
         [Some(uid)] if !uid.is_empty() => uid.clone(),
-        _ => return Err(AuthenticationError("x509: expected one UID that is a non-empty string".into())),
+        _ => {
+            return Err(AuthenticationError::new("x509: expected one UID that is a non-empty string".into()));
+        }
     };
     let hex = format!("{:x}", Sha256::digest(leaf));
     let subject = Subject {
@@ -145,7 +149,7 @@ impl Authenticator for ClientCertificate {
             return Ok(None);
         }
         if foreign_page::is_cross_origin(parts) {
-            return Err(AuthenticationError("x509: a browser asks for a page of another origin".into()));
+            return Err(AuthenticationError::new("x509: a browser asks for a page of another origin".into()));
         }
         let subject = self.0.verify(&peer.0)?;
         CERTIFICATE_EXPIRATION.observe((subject.expiry - self.0.clock.now().as_second()) as f64);

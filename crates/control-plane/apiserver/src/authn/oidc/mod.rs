@@ -170,7 +170,7 @@ impl Issuers {
         };
         let Some(issuer) = issuers.iter().find(|issuer| issuer.url == named) else { return Ok(None) };
         let user = issuer.authenticate(token, &claims, now).await;
-        user.map(Some).map_err(|why| AuthenticationError(format!("oidc: {why}")))
+        user.map(Some).map_err(|why| AuthenticationError::new(format!("oidc: {why}")))
     }
 }
 
