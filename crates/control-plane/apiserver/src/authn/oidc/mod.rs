@@ -4,6 +4,7 @@
 //! verified, at most every few seconds, and changes apply immediately. An invalid file leaves the issuers unchanged and
 //! is reported in a metric.
 
+mod distributed;
 mod form;
 mod identity;
 mod provider;
@@ -23,7 +24,8 @@ use super::jwt;
 use crate::layers::AuthenticationError;
 use crate::reload::{self, WatchedFile};
 use crate::trust::{Trust, client_config};
-use identity::{ClaimError, Mapping};
+use distributed::{ClaimCache, ClaimSource, DistributedError};
+use identity::{ClaimError, Mapping, Source};
 use provider::{Provider, SignatureError};
 
 /// The algorithms that an issuer may sign with. HMAC is excluded, since an issuer's keys are public.
@@ -62,6 +64,10 @@ enum TokenError {
     Audience { expected: Vec<String>, actual: Vec<String> },
     #[error(transparent)]
     Claims(ClaimError),
+    #[error("could not expand distributed claims: {0}")]
+    Distributed(#[from] DistributedError),
+    #[error("could not expand distributed claims: {0}")]
+    DistributedToken(Box<TokenError>),
 }
 
 /// A configured JWT authenticator.
@@ -70,6 +76,7 @@ struct Issuer {
     audiences: Vec<String>,
     mapping: Mapping,
     provider: Arc<Provider>,
+    distributed: ClaimCache,
 }
 
 /// The trusted OIDC issuers.
@@ -169,7 +176,7 @@ impl Issuers {
             named => named,
         };
         let Some(issuer) = issuers.iter().find(|issuer| issuer.url == named) else { return Ok(None) };
-        let user = issuer.authenticate(token, &claims, now).await;
+        let user = issuer.authenticate(token, claims, now).await;
         user.map(Some).map_err(|why| AuthenticationError::new(format!("oidc: {why}")))
     }
 }
@@ -178,10 +185,52 @@ impl Issuer {
     async fn authenticate(
         &self,
         token: &str,
-        claims: &Value,
+        mut claims: Value,
         now: Timestamp,
     ) -> Result<UserInfo, TokenError> {
-        self.provider.verify(token).await.map_err(TokenError::Signature)?;
+        self.verify(&self.provider, token, &claims, now).await?;
+        if let Some(Source::Claim { name, .. }) = &self.mapping.groups
+            && let Some(source) = ClaimSource::of(&claims, name)?
+        {
+            // Boxed, or the calls would inflate the future of every request with a token.
+            let groups = Box::pin(self.distributed_claim(token, name, source, now)).await?;
+            claims[name.as_str()] = groups;
+        }
+        crate::expressions::evaluate(|| self.mapping.user(&claims)).map_err(TokenError::Claims)
+    }
+
+    /// Fetches and verifies a claim that a verified token leaves to another server.
+    async fn distributed_claim(
+        &self,
+        token: &str,
+        name: &str,
+        source: ClaimSource<'_>,
+        now: Timestamp,
+    ) -> Result<Value, TokenError> {
+        if let Some(claim) = self.distributed.get(token) {
+            return Ok(claim);
+        }
+        let body =
+            self.provider.download(source.url, source.access_token).await.map_err(DistributedError::Fetch)?;
+        let signed = std::str::from_utf8(&body).unwrap_or_default().trim();
+        let claims = jwt::unverified_claims(signed).ok_or(DistributedError::Malformed)?;
+        let provider = self.distributed.provider(&self.provider, claims["iss"].as_str().unwrap_or_default());
+        let verified = self.verify(&provider, signed, &claims, now).await;
+        verified.map_err(|error| TokenError::DistributedToken(Box::new(error)))?;
+        let claim = claims.get(name).ok_or_else(|| DistributedError::Missing(name.to_owned()))?;
+        self.distributed.put(token, claim.clone());
+        Ok(claim.clone())
+    }
+
+    /// Checks the signature, lifetime and audience of a token.
+    async fn verify(
+        &self,
+        provider: &Arc<Provider>,
+        token: &str,
+        claims: &Value,
+        now: Timestamp,
+    ) -> Result<(), TokenError> {
+        provider.verify(token).await.map_err(TokenError::Signature)?;
         let now = now.as_second();
         let seconds = |claim: &str| claims[claim].as_f64().map(|seconds| seconds as i64);
         if seconds("exp").is_none_or(|end| end <= now) {
@@ -198,7 +247,7 @@ impl Issuer {
             let actual = audiences.into_iter().map(str::to_owned).collect();
             return Err(TokenError::Audience { expected: self.audiences.clone(), actual });
         }
-        crate::expressions::evaluate(|| self.mapping.user(claims)).map_err(TokenError::Claims)
+        Ok(())
     }
 }
 

@@ -73,6 +73,10 @@ pub(super) struct Provider {
     last_fetch: Mutex<Option<Instant>>,
 }
 
+fn well_known(issuer: &str) -> String {
+    format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
+}
+
 impl Provider {
     /// `discovery` overrides the URL of the discovery document. Only `algorithms` are accepted.
     pub(super) fn new(
@@ -85,10 +89,9 @@ impl Provider {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = reqwest::Client::builder().tls_backend_preconfigured(ClientConfig::clone(trust));
         let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();
-        let below = || format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         Ok(Provider {
             issuer: issuer.to_owned(),
-            discovery: discovery.map_or_else(below, str::to_owned),
+            discovery: discovery.map_or_else(|| well_known(issuer), str::to_owned),
             algorithms,
             client: client?,
             cached: ArcSwap::default(),
@@ -99,6 +102,22 @@ impl Provider {
     /// A provider for the same issuer with other TLS settings.
     pub(super) fn trusting(&self, trust: &Arc<ClientConfig>) -> Result<Provider, reqwest::Error> {
         Self::new(&self.issuer, Some(&self.discovery), trust, self.algorithms.clone())
+    }
+
+    /// A provider for another issuer with the same TLS settings and algorithms.
+    pub(super) fn sibling(&self, issuer: &str) -> Provider {
+        Provider {
+            issuer: issuer.to_owned(),
+            discovery: well_known(issuer),
+            algorithms: self.algorithms.clone(),
+            client: self.client.clone(),
+            cached: ArcSwap::default(),
+            last_fetch: Mutex::default(),
+        }
+    }
+
+    pub(super) fn issuer(&self) -> &str {
+        &self.issuer
     }
 
     /// Verifies the token's signature.
@@ -172,7 +191,17 @@ impl Provider {
     }
 
     async fn get(&self, url: &str) -> Result<Value, FetchError> {
-        let mut response = self.client.get(url).send().await.map_err(FetchError::Request)?;
+        let body = self.download(url, None).await?;
+        serde_json::from_slice(&body).map_err(|error| FetchError::Json { url: url.to_owned(), error })
+    }
+
+    /// The body of a successful GET. A redirect to another server does not get the bearer token.
+    pub(super) async fn download(&self, url: &str, token: Option<&str>) -> Result<Vec<u8>, FetchError> {
+        let mut request = self.client.get(url);
+        if let Some(token) = token {
+            request = request.bearer_auth(token);
+        }
+        let mut response = request.send().await.map_err(FetchError::Request)?;
         if !response.status().is_success() {
             return Err(FetchError::Status { url: url.to_owned(), status: response.status() });
         }
@@ -183,6 +212,6 @@ impl Provider {
                 return Err(FetchError::TooLarge { url: url.to_owned() });
             }
         }
-        serde_json::from_slice(&body).map_err(|error| FetchError::Json { url: url.to_owned(), error })
+        Ok(body)
     }
 }

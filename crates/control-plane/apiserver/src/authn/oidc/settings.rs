@@ -7,6 +7,7 @@ use isopod_api::field::{Error as Fault, ErrorList, Path, aggregate};
 use isopod_api::{names, yaml};
 use isopod_cel::{Environment, Program, Type, admission};
 
+use super::distributed::ClaimCache;
 use super::form::{ClaimOrExpression, ClaimRule, Document, Extra, IssuerSettings, Jwt, UserRule};
 use super::identity::{Condition, Mapping, Source};
 use super::provider::Provider;
@@ -86,7 +87,13 @@ fn issuer(
     let provider = Provider::new(&settings.url, discovery, &trust.ok()?, algorithms.to_vec())
         .map_err(|error| faults.push(Fault::internal(&at, error.to_string())));
     let (url, audiences) = (settings.url.clone(), settings.audiences.clone());
-    Some(Issuer { url, audiences, mapping, provider: Arc::new(provider.ok()?) })
+    Some(Issuer {
+        url,
+        audiences,
+        mapping,
+        provider: Arc::new(provider.ok()?),
+        distributed: ClaimCache::default(),
+    })
 }
 
 fn server(settings: &IssuerSettings, path: &Path, own: &[String], faults: &mut ErrorList) {

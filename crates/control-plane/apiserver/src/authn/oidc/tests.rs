@@ -66,6 +66,11 @@ async fn server(keys: Value) -> Server {
             }
             let body = if head.starts_with(b"GET /.well-known/openid-configuration ") {
                 json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string()
+            } else if let Some(rest) = head.strip_prefix(b"GET /claims/") {
+                // The source of distributed claims returns the rest of its path to those with the access token.
+                let rest = String::from_utf8_lossy(rest);
+                let is_allowed = rest.to_lowercase().contains("authorization: bearer access\r\n");
+                rest.split(' ').next().filter(|_| is_allowed).unwrap_or_default().to_owned()
             } else {
                 asked.fetch_add(1, Ordering::Relaxed);
                 keys.lock().to_string()
@@ -336,4 +341,40 @@ async fn a_token_may_list_many_groups() {
     let token = token(&key, &server.url, &json!({"roles": roles}));
     let user = issuers(&by_claims(&server)).authenticate(&token, now()).await.unwrap().unwrap();
     assert_eq!(user.groups.len(), 1001);
+}
+
+#[tokio::test]
+async fn distributed_groups_are_fetched_and_verified() {
+    let (ours, theirs) = (key(), key());
+    let (own, other) = (server(set(&[&ours])).await, server(set(&[&theirs])).await);
+    let mut configuration = by_claims(&own);
+    configuration["jwt"][0]["issuer"]["certificateAuthority"] =
+        format!("{}{}", own.authority, other.authority).into();
+    let issuers = issuers(&configuration);
+    let id_token = |source: Value| {
+        let claims = json!({"iss": own.url, "aud": "cluster", "exp": NOW + 60, "email": "ann",
+            "_claim_names": {"roles": "a"}, "_claim_sources": {"a": source}});
+        jwt::sign(&ours, &claims).unwrap()
+    };
+    let source = |key: &SigningKey, issuer: &str, more: Value| json!({"endpoint": format!("{}/claims/{}", other.url, token(key, issuer, &more)), "access_token": "access"});
+    let groups = async |token: &str| match issuers.authenticate(token, now()).await {
+        Ok(user) => user.unwrap().groups.join(" "),
+        Err(why) => why.to_string(),
+    };
+    for (source, want) in [
+        (source(&ours, &own.url, json!({})), "ext:dev system:authenticated"),
+        (source(&theirs, &other.url, json!({"roles": "ops"})), "ext:ops system:authenticated"),
+        (source(&theirs, &own.url, json!({})), "failed to verify id token signature"),
+        (source(&ours, &own.url, json!({"exp": NOW})), "token is expired"),
+        (source(&ours, &own.url, json!({"aud": "other"})), "expected audience"),
+        (json!({"endpoint": format!("{}/claims/x", other.url)}), "did not return a JWT"),
+        (json!({"endpoint": other.url.replace("https", "http")}), "while getting distributed claim"),
+    ] {
+        let found = groups(&id_token(source)).await;
+        assert!(found.contains(want), "{found}");
+    }
+    assert_eq!(groups(&id_token(json!({"JWT": "aggregated"}))).await, "system:authenticated");
+    // A claim in the token itself is not fetched.
+    let unused = json!({"_claim_names": {"roles": "missing"}});
+    assert_eq!(groups(&token(&ours, &own.url, &unused)).await, "ext:dev system:authenticated");
 }
