@@ -17,6 +17,7 @@ use isopod_apiserver_core::admission::{Criteria, NamespaceMatch, Reinvocation, R
 pub use isopod_apiserver_core::verb::Verb;
 use rustls::pki_types::CertificateDer;
 
+pub use crate::loopback::Loopback;
 pub use crate::objects::{Candidates, Objects, Search};
 use crate::registry::versions::Versions;
 

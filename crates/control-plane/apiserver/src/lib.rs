@@ -29,6 +29,7 @@ mod impersonation;
 pub mod layers;
 mod leases;
 pub mod limits;
+mod loopback;
 mod metrics;
 pub mod negotiate;
 pub mod net;

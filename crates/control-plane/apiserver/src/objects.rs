@@ -8,6 +8,7 @@ use isopod_api::status::Status;
 use isopod_api::{Map, Value};
 
 use crate::egress::Egress;
+use crate::loopback::Loopback;
 
 /// Criteria for [`Objects::search`], which the watch cache can check without decoding an object.
 #[derive(Debug)]
@@ -100,7 +101,7 @@ pub trait Objects: Send + Sync {
         });
         Ok(Box::new(objects.into_iter()))
     }
-    /// The plural of a kind that this server serves, and whether it is namespaced.
+    /// The plural of a kind that this server or an extension API server serves, and whether it is namespaced.
     fn resource_of_kind(&self, _group: &str, _version: &str, _kind: &str) -> Option<(String, bool)> {
         None
     }
@@ -128,6 +129,10 @@ pub trait Objects: Send + Sync {
     /// Dials webhooks and other endpoints named in API objects.
     fn egress(&self) -> Egress {
         Egress::default()
+    }
+    /// The server itself, for requests that must pass through its layers; `None` once it is gone.
+    fn loopback(&self) -> Option<Arc<dyn Loopback>> {
+        None
     }
     /// Deletes an object immediately; a missing object is not an error.
     async fn delete(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<(), Status>;

@@ -4,7 +4,10 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use async_trait::async_trait;
+use isopod_api::Value;
 use isopod_api::identity::UserInfo;
+use isopod_api::status::Status;
 use isopod_client::clock::{Clock, SystemClock};
 use isopod_kv::Store;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +19,7 @@ use crate::definitions::Definitions;
 use crate::flow::Flow;
 use crate::layers::{Layers, Objects};
 use crate::leases::EventLeases;
+use crate::loopback::{self, Loopback};
 use crate::registry::Registry;
 use crate::registry::hooks::Hook;
 use crate::registry::writer::Writer;
@@ -38,7 +42,7 @@ pub enum Error {
     Store,
     /// The built-in objects could not be created.
     #[error("failed to bootstrap built-in objects: {0}")]
-    PostStart(isopod_api::status::Status),
+    PostStart(Status),
 }
 
 /// The Kubernetes API server.
@@ -145,6 +149,8 @@ impl ApiServer {
                 audit,
                 allocator,
             });
+            let loopback = Arc::clone(&server) as Arc<dyn Loopback>;
+            server.objects.loopback.get_or_init(|| Arc::downgrade(&loopback));
             let watches = server.registry.stores.all().iter().map(|feed| {
                 let (started, has_started) = tokio::sync::oneshot::channel();
                 tokio::spawn(Arc::clone(feed).run(server.shutdown.clone(), started));
@@ -239,5 +245,30 @@ impl ApiServer {
     /// The layers.
     pub fn layers(&self) -> &Layers {
         &self.layers
+    }
+}
+
+#[async_trait]
+impl Loopback for ApiServer {
+    async fn request(
+        self: Arc<Self>,
+        method: http::Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Value, Status> {
+        loopback::send(self.in_process(loopback::system_user()), method, path, body).await
+    }
+
+    fn aggregated_resource(&self, group: &str, version: &str, kind: &str) -> Option<(String, bool)> {
+        let entry = self.aggregator.entry(group, version)?;
+        let found = entry["resources"]
+            .as_array()?
+            .iter()
+            .find(|resource| resource["responseKind"]["kind"] == kind)?;
+        Some((found["resource"].as_str()?.to_owned(), found["scope"] == "Namespaced"))
+    }
+
+    fn aggregated_edition(&self) -> u64 {
+        self.aggregator.edition()
     }
 }

@@ -1,12 +1,12 @@
 //! The NamespaceAutoProvision admission plugin: creates a missing namespace when an object is created in it.
 //!
-//! Unlike upstream's, the namespace is written by the server itself, and does not pass through admission.
+//! As in upstream, the namespace is created by `system:apiserver`, and passes through admission itself.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use isopod_api::json;
-use isopod_api::status::Status;
+use isopod_api::status::{Reason, Status};
 
 use crate::layers::{Admission, AdmissionPhase, AdmissionRequest, Objects, Operation, Rollbacks};
 
@@ -46,7 +46,12 @@ impl Admission for NamespaceAutoProvision {
         {
             return Ok(());
         }
-        let created = self.objects.ensure("", "namespaces", "", json!({"metadata": {"name": name}})).await;
-        created.map_err(|status| request.forbidden(status.message))
+        let server =
+            self.objects.loopback().ok_or_else(|| request.forbidden("not ready to handle request"))?;
+        let namespace = json!({"metadata": {"name": name}});
+        match server.request(http::Method::POST, "/api/v1/namespaces", &namespace).await {
+            Err(status) if status.reason != Reason::AlreadyExists => Err(request.forbidden(status.message)),
+            _ => Ok(()),
+        }
     }
 }

@@ -1,11 +1,10 @@
 //! State shared by all writes, and the server's internal access to stored objects for layers, allocators and background
 //! tasks.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
 
 use async_trait::async_trait;
-use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::status::Status;
 use isopod_api::{Map, Value};
 use isopod_client::clock::Clock;
@@ -22,12 +21,10 @@ use crate::config::Config;
 use crate::context::Ctx;
 use crate::egress::Egress;
 use crate::limits;
+use crate::loopback::{Loopback, system_user};
 use crate::objects::{Candidates, Objects, Search};
 use crate::options::WriteOptions;
 use crate::request_info::RequestInfo;
-
-/// The username of the server's own writes.
-const SYSTEM_USER: &str = "system:apiserver";
 
 /// Writes objects: for requests through [`Write`], and for the server itself through [`Objects`].
 #[derive(isopod_thread_safe::ThreadSafe)]
@@ -38,6 +35,8 @@ pub struct Writer {
     hooks: Vec<Arc<dyn Hook>>,
     recent: Recent,
     pub(super) queues: Queues,
+    /// Set once the server exists, which owns the writer.
+    pub(crate) loopback: OnceLock<Weak<dyn Loopback>>,
 }
 
 impl Writer {
@@ -49,7 +48,15 @@ impl Writer {
         hooks: Vec<Arc<dyn Hook>>,
     ) -> Writer {
         let (config, registry, clock) = (Arc::clone(config), Arc::clone(registry), Arc::clone(clock));
-        Writer { config, registry, clock, hooks, recent: Recent::default(), queues: Queues::default() }
+        Writer {
+            config,
+            registry,
+            clock,
+            hooks,
+            recent: Recent::default(),
+            queues: Queues::default(),
+            loopback: OnceLock::new(),
+        }
     }
 
     pub(super) fn hook(&self, stored: &Stored) -> Option<&dyn Hook> {
@@ -59,7 +66,7 @@ impl Writer {
 
     /// Prepares a write by the server itself.
     fn own(&self, group: &str, resource: &str) -> Result<InternalWrite<'_>, Status> {
-        let user = UserInfo::authenticated(SYSTEM_USER, &[GROUP_MASTERS]);
+        let user = system_user();
         let (mut parts, ()) = http::Request::new(()).into_parts();
         parts.headers.insert(http::header::USER_AGENT, http::HeaderValue::from_static("kube-apiserver"));
         let ctx = Ctx::new(user, RequestInfo::default(), parts, self.clock.now());
@@ -138,6 +145,10 @@ impl Registry {
 impl Objects for Writer {
     fn egress(&self) -> Egress {
         self.config.egress.clone()
+    }
+
+    fn loopback(&self) -> Option<Arc<dyn Loopback>> {
+        self.loopback.get()?.upgrade()
     }
 
     async fn get(
@@ -237,6 +248,11 @@ impl Objects for Writer {
     }
 
     fn resource_of_kind(&self, group: &str, version: &str, kind: &str) -> Option<(String, bool)> {
+        if let Some(found) =
+            self.loopback().and_then(|server| server.aggregated_resource(group, version, kind))
+        {
+            return Some(found);
+        }
         let served = self.registry.served();
         let mut all = served.resources().iter().map(|resource| &resource.facts);
         let facts =

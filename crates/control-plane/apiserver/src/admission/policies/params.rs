@@ -1,4 +1,8 @@
 //! Resolves policy parameters: the objects, of any kind, that a binding selects.
+//!
+//! Those of an extension API server are fetched for each request, where upstream watches them.
+
+use std::time::Duration;
 
 use isopod_api::Value;
 use isopod_api::convert::convert;
@@ -6,6 +10,7 @@ use isopod_api::facts::builtin;
 use isopod_api::object::{Object, split_api_version};
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::error::{PolicyError, UnknownParamKind};
 use super::text;
@@ -14,6 +19,11 @@ use crate::layers::{AdmissionRequest, Objects};
 /// The group and plural of CRDs.
 pub(super) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
+/// How long an extension API server may take to return parameters, which is the default timeout of a webhook.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The characters that are escaped in a path segment.
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+
 /// The kind of a policy's parameters.
 #[derive(Debug, Clone)]
 pub(in crate::admission) struct ParamKind {
@@ -21,10 +31,12 @@ pub(in crate::admission) struct ParamKind {
     version: String,
     plural: String,
     namespaced: bool,
-    /// Whether it is a custom resource.
+    /// Whether it is a custom resource or an aggregated one.
     pub custom: bool,
     /// Whether a webhook converts it between versions.
     has_webhook: bool,
+    /// Its kind, if an extension API server serves it.
+    aggregated: Option<String>,
 }
 
 impl ParamKind {
@@ -45,7 +57,16 @@ impl ParamKind {
             namespaced,
             custom,
             has_webhook: false,
+            aggregated: None,
         };
+        let aggregated =
+            objects.loopback().and_then(|server| server.aggregated_resource(group, version, name));
+        if let Some((plural, namespaced)) = aggregated {
+            return Ok(Ok(Some(ParamKind {
+                aggregated: Some(name.to_owned()),
+                ..found(plural, namespaced, true)
+            })));
+        }
         if let Some(facts) = builtin().resource_of_kind(group, version, name) {
             return Ok(Ok(Some(found(facts.plural.to_string(), facts.namespaced, false))));
         }
@@ -101,7 +122,28 @@ impl ParamKind {
         Ok(found.into_iter().map(|param| self.shown(param)).collect())
     }
 
+    /// Gets an object from the extension API server, or their list if `name` is empty.
+    async fn fetch(&self, namespace: &str, name: &str, objects: &dyn Objects) -> Result<Value, Status> {
+        let scope = if namespace.is_empty() { "" } else { "namespaces" };
+        let segments: [&str; 6] = [&self.group, &self.version, scope, namespace, &self.plural, name];
+        let mut path = "/apis".to_owned();
+        for segment in segments.into_iter().filter(|segment| !segment.is_empty()) {
+            path.push('/');
+            path.extend(utf8_percent_encode(segment, SEGMENT));
+        }
+        let server =
+            objects.loopback().ok_or_else(|| Status::service_unavailable("the server is stopping"))?;
+        let nothing = Value::Null;
+        let response =
+            tokio::time::timeout(FETCH_TIMEOUT, server.request(http::Method::GET, &path, &nothing));
+        response.await.map_err(|_| Status::timeout(format!("no response for {path}")))?
+    }
+
     async fn list(&self, namespace: &str, objects: &dyn Objects) -> Result<Vec<Value>, Status> {
+        if self.aggregated.is_some() {
+            let list = self.fetch(namespace, "", objects).await?;
+            return Ok(list["items"].as_array().cloned().unwrap_or_default());
+        }
         match self.has_webhook {
             true => objects.list_converted(&self.group, &self.version, &self.plural, namespace).await,
             false => objects.list(&self.group, &self.plural, namespace).await,
@@ -109,6 +151,12 @@ impl ParamKind {
     }
 
     async fn named(&self, name: &str, namespace: &str, objects: &dyn Objects) -> Result<Vec<Value>, Status> {
+        if self.aggregated.is_some() {
+            return match self.fetch(namespace, name, objects).await {
+                Err(status) if status.code == 404 => Ok(Vec::new()),
+                found => Ok(vec![found?]),
+            };
+        }
         if self.has_webhook {
             let mut all = self.list(namespace, objects).await?;
             all.retain(|param| param["metadata"]["name"] == name);
@@ -137,6 +185,13 @@ impl ParamKind {
 
     /// A stored object in the version that the policy names.
     fn shown(&self, mut param: Value) -> Value {
+        if !param.is_object() {
+            return param;
+        }
+        if let Some(kind) = &self.aggregated {
+            // The items of a list may lack it.
+            param["kind"] = kind.as_str().into();
+        }
         if self.custom {
             param["apiVersion"] = format!("{}/{}", self.group, self.version).into();
             return param;

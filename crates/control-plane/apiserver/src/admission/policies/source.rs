@@ -82,8 +82,8 @@ impl<P> Hook<P> {
 
 struct CompiledPolicies<P> {
     /// The cache revisions that it was built from.
-    seen: [i64; 3],
-    /// Whether it depends on CRDs.
+    seen: [i64; 4],
+    /// Whether it depends on CRDs and extension API servers.
     custom: bool,
     hooks: Arc<Vec<Hook<P>>>,
 }
@@ -107,7 +107,7 @@ impl<P> Source<P> {
         [policies, bindings]: [&'static str; 2],
         compile: fn(&Value) -> P,
     ) -> Source<P> {
-        let none = CompiledPolicies { seen: [-1; 3], custom: false, hooks: Arc::default() };
+        let none = CompiledPolicies { seen: [-1; 4], custom: false, hooks: Arc::default() };
         Source {
             objects: Arc::clone(objects),
             policies,
@@ -150,16 +150,19 @@ impl<P> Source<P> {
         Ok(hooks)
     }
 
-    async fn revisions(&self) -> Result<[i64; 3], Status> {
-        let definitions = match self.compiled.load().custom {
-            true => self.objects.revision(DEFINITIONS.0, DEFINITIONS.1).await?,
-            false => 0,
+    async fn revisions(&self) -> Result<[i64; 4], Status> {
+        let (definitions, aggregated) = match self.compiled.load().custom {
+            true => {
+                let edition = self.objects.loopback().map_or(0, |server| server.aggregated_edition());
+                (self.objects.revision(DEFINITIONS.0, DEFINITIONS.1).await?, edition as i64)
+            }
+            false => (0, 0),
         };
         let policies = self.objects.revision(GROUP, self.policies).await?;
-        Ok([policies, self.objects.revision(GROUP, self.bindings).await?, definitions])
+        Ok([policies, self.objects.revision(GROUP, self.bindings).await?, definitions, aggregated])
     }
 
-    fn fresh(&self, now: [i64; 3]) -> Option<Arc<Vec<Hook<P>>>> {
+    fn fresh(&self, now: [i64; 4]) -> Option<Arc<Vec<Hook<P>>>> {
         let compiled = self.compiled.load();
         let is_fresh = compiled.seen.iter().zip(now).all(|(seen, now)| *seen >= now);
         is_fresh.then(|| Arc::clone(&compiled.hooks))
