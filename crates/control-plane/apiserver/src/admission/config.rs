@@ -18,7 +18,7 @@ use crate::webhook::{KubeconfigError, WebhookUsers};
 
 /// Upstream's plugins that would do nothing here: one is empty, and the other needs a feature gate that isopod lacks.
 const INERT: [&str; 2] = ["AlwaysAdmit", "JobValidation"];
-/// Upstream's plugins that can only be disabled.
+/// Upstream's plugins that isopod lacks, and that do nothing there without an alpha feature gate.
 const UNSUPPORTED: [&str; 1] = ["PodGroupProtection"];
 
 /// An unusable configuration of admission.
@@ -27,8 +27,6 @@ const UNSUPPORTED: [&str; 1] = ["PodGroupProtection"];
 pub enum ConfigError {
     #[error("--{flag}: unknown plugin {name:?}; known plugins: {}", names().join(", "))]
     UnknownPlugin { flag: &'static str, name: String },
-    #[error("--enable-admission-plugins: {0} is not supported")]
-    Unsupported(String),
     #[error("--enable-admission-plugins and --disable-admission-plugins both contain {0}")]
     EnabledAndDisabled(String),
     #[error("failed to read {}", path.display())]
@@ -94,7 +92,7 @@ impl Config {
     /// Checks the lists of plugins.
     ///
     /// # Errors
-    /// If a name is unknown or in both lists, or an enabled plugin is not supported.
+    /// If a name is unknown or in both lists.
     pub fn validate(&self) -> Result<(), ConfigError> {
         for (flag, list) in
             [("enable-admission-plugins", &self.enabled), ("disable-admission-plugins", &self.disabled)]
@@ -108,7 +106,7 @@ impl Config {
                 return Err(ConfigError::EnabledAndDisabled(name.clone()));
             }
             if UNSUPPORTED.contains(&name.as_str()) {
-                return Err(ConfigError::Unsupported(name.clone()));
+                tracing::warn!(plugin = name, "admission plugin is not implemented and has no effect");
             }
         }
         Ok(())
@@ -260,14 +258,13 @@ mod tests {
             let list = |names: &str| names.split_whitespace().map(str::to_owned).collect();
             Config { enabled: list(enabled), disabled: list(disabled), ..Config::default() }
         };
-        let valid = config("AlwaysPullImages AlwaysAdmit", "ImagePolicyWebhook Priority");
+        let valid = config("AlwaysPullImages AlwaysAdmit PodGroupProtection", "ImagePolicyWebhook Priority");
         valid.validate().expect("upstream's names");
         let enabled = ["AlwaysPullImages", "PodResizeValidator", "PodNodeSelector", "Priority"]
             .map(|name| valid.is_enabled(name));
         assert_eq!(enabled, [true, true, false, false]);
         for (enabled, disabled, why) in [
             ("", "Typo", "--disable-admission-plugins: unknown plugin"),
-            ("PodGroupProtection", "", "is not supported"),
             ("Priority", "Priority", "both contain Priority"),
         ] {
             assert!(config(enabled, disabled).validate().expect_err(why).to_string().contains(why));
