@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_component_server::query::percent_decode;
 
 use crate::context::Ctx;
 use crate::layers::Operation;
@@ -12,47 +13,64 @@ use crate::registry::Resource;
 use crate::registry::write::Manager;
 use crate::server::ApiServer;
 
-/// Runs admission for a CONNECT request.
+/// Runs admission for a CONNECT request, and returns its options, such as PodExecOptions, as admission leaves them.
 ///
 /// # Errors
-/// If it is denied, or if a plugin mutates the options, which would have no effect.
-pub(super) async fn admit(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> Result<(), Status> {
+/// If it is malformed or denied.
+pub(super) async fn admit(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> Result<Value, Status> {
+    if ctx.query.has("dryRun") {
+        return Err(Status::bad_request("dryRun is not supported"));
+    }
     let options = WriteOptions::none();
     let manager = Manager::nobody();
     let write = server.write(ctx, resource, &options, &manager);
-    let asked = connection(ctx, resource);
-    let mut object = asked.clone();
+    let mut object = connection(ctx, resource)?;
     write.admit_passing(Operation::Connect, &mut object).await?;
-    if object == asked { Ok(()) } else { Err(Status::internal("options of a connection cannot be changed")) }
+    Ok(object)
 }
 
-/// The options of a connection, such as PodExecOptions.
-fn connection(ctx: &Ctx, resource: &Resource) -> Value {
-    let Some(sub) = resource.subresource(&ctx.info.subresource) else { return Value::Null };
+/// The path that a proxy request asks for, as admission sees it: decoded, and with its trailing slash.
+pub(super) fn proxied_path(ctx: &Ctx) -> String {
+    let rest = percent_decode(&ctx.info.split_rest().1);
+    let start = if rest.is_empty() { "" } else { "/" };
+    let end = if ctx.info.path.ends_with('/') { "/" } else { "" };
+    format!("{start}{rest}{end}")
+}
+
+/// The options that the client has sent.
+fn connection(ctx: &Ctx, resource: &Resource) -> Result<Value, Status> {
+    let sub = resource.subresource(&ctx.info.subresource).ok_or_else(Status::no_such_resource)?;
     let query = &ctx.query;
     let mut options = json!({"kind": sub.kind, "apiVersion": sub.version});
-    if sub.name == "proxy" {
-        options["path"] = format!("/{}", ctx.info.split_rest().1).into();
-        return options;
+    let mut set = |key: &str, value: Value| {
+        if value != "" && value.as_array().is_none_or(|list| !list.is_empty()) {
+            options[key] = value;
+        }
+    };
+    match sub.name {
+        "proxy" => set("path", proxied_path(ctx).into()),
+        "portforward" => set("ports", ports(query)?),
+        name => {
+            for key in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|key| query.flag(key)) {
+                set(key, true.into());
+            }
+            set("container", query.get("container").into());
+            if name == "exec" {
+                set("command", query.all("command").collect());
+            }
+        }
     }
-    for key in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|key| query.flag(key)) {
-        options[key] = true.into();
-    }
-    if query.has("container") {
-        options["container"] = query.get("container").into();
-    }
-    let lists: [(&str, Value); 2] = [("command", query.all("command").collect()), ("ports", ports(query))];
-    for (key, list) in
-        lists.into_iter().filter(|(_, list)| list.as_array().is_some_and(|list| !list.is_empty()))
-    {
-        options[key] = list;
-    }
-    options
+    Ok(options)
 }
 
-/// The ports of a port-forward. The kubelet takes each value as a comma-separated list.
-fn ports(query: &Query) -> Value {
-    query.all("ports").flat_map(|list| list.split(',')).filter_map(|port| port.parse::<u16>().ok()).collect()
+/// The ports of a port-forward. Each value is a comma-separated list.
+fn ports(query: &Query) -> Result<Value, Status> {
+    let parse = |port: &str| {
+        let why =
+            |_| format!("cannot convert to []int32: strconv.ParseUint: parsing {port:?}: invalid syntax");
+        port.parse::<u16>().map_err(why).map_err(Status::bad_request)
+    };
+    query.all("ports").flat_map(|list| list.split(',')).map(parse).collect()
 }
 
 #[cfg(test)]
@@ -61,6 +79,7 @@ mod tests {
 
     #[test]
     fn all_port_forward_ports_are_passed_to_admission() {
-        assert_eq!(ports(&Query::parse(Some("ports=80,443&ports=22"))), json!([80, 443, 22]));
+        assert_eq!(ports(&Query::parse(Some("ports=80,443&ports=22"))), Ok(json!([80, 443, 22])));
+        assert_eq!(ports(&Query::parse(Some("ports=80,x"))).unwrap_err().code, 400);
     }
 }

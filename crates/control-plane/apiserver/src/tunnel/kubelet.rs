@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use http::{Request, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::well_known::FAKE_NODE;
+use isopod_api::{Value, json};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 
@@ -127,9 +127,12 @@ pub(crate) async fn serve(
 ) -> HandlerResult {
     let info = &ctx.info;
     let sub = info.subresource.as_str();
-    if sub == "log" {
+    let options = if sub == "log" {
         check_log_options(ctx)?;
-    }
+        json!({"container": ctx.query.get("container")})
+    } else {
+        connect::admit(server, ctx, resource).await?
+    };
     let pod = server
         .objects
         .get_latest("", "pods", &info.namespace, &info.name)
@@ -138,7 +141,7 @@ pub(crate) async fn serve(
 
     let container = match sub {
         "portforward" => String::new(),
-        _ => container(&pod, ctx.query.get("container"))?,
+        _ => container(&pod, options["container"].as_str().unwrap_or_default())?,
     };
 
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
@@ -148,9 +151,6 @@ pub(crate) async fn serve(
             _ => Err(Status::bad_request(format!("pod {} does not have a host assigned", info.name))),
         };
     }
-    if sub != "log" {
-        connect::admit(server, ctx, resource).await?;
-    }
     let place = format!("{}/{}", encode(&info.namespace), encode(&info.name));
     let path = match sub {
         "log" => format!("/containerLogs/{place}/{}", encode(&container)),
@@ -158,7 +158,7 @@ pub(crate) async fn serve(
         "attach" => format!("/attach/{place}/{}", encode(&container)),
         _ => format!("/portForward/{place}"),
     };
-    let query = query(ctx, sub);
+    let query = query(ctx, sub, &options);
     let uri = if query.is_empty() { path } else { format!("{path}?{query}") };
     let backend = server.kubelet(node).await?;
     if sub == "log" {
@@ -168,8 +168,9 @@ pub(crate) async fn serve(
     }
 }
 
-/// The kubelet's query: its own names for the streams.
-fn query(ctx: &Ctx, sub: &str) -> String {
+/// The kubelet's query: its own names for the streams. `options` are those that admission returned.
+fn query(ctx: &Ctx, sub: &str, options: &Value) -> String {
+    let list = |key: &str| options[key].as_array().into_iter().flatten();
     let mut pairs: Vec<String> = Vec::new();
     match sub {
         "log" => {
@@ -177,17 +178,19 @@ fn query(ctx: &Ctx, sub: &str) -> String {
                 pairs.push(format!("{name}={}", encode(ctx.query.get(name))));
             }
         }
-        "portforward" => pairs.extend(ctx.query.all("ports").map(|p| format!("port={}", encode(p)))),
+        "portforward" => pairs.extend(list("ports").map(|port| format!("port={port}"))),
         _ => {
             for (asked, sent) in
                 [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")]
             {
-                if ctx.query.flag(asked) {
+                if options[asked] == true {
                     pairs.push(format!("{sent}=1"));
                 }
             }
             if sub == "exec" {
-                pairs.extend(ctx.query.all("command").map(|c| format!("command={}", encode(c))));
+                pairs.extend(
+                    list("command").filter_map(Value::as_str).map(|c| format!("command={}", encode(c))),
+                );
             }
         }
     }
@@ -275,7 +278,6 @@ async fn stream(server: &Arc<ApiServer>, ctx: &Ctx, backend: &Backend, uri: &str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_api::json;
 
     #[test]
     fn container_name_is_defaulted_and_validated() {

@@ -53,7 +53,7 @@ pub(crate) async fn serve(
 ) -> HandlerResult {
     let info = &ctx.info;
     let target = Target::parse(&info.name)?;
-    connect::admit(server, ctx, resource).await?;
+    let options = connect::admit(server, ctx, resource).await?;
     let backend = match &*resource.facts.plural {
         "pods" => pod(server, &info.namespace, &target).await?,
         "services" => service(server, &info.namespace, &target).await?,
@@ -68,10 +68,16 @@ pub(crate) async fn serve(
     }
     // A trailing slash means something to many servers.
     let slash = if info.path.ends_with('/') && !rest.is_empty() { "/" } else { "" };
+    let path = match options["path"].as_str().unwrap_or_default() {
+        admitted if admitted == connect::proxied_path(ctx) => format!("{rest}{slash}"),
+        mutated => {
+            Vec::from_iter(mutated.trim_start_matches('/').split('/').map(super::kubelet::encode)).join("/")
+        }
+    };
     let mut request = Request::new(body);
     *request.method_mut() = ctx.parts.method.clone();
     *request.uri_mut() =
-        format!("/{rest}{slash}{query}").parse().map_err(|_| Status::bad_request("invalid proxy path"))?;
+        format!("/{path}{query}").parse().map_err(|_| Status::bad_request("invalid proxy path"))?;
     let identity = &server.config.authentication.front_proxy_headers;
     *request.headers_mut() = forwarded_headers(&ctx.parts.headers, identity, upgrades);
     let host = host(ctx).unwrap_or_else(|| backend.address.to_string());
