@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use super::exec::ExecError;
 use super::trust::{TrustError, explain};
 use crate::egress::DialError;
 use crate::egress::addresses::ResolveError;
@@ -42,6 +43,8 @@ pub(super) enum CredentialsError {
 pub(super) enum SendError {
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    #[error("getting credentials: exec: {0}")]
+    Plugin(#[from] ExecError),
     #[error(transparent)]
     InvalidRequest(#[from] http::Error),
     #[error(transparent)]

@@ -18,6 +18,7 @@ use rustls::pki_types::ServerName;
 
 use super::connection::Connections;
 use super::error::CredentialsError;
+use super::exec::ExecPlugin;
 use super::{Address, Endpoint};
 use crate::trust::{PemError, ShownCertificate, Trust, client_config, read_pem};
 
@@ -46,6 +47,8 @@ pub(super) struct Credentials {
     header: Option<HeaderValue>,
     token_file: Option<PathBuf>,
     certificate: Option<Arc<ShownCertificate>>,
+    /// The source of the token or certificate, if the user has no others.
+    pub(super) plugin: Option<ExecPlugin>,
 }
 
 fn secret(text: &str) -> Result<HeaderValue, CredentialsError> {
@@ -63,7 +66,7 @@ fn text_of(path: &Path) -> Result<String, CredentialsError> {
 }
 
 impl Credentials {
-    /// The `Authorization` header, if there is to be one.
+    /// The `Authorization` header, if the kubeconfig itself gives one.
     pub(super) fn authorization(&self) -> Result<Option<HeaderValue>, CredentialsError> {
         match &self.token_file {
             Some(file) => secret(&format!("Bearer {}", text_of(file)?.trim())).map(Some),
@@ -135,11 +138,10 @@ impl Pem {
     }
 }
 
-pub(super) fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
-    for field in ["exec", "auth-provider"] {
-        if !user[field].is_null() {
-            return Err((field, "only a client certificate, a token or a password is supported".to_owned()));
-        }
+/// Reads the credentials of a user. `cluster` describes the webhook to a credential plugin.
+pub(super) fn credentials(user: &Value, cluster: &Value) -> Result<Credentials, (&'static str, String)> {
+    if !user["auth-provider"].is_null() {
+        return Err(("auth-provider", "not supported; use a credential plugin (exec)".to_owned()));
     }
     let given = |field: &str| user[field].as_str().filter(|text| !text.is_empty());
     let mut made = Credentials::default();
@@ -158,6 +160,11 @@ pub(super) fn credentials(user: &Value) -> Result<Credentials, (&'static str, St
     let certificate = Pem::of(user, "client-certificate-data", "client-certificate")?;
     let key = Pem::of(user, "client-key-data", "client-key")?;
     match (certificate, key) {
+        (None, None) if made.header.is_none() && made.token_file.is_none() && !user["exec"].is_null() => {
+            let plugin = ExecPlugin::new(&user["exec"], cluster).map_err(|why| ("exec", why.to_string()))?;
+            made.certificate = Some(Arc::clone(&plugin.certificate));
+            made.plugin = Some(plugin);
+        }
         (None, None) => {}
         (Some(certificate), Some(key)) => {
             let shown = ShownCertificate::reloading(move |files| {
@@ -172,6 +179,26 @@ pub(super) fn credentials(user: &Value) -> Result<Credentials, (&'static str, St
         (None, Some(_)) => return Err(("client-certificate", "the key needs its certificate".to_owned())),
     }
     Ok(made)
+}
+
+/// A kubeconfig's cluster as a credential plugin gets it: with its CA inline, and with the extension that is meant for it.
+fn described(cluster: &Value) -> Value {
+    let mut described = json!({});
+    for key in ["server", "tls-server-name", "insecure-skip-tls-verify", "certificate-authority-data"] {
+        if !cluster[key].is_null() {
+            described[key] = cluster[key].clone();
+        }
+    }
+    if let Some(Ok(pem)) = cluster["certificate-authority"].as_str().map(|path| text_of(Path::new(path)))
+        && described["certificate-authority-data"].is_null()
+    {
+        described["certificate-authority-data"] = STANDARD.encode(pem).into();
+    }
+    let mut extensions = cluster["extensions"].as_array().into_iter().flatten();
+    if let Some(own) = extensions.find(|entry| entry["name"] == "client.authentication.k8s.io/exec") {
+        described["config"] = own["extension"].clone();
+    }
+    described
 }
 
 fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
@@ -193,7 +220,7 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
         None if is_verified => Trust::Machine,
         None => Trust::Anyone,
     };
-    let credentials = credentials(&user)?;
+    let credentials = credentials(&user, &described(&cluster))?;
     let tls = client_config(trust, credentials.certificate.as_ref(), &["http/1.1"])
         .map_err(|error| ("certificate-authority", error.to_string()))?;
     let name = cluster["tls-server-name"].as_str().filter(|name| !name.is_empty());
@@ -256,10 +283,11 @@ mod tests {
                 "{}",
                 "certificate-authority-data: not base64-encoded PEM",
             ),
+            (good, "{exec: {command: login}}", "exec: invalid apiVersion \"\""),
             (
                 good,
-                "{exec: {command: login}}",
-                "exec: only a client certificate, a token or a password is supported",
+                "{auth-provider: {name: oidc}}",
+                "auth-provider: not supported; use a credential plugin (exec)",
             ),
             (good, "{client-certificate-data: YQ==}", "client-key: the certificate needs its key"),
             (good, "{tokenFile: nowhere}", "tokenFile: nowhere: No such file or directory (os error 2)"),

@@ -17,6 +17,7 @@ mod address;
 mod cache;
 mod connection;
 mod error;
+mod exec;
 mod kubeconfig;
 mod review;
 pub(crate) mod trust;
@@ -173,7 +174,26 @@ impl Endpoint {
         body: &Bytes,
         span: &Span,
     ) -> Result<(Connection, http::Response<Incoming>), SendError> {
-        let authorization = self.credentials.authorization()?;
+        let Some(plugin) = &self.credentials.plugin else {
+            return self.send_as(self.credentials.authorization()?, objects, uri, body, span).await;
+        };
+        // Boxed, or the plugin would inflate the future of every call.
+        let authorization = Box::pin(plugin.authorization(|| self.connections.clear())).await?;
+        let (connection, answer) = self.send_as(authorization.clone(), objects, uri, body, span).await?;
+        if answer.status() == StatusCode::UNAUTHORIZED {
+            plugin.refused(authorization.as_ref()).await;
+        }
+        Ok((connection, answer))
+    }
+
+    async fn send_as(
+        &self,
+        authorization: Option<http::HeaderValue>,
+        objects: &dyn Objects,
+        uri: &str,
+        body: &Bytes,
+        span: &Span,
+    ) -> Result<(Connection, http::Response<Incoming>), SendError> {
         let request = || {
             let mut request = Request::post(uri)
                 .header(header::HOST, &self.authority)

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 
@@ -34,7 +34,7 @@ impl WebhookUsers {
     pub(crate) fn read(path: &Path) -> Result<Self, KubeconfigError> {
         let users = Self(isopod_api::object::value_of(&isopod_client::read_kubeconfig(path)?));
         for entry in users.entries() {
-            credentials(&entry["user"]).map_err(|(field, why)| KubeconfigError::Field {
+            credentials(&entry["user"], &Value::Null).map_err(|(field, why)| KubeconfigError::Field {
                 path: path.to_owned(),
                 field,
                 why,
@@ -70,8 +70,12 @@ impl WebhookUsers {
     pub(crate) fn endpoint(&self, config: &Value) -> Result<Endpoint, ClientConfigError> {
         let mut endpoint = Endpoint::new(config)?;
         let Some(user) = self.user(&endpoint.authority) else { return Ok(endpoint) };
-        let credentials: Credentials =
-            credentials(user).map_err(|(field, why)| ClientConfigError::Credentials { field, why })?;
+        let mut cluster = json!({"server": format!("https://{}{}", endpoint.authority, endpoint.path)});
+        if let Some(bundle) = config.get("caBundle") {
+            cluster["certificate-authority-data"] = bundle.clone();
+        }
+        let credentials: Credentials = credentials(user, &cluster)
+            .map_err(|(field, why)| ClientConfigError::Credentials { field, why })?;
         if let Some(certificate) = credentials.certificate() {
             let mut tls = ClientConfig::clone(&*trust::config(super::ca_bundle(config)?.as_deref())?);
             tls.client_auth_cert_resolver = certificate;
@@ -87,8 +91,6 @@ impl WebhookUsers {
 
 #[cfg(test)]
 mod tests {
-    use isopod_api::json;
-
     use super::*;
 
     #[test]
