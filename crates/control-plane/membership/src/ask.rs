@@ -187,6 +187,7 @@ async fn connect(server: &str, tls: Arc<ClientConfig>) -> Result<(String, TlsStr
     };
     let host = host.trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, url.port_u16().unwrap_or(6443))).await?;
+    stream.set_nodelay(true)?;
     let name = ServerName::try_from(host.to_owned()).context("--server has no host")?;
     Ok((host.to_owned(), tokio_rustls::TlsConnector::from(tls).connect(name, stream).await?))
 }

@@ -36,7 +36,7 @@ impl RegistryFlags {
             is_file_given: self.private_registry.is_some(),
             directory: self.registry_config_path.clone(),
         };
-        let proxies = Proxies::read(|name| std::env::var(name).ok());
+        let proxies = Proxies::of_process().clone();
         let endpoints = move |image: &isopod_cri::Reference| {
             check_registry_files(&files)
                 .map_err(|error| isopod_runtime::Error::Invalid(error.to_string()))?;

@@ -34,7 +34,7 @@ while read -r line; do
     line=$(printf %s "$line" | tr -d '\r')
     case "$line" in
     "") break ;;
-    x-remote-user:*) user=${line#x-remote-user: } ;;
+    X-Remote-User:*) user=${line#X-Remote-User: } ;;
     esac
 done
 answer() {

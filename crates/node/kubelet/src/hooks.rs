@@ -83,7 +83,8 @@ async fn http(h: &HTTPGetAction, c: &Container, pod_ip: &str, limit: Duration) -
     let agent = "kube-lifecycle/1.36";
     let mut plain = h.clone();
     match http_call::get(h, c, pod_ip, agent, limit).await {
-        Ok(_) => return Ok(false),
+        // As in upstream, any response completes the hook.
+        Ok(_) | Err(Failure::Body(_)) => return Ok(false),
         Err(Failure::Plain(_)) => {}
         Err(failure) => return Err(failure),
     }
@@ -91,7 +92,10 @@ async fn http(h: &HTTPGetAction, c: &Container, pod_ip: &str, limit: Duration) -
     if let Some(headers) = &mut plain.http_headers {
         headers.retain(|h| !h.name.eq_ignore_ascii_case("authorization"));
     }
-    http_call::get(&plain, c, pod_ip, agent, limit).await.map(|_| true)
+    match http_call::get(&plain, c, pod_ip, agent, limit).await {
+        Ok(_) | Err(Failure::Body(_)) => Ok(true),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Output of a command, clipped for an event.

@@ -6,6 +6,7 @@ mod tls;
 
 use std::time::Duration;
 
+use isopod_http_connection::client::request_target;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::net::TcpStream;
@@ -61,9 +62,12 @@ pub(crate) struct HttpResponse {
 /// Why there is no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The request could not be built or the response not be read, so the target's health is unknown.
+    /// The request could not be built, so the target's health is unknown.
     #[error("{0}")]
     Unclear(String),
+    /// The target responded, but the body could not be read.
+    #[error("{0}")]
+    Body(String),
     /// The target did not respond.
     #[error("{0}")]
     Unanswered(String),
@@ -106,36 +110,29 @@ pub(crate) async fn get(
 ) -> Result<HttpResponse, Failure> {
     let until = Instant::now() + limit;
     let (url, host) = address(action, c, pod_ip).map_err(|e| Failure::Unclear(e.to_string()))?;
-    let shown = url.to_string();
+    let target = request_target(action.path.as_deref().unwrap_or_default());
+    let shown = format!("{}://{host}{target}", url.scheme());
+    let url = Url::parse(&shown).unwrap_or(url);
     let headers = action.http_headers.as_deref().unwrap_or_default();
     let own = headers.iter().find(|h| h.name.eq_ignore_ascii_case("host")).filter(|h| !h.value.is_empty());
     let host = own.map_or(host, |h| h.value.clone());
-    let ask = HttpRequest { url, host, headers, agent, referer: None };
+    let ask = HttpRequest { url, target, host, headers, agent, referer: None };
     let with_url = |text: String| format!("Get {shown:?}: {text}");
     follow(ask, until).await.map_err(|failure| match failure {
-        Failure::Unclear(text) => Failure::Unclear(text),
+        Failure::Unclear(_) | Failure::Body(_) => failure,
         Failure::Unanswered(text) => Failure::Unanswered(with_url(text)),
         Failure::Plain(text) => Failure::Plain(with_url(text)),
     })
 }
 
-/// The URL and the value of the `Host` header.
+/// The origin and the value of the `Host` header.
 fn address(action: &HTTPGetAction, c: &Container, pod_ip: &str) -> Result<(Url, String), AddressError> {
     let https = action.scheme.as_deref().is_some_and(|s| s.eq_ignore_ascii_case("HTTPS"));
     let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(pod_ip);
     let host = format!("{}:{}", bracketed(host), port(&action.port, c)?);
     let scheme = if https { "https" } else { "http" };
     let origin = format!("{scheme}://{host}");
-    let mut url = Url::parse(&origin).map_err(|source| AddressError::InvalidUrl { origin, source })?;
-    let path = action.path.as_deref().unwrap_or_default();
-    let (path, _fragment) = path.split_once('#').unwrap_or((path, ""));
-    match path.split_once('?') {
-        Some((path, query)) => {
-            url.set_path(path);
-            url.set_query(Some(query));
-        }
-        None => url.set_path(path),
-    }
+    let url = Url::parse(&origin).map_err(|source| AddressError::InvalidUrl { origin, source })?;
     Ok((url, host))
 }
 
@@ -145,20 +142,21 @@ fn bracketed(host: &str) -> String {
 
 async fn follow(mut ask: HttpRequest<'_>, until: Instant) -> Result<HttpResponse, Failure> {
     for _ in 0..REQUESTS_MAX {
-        let (answer, location) = ask.send(until).await?;
-        let Some(location) = location else { return Ok(answer) };
+        let response = ask.send(until).await?;
+        let Some(location) = response.location() else { return response.read(until).await };
         let next = ask
             .url
             .join(&location)
             .map_err(|e| Failure::Unanswered(format!("failed to parse Location header {location:?}: {e}")))?;
         if next.host_str() != ask.url.host_str() {
             // Redirects to other hosts are not followed, so that the kubelet cannot be used as a proxy.
-            return Ok(answer);
+            return response.read(until).await;
         }
         if Url::parse(&location).is_ok() {
             // A relative redirect keeps the `Host` header.
             ask.host = next[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
         }
+        ask.target = next[url::Position::BeforePath..url::Position::AfterQuery].to_owned();
         ask.referer = Some(std::mem::replace(&mut ask.url, next));
     }
     Err(Failure::Unanswered(format!("stopped after {REQUESTS_MAX} redirects")))
@@ -167,11 +165,11 @@ async fn follow(mut ask: HttpRequest<'_>, until: Instant) -> Result<HttpResponse
 /// Opens a TCP connection. Errors are worded as Go's, because users see them.
 pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, DialError> {
     let plain = host.trim_matches(['[', ']']);
-    TcpStream::connect((plain, port)).await.map_err(|source| DialError {
-        host: bracketed(host),
-        port,
-        source,
-    })
+    let stream = TcpStream::connect((plain, port)).await;
+    let stream = stream.map_err(|source| DialError { host: bracketed(host), port, source })?;
+    // This fails only on a connection that has ended already, which its first use reports.
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
 }
 
 #[cfg(test)]
@@ -233,6 +231,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_path_is_sent_as_go_sends_it() {
+        assert_eq!(paths("/a/../b\\c?d='e'", &["/\u{e4}"]).await, ["/a/../b%5Cc?d='e'", "/%C3%A4"]);
+    }
+
+    #[tokio::test]
+    async fn sloppy_responses_and_the_broken_body_of_a_redirect_are_accepted() {
+        let redirect = "HTTP/1.1 302 Found\nLocation: /a\nContent-Length: 9\n\n";
+        let sloppy = "HTTP/1.1  200 OK\r\nContent-Type : text/plain\r\nX: a\r\n b\r\n\r\nfine";
+        let (port, _) = serve(vec![redirect.to_owned(), sloppy.to_owned()]).await;
+        let got = get_local(&action(port, "/", &[])).await;
+        assert_eq!(got, Ok(HttpResponse { status: 200, body: "fine".into() }));
+    }
+
+    #[tokio::test]
     async fn custom_headers_override_defaults_and_survive_redirects() {
         let redirect = answer("307 There\r\nLocation: there", "");
         let (port, asked) = serve(vec![redirect, answer("204 None", ""), answer("200 OK", "")]).await;
@@ -262,7 +274,7 @@ mod tests {
             serve(vec![answer("200 OK", &"x".repeat(1 << 20)), answer("200 OK", "x").replace(": 1", ": 2")])
                 .await;
         assert_eq!(get_local(&action(port, "/", &[])).await.unwrap().body.len(), 10 << 10);
-        assert!(matches!(get_local(&action(port, "/", &[])).await, Err(Failure::Unclear(_))));
+        assert!(matches!(get_local(&action(port, "/", &[])).await, Err(Failure::Body(_))));
     }
 
     fn server_config(version: &'static rustls::SupportedProtocolVersion) -> rustls::ServerConfig {

@@ -256,7 +256,7 @@ impl ProbeTask {
                 }
                 status => Outcome::Failure(format!("HTTP probe failed with statuscode: {status}")),
             },
-            Err(Failure::Unclear(e)) => Outcome::Error(e),
+            Err(Failure::Unclear(e) | Failure::Body(e)) => Outcome::Error(e),
             Err(e) => Outcome::Failure(e.to_string()),
         }
     }

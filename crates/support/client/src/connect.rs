@@ -145,6 +145,17 @@ pub fn unmeasured(config: &kube::Config) -> Result<kube::Client, Box<kube::Error
     Ok(transport::builder(config)?.build())
 }
 
+/// As [`unmeasured`], for a server that is no API server and needs the HTTP settings of `pool`.
+///
+/// # Errors
+/// When the credentials or CA certificates are invalid.
+pub fn with_pool(
+    config: &kube::Config,
+    pool: &hyper_util::client::legacy::Builder,
+) -> Result<kube::Client, Box<kube::Error>> {
+    Ok(transport::builder_with(config, pool)?.build())
+}
+
 fn certificate_auth(cert_pem: &str, key_pem: &str) -> AuthInfo {
     let value = isopod_api::json!({
         "client-certificate-data": STANDARD.encode(cert_pem),

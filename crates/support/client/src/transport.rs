@@ -23,18 +23,28 @@ type Service = BoxService<Request<Body>, Response<Incoming>, BoxError>;
 
 /// Replaces `ClientBuilder::try_from`.
 pub(crate) fn builder(config: &kube::Config) -> Result<ClientBuilder<Service>, kube::Error> {
+    builder_with(config, &legacy::Builder::new(TokioExecutor::new()))
+}
+
+/// As [`builder`], with the HTTP settings of `pool`.
+pub(crate) fn builder_with(
+    config: &kube::Config,
+    pool: &legacy::Builder,
+) -> Result<ClientBuilder<Service>, kube::Error> {
     if let Some(url) = &config.proxy_url {
         return Err(kube::Error::ProxyProtocolUnsupported { proxy_url: Box::new(url.clone()) });
     }
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
+    // Otherwise the first request waits 40 ms for the acknowledgement of the TLS handshake's last message.
+    tcp.set_nodelay(true);
     let tcp =
         tcp.map_response(|io: TokioIo<TcpStream>| Io(TokioIo::new(MonitoredStream::new(io.into_inner()))));
     let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
     connector.set_write_timeout(config.write_timeout);
-    let client: legacy::Client<_, Body> = legacy::Builder::new(TokioExecutor::new()).build(connector);
+    let client: legacy::Client<_, Body> = pool.build(connector);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))

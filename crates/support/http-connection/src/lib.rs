@@ -4,9 +4,12 @@
 //! cost more than the requests themselves. Here the requests are polled together with their connection, and the
 //! responses of one turn are sent in one write. Connections are spread across CPUs. Long-running work in a request must
 //! yield or be spawned, so that it does not block the others.
+//!
+//! [`client`] is the other side: connections to servers that are not isopod's.
 
 #![warn(missing_docs)]
 
+pub mod client;
 mod held;
 
 use std::panic::AssertUnwindSafe;

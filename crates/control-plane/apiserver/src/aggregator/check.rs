@@ -184,8 +184,10 @@ pub(super) async fn fetch(
         let answer = remote.send(address, Remote::get(path, headers)?).await?;
         let (parts, body) = answer.into_parts();
         let body = Limited::new(body, bytes_max).collect().await.map_err(RemoteError::Body)?;
+        let body = isopod_http_connection::client::decoded(&parts.headers, body.to_bytes(), bytes_max);
+        let body = body.map_err(|error| RemoteError::Body(error.into()))?;
         let etag = parts.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default();
-        Ok(Document { code: parts.status, etag: etag.to_owned(), body: body.to_bytes() })
+        Ok(Document { code: parts.status, etag: etag.to_owned(), body })
     };
     let late = |_| {
         Err(RemoteError::FetchTimeout { url: format!("https://{address}{path}"), seconds: timeout.as_secs() })

@@ -12,11 +12,12 @@ use crate::authn::IdentityHeaders;
 use crate::trust::{ShownCertificate, Trust, client_config};
 use http::{HeaderMap, Method, Request, Response, Uri, header};
 use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::apiservices::{Reference, endpoints};
+use isopod_http_connection::client::{declare_empty_body, handshake};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -218,6 +219,7 @@ impl Remote {
         address: SocketAddr,
         mut request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, RemoteError> {
+        declare_empty_body(&mut request);
         let path = request.uri().clone();
         self.retire_outdated_connections();
         let known = self.shared.lock().get(&address).cloned();
@@ -240,7 +242,7 @@ impl Remote {
             *request.uri_mut() = path;
             let host = address.to_string().parse().map_err(|_| RemoteError::BadAddress)?;
             request.headers_mut().insert(header::HOST, host);
-            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+            let (mut sender, connection) = handshake(stream).await?;
             tokio::spawn(connection);
             return Ok(sender.send_request(request).await?);
         }

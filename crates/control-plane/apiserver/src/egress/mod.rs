@@ -6,6 +6,7 @@
 pub(crate) mod addresses;
 mod config;
 mod error;
+mod http_proxy;
 mod konnectivity;
 mod stream;
 
@@ -23,6 +24,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 pub(crate) use error::DialError;
 use error::HandshakeError;
+pub(crate) use http_proxy::HttpProxy;
 pub(crate) use stream::Stream;
 
 /// Maximum size of the proxy's response to CONNECT.
@@ -73,15 +75,16 @@ impl Proxy {
     }
 
     /// Sends CONNECT. Everything after the response headers comes from the target.
-    async fn connect(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
+    /// `headers` are whole lines.
+    async fn connect(&self, address: &str, headers: &str) -> Result<Box<dyn Stream>, DialError> {
         let mut stream = self.dial().await.map_err(|error| DialError::ConnectProxy(Box::new(error)))?;
         let handshake = |error| DialError::ProxyHandshake { address: address.to_owned(), error };
         let failed = |error| handshake(HandshakeError::Io(error));
-        let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+        let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n");
         stream.write_all(request.as_bytes()).await.map_err(failed)?;
         stream.flush().await.map_err(failed)?;
         let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
+        while !answer.ends_with(b"\n\r\n") && !answer.ends_with(b"\n\n") {
             if answer.len() >= ANSWER_BYTES_MAX {
                 return Err(handshake(HandshakeError::ResponseTooLarge));
             }
@@ -89,7 +92,7 @@ impl Proxy {
         }
         let line = String::from_utf8_lossy(&answer);
         let line = line.lines().next().unwrap_or_default();
-        if line.starts_with("HTTP/1.") && line.split(' ').nth(1) == Some("200") {
+        if line.starts_with("HTTP/1.") && line.split_whitespace().nth(1) == Some("200") {
             return Ok(stream);
         }
         Err(DialError::refused(address, line))
@@ -97,6 +100,11 @@ impl Proxy {
 }
 
 impl Egress {
+    /// Whether no egress selector applies.
+    pub(crate) fn is_direct(&self) -> bool {
+        matches!(self.0, DialMode::Direct)
+    }
+
     /// Connects to a socket address.
     pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Box<dyn Stream>, DialError> {
         self.connect_to(&address.to_string()).await
@@ -106,7 +114,7 @@ impl Egress {
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
         match &self.0 {
             DialMode::Direct => Ok(Box::new(tcp(address).await?)),
-            DialMode::HttpConnect(proxy) => proxy.connect(address).await,
+            DialMode::HttpConnect(proxy) => proxy.connect(address, "").await,
             DialMode::Grpc(socket) => konnectivity::connect(socket, address).await,
         }
     }

@@ -23,11 +23,12 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
+use isopod_http_connection::client::{declare_empty_body, handshake};
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +87,7 @@ impl Backend {
     /// Opens a connection, which closes when the sender is dropped.
     async fn open(&self) -> Result<SendRequest<RequestBody>, BackendError> {
         let stream = self.dial().await?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
+        let (sender, connection) = handshake(stream).await?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "backend connection failed");
@@ -96,7 +97,8 @@ impl Backend {
     }
 
     /// Sends one request on a new connection, which ends with the response body or becomes the upgraded stream.
-    async fn send(&self, request: Request<RequestBody>) -> Result<Response<Incoming>, BackendError> {
+    async fn send(&self, mut request: Request<RequestBody>) -> Result<Response<Incoming>, BackendError> {
+        declare_empty_body(&mut request);
         let mut sender = self.open().await?;
         Ok(sender.send_request(request).await?)
     }

@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 
 use isopod_api::Value;
+use isopod_http_connection::client::request_target;
 
 use super::error::{ClientConfigError, SendError};
 use crate::egress::addresses::{ResolveError, check_address, endpoint, external};
 use crate::egress::{Egress, Stream};
 use crate::objects::Objects;
 
+const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
 
 /// The host or Service of a webhook, with its port.
@@ -31,10 +33,16 @@ impl Address {
             return Ok((Address::Service(text("namespace"), text("name"), port), path));
         }
         let url = config["url"].as_str().ok_or(ClientConfigError::NoAddress)?;
-        let url: http::Uri = url.parse().map_err(ClientConfigError::Url)?;
+        // The path may have characters that must be escaped.
+        let host_start = url.find("://").map_or(0, |at| at + 3);
+        let origin = url[host_start..].find(['/', '?', '#']).map_or(url, |at| &url[..host_start + at]);
+        let target = request_target(url);
+        let path = clean_path(target.split('?').next().unwrap_or_default());
+        let url: http::Uri = origin.parse().map_err(ClientConfigError::Url)?;
+        let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("http") { HTTP } else { HTTPS });
         let host = url.host().filter(|host| !host.is_empty()).ok_or(ClientConfigError::NoHost)?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Ok((Address::Host(host, url.port_u16().unwrap_or(HTTPS)), clean_path(url.path())))
+        Ok((Address::Host(host, port), path))
     }
 
     /// The server name that its certificate must be valid for.
@@ -142,6 +150,7 @@ mod tests {
         for (config, want) in [
             (json!({"url": "https://hook.example/a/b"}), "hook.example:443 /a/b"),
             (json!({"url": "https://hook.example//a/./b/../c/"}), "hook.example:443 /a/c"),
+            (json!({"url": "https://hook.example/a b/\u{e4}?c"}), "hook.example:443 /a%20b/%C3%A4"),
             (json!({"url": "https://[::1]:8443"}), "[::1]:8443 /"),
             (json!({"service": {"namespace": "ns", "name": "hook"}}), "hook.ns.svc:443 /"),
             (

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use http::{Request, Response};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
+use isopod_http_connection::client::handshake;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 
@@ -36,15 +36,25 @@ impl Connection {
 /// The TLS settings and idle connections of one server.
 #[derive(Debug)]
 pub(super) struct Connections {
-    trust: Arc<rustls::ClientConfig>,
-    name: ServerName<'static>,
+    /// `None` for plain HTTP.
+    tls: Option<(Arc<rustls::ClientConfig>, ServerName<'static>)>,
     idle: Mutex<Vec<(Instant, Connection)>>,
 }
 
 impl Connections {
     /// Creates a pool for a server whose certificate must be valid for `name`.
     pub(super) fn new(trust: Arc<rustls::ClientConfig>, name: ServerName<'static>) -> Connections {
-        Connections { trust, name, idle: Mutex::default() }
+        Connections { tls: Some((trust, name)), idle: Mutex::default() }
+    }
+
+    /// Creates a pool for a server without TLS.
+    pub(super) fn plain() -> Connections {
+        Connections { tls: None, idle: Mutex::default() }
+    }
+
+    /// The scheme of the server's URL.
+    pub(super) fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
     }
 
     /// Takes the most recently used idle connection, so that the others can expire.
@@ -68,11 +78,12 @@ impl Connections {
     }
 
     /// Performs the TLS and HTTP handshakes on a stream.
-    pub(super) async fn open(&self, stream: Box<dyn Stream>) -> Result<Connection, SendError> {
-        let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.trust));
-        let stream = connector.connect(self.name.clone(), stream).await;
-        let stream: Box<dyn Stream> = Box::new(stream.map_err(SendError::Tls)?);
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(SendError::Handshake)?;
+    pub(super) async fn open(&self, mut stream: Box<dyn Stream>) -> Result<Connection, SendError> {
+        if let Some((trust, name)) = &self.tls {
+            let connector = tokio_rustls::TlsConnector::from(Arc::clone(trust));
+            stream = Box::new(connector.connect(name.clone(), stream).await.map_err(SendError::Tls)?);
+        }
+        let (sender, connection) = handshake(stream).await.map_err(SendError::Handshake)?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "webhook connection failed");

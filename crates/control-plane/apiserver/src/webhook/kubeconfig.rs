@@ -2,7 +2,7 @@
 //!
 //! The file gives the server's URL, how to verify it, and the client credentials. As in upstream, requests go to the
 //! URL's path. Certificates, CAs and tokens in separate files can be rotated at run time; new connections use the
-//! current ones. The server must use HTTPS and is dialed directly.
+//! current ones. A server without TLS gets no credentials, as in upstream.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
 use isopod_api::{Value, json, yaml};
 use isopod_client::connect::ConnectError;
+use isopod_http_connection::client::Proxies;
 use isopod_pki::reload::Files;
 use isopod_pki::{CaBundle, Leaf};
 use rustls::pki_types::ServerName;
@@ -20,6 +21,7 @@ use super::connection::Connections;
 use super::error::CredentialsError;
 use super::exec::ExecPlugin;
 use super::{Address, Endpoint};
+use crate::egress::HttpProxy;
 use crate::trust::{PemError, ShownCertificate, Trust, client_config, read_pem};
 
 /// An unusable webhook kubeconfig. Messages contain no secrets.
@@ -204,13 +206,23 @@ fn described(cluster: &Value) -> Value {
 fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
     let Context { cluster, user } = Context::of(config)?;
     let url = cluster["server"].as_str().unwrap_or_default();
-    if !url.starts_with("https://") {
-        return Err(("server", format!("{url:?} is not an https:// URL")));
+    let is_plain = url.starts_with("http://");
+    if !is_plain && !url.starts_with("https://") {
+        return Err(("server", format!("{url:?} is not an https:// or http:// URL")));
     }
-    if cluster["proxy-url"].as_str().is_some_and(|proxy| !proxy.is_empty()) {
-        return Err(("proxy-url", "webhooks are reached directly".to_owned()));
-    }
+    let proxy = cluster["proxy-url"].as_str().filter(|proxy| !proxy.is_empty()).map(|proxy| {
+        let proxy = proxy.parse().ok().and_then(|proxy| HttpProxy::new(&proxy));
+        proxy.ok_or_else(|| ("proxy-url", "only an http:// URL is supported".to_owned()))
+    });
+    let proxy = proxy.transpose()?;
     let (address, path) = Address::new(&json!({"url": url})).map_err(|why| ("server", why.to_string()))?;
+    let authority = address.authority();
+    if is_plain {
+        tracing::warn!(server = authority, "a webhook is called without TLS");
+        let (connections, credentials) = (Connections::plain(), Credentials::default());
+        return Ok(Endpoint { address, authority, path, connections, credentials, in_cluster: false, proxy });
+    }
+    let proxy = proxy.or_else(|| HttpProxy::of_environment(Proxies::of_process(), &authority));
     let bundle = Pem::of(&cluster, "certificate-authority-data", "certificate-authority")?;
     let is_verified = cluster["insecure-skip-tls-verify"] != true;
     let bundle = bundle.filter(|_| is_verified).map(|pem| CaBundle::reloading(move |files| pem.read(files)));
@@ -226,9 +238,8 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
     let name = cluster["tls-server-name"].as_str().filter(|name| !name.is_empty());
     let name = ServerName::try_from(name.map_or_else(|| address.host(), str::to_owned));
     let name = name.map_err(|error| ("server", error.to_string()))?;
-    let authority = address.authority();
     let connections = Connections::new(tls, name);
-    Ok(Endpoint { address, authority, path, connections, credentials, in_cluster: false })
+    Ok(Endpoint { address, authority, path, connections, credentials, in_cluster: false, proxy })
 }
 
 impl Endpoint {
@@ -269,14 +280,14 @@ mod tests {
         let name = |text: &str| format!("webhook.kubeconfig: {text}");
         for (cluster, user, want) in [
             (
-                "{server: 'http://hook.example'}",
+                "{server: 'ftp://hook.example'}",
                 "{}",
-                "server: \"http://hook.example\" is not an https:// URL",
+                "server: \"ftp://hook.example\" is not an https:// or http:// URL",
             ),
             (
-                "{server: 'https://a', proxy-url: 'http://p'}",
+                "{server: 'https://a', proxy-url: 'socks5://p'}",
                 "{}",
-                "proxy-url: webhooks are reached directly",
+                "proxy-url: only an http:// URL is supported",
             ),
             (
                 "{server: 'https://a', certificate-authority-data: '?'}",
@@ -294,6 +305,37 @@ mod tests {
         ] {
             assert_eq!(load_outcome(cluster, user), name(want));
         }
+    }
+
+    #[tokio::test]
+    async fn a_plain_http_webhook_gets_no_credentials_and_may_answer_sloppily_and_compressed() {
+        use std::io::Write as _;
+        use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = format!("http://{}/events", listener.local_addr().unwrap());
+        let endpoint = endpoint(&json!({
+            "current-context": "c",
+            "contexts": [{"name": "c", "context": {"cluster": "a", "user": "u"}}],
+            "clusters": [{"name": "a", "cluster": {"server": server}}],
+            "users": [{"name": "u", "user": {"token": "s3cret"}}],
+        }));
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"{}") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            let head = b"HTTP/1.1  200\nContent-Type : text/plain\nContent-Encoding: gzip\n\n";
+            let mut response = flate2::write::GzEncoder::new(head.to_vec(), flate2::Compression::fast());
+            response.write_all(b"7").unwrap();
+            stream.write_all(&response.finish().unwrap()).await.unwrap();
+            String::from_utf8(request).unwrap()
+        };
+        let (endpoint, objects) = (endpoint.unwrap(), crate::authn::tests_support::Fixed::new(&[]));
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        let (answer, request) = tokio::join!(endpoint.exchange(&objects, "{}".into(), deadline, 100), serve);
+        assert_eq!(answer.unwrap(), "7");
+        assert!(request.contains("\r\nContent-Length: 2\r\n") && !request.contains("s3cret"), "{request}");
     }
 
     #[test]

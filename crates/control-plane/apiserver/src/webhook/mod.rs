@@ -32,10 +32,11 @@ use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use isopod_api::Value;
+use isopod_http_connection::client::{Proxies, decoded};
 use isopod_traces::Span;
 use rustls::pki_types::ServerName;
 
-use crate::egress::Egress;
+use crate::egress::{Egress, HttpProxy};
 use crate::objects::Objects;
 use address::Address;
 pub(crate) use cache::{CacheKey, ResponseCache};
@@ -78,13 +79,15 @@ impl Failure {
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     address: Address,
-    /// The `host:port` for the Host header.
+    /// The `host:port`.
     authority: String,
     path: String,
     connections: Connections,
     credentials: Credentials,
     /// Whether it is dialed through the cluster egress selector.
     in_cluster: bool,
+    /// Used unless an egress selector applies.
+    proxy: Option<HttpProxy>,
 }
 
 impl Endpoint {
@@ -98,7 +101,12 @@ impl Endpoint {
         let name = ServerName::try_from(address.host())?;
         let authority = address.authority();
         let connections = Connections::new(trust, name);
+        let proxy = match address {
+            Address::Host(..) => HttpProxy::of_environment(Proxies::of_process(), &authority),
+            Address::Service(..) => None,
+        };
         Ok(Endpoint {
+            proxy,
             address,
             authority,
             path,
@@ -133,17 +141,19 @@ impl Endpoint {
         // The timeout is sent in whole seconds, rounded up.
         let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
         let uri = format!("{}?timeout={seconds}s", self.path);
+        let scheme = self.connections.scheme();
         let post_failed =
-            |why: &str| Failure::new(format!("Post \"https://{}{uri}\": {why}", self.authority));
+            |why: &str| Failure::new(format!("Post \"{scheme}://{}{uri}\": {why}", self.authority));
         let mut span = Span::request(&Method::POST, &self.authority, &self.path);
         let answer = async {
             let sent = self.send(objects, &uri, &body, &span).await;
             let (connection, answer) =
                 sent.map_err(|why| Failure { passes: why.is_reset(), ..post_failed(&why.to_string()) })?;
-            let status = answer.status();
-            let says_when = answer.headers().contains_key(header::RETRY_AFTER);
-            let body = match Limited::new(answer.into_body(), answer_bytes_max).collect().await {
-                Ok(body) => body.to_bytes(),
+            let (head, body) = answer.into_parts();
+            let (status, says_when) = (head.status, head.headers.contains_key(header::RETRY_AFTER));
+            let body = match Limited::new(body, answer_bytes_max).collect().await {
+                Ok(body) => decoded(&head.headers, body.to_bytes(), answer_bytes_max)
+                    .map_err(|why| Failure::new(format!("reading the answer: {why}")))?,
                 Err(why) if why.is::<LengthLimitError>() => {
                     return Err(Failure::new(format!("the answer is larger than {answer_bytes_max} bytes")));
                 }
@@ -196,7 +206,7 @@ impl Endpoint {
     ) -> Result<(Connection, http::Response<Incoming>), SendError> {
         let request = || {
             let mut request = Request::post(uri)
-                .header(header::HOST, &self.authority)
+                .header(header::HOST, self.host())
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json, */*")
                 .header(
@@ -217,9 +227,22 @@ impl Endpoint {
             }
         }
         let egress = if self.in_cluster { objects.egress() } else { Egress::default() };
-        let mut connection = self.connections.open(self.address.dial(objects, &egress).await?).await?;
+        let stream = match self.proxy.as_ref().filter(|_| egress.is_direct()) {
+            Some(proxy) => {
+                proxy.connect(&self.authority).await.map_err(|error| SendError::Dial(vec![error]))?
+            }
+            None => self.address.dial(objects, &egress).await?,
+        };
+        let mut connection = self.connections.open(stream).await?;
         let answer = connection.send(request()?).await?;
         Ok((connection, answer))
+    }
+
+    /// The `Host` header. That of a URL has no default port, which virtual hosts may not expect.
+    fn host(&self) -> &str {
+        let default_port = if self.connections.scheme() == "https" { ":443" } else { ":80" };
+        let short = self.authority.strip_suffix(default_port);
+        short.filter(|_| matches!(self.address, Address::Host(..))).unwrap_or(&self.authority)
     }
 }
 

@@ -189,7 +189,7 @@ async fn with_endless_kubelet(mut config: Config) -> Arc<ApiServer> {
         while let Ok((stream, _)) = listener.accept().await {
             let mut stream =
                 BufReader::new(TlsAcceptor::from(server_tls.clone()).accept(stream).await.unwrap());
-            let response = if head(&mut stream).await.contains("upgrade: SPDY") {
+            let response = if head(&mut stream).await.contains("Upgrade: SPDY") {
                 "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: SPDY/3.1\r\n\r\n"
             } else {
                 "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\n.\r\n"

@@ -72,7 +72,7 @@ pub(super) async fn kubelet() -> (u16, Arc<rustls::ClientConfig>) {
                     }
                 } else if line.starts_with("GET /page/?q ") {
                     let told =
-                        request.lines().filter(|l| l.starts_with("host:") || l.starts_with("x-forwarded"));
+                        request.lines().filter(|l| l.starts_with("Host:") || l.starts_with("X-Forwarded"));
                     let page = format!("<a href='/x'>{}</a>", told.collect::<Vec<_>>().join(" "));
                     let head = format!("content-type: text/html\r\ncontent-length: {}\r\n\r\n", page.len());
                     stream.write_all(format!("HTTP/1.1 200 OK\r\n{head}{page}").as_bytes()).await.unwrap();
@@ -189,7 +189,7 @@ async fn proxy_rewrites_links_and_redirects() {
         caller.send("GET", &format!("/api/v1/nodes/n/proxy{path}"), &[("host", "me:1")], Vec::new()).await
     };
     let page = get("/page/?q").await;
-    let told = "host: me:1 x-forwarded-uri: /api/v1/nodes/n/proxy/page/";
+    let told = "Host: me:1 X-Forwarded-Uri: /api/v1/nodes/n/proxy/page/";
     assert_eq!(
         String::from_utf8(page.bytes).unwrap(),
         format!("<a href='/api/v1/nodes/n/proxy/x'>{told}</a>")

@@ -3,8 +3,10 @@
 use super::error::{CallError, ClientError, ValidationError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::header::CONTENT_TYPE;
+use http::StatusCode;
+use http::header::{CONTENT_TYPE, LOCATION};
 use isopod_api::{Value, json};
+use isopod_http_connection::client;
 use isopod_pki::CaBundle;
 use isopod_pki::reload::{Files, Reloading};
 use rustls_pki_types::CertificateDer;
@@ -15,6 +17,10 @@ use std::time::Duration;
 
 /// The default of `httpTimeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The most requests in one redirect chain, as in Go's client.
+const REQUESTS_MAX: usize = 10;
+/// Limit on a decompressed response, which may have the objects of all nodes.
+const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 
 /// An entry of `extenders`. A step whose verb is empty is skipped.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -153,24 +159,47 @@ impl Connection {
             let auth = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
             to.auth_info = isopod_api::object::typed(&auth)?;
         }
-        isopod_client::connect::unmeasured(&to).map_err(ClientError::Build)
+        isopod_client::connect::with_pool(&to, &client::pool()).map_err(ClientError::Build)
     }
 
     pub(super) async fn post(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
-        let request = http::Request::post(format!("/{verb}"))
-            .header(CONTENT_TYPE, "application/json")
-            .body(arguments.to_string().into_bytes())?;
-        let (url, client) = (&self.url, self.client.current());
-        match tokio::time::timeout(self.timeout, client.request_text(request)).await {
-            Err(_) => {
-                Err(CallError::Timeout { url: url.clone(), verb: verb.to_owned(), timeout: self.timeout })
+        let late =
+            || CallError::Timeout { url: self.url.clone(), verb: verb.to_owned(), timeout: self.timeout };
+        tokio::time::timeout(self.timeout, self.exchange(verb, arguments)).await.map_err(|_| late())?
+    }
+
+    async fn exchange(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
+        let failed = |error| CallError::Transport(Box::new(error));
+        let (mut path, mut code) = (client::request_target(&format!("/{}", verb.trim_start_matches('/'))), 0);
+        for _ in 0..REQUESTS_MAX {
+            let request = http::Request::post(&path)
+                .header(CONTENT_TYPE, "application/json")
+                .body(kube::client::Body::from(arguments.to_string().into_bytes()))?;
+            let (head, body) = self.client.current().send(request).await.map_err(failed)?.into_parts();
+            if head.status.is_success() {
+                let body = body.collect_bytes().await.map_err(failed)?;
+                let body = client::decoded(&head.headers, body, DECOMPRESSED_BYTES_MAX)?;
+                // As Go's decoder, this ignores what follows the first value.
+                return Ok(Value::deserialize(&mut serde_json::Deserializer::from_slice(&body))?);
             }
-            Ok(Err(kube::Error::Api(status))) => {
-                Err(CallError::Status { url: url.clone(), verb: verb.to_owned(), code: status.code })
+            code = head.status.as_u16();
+            let keeps_body =
+                matches!(head.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
+            let location = head.headers.get(LOCATION).filter(|_| keeps_body).and_then(|to| to.to_str().ok());
+            match location.and_then(|location| self.below_prefix(location)) {
+                Some(next) => path = next.to_owned(),
+                None => break,
             }
-            Ok(Err(error)) => Err(CallError::Transport(Box::new(error))),
-            Ok(Ok(text)) => serde_json::from_str(&text).map_err(CallError::Decode),
         }
+        Err(CallError::Status { url: self.url.clone(), verb: verb.to_owned(), code })
+    }
+
+    /// The rest of a URL or an absolute path that begins with the extender's `urlPrefix`.
+    fn below_prefix<'a>(&self, location: &'a str) -> Option<&'a str> {
+        let path = client::request_target(&self.url);
+        let rest =
+            location.strip_prefix(&self.url).or_else(|| location.strip_prefix(path.trim_end_matches('/')));
+        rest.filter(|rest| rest.starts_with('/') && !rest.starts_with("//"))
     }
 }
 
@@ -217,5 +246,31 @@ mod tests {
         assert!(connection.post("filter", &arguments).await.is_err());
         write(&new);
         isopod_testkit::until_reloaded(async || connection.post("filter", &arguments).await.is_ok()).await;
+    }
+
+    #[tokio::test]
+    async fn an_extender_may_redirect_below_its_prefix_and_answer_sloppily() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url_prefix = format!("http://{}/api", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut request = Vec::new();
+                while !request.ends_with(b"{}") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                let response = match String::from_utf8(request).unwrap().split(' ').nth(1).unwrap() {
+                    "/api/filter" => "308 Moved\nConnection: close\nLocation: /api/filter/\n\n",
+                    "/api/filter/" => "200\nContent-Type : text/plain\nX: a\n b\n\n7\nmore",
+                    _ => "307 Moved\nConnection: close\nLocation: /other\n\n",
+                };
+                stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
+            }
+        });
+        let connection =
+            Connection::new(&ExtenderConfig { url_prefix, ..ExtenderConfig::default() }).unwrap();
+        assert_eq!(connection.post("filter", &json!({})).await.unwrap(), json!(7));
+        let refused = connection.post("bind", &json!({})).await.unwrap_err().to_string();
+        assert!(refused.ends_with("code 307"), "{refused}");
     }
 }

@@ -15,6 +15,8 @@ pub(crate) enum CallError {
     Status { url: String, verb: String, code: u16 },
     #[error(transparent)]
     Decode(#[from] serde_json::Error),
+    #[error(transparent)]
+    Decompress(#[from] std::io::Error),
     /// The `Error` field of the extender's response.
     #[error("{0}")]
     Reported(String),

@@ -9,7 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_cri::BoxedIo;
 use k8s_openapi::api::core::v1::HTTPHeader;
 use tokio::time::{Instant, timeout_at};
-use url::{Position, Url};
+use url::Url;
 
 use super::{Failure, HttpResponse, connect, tls};
 
@@ -22,6 +22,8 @@ const CLIENT_SET_HEADERS: [&str; 5] =
 /// One HTTP request of a probe or hook.
 pub(super) struct HttpRequest<'a> {
     pub(super) url: Url,
+    /// The path and query to send. The URL has them normalized.
+    pub(super) target: String,
     /// Value of the `Host` header.
     pub(super) host: String,
     pub(super) headers: &'a [HTTPHeader],
@@ -30,10 +32,31 @@ pub(super) struct HttpRequest<'a> {
     pub(super) referer: Option<Url>,
 }
 
+/// A response whose body is unread.
+pub(super) struct Head {
+    response: Response<Incoming>,
+    _connection: AbortOnDrop,
+}
+
+impl Head {
+    /// Where it redirects to.
+    pub(super) fn location(&self) -> Option<String> {
+        let is_redirect = matches!(self.response.status().as_u16(), 301 | 302 | 303 | 307 | 308);
+        let to = self.response.headers().get(LOCATION).filter(|to| is_redirect && !to.is_empty())?;
+        Some(String::from_utf8_lossy(to.as_bytes()).into_owned())
+    }
+
+    pub(super) async fn read(self, until: Instant) -> Result<HttpResponse, Failure> {
+        let status = self.response.status().as_u16();
+        let body = timeout_at(until, read(self.response.into_body())).await;
+        let body = body.map_err(|_| Failure::Body("the body took too long".to_owned()))?;
+        Ok(HttpResponse { status, body: body.map_err(|e| Failure::Body(e.to_string()))? })
+    }
+}
+
 impl HttpRequest<'_> {
     fn request(&self) -> Result<Request<Empty<Bytes>>, http::Error> {
-        let mut request =
-            Request::get(&self.url[Position::BeforePath..Position::AfterQuery]).body(Empty::new())?;
+        let mut request = Request::get(&self.target).body(Empty::new())?;
         let headers = request.headers_mut();
         for h in self.headers {
             let name: HeaderName = h.name.parse()?;
@@ -59,20 +82,14 @@ impl HttpRequest<'_> {
         Ok(request)
     }
 
-    /// Sends the request. Returns the response and its redirect location, if any.
-    pub(super) async fn send(&self, until: Instant) -> Result<(HttpResponse, Option<String>), Failure> {
+    /// Sends the request.
+    pub(super) async fn send(&self, until: Instant) -> Result<Head, Failure> {
         let request = self.request().map_err(|e| Failure::Unclear(e.to_string()))?;
-        let (response, _stop) = timeout_at(until, self.exchange(request)).await.map_err(|_| {
+        let (response, stop) = timeout_at(until, self.exchange(request)).await.map_err(|_| {
             let text = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
             Failure::Unanswered(text.to_owned())
         })??;
-        let status = response.status().as_u16();
-        let to = response.headers().get(LOCATION).and_then(|l| l.to_str().ok()).filter(|l| !l.is_empty());
-        let to = to.filter(|_| matches!(status, 301 | 302 | 303 | 307 | 308)).map(str::to_owned);
-        let body = timeout_at(until, read(response.into_body())).await;
-        let body = body.map_err(|_| Failure::Unclear("the body took too long".to_owned()))?;
-        let body = body.map_err(|e| Failure::Unclear(e.to_string()))?;
-        Ok((HttpResponse { status, body }, to))
+        Ok(Head { response, _connection: stop })
     }
 
     async fn exchange(
@@ -103,12 +120,7 @@ async fn over(
     request: Request<Empty<Bytes>>,
 ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
-    // Some servers accept header names only in Go's title case.
-    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
-        .title_case_headers(true)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(failed)?;
+    let (mut sender, connection) = isopod_http_connection::client::handshake(stream).await.map_err(failed)?;
     let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use isopod_api::error_chain::with_causes;
+use isopod_http_connection::client::{self, Proxies};
 use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -54,6 +55,8 @@ pub(super) enum FetchError {
     TooLarge { url: String },
     #[error("{url}: {error}")]
     Json { url: String, error: serde_json::Error },
+    #[error("{url}: {error}")]
+    Encoding { url: String, error: std::io::Error },
     #[error(
         "oidc: issuer did not match the issuer returned by provider, expected {expected:?} got {actual:?}"
     )]
@@ -87,7 +90,8 @@ impl Provider {
     ) -> Result<Provider, reqwest::Error> {
         // reqwest is built without a crypto provider. One that is already installed is kept.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = reqwest::Client::builder().tls_backend_preconfigured(ClientConfig::clone(trust));
+        let builder =
+            client::builder(Proxies::of_process()).tls_backend_preconfigured(ClientConfig::clone(trust));
         let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();
         Ok(Provider {
             issuer: issuer.to_owned(),
@@ -212,6 +216,7 @@ impl Provider {
                 return Err(FetchError::TooLarge { url: url.to_owned() });
             }
         }
-        Ok(body)
+        let body = client::decoded(response.headers(), body.into(), RESPONSE_BYTES_MAX);
+        body.map(Vec::from).map_err(|error| FetchError::Encoding { url: url.to_owned(), error })
     }
 }

@@ -10,7 +10,7 @@ use reqwest::header::{
     ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName,
     InvalidHeaderValue, RANGE, RETRY_AFTER,
 };
-use reqwest::{Certificate, Identity, Method, Proxy, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Certificate, Identity, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
@@ -341,14 +341,11 @@ fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, Cli
     }
     let identity = endpoint.identity.as_ref().map(|pem| Identity::from_pem(pem)).transpose()?;
     let builder = || {
-        let proxies = proxies.clone();
-        let builder = reqwest::Client::builder()
+        let builder = isopod_http_connection::client::builder(proxies)
             .read_timeout(READ_TIMEOUT)
             .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
             .user_agent(USER_AGENT)
             .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .proxy(Proxy::custom(move |url| proxies.of(url)))
             .tls_danger_accept_invalid_certs(endpoint.skip_verify);
         identity.iter().cloned().fold(builder, reqwest::ClientBuilder::identity)
     };

@@ -11,7 +11,6 @@ mod endpoint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
 mod host;
-mod proxy;
 mod redirect;
 mod retry;
 #[cfg(test)]
@@ -25,7 +24,7 @@ pub use auth::Credentials;
 pub(super) use blob::PartialBlob;
 pub use endpoint::{Endpoint, Endpoints, Registries};
 use host::Host;
-pub use proxy::Proxies;
+pub use isopod_http_connection::client::Proxies;
 
 use super::config::{Manifest, check_digest};
 use crate::error::Error;

@@ -1,9 +1,12 @@
 //! HTTP proxy selection, following Go's `http.ProxyFromEnvironment` as containerd and others do.
 
 use std::net::IpAddr;
+use std::sync::OnceLock;
 
 use ipnet::IpNet;
 use reqwest::Url;
+
+static OF_PROCESS: OnceLock<Proxies> = OnceLock::new();
 
 /// The proxy settings from the environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,8 +43,19 @@ impl Proxies {
         }
     }
 
+    /// Makes these the settings of the process. Only the first call has an effect.
+    pub fn install(self) {
+        let _ = OF_PROCESS.set(self);
+    }
+
+    /// The settings that the binary has [installed](Self::install); no proxy if it has not.
+    pub fn of_process() -> &'static Self {
+        static NONE: Proxies = Proxies { http: None, https: None, direct: Vec::new() };
+        OF_PROCESS.get().unwrap_or(&NONE)
+    }
+
     /// The proxy for a URL, if any. Loopback addresses are never proxied.
-    pub(super) fn of(&self, url: &Url) -> Option<Url> {
+    pub fn of(&self, url: &Url) -> Option<Url> {
         let proxy = match url.scheme() {
             "https" => self.https.as_ref(),
             _ => self.http.as_ref(),

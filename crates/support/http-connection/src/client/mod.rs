@@ -1,0 +1,168 @@
+//! The HTTP/1.1 client side for servers that are not isopod's: it reads what Go's `net/http` reads, and writes requests
+//! as Go does, because that is what those servers are tested with. See docs/http-clients.md.
+//!
+//! | client | start with | tolerance |
+//! |---|---|---|
+//! | one connection that the caller dialed | [`handshake`] | the response head is repaired before hyper parses it |
+//! | reqwest, hyper's pool | [`builder`], [`pool`] | hyper's own options, which do not cover the status line |
+
+#[cfg(test)]
+mod compat;
+mod head;
+mod proxy;
+mod repaired;
+#[cfg(test)]
+mod samples;
+mod target;
+
+use std::io::{self, Read};
+
+use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderValue, Method, Request};
+use hyper::body::Body;
+use hyper::client::conn::http1::{Builder, Connection, SendRequest};
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use proxy::Proxies;
+pub use repaired::RepairedStream;
+pub use target::request_target;
+
+/// Limit on the header lines of a response. Go has none; hyper reserves memory for all of them.
+const HEADERS_MAX: usize = 4096;
+/// Limit on the head of a response. Go allows 10 MiB; hyper lets the buffers for bodies grow to this size too.
+const HEAD_BYTES_MAX: usize = 2 << 20;
+
+/// Starts HTTP/1.1 on a stream. The caller must poll the connection.
+///
+/// # Errors
+/// As hyper's handshake.
+pub async fn handshake<S, B>(
+    stream: S,
+) -> hyper::Result<(SendRequest<B>, Connection<TokioIo<RepairedStream<S>>, B>)>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    B: Body + 'static,
+    B::Data: Send,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let mut builder = Builder::new();
+    // Some servers know header names only in Go's title case.
+    builder.title_case_headers(true).max_headers(HEADERS_MAX).max_buf_size(HEAD_BYTES_MAX);
+    builder.handshake(TokioIo::new(RepairedStream::new(stream))).await
+}
+
+/// The settings of a reqwest client. It reads no environment variable.
+pub fn builder(proxies: &Proxies) -> reqwest::ClientBuilder {
+    let proxies = proxies.clone();
+    reqwest::Client::builder()
+        .http1_title_case_headers()
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_ignore_invalid_headers_in_responses(true)
+        .http1_max_headers(HEADERS_MAX)
+        .no_proxy()
+        .proxy(reqwest::Proxy::custom(move |url| proxies.of(url)))
+}
+
+/// The settings of a connection pool of hyper.
+pub fn pool() -> legacy::Builder {
+    let mut pool = legacy::Builder::new(TokioExecutor::new());
+    pool.http1_title_case_headers(true)
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_ignore_invalid_headers_in_responses(true)
+        .http1_max_headers(HEADERS_MAX)
+        .http1_max_buf_size(HEAD_BYTES_MAX);
+    pool
+}
+
+/// Whether a request without a body has `Content-Length: 0`. Some servers answer 411 otherwise, and hyper omits it.
+pub fn needs_length(method: &Method) -> bool {
+    matches!(*method, Method::POST | Method::PUT | Method::PATCH)
+}
+
+/// Adds `Content-Length: 0` where Go does.
+pub fn declare_empty_body(request: &mut Request<impl Body>) {
+    let is_empty = request.body().is_end_stream() && !request.headers().contains_key(TRANSFER_ENCODING);
+    if is_empty && needs_length(request.method()) {
+        request.headers_mut().entry(CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
+    }
+}
+
+/// Whether a response's body is compressed with gzip. Go always asks for that, so some servers do it unasked.
+pub fn is_gzipped(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_ENCODING).is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"gzip"))
+}
+
+/// A response's body without its gzip encoding, if it has one.
+///
+/// # Errors
+/// The body is not valid gzip, or decompresses to more than `bytes_max`: [`io::ErrorKind::FileTooLarge`].
+pub fn decoded(headers: &HeaderMap, body: Bytes, bytes_max: usize) -> io::Result<Bytes> {
+    if !is_gzipped(headers) || !body.starts_with(&[0x1f, 0x8b]) {
+        return Ok(body);
+    }
+    let mut plain = Vec::new();
+    MultiGzDecoder::new(&body[..]).take((bytes_max as u64).saturating_add(1)).read_to_end(&mut plain)?;
+    if plain.len() > bytes_max {
+        let message = format!("the response is larger than {bytes_max} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(plain.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Full;
+
+    use super::samples::{self, RESPONSES};
+    use super::*;
+
+    #[tokio::test]
+    async fn sloppy_responses_are_read_and_malformed_ones_refused() {
+        for (response, expected) in RESPONSES {
+            let address = samples::serve(samples::expand(response));
+            assert_eq!(samples::get(address).await, *expected, "{response:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_that_precedes_the_request_is_read() {
+        use tokio::io::AsyncWriteExt;
+        let (near, mut far) = tokio::io::duplex(1024);
+        far.write_all(b"HTTP/1.1 204 No Content\n\n").await.unwrap();
+        let (mut sender, connection) = handshake(near).await.unwrap();
+        tokio::spawn(connection);
+        tokio::task::yield_now().await;
+        let response = sender.send_request(Request::new(Full::<Bytes>::default())).await.unwrap();
+        assert_eq!(response.status(), 204);
+    }
+
+    #[tokio::test]
+    async fn a_response_head_has_a_size_limit() {
+        let response = format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "a".repeat(2 * HEAD_BYTES_MAX));
+        assert_eq!(samples::get(samples::serve(response.into_bytes())).await, "error");
+    }
+
+    #[test]
+    fn an_empty_body_is_declared_for_methods_that_usually_have_one() {
+        for (method, body, length) in
+            [("POST", "", true), ("PUT", "", true), ("GET", "", false), ("POST", "a", false)]
+        {
+            let mut request = Request::builder().method(method).body(Full::new(Bytes::from(body))).unwrap();
+            declare_empty_body(&mut request);
+            assert_eq!(request.headers().contains_key(CONTENT_LENGTH), length, "{method} {body:?}");
+        }
+    }
+
+    #[test]
+    fn a_gzipped_body_is_decompressed_up_to_the_limit() {
+        let headers = HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static("GZIP"))]);
+        let body = Bytes::from(samples::gzip(b"12345"));
+        assert_eq!(decoded(&headers, body.clone(), 5).unwrap(), "12345");
+        assert_eq!(decoded(&headers, body.clone(), 4).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert_eq!(decoded(&HeaderMap::new(), body.clone(), 4).unwrap(), body);
+    }
+}
