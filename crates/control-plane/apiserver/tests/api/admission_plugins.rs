@@ -10,8 +10,14 @@ use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::{Admission, AdmissionRequest, Layers, Operation, Rollbacks};
 use tokio::sync::Notify;
 
+use crate::support::extension::{
+    GROUP, SERVICE, aggregating_config, extension, in_network_namespace, reason,
+};
+use crate::support::memory_store::MemoryStore;
 use crate::support::reviewer::Reviewer;
-use crate::support::{ApiResponse, Caller, config, guarded_server, guarded_server_with, stores};
+use crate::support::{
+    ApiResponse, Caller, config, guarded_server, guarded_server_on, guarded_server_with, stores,
+};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 const MERGE: &str = "merge-patch+json";
@@ -238,4 +244,86 @@ async fn a_reservation_that_a_recount_dropped_is_not_released_again() {
         assert_eq!(admin.get(&format!("{quotas}/q")).await.body["status"]["used"]["secrets"], "2");
     }
     server.stop();
+}
+
+const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
+
+/// Creates a validating policy for the creation of a core resource, and its binding.
+async fn enforce(admin: &Caller, resource: &str, mut policy: Value, param_ref: Value) {
+    let rule =
+        json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": [resource]});
+    policy["matchConstraints"] = json!({"resourceRules": [rule]});
+    let binding = json!({"policyName": resource, "validationActions": ["Deny"], "paramRef": param_ref});
+    for (plural, spec) in
+        [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)]
+    {
+        let uri = format!("{REGISTRATION}/{plural}");
+        create(admin, &uri, json!({"metadata": {"name": resource}, "spec": spec})).await;
+        assert_eq!(admin.get(&uri).await.code, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_provisioned_namespace_passes_admission() {
+    let enabled = vec!["NamespaceAutoProvision".to_owned()];
+    let server = guarded_server_with(|config| config.admission.enabled = enabled).await;
+    let admin = Caller::new(&server);
+    let expression = "object.metadata.name == 'good' && request.userInfo.username == 'system:apiserver'";
+    enforce(&admin, "namespaces", json!({"validations": [{"expression": expression}]}), Value::Null).await;
+    create(&admin, "/api/v1/namespaces/good/configmaps", named("c")).await;
+    let refused = admin.post("/api/v1/namespaces/bad/configmaps", &named("c")).await;
+    assert_refused(&refused, 403, "ValidatingAdmissionPolicy 'namespaces'");
+    assert_eq!(admin.get("/api/v1/namespaces/bad").await.code, 404);
+    server.stop();
+}
+
+#[test]
+fn aggregated_kinds_can_be_policy_parameters_and_blocked_owners() {
+    in_network_namespace(|| async {
+        let (mut config, pki) = aggregating_config();
+        config.admission.enabled = vec!["OwnerReferencesPermissionEnforcement".to_owned()];
+        let server = guarded_server_on(config, MemoryStore::new()).await;
+        let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &[]));
+        let api_version = format!("{GROUP}/v1");
+        for (resource, shown, mut reference) in [
+            ("secrets", "params.uri", json!({"name": "a:b"})),
+            (
+                "podtemplates",
+                "params.kind + ' ' + params.metadata.name",
+                json!({"namespace": "depot", "selector": {"matchLabels": {"size": "small"}}}),
+            ),
+            ("serviceaccounts", "params.kind", json!({"name": "lost"})),
+        ] {
+            reference["parameterNotFoundAction"] = "Deny".into();
+            let policy = json!({"paramKind": {"apiVersion": api_version, "kind": "Parcel"},
+                "validations": [{"expression": "false", "messageExpression": format!("'got ' + {shown}")}]});
+            enforce(&admin, resource, policy, reference).await;
+        }
+        let post =
+            async |resource: &str, object: Value| admin.post(&format!("{DEFAULT}/{resource}"), &object).await;
+        assert_refused(&post("secrets", named("a")).await, 422, "failed to find resource");
+
+        let extension = extension(&pki).await;
+        extension.service(&admin).await;
+        extension.endpoints(&admin).await;
+        create(&admin, "/apis/apiregistration.k8s.io/v1/apiservices", extension.api_service(GROUP, "v1"))
+            .await;
+        reason(&admin, SERVICE, "Passed").await;
+        // A consistent list waits for the watch cache, from which the proxy reads the condition.
+        admin.get("/apis/apiregistration.k8s.io/v1/apiservices").await;
+        let path = "got /apis/post.example.com/v1/namespaces/default/parcels/a%3Ab";
+        assert_refused(&post("secrets", named("a")).await, 422, path);
+        let template = json!({"metadata": {"name": "a"}, "template": {"spec": pod("1")["spec"]}});
+        assert_refused(&post("podtemplates", template).await, 422, "got Parcel small");
+        assert_refused(&post("serviceaccounts", named("a")).await, 422, "no params found");
+
+        let owner = json!({"apiVersion": api_version, "kind": "Parcel", "name": "p", "uid": "1", "blockOwnerDeletion": true});
+        let (maps, owned) =
+            (format!("{DEFAULT}/configmaps"), json!({"metadata": {"name": "c", "ownerReferences": [owner]}}));
+        grant(&admin, "create", "configmaps", Value::Null).await;
+        assert_refused(&jane.post(&maps, &owned).await, 403, "you can't set finalizers on");
+        grant(&admin, "update", "parcels/finalizers", json!(["p"])).await;
+        create(&jane, &maps, owned).await;
+        server.stop();
+    });
 }

@@ -9,12 +9,13 @@ use crate::support::{AUDIT_ANNOTATION, AdminAuthenticator, Caller, config, serve
 use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::audit;
-use isopod_apiserver::layers::{Layers, PeerCertificates};
+use isopod_apiserver::layers::{Authenticated, AuthenticationError, Authenticator, Layers, PeerCertificates};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const EVERYTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
 const HIDDEN: &str = "aGlkZGVuLXZhbHVl";
 
 async fn server(
@@ -239,5 +240,60 @@ async fn request_of_a_disconnected_client_is_audited() {
         event["annotations"][AUDIT_ANNOTATION.0], AUDIT_ANNOTATION.1,
         "what authentication notes is in the event"
     );
+    server.stop();
+}
+
+#[tokio::test]
+async fn a_deprecated_version_names_the_release_that_removes_it() {
+    let (directory, mut config) = (tempfile::tempdir().unwrap(), config());
+    let log = audit::log::Config { path: path(&directory), ..audit::log::Config::default() };
+    config.audit = Some(audit::Config {
+        policy: audit::parse_policy(EVERYTHING).unwrap(),
+        log: Some(log),
+        webhook: None,
+    });
+    config.runtime_config = isopod_apiserver::RuntimeConfig::parse(&["api/beta=true".to_owned()]).unwrap();
+    let server = server_of(config, MemoryStore::new(), |_| {}).await;
+    let caller = Caller::new(&server);
+    let answer = caller.get("/apis/networking.k8s.io/v1beta1/ipaddresses").await;
+    let warning =
+        "299 - \"networking.k8s.io/v1beta1 IPAddress is deprecated in v1.34+, unavailable in v1.37+\"";
+    assert_eq!(answer.headers["warning"], warning);
+    let (text, events) = read(&server, &path(&directory));
+    assert!(events.iter().any(|event| event["annotations"]["k8s.io/removed-release"] == "1.37"), "{text}");
+    let metrics = String::from_utf8(caller.get("/metrics").await.bytes).unwrap();
+    assert!(metrics.contains("removed_release=\"1.37\",resource=\"ipaddresses\""));
+    server.stop();
+}
+
+/// Refuses every request, with an audit annotation.
+struct Refusing;
+
+#[async_trait::async_trait]
+impl Authenticator for Refusing {
+    fn name(&self) -> &'static str {
+        "Refusing"
+    }
+
+    async fn authenticate(
+        &self,
+        _: &http::request::Parts,
+        _: &PeerCertificates,
+    ) -> Result<Option<Authenticated>, AuthenticationError> {
+        Err(AuthenticationError {
+            message: "no".to_owned(),
+            annotation: Some(("test/refused", "why".to_owned())),
+        })
+    }
+}
+
+#[tokio::test]
+async fn refused_credentials_keep_their_audit_annotation() {
+    let (server, directory) =
+        server(Some(EVERYTHING), |layers| layers.authenticators = vec![Arc::new(Refusing)]).await;
+    let request = http::Request::get(MAPS).body(isopod_apiserver::RequestBody::default()).unwrap();
+    assert_eq!(Arc::clone(&server).handle(request).await.status(), 401);
+    let (text, events) = read(&server, &path(&directory));
+    assert!(events.iter().any(|event| event["annotations"]["test/refused"] == "why"), "{text}");
     server.stop();
 }

@@ -178,3 +178,15 @@ async fn an_object_that_fits_only_without_managed_fields_loses_them() {
     assert_eq!((created.code, &created.body["metadata"]["managedFields"]), (201, &Value::Null));
     server.stop();
 }
+
+#[tokio::test]
+async fn a_pod_can_be_deleted_while_the_store_is_full() {
+    let server = server_of(config(), embedded(&SimStorage::new(1)), |_| {}).await;
+    let (caller, pods) = (Caller::new(&server), "/api/v1/namespaces/default/pods");
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    assert_eq!(caller.post(pods, &pod).await.code, 201);
+    fill(&caller).await;
+    assert_eq!(caller.delete(&format!("{pods}/p"), &Value::Null).await.code, 200);
+    assert_eq!(caller.get(&format!("{pods}/p")).await.code, 404);
+    server.stop();
+}

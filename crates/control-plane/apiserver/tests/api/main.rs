@@ -43,6 +43,7 @@ mod names;
 mod namespace_scope;
 mod node_authorizer;
 mod node_tunnel;
+mod object_metadata;
 mod other_stores;
 mod quotas;
 mod ratcheting;

@@ -31,3 +31,33 @@ async fn applying_a_scale_takes_ownership_of_replicas() {
         (409, &json!(".spec.replicas"))
     );
 }
+
+#[tokio::test]
+async fn an_applied_scale_sets_zero_or_drops_replicas_to_zero() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let template =
+        json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
+    let deployments = "/apis/apps/v1/namespaces/default/deployments";
+    assert_eq!(caller.post(deployments, &json!({"metadata": {"name": "d"}, "spec": spec})).await.code, 201);
+    for (manager, spec, want) in [
+        ("a", json!({"replicas": 3}), 3),
+        ("a", json!({}), 0),
+        ("a", json!({"replicas": 3}), 3),
+        ("b", json!({}), 3),
+        ("b", json!({"replicas": 0}), 0),
+        ("b", json!({"replicas": 2}), 2),
+        ("a", json!({"replicas": 2}), 2),
+        ("b", json!({}), 2),
+    ] {
+        let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "spec": spec});
+        assert_eq!(
+            caller.apply(&format!("{deployments}/d/scale?force=true"), manager, &scale).await.code,
+            200
+        );
+        let stored = caller.get(&format!("{deployments}/d")).await.body;
+        assert_eq!(stored["spec"]["replicas"], want, "{manager} applies {spec}");
+    }
+    server.stop();
+}

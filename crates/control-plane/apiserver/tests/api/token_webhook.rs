@@ -138,3 +138,26 @@ async fn webhook_failure_gives_401_and_is_not_cached() {
     assert_eq!(waiting.await.unwrap().unwrap()["username"], "ann");
     server.stop();
 }
+
+#[tokio::test]
+async fn a_credential_plugin_runs_again_after_the_webhook_refuses_its_token() {
+    let webhook = Reviewer::start(authenticate).await;
+    let (path, version) = (webhook.kubeconfig(), "client.authentication.k8s.io/v1");
+    let runs = path.with_file_name("runs");
+    let output =
+        json!({"apiVersion": version, "kind": "ExecCredential", "status": {"token": "from-kubeconfig"}});
+    let script = format!("echo >> {}; echo '{output}'", runs.display());
+    let mut kubeconfig = Value::from_json(&std::fs::read(&path).unwrap()).unwrap();
+    kubeconfig["users"][0]["user"] = json!({"exec": {"apiVersion": version, "command": "sh", "args": ["-c", script], "interactiveMode": "Never"}});
+    std::fs::write(&path, kubeconfig.to_string()).unwrap();
+    let tokens = TokenWebhook::new(&path, "v1", Duration::ZERO).unwrap();
+    let server = guarded_server_with(|config| config.authentication.webhook = Some(tokens)).await;
+    for (mode, is_accepted, count) in
+        [(MockMode::Well, true, 1), (MockMode::Fails(401), false, 1), (MockMode::Well, true, 2)]
+    {
+        webhook.manner.send_replace(mode);
+        assert_eq!(whoami(&server, "ann-token").await.is_ok(), is_accepted);
+        assert_eq!(std::fs::read(&runs).unwrap().len(), count, "{mode:?}");
+    }
+    server.stop();
+}

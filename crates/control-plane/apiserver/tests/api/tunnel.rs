@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{AdminAuthenticator, Caller, config, server_of};
+use crate::webhooks::server::{Hook, patch};
 use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::PeerCertificates;
@@ -107,13 +108,16 @@ async fn cluster_with(port: u16, tls: Arc<rustls::ClientConfig>) -> Arc<ApiServe
         layers.authenticators = vec![Arc::new(AdminAuthenticator)]
     };
     let server = server_of(config, MemoryStore::new(), change).await;
-    let caller = Caller::new(&server);
+    add_node_with_pod(&Caller::new(&server), port).await;
+    server
+}
+
+async fn add_node_with_pod(caller: &Caller, port: u16) {
     let node = json!({"metadata": {"name": "n"}, "status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
     assert_eq!(caller.post("/api/v1/nodes", &node).await.code, 201);
     let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}]}});
     assert_eq!(caller.post("/api/v1/namespaces/default/pods", &pod).await.code, 201);
-    server
 }
 
 /// A connection to the server.
@@ -240,5 +244,54 @@ async fn pod_logs_are_served_and_invalid_requests_are_refused() {
     assert_eq!(wrong.body["message"], "container x is not valid for pod p");
     assert_eq!(caller.get(&format!("{pods}/p/log?tailLines=-1")).await.code, 422);
     assert_eq!(caller.get(&format!("{pods}/p/exec?command=a")).await.code, 400);
+    server.stop();
+}
+
+#[tokio::test]
+async fn a_connection_has_the_options_that_a_webhook_sets() {
+    let hook = Hook::start(&["127.0.0.1"], |_, request| {
+        let set =
+            |path: &str, value: isopod_api::Value| json!({"op": "replace", "path": path, "value": value});
+        match request["subResource"].as_str().unwrap() {
+            "exec" => patch(&json!([
+                set("/container", json!("c")),
+                set("/command", json!(["id"])),
+                set("/stdin", json!(false))
+            ])),
+            _ => patch(&json!([set("/path", json!("/old"))])),
+        }
+    })
+    .await;
+    let (port, tls) = kubelet().await;
+    let mut config = config();
+    config.kubelet_tls = Some(isopod_pki::tls::ClientTls::new(tls));
+    config.admission.disabled = vec!["ServiceAccount".to_owned()];
+    let change = Box::new(|layers| isopod_apiserver::layers::Layers {
+        authenticators: vec![Arc::new(AdminAuthenticator)],
+        ..layers
+    });
+    let server = ApiServer::with_layers(config, MemoryStore::new(), change).await.unwrap();
+    server.start().await.unwrap();
+    let caller = Caller::new(&server);
+    add_node_with_pod(&caller, port).await;
+    let rule = json!({"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods/exec", "nodes/proxy"]});
+    let webhook = json!({"name": "a.example.com", "clientConfig": hook.client("/"), "rules": [rule], "sideEffects": "None",
+        "admissionReviewVersions": ["v1"]});
+    let webhooks = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+    assert_eq!(
+        caller.post(webhooks, &json!({"metadata": {"name": "a"}, "webhooks": [webhook]})).await.code,
+        201
+    );
+    assert_eq!(caller.get(webhooks).await.code, 200);
+
+    let mut stream = connect(&server);
+    let answer = request(&mut stream, "exec?stdin=1&stdout=1&command=sh&container=other").await;
+    assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
+    let mut line = String::new();
+    stream.read_line(&mut line).await.unwrap();
+    assert_eq!(line, "GET /exec/default/p/c?output=1&command=id HTTP/1.1\n");
+    assert_eq!(caller.get("/api/v1/nodes/n/proxy/a%20b/").await.code, 302);
+    assert_eq!(hook.take("/")[1]["object"]["path"], "/a b/");
+    assert_eq!(caller.get("/api/v1/nodes/n/proxy/a?dryRun=All").await.code, 400);
     server.stop();
 }

@@ -113,6 +113,13 @@ async fn serve(mut request: Request<Incoming>, manner: MockMode) -> MockResponse
                 "x-kubernetes-group-version-kind": [{"group": GROUP, "version": "v1", "kind": "Parcel"}]}, "other": {}}}),
         );
     }
+    if path.ends_with("/namespaces/depot/parcels") {
+        let parcel = |name: &str| json!({"metadata": {"name": name, "labels": {"size": name}}});
+        return document(json!({"kind": "ParcelList", "items": [parcel("large"), parcel("small")]}));
+    }
+    if path.ends_with("/parcels/lost") {
+        return answer(404, "application/json", json!({"kind": "Status", "code": 404}).to_string());
+    }
     if path.ends_with("/elsewhere") {
         let redirect = Response::builder().status(302).header("location", "https://198.51.100.1/other");
         return redirect.body(Full::default().boxed()).unwrap();
@@ -232,6 +239,13 @@ impl Extension {
 
 /// An API server with a front proxy's certificate, and the keys it is from.
 pub async fn aggregating() -> (Arc<ApiServer>, Pki) {
+    let (config, pki) = aggregating_config();
+    let change = |layers: &mut Layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)];
+    (server_of(config, MemoryStore::new(), change).await, pki)
+}
+
+/// The configuration of such a server.
+pub fn aggregating_config() -> (isopod_apiserver::Config, Pki) {
     let directory = tempfile::tempdir().unwrap();
     let keys = isopod_pki::Config {
         directory: directory.path().to_owned(),
@@ -245,8 +259,7 @@ pub async fn aggregating() -> (Arc<ApiServer>, Pki) {
     let mut config = config();
     config.authentication.front_proxy_headers.username.insert(0, "X-Who".to_owned());
     config.proxy_client = Some(ShownCertificate::new(&pki.front_proxy_client).unwrap());
-    let change = |layers: &mut Layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)];
-    (server_of(config, MemoryStore::new(), change).await, pki)
+    (config, pki)
 }
 
 /// Waits until an APIService's condition has this reason; fails with the actual one.

@@ -21,13 +21,19 @@ impl Watch {
 
     /// The type and the resourceVersion of the next event.
     pub(crate) async fn next(&mut self) -> (String, i64) {
+        let event = self.event().await;
+        let version = event["object"]["metadata"]["resourceVersion"].as_str().unwrap();
+        (event["type"].as_str().unwrap().to_owned(), version.parse().unwrap())
+    }
+
+    /// The next event.
+    pub(crate) async fn event(&mut self) -> Value {
         loop {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.buffer.drain(..=end).collect();
                 let event: Value = serde_json::from_slice(&line).unwrap();
                 assert_ne!(event["type"], "ERROR", "{event}");
-                let version = event["object"]["metadata"]["resourceVersion"].as_str().unwrap();
-                return (event["type"].as_str().unwrap().to_owned(), version.parse().unwrap());
+                return event;
             }
             self.buffer.extend(self.body.frame().await.unwrap().unwrap().into_data().unwrap());
         }
