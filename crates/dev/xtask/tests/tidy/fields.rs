@@ -31,13 +31,13 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "JWT, JWK, OIDC discovery",
-        "alg aud email_verified exp iat isopod iss issuer jti jwks_uri kid nbf node pod \
+        "_claim_names _claim_sources alg aud email_verified exp iat isopod iss issuer jti jwks_uri kid nbf node pod \
          serviceaccount sub use",
     ),
     (
         "kubeconfig and component configuration",
         "certificateAuthority cluster clusterDNS clusterDomain clusters context contexts ignoredResources imagePolicy \
-         numaNode password \
+         extension extensions numaNode password \
          shutdownGracePeriodSeconds tokenFile tracing users",
     ),
     (
