@@ -72,6 +72,12 @@ pub struct Config {
     pub watch_timeout_min: Duration,
     /// How long [`ApiServer::drain`](crate::ApiServer::drain) keeps serving after readiness fails.
     pub shutdown_delay: Duration,
+    /// Whether the listener stays open after that delay, with 429 for new requests, until running ones have finished.
+    pub shutdown_send_retry_after: bool,
+    /// The longest time over which the ends of watches are spread after that delay; zero ends them all at once.
+    pub shutdown_watch_grace: Duration,
+    /// The origins whose pages may call the API; `None` disables CORS.
+    pub cors: Option<Arc<crate::cors::AllowedOrigins>>,
     /// The probability that an HTTP/2 request makes its client reconnect; zero never does.
     pub goaway_chance: f64,
     /// Open connections, of which one address gets half.
@@ -151,6 +157,9 @@ impl Config {
             request_timeout: crate::limits::REQUEST_TIMEOUT,
             watch_timeout_min: crate::limits::WATCH_TIMEOUT_MIN,
             shutdown_delay: Duration::ZERO,
+            shutdown_send_retry_after: false,
+            shutdown_watch_grace: Duration::ZERO,
+            cors: None,
             goaway_chance: 0.0,
             connections_max: crate::limits::CONNECTIONS_MAX,
             streams_per_user_max: crate::limits::STREAMS_PER_USER_MAX,

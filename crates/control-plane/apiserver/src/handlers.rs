@@ -161,7 +161,8 @@ impl ApiServer {
     async fn serve_watch(self: &Arc<Self>, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> HandlerResult {
         let options = ListOptions::parse(&ctx.query, true)?;
         let filter = filter(ctx, resource, &options)?;
-        let (timeout_min, shutdown) = (self.config.watch_timeout_min, self.shutdown.clone());
+        let (timeout_min, shutdown) =
+            (self.config.watch_timeout_min, self.termination.end_of_watch(&ctx.parts));
         self.registry.watch(Arc::clone(ctx), resource, filter, options, timeout_min, shutdown).await
     }
 

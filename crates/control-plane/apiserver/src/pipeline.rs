@@ -98,7 +98,21 @@ impl ApiServer {
         request: Request<RequestBody>,
         info: RequestInfo,
     ) -> Response<Body> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
+        let running = match self.termination.admit(&parts, &info) {
+            Ok(running) => running,
+            Err(refusal) => return refusal.response(&parts),
+        };
+        let origin = self.config.cors.as_ref().and_then(|cors| cors.find(&parts.headers));
+        if let Some(origin) = origin.clone() {
+            if parts.method == http::Method::OPTIONS {
+                let mut preflight = Response::new(Body::empty());
+                *preflight.status_mut() = http::StatusCode::NO_CONTENT;
+                origin.mark(preflight.headers_mut());
+                return preflight;
+            }
+            parts.extensions.insert(origin);
+        }
         if let Some(file) = self.config.console.then(|| console::file(&parts)).flatten() {
             return file;
         }
@@ -154,6 +168,12 @@ impl ApiServer {
         };
         if let Some(schema) = &noted.schema {
             schema.mark(response.headers_mut());
+        }
+        if let Some(origin) = origin {
+            origin.mark(response.headers_mut());
+        }
+        if let Some(running) = running.filter(|_| long) {
+            response = holding(response, running);
         }
         if let Some(record) = noted.record {
             response = recorded(response, record, long);

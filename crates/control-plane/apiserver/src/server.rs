@@ -26,6 +26,7 @@ use crate::registry::writer::Writer;
 use crate::services::Allocator;
 use crate::signing_requests::SignatureCheck;
 use crate::stores::Stores;
+use crate::termination::Termination;
 use crate::{authn, authz, bootstrap};
 
 /// Why the server cannot start.
@@ -67,6 +68,7 @@ pub struct ApiServer {
     pub(crate) shutdown: CancellationToken,
     /// Cancelled when shutdown begins, which may be before the server stops.
     pub(crate) draining: CancellationToken,
+    pub(crate) termination: Termination,
     pub(crate) started: jiff::Timestamp,
     warmed_up: tokio::sync::OnceCell<()>,
     ready: AtomicBool,
@@ -137,6 +139,11 @@ impl ApiServer {
                 scraper: crate::tunnel::scrape::Scraper::default(),
                 tunnels: crate::tunnel::reverse::Tunnels::default(),
                 draining: shutdown.child_token(),
+                termination: Termination::new(
+                    config.shutdown_send_retry_after,
+                    config.shutdown_watch_grace,
+                    &shutdown,
+                ),
                 started: clock.now(),
                 tracer: crate::traces::tracer(&config, &clock),
                 shutdown,
@@ -197,7 +204,8 @@ impl ApiServer {
     }
 
     /// Fails `/readyz` and leaves the `kubernetes` Service, then waits for the shutdown delay while requests are still
-    /// served, so that load balancers stop sending clients before the listener closes.
+    /// served, so that load balancers stop sending clients before the listener closes. Then drains requests and
+    /// watches, if that is configured.
     pub async fn drain(&self) {
         self.draining.cancel();
         let delay = self.config.shutdown_delay;
@@ -205,6 +213,7 @@ impl ApiServer {
             tracing::info!(?delay, "failing readiness checks before shutdown");
             tokio::time::sleep(delay).await;
         }
+        self.termination.run().await;
     }
 
     /// Stops watches and background tasks, and closes connections once their requests finish.

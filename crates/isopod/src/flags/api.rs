@@ -231,6 +231,7 @@ mod tests {
             "--audit-webhook-mode=blocking-strict",
             "--audit-webhook-batch-max-size=0",
             "--goaway-chance=0.5",
+            "--cors-allowed-origins=example.com",
             "--strict-transport-security-directives=always",
             "--tls-min-version=1.3",
             "--tls-cipher-suites=AES",

@@ -1,9 +1,11 @@
 //! API server flags for timeouts, connections and shutdown, under upstream's names.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_api::duration;
-use isopod_apiserver::limits;
+use isopod_apiserver::{AllowedOrigins, limits};
+use isopod_cli::flags::Switch;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Upstream's limit for `--goaway-chance`.
@@ -23,6 +25,17 @@ pub(crate) struct RequestFlags {
     #[arg(long, default_value = "0s", value_parser = duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "API server")]
     shutdown_delay_duration: Duration,
+    /// After the shutdown delay, keep listening and answer new requests with 429 until the running ones have finished
+    #[arg(long, switch = false, help_heading = "API server")]
+    shutdown_send_retry_after: bool,
+    /// After the shutdown delay, end watches gradually within this time; 0 ends them all at once
+    #[arg(long, default_value = "0s", value_parser = duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "API server")]
+    shutdown_watch_termination_grace_period: Duration,
+    /// Regular expressions for the origins whose web pages may call the API (CORS), each anchored at both ends of the
+    /// host, e.g. //example\.com(:|$)
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
+    cors_allowed_origins: Vec<String>,
     /// Probability that an HTTP/2 request makes its client reconnect, which spreads clients over the servers behind a
     /// load balancer; at most 0.02
     #[arg(long, default_value_t = 0.0, value_name = "FRACTION", help_heading = "API server")]
@@ -49,6 +62,13 @@ impl RequestFlags {
             seconds => Duration::from_secs(seconds.into()),
         };
         config.shutdown_delay = self.shutdown_delay_duration;
+        config.shutdown_send_retry_after = self.shutdown_send_retry_after;
+        config.shutdown_watch_grace = self.shutdown_watch_termination_grace_period;
+        if self.cors_allowed_origins.iter().any(|pattern| !pattern.is_empty()) {
+            let origins =
+                AllowedOrigins::new(&self.cors_allowed_origins).context("--cors-allowed-origins")?;
+            config.cors = Some(Arc::new(origins));
+        }
         config.goaway_chance = self.goaway_chance;
         config.streams_per_user_max = match self.max_streams_per_user {
             0 => usize::MAX,

@@ -3,18 +3,20 @@
 //! A browser presents its client certificate with requests from any page. A cross-origin page cannot read ordinary
 //! responses, but it can write, and open a terminal over a WebSocket, so certificates are ignored on such requests.
 //! This does not apply to non-browser clients, which can send any origin, or to proxies such as `kubectl proxy`.
-//! Upstream always accepts the certificate.
+//! Nor does it apply to the origins of `--cors-allowed-origins`. Upstream always accepts the certificate.
 
 use http::HeaderName;
 use http::header::{HOST, ORIGIN, USER_AGENT};
 
-/// Whether this is a cross-origin request from a browser.
+use crate::cors::AllowedOrigin;
+
+/// Whether this is a request from a browser for a page of another origin, which is not allowed.
 pub(super) fn is_cross_origin(parts: &http::request::Parts) -> bool {
     let text =
         |name: HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let is_browser =
         text(USER_AGENT).starts_with("Mozilla/") && !parts.headers.contains_key("x-forwarded-for");
-    if !is_browser {
+    if !is_browser || parts.extensions.get::<AllowedOrigin>().is_some() {
         return false;
     }
     // Images, scripts and frames send no `Origin`. Navigations are cross-site too, but there the user sees the
@@ -69,5 +71,14 @@ mod tests {
         let mut second = parts(&[browser, ("origin", "https://a:6443")]);
         second.uri = "https://a:6443/api".parse().expect("an address");
         assert!(!is_cross_origin(&second), "HTTP/2");
+    }
+
+    #[test]
+    fn an_origin_that_cors_allows_may_use_the_certificate() {
+        let mut request = parts(&[("user-agent", "Mozilla/5.0"), ("host", "a"), ("origin", "https://b")]);
+        assert!(is_cross_origin(&request));
+        let origins = crate::cors::AllowedOrigins::new(&["^https://b$".to_owned()]).unwrap();
+        request.extensions.insert(origins.find(&request.headers).unwrap());
+        assert!(!is_cross_origin(&request));
     }
 }

@@ -70,6 +70,7 @@ impl ApiServer {
             loop {
                 let (accepted, in_flight) = tokio::select! {
                     () = shutdown.cancelled() => break,
+                    () = self.termination.close_listener.cancelled() => break,
                     accepted = Stage::Api.take(|context| listener.poll_accept(context)) => accepted,
                 };
                 let (stream, from) = match accepted {
@@ -103,6 +104,7 @@ impl ApiServer {
                 });
             }
             drop(listener);
+            shutdown.cancelled().await;
             // Otherwise watches would keep their connections open until they time out.
             self.stop();
             connections.close();
@@ -156,7 +158,7 @@ impl ApiServer {
                 close.cancel();
             }
             let in_flight = Stage::Api.begin();
-            if Stage::Api.is_paused() {
+            if Stage::Api.is_paused() || self.termination.is_refusing() {
                 close.cancel();
             }
             let (server, left, unsent) = (Arc::clone(&self), Arc::clone(&left), Arc::clone(&unsent));
