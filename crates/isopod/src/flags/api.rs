@@ -34,6 +34,9 @@ pub(crate) struct ApiFlags {
     /// Size in megabytes at which the audit log is rotated
     #[arg(long, default_value_t = audit::log::Config::default().max_size_mib, value_name = "N", help_heading = "Audit logging")]
     pub(crate) audit_log_maxsize: u32,
+    /// Compress rotated audit log files with gzip
+    #[arg(long, switch = false, help_heading = "Audit logging")]
+    pub(crate) audit_log_compress: bool,
     /// Format of the audit log: json or legacy
     #[arg(long, default_value = "json", value_name = "FORMAT", help_heading = "Audit logging")]
     pub(crate) audit_log_format: String,
@@ -185,6 +188,7 @@ impl ApiFlags {
                 max_age_days: self.audit_log_maxage,
                 max_backups: self.audit_log_maxbackup,
                 max_size_mib: self.audit_log_maxsize,
+                compress: self.audit_log_compress,
                 format,
                 event_bytes_max,
             }),

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use isopod_client::Clock;
 
-use super::{Error, lost};
+use super::{Error, compress, lost};
 
 /// Maximum number of queued events, as in upstream.
 const QUEUE_EVENTS_MAX: usize = 10_000;
@@ -51,6 +51,8 @@ pub struct Config {
     pub max_backups: u32,
     /// Size in MiB at which the file is rotated; zero means 100.
     pub max_size_mib: u32,
+    /// Whether rotated files are compressed with gzip.
+    pub compress: bool,
     /// The audit log format.
     pub format: Format,
     /// The size above which an event is truncated; `None` writes events whole.
@@ -64,6 +66,7 @@ impl Default for Config {
             max_age_days: 30,
             max_backups: 10,
             max_size_mib: 100,
+            compress: false,
             format: Format::Json,
             event_bytes_max: None,
         }
@@ -187,6 +190,8 @@ struct Rotating {
     clock: Arc<dyn Clock>,
     file: File,
     bytes: u64,
+    /// The thread that compresses rotated files.
+    compressing: Option<std::thread::JoinHandle<()>>,
 }
 
 fn open(path: &Path) -> std::io::Result<File> {
@@ -203,7 +208,7 @@ impl Rotating {
         }
         let file = open(&config.path)?;
         let bytes = file.metadata()?.len();
-        let rotating = Rotating { config, clock, file, bytes };
+        let mut rotating = Rotating { config, clock, file, bytes, compressing: None };
         rotating.prune();
         Ok(rotating)
     }
@@ -244,14 +249,24 @@ impl Rotating {
         Ok(())
     }
 
-    /// Deletes rotated files beyond the count or age limit. Failures are retried at the next rotation.
-    fn prune(&self) {
+    fn finish_compressing(&mut self) {
+        if let Some(thread) = self.compressing.take() {
+            let _ = thread.join();
+        }
+    }
+
+    /// Deletes rotated files beyond the count or age limit, and compresses the others if that is configured. Failures
+    /// are retried at the next rotation.
+    fn prune(&mut self) {
+        self.finish_compressing();
         let (start, end) = self.name();
         let directory = match self.config.path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
         let time_of = |name: &str| {
+            let name =
+                name.strip_suffix(compress::SUFFIX).filter(|plain| plain.ends_with(&end)).unwrap_or(name);
             let time = name.strip_prefix(&start)?.strip_prefix('-')?.strip_suffix(&end)?;
             let (seconds, millis) = time.split_once('.')?;
             let whole = jiff::civil::DateTime::strptime(TIME_IN_NAME, seconds).ok()?;
@@ -265,15 +280,21 @@ impl Rotating {
         old.sort_by(|a, b| b.cmp(a));
         let days = Duration::from_secs(u64::from(self.config.max_age_days) * 24 * 60 * 60);
         let oldest = self.clock.now().checked_sub(days).unwrap_or(jiff::Timestamp::MIN);
-        for (at, (time, path)) in old.iter().enumerate() {
+        let mut plain = Vec::new();
+        // A file and its compressed copy count as one.
+        let backups = old.chunk_by(|a, b| a.0 == b.0).enumerate();
+        for (at, (time, path)) in backups.flat_map(|(at, copies)| copies.iter().map(move |copy| (at, copy))) {
             let too_many = self.config.max_backups > 0 && at >= self.config.max_backups as usize;
             let too_old = self.config.max_age_days > 0 && *time < oldest;
-            if (too_many || too_old)
-                && let Err(error) = std::fs::remove_file(path)
-            {
-                tracing::warn!(path = %path.display(), %error, "failed to delete rotated audit log");
+            if too_many || too_old {
+                if let Err(error) = std::fs::remove_file(path) {
+                    tracing::warn!(path = %path.display(), %error, "failed to delete rotated audit log");
+                }
+            } else if self.config.compress && !path.to_string_lossy().ends_with(compress::SUFFIX) {
+                plain.push(path.clone());
             }
         }
+        self.compressing = compress::start(plain);
     }
 }
 
@@ -337,6 +358,34 @@ mod tests {
         let file = Rotating::open(config, clock).unwrap();
         assert_eq!(names(logs), ["audit-2026-01-05T03-04-05.678.log", "audit-notes.log", "audit.log"]);
         assert_eq!(file.bytes, half.len() as u64);
+    }
+
+    #[test]
+    fn rotated_audit_logs_are_compressed_and_still_count_as_backups() {
+        let directory = tempfile::tempdir().unwrap();
+        let logs = directory.path();
+        let clock = Arc::new(ManualClock::new("2026-01-02T00:00:00Z".parse().unwrap()));
+        // What a crash during compression leaves, and an older backup.
+        let interrupted = "audit-2026-01-01T12-00-00.000.log";
+        std::fs::write(logs.join(interrupted), "whole").unwrap();
+        std::fs::write(logs.join(format!("{interrupted}.gz")), "cut off").unwrap();
+        std::fs::write(logs.join("audit-2026-01-01T00-00-00.000.log.gz"), "").unwrap();
+        let config =
+            Config { path: logs.join("audit.log"), max_backups: 2, compress: true, ..Config::default() };
+        let mut file = Rotating::open(config, clock).unwrap();
+        file.finish_compressing();
+        assert_eq!(names(logs).len(), 3);
+        file.write(b"event").unwrap();
+        file.rotate().unwrap();
+        file.finish_compressing();
+        let kept =
+            ["audit-2026-01-01T12-00-00.000.log.gz", "audit-2026-01-02T00-00-00.000.log.gz", "audit.log"];
+        assert_eq!(names(logs), kept);
+        for (name, text) in kept.into_iter().zip(["whole", "event"]) {
+            let decoder = flate2::read::GzDecoder::new(File::open(logs.join(name)).unwrap());
+            assert_eq!(std::io::read_to_string(decoder).unwrap(), text);
+        }
+        assert_eq!(std::fs::metadata(logs.join(kept[1])).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
     #[test]

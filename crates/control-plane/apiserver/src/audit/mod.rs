@@ -6,6 +6,7 @@
 //! writes are not audited; upstream records them as `system:apiserver`.
 
 mod backends;
+mod compress;
 mod event;
 pub mod log;
 mod record;
