@@ -17,14 +17,19 @@ use ring::rand::SecureRandom as _;
 use super::EncryptionError;
 
 const CBC_BLOCK: usize = 16;
+const GCM_TAG: usize = 16;
 const BOX_NONCE: usize = 24;
 const BOX_TAG: usize = 16;
 /// The length of a seed, and of the per-value HKDF info.
 pub(super) const SEED: usize = 32;
 
+/// ring has no AES-192.
+type Aes192Gcm = aes_gcm::AesGcm<aes::Aes192, cipher::consts::U12>;
+
 /// A key, for one of the providers.
 pub(super) enum Cipher {
     Gcm(Box<LessSafeKey>),
+    Gcm192(Box<Aes192Gcm>),
     Cbc(Vec<u8>),
     Secretbox(Box<XSalsa20Poly1305>),
     Seed(Prk),
@@ -35,6 +40,7 @@ impl Cipher {
     pub(super) fn new(provider: &str, key: &[u8]) -> Option<Cipher> {
         match (provider, key.len()) {
             ("aesgcm", 16) => Some(gcm(UnboundKey::new(&AES_128_GCM, key).ok()?)),
+            ("aesgcm", 24) => Some(Cipher::Gcm192(Box::new(Aes192Gcm::new_from_slice(key).ok()?))),
             ("aesgcm", 32) => Some(gcm(UnboundKey::new(&AES_256_GCM, key).ok()?)),
             ("seed", ..SEED) => None,
             ("seed", _) => Some(Cipher::Seed(Prk::new_less_safe(HKDF_SHA256, key))),
@@ -67,6 +73,14 @@ impl Cipher {
                 out.append(&mut body);
                 Ok(out)
             }
+            Cipher::Gcm192(key) => {
+                let nonce: [u8; NONCE_LEN] = random()?;
+                let mut body = value.to_vec();
+                let tag = key
+                    .encrypt_in_place_detached((&nonce).into(), store_key.as_bytes(), &mut body)
+                    .map_err(|_| EncryptionError::Damaged)?;
+                Ok([start, &nonce, &body, tag.as_slice()].concat())
+            }
             Cipher::Cbc(key) => {
                 let vector: [u8; CBC_BLOCK] = random()?;
                 let body = cbc_seal(key, &vector, value)?;
@@ -98,6 +112,14 @@ impl Cipher {
                 let opened = key.open_in_place(nonce, Aad::from(store_key.as_bytes()), &mut body);
                 let len = opened.map_err(|_| damaged())?.len();
                 body.truncate(len);
+                Ok(body)
+            }
+            Cipher::Gcm192(key) => {
+                let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>().ok_or_else(damaged)?;
+                let (body, tag) = rest.split_last_chunk::<GCM_TAG>().ok_or_else(damaged)?;
+                let mut body = body.to_vec();
+                key.decrypt_in_place_detached(nonce.into(), store_key.as_bytes(), &mut body, tag.into())
+                    .map_err(|_| damaged())?;
                 Ok(body)
             }
             Cipher::Cbc(key) => {
@@ -192,6 +214,18 @@ mod tests {
         assert_eq!(opened.len(), 131);
     }
 
+    /// Test case 8 of the GCM specification.
+    #[test]
+    fn aes_gcm_with_24_bytes_matches_the_test_vector_and_binds_the_store_key() {
+        let cipher = Cipher::new("aesgcm", &[0; 24]).unwrap();
+        let sealed =
+            [vec![0; 12], bytes("98e7247c07f0fe411c267e4384b0f6002ff58d80033927ab8ef4d4587514f0fb")].concat();
+        assert_eq!(cipher.open("", &sealed), Ok(vec![0; 16]));
+        let sealed = cipher.seal(b"", "k", b"value").unwrap();
+        assert_eq!(cipher.open("k", &sealed), Ok(b"value".to_vec()));
+        assert!(cipher.open("other", &sealed).is_err() && cipher.open("k", &sealed[..20]).is_err());
+    }
+
     /// The first block of NIST SP 800-38A F.2.5, and its padding.
     #[test]
     fn aes_cbc_matches_the_nist_test_vector() {
@@ -221,7 +255,7 @@ mod tests {
     #[test]
     fn each_provider_accepts_only_its_key_lengths() {
         for (provider, lengths) in
-            [("aesgcm", &[16, 32][..]), ("aescbc", &[16, 24, 32]), ("secretbox", &[32]), ("other", &[])]
+            [("aesgcm", &[16, 24, 32][..]), ("aescbc", &[16, 24, 32]), ("secretbox", &[32]), ("other", &[])]
         {
             for length in 0..40 {
                 let fits = Cipher::new(provider, &vec![1; length]).is_some();

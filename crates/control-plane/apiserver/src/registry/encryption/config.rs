@@ -239,8 +239,7 @@ fn key_steps(place: &str, provider: &str, keys: Keys) -> Result<Vec<Step>, Confi
         let bytes = bytes.map_err(|_| entry(&format!("{place}.secret"), "not base64"))?;
         let cipher = Cipher::new(provider, &bytes).ok_or_else(|| {
             let lengths = match provider {
-                "aesgcm" => "16 or 32",
-                "aescbc" => "16, 24 or 32",
+                "aesgcm" | "aescbc" => "16, 24 or 32",
                 _ => "32",
             };
             let why = format!("a key of {lengths} bytes is needed, this one has {}", bytes.len());
@@ -296,7 +295,7 @@ mod tests {
                 "providers[1].kms.name: duplicated",
             ),
             (with("[secrets]", "[aesgcm: {keys: []}]"), "aesgcm.keys: at least one"),
-            (with("[secrets]", &keys("aesgcm", "a")), "16 or 32 bytes is needed, this one has 19"),
+            (with("[secrets]", &keys("aesgcm", "a")), "16, 24 or 32 bytes is needed, this one has 19"),
             (with("[secrets]", &keys("aescbc", "a:b")), "without colons"),
             (with("[secrets]", &keys("aesgmc", "a")), "not an apiserver"),
             (with("[secrets]", &format!("[aesgcm: {{keys: [{secret}]}}]")), "line 5"),
