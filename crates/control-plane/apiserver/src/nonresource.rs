@@ -31,6 +31,13 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
         ["metrics"] => Ok(exposition(metrics::endpoint::render(server).await)),
         ["metrics", "slis"] => Ok(exposition(isopod_metrics::Target::ApiServer.render_slis())),
         ["isopod", "upgrade", name, part] => crate::upgrade_files::serve(server, name, part).await,
+        ["debug", "api_priority_and_fairness", name] => {
+            let table = server.flow.dump(name, !ctx.query.get("includeRequestDetails").is_empty());
+            Ok(table.map_or_else(
+                || respond::text(404, "404 page not found\n"),
+                |table| respond::text(200, table),
+            ))
+        }
         ["flagz"] => zpages::flagz(server, ctx),
         ["statusz"] => zpages::statusz(server, ctx),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, ctx, &segments).await),

@@ -23,7 +23,7 @@ use crate::authz::attributes::{attributes, forbidden};
 use crate::body::{Body, RequestBody};
 use crate::console;
 use crate::context::Ctx;
-use crate::flow::{self, Kind, Schema, Seat};
+use crate::flow::{self, Kind, RequestDetails, Schema, Seat};
 use crate::layers::{Authenticated, Decision, PeerCertificates};
 use crate::metrics::observation::Observation;
 use crate::request_info::RequestInfo;
@@ -347,7 +347,11 @@ impl ApiServer {
         let max = self.config.request_timeout;
         let timeout = if watch { max } else { time_allowed(ctx.parts.uri.query(), max)? };
         let _waiting = noted.observation.waiting();
-        self.flow.seat(&schema, flow, kind, timeout, |nominal| self.width(ctx, nominal)).await.map(Some)
+        let describe = || RequestDetails { user: ctx.user.clone(), info: ctx.info.clone(), arrived: ctx.now };
+        self.flow
+            .seat(&schema, flow, kind, timeout, &describe, |nominal| self.width(ctx, nominal))
+            .await
+            .map(Some)
     }
 
     /// Seats that a request takes: more than one if it reads many objects.

@@ -52,8 +52,26 @@ struct Queue<T> {
     waiting: VecDeque<Waiter<T>>,
     /// The seats of waiting and running requests.
     seats: u64,
+    running: usize,
     /// Virtual time at which the next request starts.
     next_start: f64,
+}
+
+/// The state of one queue.
+#[derive(Debug)]
+pub struct QueueState<'a, T> {
+    /// The waiting requests, in order.
+    pub waiting: Vec<&'a T>,
+    /// Their seats.
+    pub seats_waiting: u64,
+    /// Their estimated work, in seat-seconds.
+    pub work_waiting: f64,
+    /// Requests from this queue that run.
+    pub running: usize,
+    /// Their seats.
+    pub seats_in_use: u64,
+    /// Virtual time at which the next request starts, in seat-seconds.
+    pub next_start: f64,
 }
 
 /// The queues of a level. `T` is what the caller keeps with a waiting request.
@@ -91,7 +109,7 @@ impl<T> Queues<T> {
         let wanted = queuing.map_or(1, |q| q.queues.max(1));
         let start = self.virtual_time;
         while self.queues.len() < wanted {
-            self.queues.push(Queue { waiting: VecDeque::new(), seats: 0, next_start: start });
+            self.queues.push(Queue { waiting: VecDeque::new(), seats: 0, running: 0, next_start: start });
         }
     }
 
@@ -108,6 +126,27 @@ impl<T> Queues<T> {
     /// Requests that wait.
     pub fn waiting(&self) -> usize {
         self.waiting
+    }
+
+    /// The state of each queue; none if the level does not queue. Surplus queues are left out once they have drained.
+    pub fn states(&self) -> Vec<QueueState<'_, T>> {
+        if self.queuing.is_none() && self.waiting == 0 {
+            return Vec::new();
+        }
+        let in_use = self.queues.iter().rposition(|queue| queue.seats > 0).map_or(0, |last| last + 1);
+        let count = in_use.max(self.queuing.map_or(0, |queuing| queuing.queues));
+        let states = self.queues.iter().take(count).map(|queue| {
+            let seats_waiting: u64 = queue.waiting.iter().map(|waiter| u64::from(waiter.ticket.width)).sum();
+            QueueState {
+                waiting: queue.waiting.iter().map(|waiter| &waiter.payload).collect(),
+                seats_waiting,
+                work_waiting: seats_waiting as f64 * GUESS_SECONDS,
+                running: queue.running,
+                seats_in_use: queue.seats.saturating_sub(seats_waiting),
+                next_start: queue.next_start,
+            }
+        });
+        states.collect()
     }
 
     /// Dispatches, queues or rejects a request that needs `width` seats of at most `limit`. `payload` is called only if
@@ -166,6 +205,7 @@ impl<T> Queues<T> {
         self.running = self.running.saturating_sub(1);
         let queue = &mut self.queues[ticket.queue];
         queue.seats = queue.seats.saturating_sub(u64::from(ticket.width));
+        queue.running = queue.running.saturating_sub(1);
         queue.next_start += f64::from(ticket.width) * (seconds - GUESS_SECONDS);
     }
 
@@ -188,6 +228,7 @@ impl<T> Queues<T> {
         self.seats_in_use = self.seats_in_use.saturating_add(ticket.width);
         self.running += 1;
         let queue = &mut self.queues[ticket.queue];
+        queue.running += 1;
         let start = queue.next_start.max(self.virtual_time);
         queue.next_start = start + f64::from(ticket.width) * GUESS_SECONDS;
         self.virtual_time = start;

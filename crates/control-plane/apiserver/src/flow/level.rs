@@ -4,12 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use isopod_api::identity::UserInfo;
 use isopod_apiserver_core::flowcontrol::level::{Queuing, Seats};
-use isopod_apiserver_core::flowcontrol::queues::{Arrival, Queues, Ticket};
+use isopod_apiserver_core::flowcontrol::queues::{Arrival, QueueState, Queues, Ticket};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Rejection, Schema};
+use crate::request_info::RequestInfo;
+
+/// What the debug endpoints show of a request. It is copied only if the request has to wait.
+#[derive(Debug, Default)]
+pub(crate) struct RequestDetails {
+    pub(crate) user: UserInfo,
+    pub(crate) info: RequestInfo,
+    pub(crate) arrived: jiff::Timestamp,
+}
+
+/// Produces the details of a request.
+pub(super) type Describe<'a> = &'a (dyn Fn() -> RequestDetails + Sync);
 
 /// How a request is counted.
 #[derive(Debug, Clone, Copy)]
@@ -73,10 +86,11 @@ struct State {
 }
 
 /// A request that waits for seats.
-struct QueuedRequest {
-    schema: Arc<Schema>,
+pub(super) struct QueuedRequest {
+    pub(super) schema: Arc<Schema>,
+    pub(super) details: Box<RequestDetails>,
     kind: Kind,
-    width: u32,
+    pub(super) width: u32,
     sender: oneshot::Sender<Seat>,
 }
 
@@ -115,6 +129,12 @@ impl Level {
         self.nominal.load(Ordering::Relaxed)
     }
 
+    /// Reads the state of its queues. Requests wait meanwhile.
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&[QueueState<'_, QueuedRequest>]) -> T) -> T {
+        let state = self.state.lock();
+        read(&state.queues.states())
+    }
+
     /// Reconfigures seats and queues, and dispatches the queued requests that then fit.
     pub(super) fn set(self: &Arc<Self>, seats: Seats, queuing: Option<Queuing>) {
         self.nominal.store(seats.nominal, Ordering::Relaxed);
@@ -148,6 +168,7 @@ impl Level {
         width: u32,
         kind: Kind,
         wait_max: Duration,
+        describe: Describe<'_>,
     ) -> Result<Seat, Rejection> {
         let level = &schema.level;
         if level.exempt {
@@ -160,7 +181,13 @@ impl Level {
             let arrival = state.queues.arrive(flow, width, limit, |_| {
                 let (sender, receives) = oneshot::channel();
                 receiver = Some(receives);
-                QueuedRequest { schema: Arc::clone(schema), kind, width, sender }
+                QueuedRequest {
+                    schema: Arc::clone(schema),
+                    details: Box::new(describe()),
+                    kind,
+                    width,
+                    sender,
+                }
             });
             // Other levels may lend more seats than when the last request finished.
             let granted = match arrival {
@@ -214,6 +241,8 @@ fn send(granted: Vec<(oneshot::Sender<Seat>, Seat)>) {
 struct QueueGuard<'a> {
     schema: &'a Arc<Schema>,
     ticket: Ticket,
+    /// The client gave up before the wait ended.
+    is_cancelled: bool,
 }
 
 impl Drop for QueueGuard<'_> {
@@ -224,7 +253,7 @@ impl Drop for QueueGuard<'_> {
         // It may have been a wide request that blocked the queue.
         let granted = if gone.is_some() { level.dispatch(&mut state) } else { Vec::new() };
         drop(state);
-        self.schema.metrics.left_queue();
+        self.schema.metrics.left_queue(self.is_cancelled);
         send(granted);
     }
 }
@@ -237,8 +266,9 @@ async fn wait(
 ) -> Result<Seat, Rejection> {
     let started = Instant::now();
     schema.metrics.entered_queue();
-    let place = QueueGuard { schema, ticket };
+    let mut place = QueueGuard { schema, ticket, is_cancelled: true };
     let outcome = tokio::time::timeout(wait_max, &mut receiver).await;
+    place.is_cancelled = false;
     drop(place);
     let seat = match outcome {
         Ok(seat) => seat.ok(),

@@ -23,6 +23,7 @@ pub(super) struct SchemaMetrics(Mutex<Counts>);
 struct Counts {
     dispatched: u64,
     rejected: BTreeMap<&'static str, u64>,
+    cancelled: u64,
     waiting: u32,
     running: u32,
     seats: u32,
@@ -30,6 +31,21 @@ struct Counts {
     wait: [Buckets<13>; 2],
     /// Of regular requests and of watches.
     execution: [Buckets<13>; 2],
+}
+
+/// The reason for rejecting a request that has waited too long.
+pub(super) const TIME_OUT: &str = "time-out";
+
+/// The requests of a priority level.
+#[derive(Default)]
+pub(super) struct Totals {
+    pub(super) waiting: u32,
+    pub(super) running: u32,
+    pub(super) dispatched: u64,
+    /// Includes the next two.
+    pub(super) rejected: u64,
+    pub(super) timed_out: u64,
+    pub(super) cancelled: u64,
 }
 
 impl SchemaMetrics {
@@ -41,8 +57,21 @@ impl SchemaMetrics {
         self.0.lock().waiting += 1;
     }
 
-    pub(super) fn left_queue(&self) {
-        self.0.lock().waiting -= 1;
+    pub(super) fn left_queue(&self, is_cancelled: bool) {
+        let mut counts = self.0.lock();
+        counts.waiting -= 1;
+        counts.cancelled += u64::from(is_cancelled);
+    }
+
+    /// Adds its requests to those of its level.
+    pub(super) fn add_to(&self, totals: &mut Totals) {
+        let counts = self.0.lock();
+        totals.waiting += counts.waiting;
+        totals.running += counts.running;
+        totals.dispatched += counts.dispatched;
+        totals.rejected += counts.rejected.values().sum::<u64>() + counts.cancelled;
+        totals.timed_out += counts.rejected.get(TIME_OUT).copied().unwrap_or(0);
+        totals.cancelled += counts.cancelled;
     }
 
     pub(super) fn waited(&self, time: Duration, executed: bool) {

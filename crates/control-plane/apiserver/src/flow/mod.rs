@@ -7,6 +7,7 @@
 //! The built-in configuration applies until [`configure::keep`] has read the stored one.
 
 pub(crate) mod configure;
+mod debug;
 mod level;
 mod long_running;
 mod metrics;
@@ -25,10 +26,11 @@ use isopod_apiserver_core::flowcontrol::schema::{FlowSchema, Subject, in_order};
 use isopod_apiserver_core::flowcontrol::{bootstrap, level as rules};
 use parking_lot::RwLock;
 
+use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
 
-pub(crate) use level::{Kind, Seat};
-use level::{Level, Pool};
+use level::{Describe, Level, Pool};
+pub(crate) use level::{Kind, RequestDetails, Seat};
 use long_running::LongRunning;
 pub(crate) use long_running::{StreamPermit, WatchPermit};
 use metrics::SchemaMetrics;
@@ -36,6 +38,7 @@ use unsent::{UNSENT_BYTES_MAX, Unsent};
 
 use crate::context::Ctx;
 use crate::limits::SEAT_WAIT_MAX;
+use crate::request_info::RequestInfo;
 
 /// Listed objects per seat, as in upstream.
 const OBJECTS_PER_SEAT: usize = 100;
@@ -158,7 +161,7 @@ impl Flow {
 
     /// The schema a request belongs to. `None` for what is neither authenticated nor anonymous.
     pub(crate) fn classify(&self, ctx: &Ctx) -> Option<(Arc<Schema>, u64)> {
-        let subject = subject(ctx);
+        let subject = subject(&ctx.user, &ctx.info);
         let state = Arc::clone(&self.state.read());
         let schema = state.schemas.iter().find(|schema| schema.rule.fits(&subject))?;
         let flow = if schema.level.is_exempt() {
@@ -177,10 +180,11 @@ impl Flow {
         flow: u64,
         kind: Kind,
         timeout: Duration,
+        describe: Describe<'_>,
         width: impl FnOnce(u32) -> u32,
     ) -> Result<Seat, Status> {
         let width = if schema.level.is_exempt() { 1 } else { width(schema.level.nominal()) };
-        match Level::enter(schema, flow, width, kind, (timeout / 4).min(SEAT_WAIT_MAX)).await {
+        match Level::enter(schema, flow, width, kind, (timeout / 4).min(SEAT_WAIT_MAX), describe).await {
             Ok(seat) => Ok(seat),
             Err(refused) => {
                 schema.metrics.rejected(refused.name());
@@ -204,10 +208,9 @@ impl Flow {
     }
 }
 
-fn subject(ctx: &Ctx) -> Subject<'_> {
-    let info = &ctx.info;
+fn subject<'a>(user: &'a UserInfo, info: &'a RequestInfo) -> Subject<'a> {
     Subject {
-        user: &ctx.user,
+        user,
         verb: info.verb.as_str(),
         is_resource: info.is_resource,
         group: &info.group,
@@ -244,7 +247,7 @@ impl Rejection {
         match self {
             Rejection::Level(Refusal::Concurrency) => "concurrency-limit",
             Rejection::Level(Refusal::QueueFull) => "queue-full",
-            Rejection::TimeOut => "time-out",
+            Rejection::TimeOut => metrics::TIME_OUT,
         }
     }
 }
@@ -253,8 +256,7 @@ impl Rejection {
 mod tests {
     use super::*;
     use crate::limits::REQUEST_TIMEOUT;
-    use crate::request_info::RequestInfo;
-    use isopod_api::identity::{GROUP_MASTERS, UserInfo};
+    use isopod_api::identity::GROUP_MASTERS;
     use isopod_api::json;
 
     const READ: Kind = Kind { read_only: true, watch: false };
@@ -268,7 +270,8 @@ mod tests {
     async fn enter(flow: &Flow, user: &str, width: u32) -> Result<Seat, Status> {
         let ctx = ctx(&UserInfo::authenticated(user, &[]), "GET", "/api/v1/pods");
         let (schema, hash) = flow.classify(&ctx).unwrap();
-        flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, |_| width).await
+        let describe = || RequestDetails { user: ctx.user.clone(), info: ctx.info.clone(), arrived: ctx.now };
+        flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, &describe, |_| width).await
     }
 
     fn level(name: &str, shares: u32, lendable: u32, borrow: Option<u32>, queue: bool) -> PriorityLevel {
@@ -310,7 +313,7 @@ mod tests {
         let admin = ctx(&UserInfo::authenticated("a", &[GROUP_MASTERS]), "GET", "/api/v1/pods");
         let (schema, hash) = flow.classify(&admin).unwrap();
         assert_eq!(schema.rule.name, "exempt");
-        drop(flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, |_| 1).await.unwrap());
+        drop(flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, &RequestDetails::default, |_| 1).await.unwrap());
         // A queued request gets the next free seat.
         let waiting = enter(&flow, "u", 1);
         let free = async {
@@ -347,7 +350,11 @@ mod tests {
             flow.classify(&ctx(&UserInfo::authenticated("u", &[]), "GET", "/api/v1/pods")).unwrap();
         for (timeout, waited) in [(8, 2), (120, 30), (600, 60)] {
             let started = tokio::time::Instant::now();
-            assert!(flow.seat(&schema, hash, READ, Duration::from_secs(timeout), |_| 1).await.is_err());
+            assert!(
+                flow.seat(&schema, hash, READ, Duration::from_secs(timeout), &RequestDetails::default, |_| 1)
+                    .await
+                    .is_err()
+            );
             assert_eq!(started.elapsed().as_secs(), waited);
         }
     }
@@ -382,7 +389,8 @@ mod tests {
         let (schema, hash) = flow.classify(&ctx(&account, "GET", "/api/v1/pods")).unwrap();
         assert_eq!(schema.rule.level, "workload-low");
         for _ in 0..5 {
-            let seat = Box::pin(flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, |_| 1));
+            let seat =
+                Box::pin(flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, &RequestDetails::default, |_| 1));
             let std::task::Poll::Ready(Ok(seat)) = futures::poll!(seat) else { panic!("its own seat") };
             seats.push(seat);
         }
@@ -407,6 +415,37 @@ mod tests {
         let mut headers = HeaderMap::new();
         caught.mark(&mut headers);
         assert_eq!(headers.len(), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn debug_dumps_show_levels_queues_and_waiting_requests() {
+        let flow = small(Some(0));
+        let _all = enter(&flow, "u", 5).await.unwrap();
+        assert!(enter(&flow, "late", 1).await.is_err());
+        assert!(futures::poll!(Box::pin(enter(&flow, "gone", 1))).is_pending());
+        let mut waiting = Box::pin(enter(&flow, "a\nb", 2));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        expect_test::expect![[r#"
+            PriorityLevelName, ActiveQueues, IsIdle, IsQuiescing, WaitingRequests, ExecutingRequests, DispatchedRequests, RejectedRequests, TimedoutRequests, CancelledRequests
+            catch-all,         0,            true,   false,       0,               0,                 0,                  0,                0,                0
+            exempt,            0,            true,   false,       0,               0,                 0,                  0,                0,                0
+            global-default,    1,            false,  false,       1,               1,                 1,                  2,                1,                1
+            workload-low,      0,            true,   false,       0,               0,                 0,                  0,                0,                0
+        "#]]
+        .assert_eq(&flow.dump("dump_priority_levels", false).unwrap());
+        let rows = |name| -> Vec<Vec<String>> {
+            let cells = |line: &str| line.split(',').map(|cell| cell.trim().to_owned()).collect();
+            flow.dump(name, true).unwrap().lines().skip(1).map(cells).collect()
+        };
+        let queues = rows("dump_queues");
+        let sum = |column: usize| queues.iter().map(|row| row[column].parse::<u32>().unwrap()).sum::<u32>();
+        // Two levels with eight queues each. Pending, executing, seats in use, and seats of the pending.
+        assert_eq!((queues.len(), [2, 3, 4, 6].map(sum)), (16, [1, 1, 5, 2]));
+        let [request] = &rows("dump_requests")[..] else { panic!("one request waits") };
+        let wanted =
+            "0|a?b|1970-01-01T00:00:00Z|2|0|0s|0001-01-01T00:00:00Z|a?b|list|/api/v1/pods|||v1|pods|";
+        assert_eq!((request[0].as_str(), request[3..].join("|").as_str()), ("global-default", wanted));
+        assert_eq!(flow.dump("other", false), None);
     }
 
     #[test]

@@ -87,16 +87,19 @@ async fn authentication_config_restricts_anonymous_paths() {
 async fn profiling_is_served_to_nobody() {
     let server = guarded_server().await;
     let admin = Caller::of(&server, "admin", &["system:masters"]);
-    for path in [
-        "/debug/pprof/",
-        "/debug/pprof/profile",
-        "/debug/pprof/heap",
-        "/debug/flags/v",
-        "/debug/api_priority_and_fairness/dump_queues",
-        "/logs",
-    ] {
+    for path in ["/debug/pprof/", "/debug/pprof/profile", "/debug/pprof/heap", "/debug/flags/v", "/logs"] {
         assert_eq!(admin.get(path).await.code, 404, "{path}");
     }
+    server.stop();
+}
+
+#[tokio::test]
+async fn the_queues_of_priority_levels_are_shown_only_to_administrators() {
+    let server = guarded_server().await;
+    let path = "/debug/api_priority_and_fairness/dump_queues";
+    let shown = Caller::of(&server, "admin", &["system:masters"]).get(path).await;
+    assert!(shown.code == 200 && shown.bytes.starts_with(b"PriorityLevelName, Index,"));
+    assert_eq!(Caller::of(&server, "jane", &[]).get(path).await.code, 403);
     server.stop();
 }
 
