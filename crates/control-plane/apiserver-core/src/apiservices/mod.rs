@@ -6,6 +6,7 @@
 
 pub mod discovery;
 pub mod openapi;
+pub mod openapi_v3;
 
 use std::net::IpAddr;
 

@@ -1,15 +1,19 @@
 //! Fetches the OpenAPI documents of extension API servers in the background, so that clients never wait for them.
 //!
 //! For OpenAPI v3 only the document's URL is kept, and the extension API server serves it. For v2 the paths and models
-//! of its group version are kept. The last response is retained while a server is unreachable.
+//! of its group version are kept. A server without v3 gets a document converted from its v2. The last response is
+//! retained while a server is unreachable.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use http::StatusCode;
 use isopod_api::Value;
 use isopod_apiserver_core::apiservices::openapi::part;
+use isopod_apiserver_core::apiservices::openapi_v3::convert;
 use rand::seq::IndexedRandom as _;
+use sha2::{Digest as _, Sha512};
 
 use super::check::{Document, fetch};
 use super::remote::Remote;
@@ -31,6 +35,23 @@ pub(super) struct Documents {
     v3: Option<String>,
     /// The ETag of the OpenAPI v2 document, and the part that is published.
     v2: Option<(String, Arc<Value>)>,
+    /// The server has no OpenAPI v3.
+    lacks_v3: bool,
+    converted: Option<ConvertedDocument>,
+}
+
+/// An OpenAPI v3 document that was converted from v2.
+#[derive(Clone)]
+pub(crate) struct ConvertedDocument {
+    pub(crate) hash: String,
+    pub(crate) json: Bytes,
+}
+
+impl ConvertedDocument {
+    fn of(v2: &Value) -> Option<Self> {
+        let json = Bytes::from(convert(v2)?.to_json());
+        Some(Self { hash: format!("{:X}", Sha512::digest(&json)), json })
+    }
 }
 
 /// Refetches the documents of a server if a refresh is due.
@@ -47,23 +68,32 @@ pub(super) async fn refresh(aggregator: &Aggregator, remote: &Remote) {
     let index = fetch(remote, address, "/openapi/v3", json, "", INDEX_BYTES_MAX, ANSWER_TIMEOUT).await;
     if let Ok(Document { code, body, .. }) = index {
         match code {
-            StatusCode::OK => documents.v3 = url(&body, remote),
-            StatusCode::NOT_FOUND => documents.v3 = None,
+            StatusCode::OK => {
+                (documents.v3, documents.lacks_v3, documents.converted) = (url(&body, remote), false, None);
+            }
+            StatusCode::NOT_FOUND => (documents.v3, documents.lacks_v3) = (None, true),
             _ => {}
         }
     }
-    let etag = known.v2.as_ref().map_or("", |(etag, _)| etag);
+    let lacks_v3 = documents.lacks_v3;
+    // Conversion needs the whole document again.
+    let etag =
+        known.v2.as_ref().filter(|_| lacks_v3 == known.converted.is_some()).map_or("", |(etag, _)| etag);
     let document =
         fetch(remote, address, "/openapi/v2", json, etag, DOCUMENT_BYTES_MAX, ANSWER_TIMEOUT).await;
     if let Ok(Document { code, etag, body }) = document {
         match code {
             StatusCode::OK => {
                 let (group, version) = (remote.group.clone(), remote.version.clone());
-                let read = move || part(&serde_json::from_slice(&body).ok()?, &group, &version);
-                let part = tokio::task::spawn_blocking(read).await.ok().flatten();
+                let read = move || {
+                    let v2: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
+                    (part(&v2, &group, &version), if lacks_v3 { ConvertedDocument::of(&v2) } else { None })
+                };
+                let (part, converted) = tokio::task::spawn_blocking(read).await.unwrap_or_default();
+                documents.converted = converted;
                 documents.v2 = part.map(|part| (etag, Arc::new(part)));
             }
-            StatusCode::NOT_FOUND => documents.v2 = None,
+            StatusCode::NOT_FOUND => (documents.v2, documents.converted) = (None, None),
             _ => {}
         }
     }
@@ -90,9 +120,18 @@ impl Aggregator {
     pub(crate) fn openapi_v3(&self) -> Vec<(String, String)> {
         let remotes = self.remotes.load();
         let remotes = remotes.iter().filter(|remote| remote.serves_group_version());
-        remotes
-            .filter_map(|remote| Some((group_version_path(remote), remote.learned().documents.v3?)))
-            .collect()
+        let entries = remotes.filter_map(|remote| {
+            let (place, Documents { v3, converted, .. }) =
+                (group_version_path(remote), remote.learned().documents);
+            let url = v3.or_else(|| Some(format!("/openapi/v3/{place}?hash={}", converted?.hash)))?;
+            Some((place, url))
+        });
+        entries.collect()
+    }
+
+    /// The OpenAPI v3 document of a group version whose server has only v2.
+    pub(crate) fn converted_openapi(&self, group: &str, version: &str) -> Option<ConvertedDocument> {
+        self.remote_of(group, version)?.learned().documents.converted
     }
 
     /// The parts that extension API servers add to OpenAPI v2, with their ETags.

@@ -11,7 +11,7 @@ use isopod_apiserver_core::apiservices::openapi::add;
 
 use super::packed::Packer;
 use super::parts::{Format, Part};
-use super::{V2_PROTO, V2_PROTO_OLD, build_parts, custom, document, hash, unchanged};
+use super::{V2_PROTO, V2_PROTO_OLD, build_parts, custom, document, hash, set_etag, unchanged};
 use crate::aggregator::proxy;
 use crate::body::Body;
 use crate::context::Ctx;
@@ -37,7 +37,15 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&
             Ok(respond::json_value(200, &index))
         }
         ["openapi", "v3", "apis", group, version] => match server.aggregator.remote_of(group, version) {
-            Some(remote) => proxy::serve(server, ctx, &remote, tunnel::no_body()).await,
+            Some(remote) => match server.aggregator.converted_openapi(group, version) {
+                Some(converted) => Ok(unchanged(ctx, &converted.hash).unwrap_or_else(|| {
+                    let mut response =
+                        respond::with_body(200, "application/json", Body::full(converted.json.clone()));
+                    set_etag(&mut response, &converted.hash);
+                    response
+                })),
+                None => proxy::serve(server, ctx, &remote, tunnel::no_body()).await,
+            },
             None => super::serve(server, ctx, segments).await,
         },
         _ => super::serve(server, ctx, segments).await,

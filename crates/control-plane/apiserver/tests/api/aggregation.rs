@@ -297,6 +297,35 @@ fn openapi_documents_are_merged() {
     });
 }
 
+#[test]
+fn a_server_with_only_openapi_v2_gets_a_converted_v3_document() {
+    in_network_namespace(|| async {
+        let (server, pki) = aggregating().await;
+        let caller = Caller::new(&server);
+        let extension = extension(&pki).await;
+        extension.service(&caller).await;
+        extension.endpoints(&caller).await;
+        extension.set_mode(MockMode::OnlyOpenApiV2, &caller).await;
+        assert_eq!(caller.post(SERVICES, &extension.api_service(GROUP, "v1")).await.code, 201);
+        let place = format!("apis/{GROUP}/v1");
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let url = loop {
+            let index = caller.get("/openapi/v3").await.body;
+            if let Some(url) = index["paths"][&place]["serverRelativeURL"].as_str() {
+                break url.to_owned();
+            }
+            assert!(Instant::now() < deadline, "{index}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        };
+        let document = caller.get(&url).await;
+        let parcel = &document.body["components"]["schemas"]["com.example.post.v1.Parcel"];
+        assert_eq!(parcel["description"], "something sent");
+        let etag = document.headers["etag"].to_str().unwrap();
+        assert_eq!(caller.send("GET", &url, &[("if-none-match", etag)], Vec::new()).await.code, 304);
+        server.stop();
+    });
+}
+
 fn definition() -> Value {
     let version = json!({"name": "v1", "served": true, "storage": true,
         "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});

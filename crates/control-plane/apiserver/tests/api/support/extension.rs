@@ -47,6 +47,7 @@ pub enum MockMode {
     Well,
     Hangs,
     Garbage,
+    OnlyOpenApiV2,
 }
 
 /// A running server; it goes away when this is dropped.
@@ -78,7 +79,10 @@ async fn serve(mut request: Request<Incoming>, manner: MockMode) -> MockResponse
     match manner {
         MockMode::Hangs => std::future::pending().await,
         MockMode::Garbage => return answer(200, "application/json", "<html>{{{"),
-        MockMode::Well => {}
+        MockMode::OnlyOpenApiV2 if request.uri().path().starts_with("/openapi/v3") => {
+            return answer(404, "text/plain", "");
+        }
+        MockMode::Well | MockMode::OnlyOpenApiV2 => {}
     }
     let root = format!("/apis/{GROUP}/v1");
     let path = request.uri().path().to_owned();
