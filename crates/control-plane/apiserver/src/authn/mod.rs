@@ -47,6 +47,9 @@ pub struct Config {
     pub front_proxy_names: Vec<String>,
     /// The headers in which a front proxy sends the user's identity.
     pub front_proxy_headers: IdentityHeaders,
+    /// Whether these CAs and names are added to those that other servers have published for extension API servers,
+    /// instead of replacing them.
+    pub merges_published_cas: bool,
     /// Issues and validates service account tokens; `None` disables both.
     pub service_accounts: Option<Arc<ServiceAccountTokens>>,
     /// Whether pod tokens expire as requested, instead of being extended to a year for clients that never reload them.

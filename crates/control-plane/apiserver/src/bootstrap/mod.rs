@@ -14,8 +14,8 @@ pub(crate) mod warm_up;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::json;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_client::clock::Clock;
 use tokio_util::sync::CancellationToken;
 
@@ -59,7 +59,7 @@ pub(crate) struct Tools {
 /// Creates and reconciles the built-in objects, then starts the background tasks that run until shutdown.
 pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     let Tools { clock, registry, objects, allocator, flow, shutdown, .. } = tools.clone();
-    let published = authentication_config::bundles(&tools.config.authentication);
+    let published = authentication_config::own(&tools.config.authentication);
     if let Err(status) = retry_while_unavailable(|| ensure(&tools)).await {
         // An existing cluster has to be served while its store is full: deletes are the way out.
         if !is_insufficient_storage(&status)
@@ -115,7 +115,7 @@ async fn ensure_later(tools: Tools) {
 }
 
 /// Recreates deleted objects that the cluster cannot work without, and publishes changed CAs, until shutdown.
-async fn keep_present(tools: Tools, mut published: Vec<Arc<str>>) {
+async fn keep_present(tools: Tools, mut published: Value) {
     loop {
         tokio::select! {
             () = tools.shutdown.cancelled() => return,
@@ -124,9 +124,10 @@ async fn keep_present(tools: Tools, mut published: Vec<Arc<str>>) {
         if let Err(status) = restore(&tools).await {
             tracing::warn!(error = status.message, "failed to recreate a built-in object");
         }
-        let config = &tools.config.authentication;
-        if let Err(status) = authentication_config::follow(config, &*tools.objects, &mut published).await {
-            tracing::warn!(error = status.message, "failed to publish the reloaded client CAs");
+        let (config, now) = (&tools.config.authentication, tools.clock.now());
+        if let Err(status) = authentication_config::follow(config, &*tools.objects, &mut published, now).await
+        {
+            tracing::warn!(error = status.message, "failed to publish the client CAs");
         }
     }
 }
@@ -144,9 +145,6 @@ async fn restore(tools: &Tools) -> Result<(), Status> {
         || objects.get("networking.k8s.io", "servicecidrs", "", "kubernetes").await?.is_none()
     {
         kubernetes_service::create(tools).await?;
-    }
-    if objects.get("", "configmaps", "kube-system", authentication_config::NAME).await?.is_none() {
-        authentication_config::ensure(&tools.config.authentication, objects).await?;
     }
     Ok(())
 }
@@ -166,7 +164,7 @@ async fn ensure(tools: &Tools) -> Result<(), Status> {
     let objects = &**objects;
     ensure_namespaces_and_tracking(tools).await?;
     priority_classes::ensure(objects).await?;
-    authentication_config::ensure(&config.authentication, objects).await?;
+    authentication_config::ensure(&config.authentication, objects, tools.clock.now()).await?;
     tokio::try_join!(rbac::reconcile(objects), flow::configure::ensure(flow, objects))?;
     kubernetes_service::create(tools).await
 }

@@ -302,6 +302,7 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
         }
     });
     let mut config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
+    config.authentication.merges_published_cas = true;
     let cas = config.authentication.client_cas();
     let clients = if cas.is_empty() { Clients::Anonymous } else { Clients::JudgedByAny(cas) };
     let options = flags.api.tls.options()?;
