@@ -214,7 +214,9 @@ impl ApiServer {
         let arrival =
             traces::Arrival { parts: &parts, info: &info, user: &user, audit_id, started: noted.started };
         noted.span = arrival.span(&self.tracer);
+        let span = noted.span.child("audit");
         noted.record = record_of(Some(&user));
+        drop(span);
         if let Some(record) = &noted.record {
             annotations.into_iter().for_each(|(name, value)| record.annotate(name, value));
         }
@@ -231,7 +233,11 @@ impl ApiServer {
         warning.into_iter().for_each(|warning| ctx.warn(warning));
         ctx.deadline = ctx.deadline.min(Instant::now() + self.config.request_timeout);
         if let Some(wanted) = impersonation::wanted_user(&ctx.parts.headers)? {
-            Box::pin(self.impersonate(&mut ctx, wanted)).await?;
+            noted
+                .span
+                .child("constrainedimpersonation")
+                .scope(Box::pin(self.impersonate(&mut ctx, wanted)))
+                .await?;
         }
         let span = noted.span.child("priorityandfairness");
         let seat = self.queue(&mut ctx, noted, remote.is_some()).await;

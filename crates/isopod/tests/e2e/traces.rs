@@ -112,12 +112,18 @@ fn requests_and_pod_syncs_reach_a_collector() -> Result<()> {
     until("the role is bound", MINUTE, || create_in_trace(&cluster, "editors", 0xaa))?;
     create_in_trace(&cluster, "system:masters", 0xbb)?;
     let post = "POST /api/v1/namespaces/{:namespace}/configmaps";
-    let request = collector.wait_for("apiserver", &[post, "Create", "etcdserverpb.KV/Txn"])?;
+    let request =
+        collector.wait_for("apiserver", &[post, "Create", "Create etcd3", "etcdserverpb.KV/Txn"])?;
     ensure!(
         request.parent_span_id == [1; 8] && !text(&request.attributes, "audit-id").is_empty(),
         "{request:?}"
     );
     collector.wait_for("apiserver", &[post, "authorization"])?;
+    let create = collector.wait_for("apiserver", &["Create", "SerializeObject"])?;
+    let events: Vec<&str> = create.events.iter().map(|event| event.name.as_str()).collect();
+    let steps =
+        ["limitedReadBody succeeded", "About to store object in database", "About to write a response"];
+    ensure!(events == steps, "{events:?}");
     collector.wait_for("apiserver", &[post, "Create", "Call validating webhook", "HTTP POST"])?;
     ensure!(collector.wait_for("apiserver", &["HTTP POST"])?.status.is_some(), "the call has failed");
     let spans = collector.of("apiserver");

@@ -95,12 +95,26 @@ pub struct Span {
     /// Its details.
     #[prost(message, repeated, tag = "9")]
     pub attributes: Vec<KeyValue>,
+    /// What happened during it.
+    #[prost(message, repeated, tag = "11")]
+    pub events: Vec<Event>,
     /// Related spans of other traces.
     #[prost(message, repeated, tag = "13")]
     pub links: Vec<Link>,
     /// Set if it failed.
     #[prost(message, optional, tag = "15")]
     pub status: Option<Status>,
+}
+
+/// A point in time within a span.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Event {
+    /// When it happened.
+    #[prost(fixed64, tag = "1")]
+    pub time_unix_nano: u64,
+    /// What happened.
+    #[prost(string, tag = "2")]
+    pub name: String,
 }
 
 /// A reference to a span of another trace.

@@ -4,7 +4,7 @@
 //! not sample a part of the trace), or recorded.
 
 use std::fmt::{self, Display};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::Either;
@@ -16,6 +16,9 @@ use crate::config::Config;
 use crate::context::SpanContext;
 use crate::export;
 use crate::otlp::{self, KeyValue, Kind, bounded};
+
+/// The most events of one span, as in OpenTelemetry's SDK. A write repeats its events at each conflict.
+const EVENTS_MAX: usize = 128;
 
 tokio::task_local! {
     static CURRENT: Option<Parent>;
@@ -36,6 +39,8 @@ struct Recorder {
 struct Parent {
     recorder: Arc<Recorder>,
     context: SpanContext,
+    /// The events of a recorded span.
+    events: Option<Arc<Mutex<Vec<otlp::Event>>>>,
 }
 
 /// An operation in a trace, which ends when this is dropped. The default one is off.
@@ -87,13 +92,13 @@ impl Tracer {
     pub fn root(&self, kind: Kind, name: impl Display) -> Span {
         let Some(recorder) = &self.0 else { return Span::default() };
         let context = SpanContext::root(rand::random::<u128>().max(1), span_id(), recorder.rate_per_million);
-        Span::start(Parent { recorder: Arc::clone(recorder), context }, None, kind, &name)
+        Span::start(Parent { recorder: Arc::clone(recorder), context, events: None }, None, kind, &name)
     }
 
     /// Continues the trace of another process, which has decided whether it is sampled.
     pub(crate) fn below(&self, context: SpanContext, kind: Kind, name: &dyn Display) -> Span {
         let Some(recorder) = &self.0 else { return Span::default() };
-        Parent { recorder: Arc::clone(recorder), context }.child(kind, name)
+        Parent { recorder: Arc::clone(recorder), context, events: None }.child(kind, name)
     }
 }
 
@@ -108,6 +113,14 @@ impl Recorder {
 }
 
 impl Parent {
+    fn event(&self, name: &'static str) {
+        if let Some(Ok(mut events)) = self.events.as_ref().map(|events| events.lock())
+            && events.len() < EVENTS_MAX
+        {
+            events.push(otlp::Event { time_unix_nano: self.recorder.now_nanos(), name: name.to_owned() });
+        }
+    }
+
     fn child(&self, kind: Kind, name: &dyn Display) -> Span {
         let mut own = self.clone();
         own.context.span_id = span_id();
@@ -116,7 +129,8 @@ impl Parent {
 }
 
 impl Span {
-    fn start(own: Parent, parent_id: Option<u64>, kind: Kind, name: &dyn Display) -> Span {
+    fn start(mut own: Parent, parent_id: Option<u64>, kind: Kind, name: &dyn Display) -> Span {
+        own.events = own.context.sampled.then(Arc::default);
         let context = &own.context;
         let state = context.state.as_ref().and_then(|state| state.to_str().ok());
         let record = context.sampled.then(|| otlp::Span {
@@ -136,6 +150,18 @@ impl Span {
     pub fn nested(kind: Kind, name: impl Display) -> Span {
         let child = CURRENT.try_with(|current| current.as_ref().map(|parent| parent.child(kind, &name)));
         child.ok().flatten().unwrap_or_default()
+    }
+
+    /// Adds an event to the current span, if there is one.
+    pub fn current_event(name: &'static str) {
+        let _ = CURRENT.try_with(|current| current.as_ref().map(|parent| parent.event(name)));
+    }
+
+    /// Adds an event.
+    pub fn event(&self, name: &'static str) {
+        if let Some(active) = &self.0 {
+            active.own.event(name);
+        }
     }
 
     /// Starts a child within the component.
@@ -218,6 +244,9 @@ impl Span {
 impl Drop for Active {
     fn drop(&mut self) {
         let Some(mut record) = self.record.take() else { return };
+        if let Some(Ok(mut events)) = self.own.events.as_ref().map(|events| events.lock()) {
+            record.events = std::mem::take(&mut *events);
+        }
         let recorder = &self.own.recorder;
         // The wall clock may have been set back.
         record.end_time_unix_nano = recorder.now_nanos().max(record.start_time_unix_nano);
@@ -250,6 +279,24 @@ mod tests {
         assert!(root.parent_span_id.is_empty() && root.end_time_unix_nano >= root.start_time_unix_nano);
         assert_eq!(call.status.unwrap().message.len(), otlp::TEXT_BYTES_MAX);
         assert!(finished.try_recv().is_err());
+    }
+
+    #[tokio::test]
+    async fn events_belong_to_their_span_and_are_bounded() {
+        let (sender, mut finished) = mpsc::channel(2);
+        let root = Tracer::new(MILLION, Arc::new(SystemClock), sender).root(Kind::Internal, "root");
+        root.scope(async {
+            Span::current_event("first");
+            let child = Span::nested(Kind::Internal, "child");
+            (0..=EVENTS_MAX).for_each(|_| child.event("retry"));
+        })
+        .await;
+        Span::current_event("outside");
+        root.event("last");
+        drop(root);
+        assert_eq!(finished.try_recv().unwrap().events.len(), EVENTS_MAX);
+        let names: Vec<_> = finished.try_recv().unwrap().events.into_iter().map(|event| event.name).collect();
+        assert_eq!(names, ["first", "last"]);
     }
 
     #[test]

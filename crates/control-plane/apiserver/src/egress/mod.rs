@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub use config::Error;
 use isopod_liveness::MonitoredStream;
 use isopod_plugin_api::Socket;
+use isopod_traces::{Kind, Span};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -112,10 +113,19 @@ impl Egress {
 
     /// Connects to `host:port`, where the host is a name or an IP address.
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
+        let span = |protocol: &str, transport: &str| {
+            let mut span =
+                Span::nested(Kind::Internal, format_args!("Proxy via {protocol} protocol over {transport}"));
+            span.text("address", address);
+            span
+        };
         match &self.0 {
             DialMode::Direct => Ok(Box::new(tcp(address).await?)),
-            DialMode::HttpConnect(proxy) => proxy.connect(address, "").await,
-            DialMode::Grpc(socket) => konnectivity::connect(socket, address).await,
+            DialMode::HttpConnect(proxy) => {
+                let transport = if matches!(**proxy, Proxy::Socket(_)) { "uds" } else { "tcp" };
+                span("http_connect", transport).end(proxy.connect(address, "").await)
+            }
+            DialMode::Grpc(socket) => span("grpc", "uds").end(konnectivity::connect(socket, address).await),
         }
     }
 }

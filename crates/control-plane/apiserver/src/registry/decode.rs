@@ -7,6 +7,7 @@ use isopod_api::codec::{self, DecodeError, Decoded, FieldValidation};
 use isopod_api::object::api_version;
 use isopod_api::schema::Schema;
 use isopod_api::status::Status;
+use isopod_traces::Span;
 
 use super::{Form, Resource};
 use crate::body::RequestBody;
@@ -17,7 +18,7 @@ use crate::negotiate::{self, Media};
 /// Reads a whole body, within the limits of size and time.
 pub async fn read_body(body: RequestBody) -> Result<Bytes, Status> {
     match tokio::time::timeout(limits::BODY_READ_TIMEOUT, collect(body)).await {
-        Ok(result) => result,
+        Ok(result) => result.inspect(|_| Span::current_event("limitedReadBody succeeded")),
         Err(_) => Err(Status::timeout("the request body did not arrive in time")),
     }
 }

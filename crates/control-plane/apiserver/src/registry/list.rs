@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_kv::RangeRequest;
+use isopod_traces::{Kind, Span};
 
 use super::storage::store_error;
 use super::{Registry, Resource};
@@ -114,6 +115,7 @@ impl Registry {
         filter: &Filter,
         options: &ListOptions,
     ) -> Result<Page, Status> {
+        let span = Span::nested(Kind::Internal, "cacher.GetList");
         let prefix = filter.key_prefix();
         let (snapshot, start) = if options.continue_token.is_empty() {
             (self.snapshot_for(resource, options).await?, prefix.clone())
@@ -131,6 +133,7 @@ impl Registry {
             }
         };
         snapshot.check_complete(filter, resource.stored.namespaced)?;
+        span.event("Listed items from cache");
         // A list "at any version" comes whole from the cache, as upstream's does.
         let any = options.resource_version == Some(0) && options.continue_token.is_empty();
         let limit = if any { 0 } else { options.limit };

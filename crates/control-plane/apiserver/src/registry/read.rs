@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use isopod_api::status::Status;
+use isopod_traces::{Kind, Span};
 
 use super::{Registry, Resource};
 use crate::cache::Entry;
@@ -19,6 +20,8 @@ impl Registry {
         resource_version: &str,
     ) -> Result<Arc<Entry>, Status> {
         let stored = &resource.stored;
+        let mut span = Span::nested(Kind::Internal, "cacher.Get");
+        span.text("resource-version", resource_version);
         let found = if resource_version.is_empty() && stored.form.asks_webhook() && stored.cache.is_ready() {
             // The cache calls the webhook once for all readers of an object.
             let snapshot = self.snapshot(resource, None).await?;
@@ -29,7 +32,7 @@ impl Registry {
                 // The first read of a resource fills its cache; later ones send pre-encoded bytes.
                 stored.fill_cache().await?;
             }
-            stored.entry(namespace, name).await?
+            span.scope(std::pin::pin!(stored.entry(namespace, name))).await?
         } else {
             let at_least = parse_resource_version(resource_version)?;
             let snapshot = self.snapshot(resource, Some(at_least)).await?;

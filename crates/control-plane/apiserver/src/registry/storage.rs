@@ -10,7 +10,7 @@ use isopod_kv::{
     Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
     TxnResponse, response_op,
 };
-use isopod_traces::Span;
+use isopod_traces::{Kind, Span};
 
 use super::Stored;
 use crate::cache::entry::Template;
@@ -175,9 +175,16 @@ impl Stored {
         };
         let key = self.key(text("namespace"), text("name"));
         let store_key = format!("{}{key}", self.cache.spec.prefix);
+        Span::current_event("About to store object in database");
+        let mut span = Span::nested(
+            Kind::Internal,
+            if expected == 0 { "Create etcd3" } else { "GuaranteedUpdate etcd3" },
+        );
+        span.text("key", &store_key).text("resource", &self.plural).event("About to Encode");
         let foreign = self.form.foreign(&object).await?;
         // An in-process store retains this allocation, so copy it to drop the encoder's spare capacity.
         let value = Bytes::copy_from_slice(&self.encode(&store_key, foreign.as_ref().unwrap_or(&object))?);
+        span.event("Encode succeeded");
         if let Some(foreign) = foreign {
             // Return the webhook's conversion, which is what readers will see.
             object = self.in_served_version(self.form.revive(foreign)?).await?;
@@ -191,7 +198,7 @@ impl Stored {
             self.cache.announce(&key, value.clone(), prepared);
         }
         let put = PutRequest { key: store_key.clone(), value, lease, ..PutRequest::default() };
-        let refused = match self.commit(store_key, expected, put.into()).await {
+        let refused = match span.scope(std::pin::pin!(self.commit(store_key, expected, put.into()))).await {
             Ok(Outcome::Done(revision)) => return Ok(Outcome::Done(kept.at(revision))),
             Ok(Outcome::Conflict(now)) => Ok(Outcome::Conflict(now)),
             Err(status) => Err(status),
@@ -213,6 +220,7 @@ impl Stored {
         let request = TxnRequest::new(vec![compare], vec![operation], vec![otherwise.into()]);
         let span = Span::call(KV, "Txn");
         let response = span.end(self.store().txn(request).await).map_err(|e| store_error(&e))?;
+        Span::current_event("Txn call completed");
         if response.succeeded {
             let revision = response.header.map_or(0, |h| h.revision);
             self.written.fetch_max(revision, Ordering::AcqRel);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_traces::{Kind, Span};
 use rand::Rng as _;
 use tokio::task::coop;
 use tokio::time::{Instant, Sleep, sleep};
@@ -64,6 +65,7 @@ impl Registry {
             started: (ctx.now, Instant::now()),
         };
         let mut response = encoder.response();
+        let _span = Span::nested(Kind::Internal, "cacher.Watch");
         let from_scratch =
             options.send_initial_events.unwrap_or(options.resource_version.is_none_or(|v| v == 0));
         let (events, seen, objects) = if from_scratch {

@@ -13,6 +13,7 @@ use isopod_api::codec::{self, proto};
 use isopod_api::object::api_version;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_traces::{Kind, Span};
 
 use crate::body::Body;
 use crate::cache::{Entry, Json};
@@ -183,6 +184,9 @@ pub(crate) fn response_format(ctx: &Ctx, resource: &Resource) -> ResponseFormat 
 /// An object in the form the client accepts.
 pub(crate) fn object(ctx: &Ctx, resource: &Resource, code: u16, shown: ResponseObject) -> HandlerResult {
     let accept = accept_of(ctx, resource)?;
+    Span::current_event("About to write a response");
+    let mut span = Span::nested(Kind::Internal, "SerializeObject");
+    span.text("mediaType", accept.media.as_str());
     let is_copied = |media| is_copied(ctx, &accept, resource, media);
     if let Some(json) = shown.json().filter(|_| is_copied(Media::Json)) {
         return Ok(with_body(code, "application/json", Body::full(json.bytes())));

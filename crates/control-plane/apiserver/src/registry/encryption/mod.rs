@@ -15,6 +15,8 @@ mod sealing;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use isopod_traces::{Kind, Span};
+
 pub use config::{ConfigError, parse};
 pub use followed::Encryption;
 pub(crate) use followed::PluginErrors;
@@ -99,7 +101,10 @@ impl Transformer {
         match &*self.steps[0] {
             Step::Identity => Ok(value),
             Step::Key { prefix, cipher } => cipher.seal(prefix, store_key, &value),
-            Step::Plugin { prefix, plugin } => plugin.seal(prefix, store_key, &value),
+            Step::Plugin { prefix, plugin } => {
+                let span = Span::nested(Kind::Internal, "TransformToStorage with envelopeTransformer");
+                span.end(plugin.seal(prefix, store_key, &value))
+            }
         }
     }
 
@@ -110,7 +115,10 @@ impl Transformer {
             let opened = match &**step {
                 Step::Identity => return Ok(None),
                 Step::Key { prefix, cipher } => cipher.open(store_key, &stored[prefix.len()..]),
-                Step::Plugin { prefix, plugin } => plugin.open(store_key, &stored[prefix.len()..]),
+                Step::Plugin { prefix, plugin } => {
+                    let span = Span::nested(Kind::Internal, "TransformFromStorage with envelopeTransformer");
+                    span.end(plugin.open(store_key, &stored[prefix.len()..]))
+                }
             };
             match opened {
                 Ok(value) => return Ok(Some(value)),

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use isopod_traces::Span;
+
 use super::{Encryption, EncryptionError, Transformer, is_encrypted};
 
 /// Encrypts and decrypts the values of one resource.
@@ -75,7 +77,10 @@ impl Sealing {
         }
         let transformer = self.now();
         match transformer.as_ref().and_then(|transformer| transformer.plugin(stored)) {
-            Some((plugin, sealed)) => Box::pin(plugin.unlock(sealed)).await,
+            Some((plugin, sealed)) => {
+                let span = Span::call("v2.KeyManagementService", "Decrypt");
+                span.end(Box::pin(plugin.unlock(sealed)).await)
+            }
             None => Ok(()),
         }
     }
