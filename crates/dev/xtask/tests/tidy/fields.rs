@@ -29,6 +29,8 @@ const ALLOWED: &[(&str, &str)] = &[
         "OpenAPI, JSON Patch",
         "components consumes get in op operationId produces requestBody responses schemas schemes serverRelativeURL tags",
     ),
+    ("OpenAPI v2", "allowEmptyValue authorizationUrl flow summary tokenUrl"),
+    ("debug endpoints of API Priority and Fairness", "includeRequestDetails"),
     (
         "JWT, JWK, OIDC discovery",
         "_claim_names _claim_sources alg aud email_verified exp iat isopod iss issuer jti jwks_uri kid nbf node pod \
