@@ -13,6 +13,7 @@ mod command;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+mod idle;
 mod pipe;
 mod portforward;
 mod server;

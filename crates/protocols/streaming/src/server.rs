@@ -17,6 +17,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::backend::{Backend, Session};
 use crate::command::Kind;
+use crate::idle::IdleTimeout;
 use crate::tokens::Tokens;
 use crate::{Error, command, portforward, spdy, websocket};
 
@@ -159,7 +160,7 @@ impl StreamingServer {
         let upgraded = hyper::upgrade::on(request);
         tokio::spawn(async move {
             let outcome = match upgraded.await {
-                Ok(io) => negotiated.run(TokioIo::new(io), backend, session).await,
+                Ok(io) => negotiated.run(IdleTimeout::new(TokioIo::new(io)), backend, session).await,
                 Err(e) => Err(Error::protocol(format!("upgrade: {e}"))),
             };
             if let Err(e) = outcome {
@@ -294,7 +295,7 @@ impl NegotiatedUpgrade {
 
     async fn run(
         self,
-        io: TokioIo<hyper::upgrade::Upgraded>,
+        io: IdleTimeout<TokioIo<hyper::upgrade::Upgraded>>,
         backend: Arc<dyn Backend>,
         session: Session,
     ) -> Result<(), Error> {
