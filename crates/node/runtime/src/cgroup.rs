@@ -7,6 +7,7 @@
 //! left out. Without one, [`pinned`] finds the processes of a container.
 
 mod enter;
+mod hierarchies;
 mod limits;
 mod pinned;
 mod process_table;
@@ -30,12 +31,14 @@ use process_table::ProcessTable;
 pub use stats::Stats;
 
 /// The cgroup mount points of this host.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cgroups {
     /// cgroup v1 mount points by controller; empty on cgroup v2.
     pub v1: BTreeMap<String, PathBuf>,
     /// The cgroup v2 mount point, which has no controllers on a hybrid host.
     pub v2: Option<PathBuf>,
+    /// The cgroup v1 mount points, in the order of the mount table.
+    hierarchies: Vec<PathBuf>,
     /// What stands in for cgroups if none can be created.
     pinned: Option<PinnedGroups>,
 }
@@ -57,7 +60,7 @@ impl Cgroups {
         // The mount table of a user namespace also lists the host's mounts, even if they are covered.
         if let Some(namespace) = isopod_userns::current() {
             let v2 = (namespace.cgroup != Delegation::Unavailable).then(|| CGROUP_MOUNT.into());
-            return Ok(Self { v1: BTreeMap::new(), v2, pinned: None });
+            return Ok(Self { v2, ..Self::default() });
         }
         let mounts = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
         let found = Self::from_mounts(&mounts);
@@ -122,13 +125,19 @@ impl Cgroups {
     }
 
     fn from_mounts(mounts: &[Mount]) -> Self {
-        let mut found = Self { v1: BTreeMap::new(), v2: None, pinned: None };
+        let mut found = Self::default();
+        // As for runc, a host is on cgroup v2 even if a program, such as a VPN client, has mounted a v1 controller.
+        let top = isopod_mount_table::containing(mounts, Path::new(CGROUP_MOUNT));
+        found.v2 = top.filter(|mount| mount.fs_type == "cgroup2").map(|mount| mount.point.clone());
+        let has_v1_controllers = found.v2.is_none();
         for mount in mounts {
             match mount.fs_type.as_str() {
                 "cgroup" => {
                     for option in &mount.options {
-                        if CONTROLLERS.contains(&option.as_str()) || option.starts_with("name=") {
-                            found.v1.entry(option.clone()).or_insert_with(|| mount.point.clone());
+                        let is_controller = has_v1_controllers && CONTROLLERS.contains(&option.as_str());
+                        if (is_controller || option.starts_with("name=")) && !found.v1.contains_key(option) {
+                            found.v1.insert(option.clone(), mount.point.clone());
+                            found.hierarchies.push(mount.point.clone());
                         }
                     }
                 }
@@ -136,6 +145,7 @@ impl Cgroups {
                 _ => {}
             }
         }
+        found.hierarchies.dedup();
         found
     }
 
@@ -153,12 +163,10 @@ impl Cgroups {
         Some(self.v1.get(controller)?.join(group))
     }
 
-    /// A container's cgroup v1 directories by controller. Named hierarchies are left to their owners, and the OCI
-    /// runtime creates no cgroup for `rdma`.
+    /// A container's cgroup v1 directories by controller, without the hierarchies that only track its processes.
     pub(crate) fn v1_dirs(&self, group: &str) -> Vec<(String, PathBuf)> {
         let group = group.trim_start_matches('/');
-        let controllers =
-            self.v1.iter().filter(|(name, _)| !self.is_v2() && !name.starts_with("name=") && *name != "rdma");
+        let controllers = self.v1.iter().filter(|(name, _)| !hierarchies::only_tracks(name));
         controllers.map(|(name, mount)| (name.clone(), mount.join(group))).collect()
     }
 
@@ -324,6 +332,7 @@ const CONTROLLERS: &[&str] = &[
     "freezer",
     "hugetlb",
     "memory",
+    "misc",
     "net_cls",
     "net_prio",
     "perf_event",
@@ -402,6 +411,11 @@ mod tests {
         let unified = of_table("24 19 0:22 / /sys/fs/cgroup rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n");
         assert!(unified.is_v2());
         assert_eq!(unified.dir("memory", "/a/b"), Some("/sys/fs/cgroup/a/b".into()));
+        let with_stray_v1 = of_table(
+            "24 19 0:22 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n\
+             25 24 0:23 / /sys/fs/cgroup/net_cls rw - cgroup net_cls rw,net_cls\n",
+        );
+        assert_eq!(with_stray_v1, unified);
     }
 
     /// Needs root and a mounted cgroup v2 hierarchy, which every supported host has.
@@ -416,7 +430,7 @@ mod tests {
         let sleep = || std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let (mut init, mut plain, mut moved) = (sleep(), sleep(), sleep());
         let place = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-        let groups = Cgroups { v1: BTreeMap::new(), v2: Some(mount.clone()), pinned: None };
+        let groups = Cgroups { v2: Some(mount.clone()), ..Cgroups::default() };
         let first = i32::try_from(init.id()).unwrap();
 
         groups.join(&container, first, plain.id()).unwrap();

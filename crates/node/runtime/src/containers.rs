@@ -3,7 +3,6 @@
 //! CreateContainer prepares the root filesystem and `config.json`. The OCI runtime creates the container only when it
 //! is started, so that its failures are reported by StartContainer, where the kubelet expects them.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,6 +159,7 @@ impl Inner {
         record.stop_signal = stop_signal(config, &image_config);
         (record.uid, record.gid) = (user.uid, user.gid);
         let legacy_shim = oci_runtime.is_none() && !sandbox.record.lock().shim_prepares_rootfs;
+        let completes_spec = oci_runtime.is_some() || sandbox.record.lock().shim_completes_spec;
         let input = Input {
             container: config,
             sandbox: &sandbox.config,
@@ -170,21 +170,20 @@ impl Inner {
             rootfs: snapshot.rootfs(),
             cgroup: record.cgroup.clone(),
             namespaces,
-            files: BTreeMap::from([
-                ("/etc/resolv.conf", sandbox.dir.join("resolv.conf")),
-                ("/etc/hostname", sandbox.dir.join("hostname")),
-                ("/etc/hosts", sandbox.dir.join("hosts")),
-            ]),
+            files: [
+                ("/etc/hostname", "hostname"),
+                ("/etc/hosts", "hosts"),
+                ("/etc/resolv.conf", "resolv.conf"),
+            ]
+            .map(|(target, name)| (target, sandbox.dir.join(name)))
+            .into(),
             shm: match modes(&sandbox.config).ipc == NamespaceMode::Node as i32 {
                 true => PathBuf::from("/dev/shm"),
                 false => sandbox.shm(),
             },
             cgroup_mounts: CgroupMounts {
                 places: cgroup_mount_points(&self.config.state),
-                groups: match oci_runtime {
-                    None => self.cgroups.v1_dirs(&record.cgroup),
-                    Some(_) => Vec::new(),
-                },
+                groups: if completes_spec { Vec::new() } else { self.cgroups.v1_dirs(&record.cgroup) },
             },
             image_mounts,
             volumes,
@@ -195,6 +194,7 @@ impl Inner {
             },
             users: users.as_ref().map(|users| &users.mapping),
             legacy_shim,
+            finds_home: completes_spec && !gvisor,
         };
         let (mut spec, staged) = build(&input)?;
         if gvisor {
@@ -212,6 +212,10 @@ impl Inner {
         }
         if let Some(labels) = &labels {
             labels.apply(&mut spec, oci_runtime.is_none());
+            if completes_spec {
+                // For the tmpfs that holds cgroup v1 hierarchies.
+                spec["linux"]["mountLabel"] = json!(labels.files);
+            }
         }
         record.groups = spec["process"]["user"]["additionalGids"]
             .as_array()

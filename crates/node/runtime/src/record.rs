@@ -47,6 +47,9 @@ pub(crate) struct SandboxRecord {
     /// Whether the shim prepares root filesystems itself. One of an earlier version leaves that to libcontainer.
     #[serde(default)]
     pub(crate) shim_prepares_rootfs: bool,
+    /// Whether the shim mounts cgroup v1 hierarchies and looks up `HOME`, as runc does. Earlier ones need both in the spec.
+    #[serde(default)]
+    pub(crate) shim_completes_spec: bool,
 }
 
 /// A container.

@@ -313,7 +313,7 @@ impl Container {
     }
 }
 
-/// The directory with the mount points for containers' cgroup v1 controllers.
+/// The directory with the mount points for cgroup v1 controllers, for the containers of older shims.
 pub(crate) fn cgroup_mount_points(state: &std::path::Path) -> PathBuf {
     state.join("cgroup")
 }

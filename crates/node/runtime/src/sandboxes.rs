@@ -85,6 +85,7 @@ impl Inner {
             detached: true,
             level: self.free_level(),
             shim_prepares_rootfs: true,
+            shim_completes_spec: true,
         };
         let sandbox = Arc::new(Sandbox {
             id: id.clone(),
@@ -146,7 +147,7 @@ impl Inner {
         for dir in [&sandbox.dir, &sandbox.run_dir] {
             std::fs::create_dir(dir).what(|| format!("create {}", dir.display()))?;
         }
-        write_files(sandbox, setup.hostname.as_deref())?;
+        write_files(sandbox, setup.netns.is_some())?;
         if setup.new_ipc {
             let shm = sandbox.shm();
             std::fs::create_dir(&shm).what(|| format!("create {}", shm.display()))?;
@@ -335,13 +336,13 @@ impl Sandbox {
 
 fn hostname(config: &PodSandboxConfig, metadata: &PodSandboxMetadata) -> String {
     // The kernel's limit; the kubelet shortens names itself.
-    const HOSTNAME_BYTES_MAX: usize = 63;
+    const HOSTNAME_BYTES_MAX: usize = 64;
     let name = if config.hostname.is_empty() { &metadata.name } else { &config.hostname };
     name.chars().take(HOSTNAME_BYTES_MAX).collect()
 }
 
 /// Files that containers get at paths under `/etc`, unless they mount something there themselves.
-fn write_files(sandbox: &Sandbox, hostname: Option<&str>) -> Result<(), Error> {
+fn write_files(sandbox: &Sandbox, own_network: bool) -> Result<(), Error> {
     let labels = sandbox.labels(None, false)?;
     let write = |name: &str, content: &[u8]| {
         let path = sandbox.dir.join(name);
@@ -355,11 +356,10 @@ fn write_files(sandbox: &Sandbox, hostname: Option<&str>) -> Result<(), Error> {
         None => std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
     };
     write("resolv.conf", resolv.as_bytes())?;
-    if let Some(hostname) = hostname {
-        write("hostname", format!("{hostname}\n").as_bytes())?;
+    write("hostname", format!("{}\n", sandbox.hostname()?).as_bytes())?;
+    if own_network {
         write("hosts", b"127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n")?;
     } else {
-        write("hostname", &std::fs::read("/etc/hostname").unwrap_or_default())?;
         write("hosts", &std::fs::read("/etc/hosts").unwrap_or_default())?;
     }
     Ok(())

@@ -164,7 +164,7 @@ mod tests {
     fn a_stray_v1_hierarchy_is_not_the_standard_layout() {
         let is_standard = |mounts: &[(&str, &str)]| {
             let v1 = mounts.iter().map(|(name, parent)| (name.to_string(), Path::new(parent).join(name)));
-            Cgroups { v1: v1.collect(), v2: None, pinned: None }.has_standard_v1()
+            Cgroups { v1: v1.collect(), ..Cgroups::default() }.has_standard_v1()
         };
         assert!(is_standard(&[("cpu", CGROUP_MOUNT), ("devices", CGROUP_MOUNT), ("memory", CGROUP_MOUNT)]));
         assert!(!is_standard(&[("cpu", CGROUP_MOUNT), ("devices", "/mnt"), ("memory", CGROUP_MOUNT)]));

@@ -46,11 +46,6 @@ pub(crate) fn in_child(
         ForkResult::Parent { child } => Ok((ours, child)),
         ForkResult::Child => {
             drop(ours);
-            let mut signals = nix::sys::signal::SigSet::empty();
-            for restored in [nix::sys::signal::Signal::SIGCHLD, nix::sys::signal::Signal::SIGTERM] {
-                signals.add(restored);
-            }
-            let _ = signals.thread_unblock();
             restore_signals();
             if let Err(error) = work(&theirs) {
                 let _ = report(&theirs, &Report::Failed { message: error.to_string() }, &[]);
@@ -61,12 +56,14 @@ pub(crate) fn in_child(
     }
 }
 
-/// Ignored signals stay ignored across exec: programs expect the defaults.
-pub(crate) fn restore_signals() {
-    use nix::sys::signal::{SigHandler, Signal, signal};
-    for ignored in [Signal::SIGHUP, Signal::SIGPIPE, Signal::SIGINT] {
-        // SAFETY: restores the default action.
-        let _ = unsafe { signal(ignored, SigHandler::SigDfl) };
+/// Ignored and blocked signals stay so across exec, and programs expect the defaults. They may be the server's: a shell
+/// starts a background job with SIGQUIT ignored.
+fn restore_signals() {
+    use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
+    let _ = SigSet::empty().thread_set_mask();
+    for each in Signal::iterator() {
+        // SAFETY: restores the default action. That fails for the signals which have no other.
+        let _ = unsafe { signal(each, SigHandler::SigDfl) };
     }
 }
 

@@ -61,6 +61,7 @@ struct Container<'a> {
     spec: &'a Spec,
     linux: &'a Linux,
     filter: Option<Filter>,
+    cgroups: Cgroups,
 }
 
 /// Starts the container of a bundle, and returns its pid once its program runs. The caller is the creator.
@@ -68,11 +69,18 @@ pub(super) fn start(start: &Start, bundle: &Path, stdio: Stdio, shim: &OwnedFd) 
     let spec = Spec::load(bundle.join("config.json"))
         .map_err(|e| Error::Invalid(format!("failed to read the OCI spec: {}", chain(&e))))?;
     let linux = spec.linux().as_ref().ok_or_else(|| Error::invalid("the OCI spec has no linux section"))?;
-    let container = Container { start, bundle, spec: &spec, linux, filter: Filter::of(&spec, bundle)? };
+    let container = Container {
+        start,
+        bundle,
+        spec: &spec,
+        linux,
+        filter: Filter::of(&spec, bundle)?,
+        cgroups: Cgroups::detect()?,
+    };
     nix::sys::prctl::set_dumpable(false).what(|| "make the process non-dumpable".to_owned())?;
     let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
         .what(|| "create a socket pair".to_owned())?;
-    if fork_sibling()?.is_some() {
+    if fork_sibling_into(container.cgroups.create_hybrid(&start.cgroup))?.is_some() {
         drop((theirs, stdio));
         return container.supervise(&ours);
     }
@@ -111,7 +119,7 @@ impl Container<'_> {
     }
 
     fn ended_early(&self) -> Error {
-        Error::Shim(match Cgroups::detect().is_ok_and(|cgroups| cgroups.oom_kills(&self.start.cgroup) > 0) {
+        Error::Shim(match self.cgroups.oom_kills(&self.start.cgroup) > 0 {
             true => "container init was OOM-killed (memory limit too low?)".to_owned(),
             false => "container init exited before executing the command".to_owned(),
         })
@@ -158,7 +166,8 @@ impl Container<'_> {
         let group = &self.start.cgroup;
         let failed =
             |e: &dyn std::error::Error| Error::Shim(format!("failed to set up cgroup {group}: {}", chain(e)));
-        let cgroups = Cgroups::detect()?;
+        let cgroups = &self.cgroups;
+        cgroups.enter_tracking_v1(group);
         if cgroups.has_standard_v1()
             && let Some(resources) = self.linux.resources().as_ref().and_then(V1Resources::of)
         {
@@ -194,7 +203,7 @@ impl Container<'_> {
         let process = process_of(self.spec)?;
         nix::unistd::setsid().what(|| "start a session".to_owned())?;
         let mask = umask(Mode::empty());
-        let rootfs = Rootfs::mount(self.spec)?;
+        let rootfs = Rootfs::mount(self.spec, &self.cgroups, &self.start.cgroup)?;
         umask(mask);
         send(creator, &Message::Mounted)?;
         let Some(Message::Continue) = next_message(creator)? else {
@@ -211,7 +220,7 @@ impl Container<'_> {
         }
         rootfs.finish()?;
         super::keyring::join(&self.start.id, self.spec)?;
-        let prepared = PreparedProcess::new(self.spec, self.filter.as_ref(), self.start.tty)?;
+        let prepared = PreparedProcess::new(self.spec, self.filter.as_ref(), false)?;
         self.run_hooks("startContainer", Hooks::start_container, ContainerStatus::Created, pid)?;
         send(creator, &Message::Executing)?;
         Err(prepared.execute(process.args().as_deref().unwrap_or_default()))
@@ -257,6 +266,29 @@ fn fork_sibling() -> Result<Option<i32>, Error> {
     let pid = unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) };
     let pid = nix::Error::result(pid).what(|| "fork".to_owned())?;
     Ok(i32::try_from(pid).ok().filter(|pid| *pid != 0))
+}
+
+/// As [`fork_sibling`], and puts the new process into a cgroup v2 if that is possible. Creating it there avoids the RCU
+/// grace period that a move waits for.
+fn fork_sibling_into(cgroup: Option<File>) -> Result<Option<i32>, Error> {
+    /// As `linux/sched.h` has it.
+    const CLONE_INTO_CGROUP: u64 = 1 << 33;
+    let Some(cgroup) = cgroup else { return fork_sibling() };
+    // `struct clone_args`, which begins with the flags and ends with the cgroup. A sibling inherits the exit signal.
+    let mut args = [0u64; 11];
+    args[0] = CLONE_INTO_CGROUP | u64::from(libc::CLONE_PARENT.unsigned_abs());
+    args[10] = u64::from(cgroup.as_raw_fd().unsigned_abs());
+    // SAFETY: without a stack and with one thread, clone3 is fork; the kernel reads as many bytes as `args` has.
+    let pid = unsafe { libc::syscall(libc::SYS_clone3, args.as_ptr(), size_of_val(&args)) };
+    if pid >= 0 {
+        return Ok(i32::try_from(pid).ok().filter(|pid| *pid != 0));
+    }
+    // The seccomp profile of a node in a container may refuse clone3.
+    let pid = fork_sibling()?;
+    if pid.is_none() {
+        let _ = std::fs::write(format!("/proc/self/fd/{}/cgroup.procs", cgroup.as_raw_fd()), "0");
+    }
+    Ok(pid)
 }
 
 /// Uses `write`, which every seccomp profile that lets a program print allows.

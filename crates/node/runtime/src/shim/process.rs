@@ -18,6 +18,7 @@ use nix::unistd::{Gid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, fchdir};
 use super::create::{Report, Stdio, execute, report};
 use super::seccomp::Filter;
 use crate::error::{Context, Error};
+use crate::images::resolve_user;
 use crate::selinux::label_next_program;
 
 /// A process that has the container's user and environment, and has yet to load its filter and run its program.
@@ -29,8 +30,9 @@ pub(super) struct PreparedProcess<'a> {
 }
 
 impl<'a> PreparedProcess<'a> {
-    /// Takes the labels, user, capabilities, working directory and environment of the spec's process.
-    pub(super) fn new(spec: &'a Spec, filter: Option<&'a Filter>, tty: bool) -> Result<Self, Error> {
+    /// Takes the labels, user, capabilities, working directory and environment of the spec's process. `sets_term` is
+    /// for an exec with a terminal, whose `TERM` containerd replaces.
+    pub(super) fn new(spec: &'a Spec, filter: Option<&'a Filter>, sets_term: bool) -> Result<Self, Error> {
         let process = process_of(spec)?;
         umask(Mode::from_bits_truncate(process.user().umask().unwrap_or(0o022)));
         if let Some(profile) = process.apparmor_profile() {
@@ -58,7 +60,7 @@ impl<'a> PreparedProcess<'a> {
         if no_new_privileges {
             nix::sys::prctl::set_no_new_privs().what(|| "set no_new_privs".to_owned())?;
         }
-        set_environment(process, tty)?;
+        set_environment(process, sets_term)?;
         // SAFETY: marks every descriptor beyond stdio to be closed by exec; they stay usable until then.
         let marked =
             unsafe { libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
@@ -227,12 +229,17 @@ fn set_capabilities(process: &Process, keep_admin: bool) -> Result<(), Error> {
     set(CapSet::Ambient, &ambient)
 }
 
-fn set_environment(process: &Process, tty: bool) -> Result<(), Error> {
+fn set_environment(process: &Process, sets_term: bool) -> Result<(), Error> {
     let mut wanted: Vec<(&str, &str)> =
         process.env().iter().flatten().filter_map(|entry| entry.split_once('=')).collect();
-    if tty && !wanted.iter().any(|(name, _)| *name == "TERM") {
+    if sets_term {
         wanted.push(("TERM", "xterm"));
     }
+    let home = wanted.iter().all(|(name, _)| *name != "HOME").then(|| {
+        let user = resolve_user(Path::new("/"), &process.user().uid().to_string());
+        user.map_or_else(|_| "/".to_owned(), |user| user.home)
+    });
+    wanted.extend(home.as_deref().map(|home| ("HOME", home)));
     // SAFETY: the process has one thread.
     unsafe { libc::clearenv() };
     for (name, value) in wanted.into_iter().filter(|(name, _)| !name.is_empty()) {

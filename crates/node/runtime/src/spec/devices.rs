@@ -175,7 +175,8 @@ fn extra_devices(
     let mut found = Vec::new();
     if security.privileged {
         devices_below(Path::new("/dev"), "/dev", 0, &mut |device| {
-            if !STANDARD.contains(&device.path.as_str()) && device.path != "/dev/ptmx" {
+            // The standard devices too have the host's owner and mode, such as the group `tty`.
+            if device.path != "/dev/ptmx" {
                 found.push(device);
             }
         });
@@ -208,8 +209,9 @@ pub(super) fn staged(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
 ) -> Result<Vec<StagedMount>, Error> {
-    let standard = STANDARD.iter().map(|path| StagedMount::plain(path, path));
     let given = extra_devices(container, security)?;
+    let standard = STANDARD.iter().filter(|path| given.iter().all(|device| device.path != **path));
+    let standard = standard.map(|path| StagedMount::plain(path, path));
     Ok(standard.chain(given.iter().map(|device| StagedMount::plain(&device.on_node, &device.path))).collect())
 }
 
@@ -237,7 +239,8 @@ pub(crate) fn rules(
     for minor in [3, 5, 7, 8, 9] {
         rules.push(allow('c', Some(1), Some(minor), "rwm"));
     }
-    for minor in [0, 1, 2] {
+    // `/dev/tty` and `/dev/ptmx`. The number between them is the host's console.
+    for minor in [0, 2] {
         rules.push(allow('c', Some(5), Some(minor), "rwm"));
     }
     rules.push(allow('c', Some(136), None, "rwm"));

@@ -10,6 +10,8 @@ mod resources;
 mod seccomp;
 mod seccomp_file;
 mod security;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -54,14 +56,16 @@ pub(crate) struct Input<'a> {
     pub(crate) users: Option<&'a Mapping>,
     /// The pod's shim outlived an upgrade, and has libcontainer prepare root filesystems.
     pub(crate) legacy_shim: bool,
+    /// The OCI runtime sets a missing `HOME` from the container's `/etc/passwd`.
+    pub(crate) finds_home: bool,
 }
 
-/// What a container sees at `/sys/fs/cgroup` on cgroup v1.
+/// What a container sees at `/sys/fs/cgroup` on cgroup v1, if its pod's shim is too old to mount cgroups itself.
 #[derive(Debug, Clone)]
 pub(crate) struct CgroupMounts {
     /// A directory with an empty mount point for each controller.
     pub(crate) places: PathBuf,
-    /// The container's cgroups by controller, which exist once it is created. Empty on cgroup v2, or if an external OCI
+    /// The container's cgroups by controller, which exist once it is created. Empty on cgroup v2, or if the OCI
     /// runtime mounts them.
     pub(crate) groups: Vec<(String, PathBuf)>,
 }

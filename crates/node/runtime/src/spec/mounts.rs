@@ -1,4 +1,7 @@
-//! Mounts: the defaults for every container, then the configured ones, parents first.
+//! Mounts in containerd's order: the default filesystems, then the bind mounts, parents first.
+//!
+//! A volume therefore replaces a default filesystem at its own path, and covers those below it, as `/sys` covers the
+//! container's cgroups.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -6,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use isopod_api::keys::MOUNT_IDENTITIES;
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, Mount, MountPropagation};
+use isopod_userns::CGROUP_MOUNT;
 use serde_json::{Value, json};
 
 use super::{CgroupMounts, Input, StagedMount, Staging};
@@ -46,73 +50,86 @@ pub(super) fn mounts(
     };
     let mut own = Stage { dir: of_runtime, staged: Vec::new() };
     let mut stage = Stage { dir: of_pod, staged: Vec::new() };
-    // By target: a later mount at the same target replaces an earlier one.
-    let mut mounts: BTreeMap<(usize, String), Value> = BTreeMap::new();
-    let mut add = |target: &str, mount: Value| {
-        mounts.insert((Path::new(target).components().count(), target.to_owned()), mount);
-    };
     let moves_dev = input.legacy_shim && matches!(input.staging, Staging::Checked(_));
-    let at_dev = |mount: &Mount| Path::new(&mount.container_path) == Path::new("/dev");
-    let dev_is_volume = !moves_dev && input.container.mounts.iter().any(at_dev);
-    // As with containerd: a volume at `/dev` brings its own terminals and message queues, but not its `/dev/shm`.
-    for (target, mount) in base(security) {
-        if !(dev_is_volume && target.starts_with("/dev/")) {
-            add(target, mount);
-        }
+    // With their targets.
+    let mut binds: Vec<(String, Value)> = Vec::new();
+    let mut image_mounts = input.image_mounts.iter();
+    for mount in &input.container.mounts {
+        let target = clean_target(&mount.container_path)?;
+        let (target, entry) = if mount.image.is_some() {
+            let Some((_, source)) = image_mounts.next() else { continue };
+            // Mapped already, as the layers are.
+            let entry = bind(&target, &own.put(source.clone(), None, false), &["rbind", "rprivate", "ro"]);
+            (target, entry)
+        } else {
+            let mapped = Mapping::maps(input.users, &mount.uid_mappings, &mount.gid_mappings)?;
+            let identity = identities.get(&mount.container_path).copied();
+            let source = stage.put(source(mount, &target, identity)?, identity, mapped);
+            let target = if moves_dev && target == "/dev" { LEGACY_DEV.to_owned() } else { target };
+            let entry = from_cri(mount, &target, &source)?;
+            (target, entry)
+        };
+        binds.retain(|(earlier, _)| *earlier != target);
+        binds.push((target, entry));
     }
-    let shm = own.put(input.shm.clone(), None, true);
-    add("/dev/shm", bind("/dev/shm", &shm, &["rbind", "rprivate", "nosuid", "nodev", "noexec", "rw"]));
-    let access = if security.privileged { "rw" } else { "ro" };
-    let CgroupMounts { places, groups } = &input.cgroup_mounts;
-    if groups.is_empty() {
-        let options = ["nosuid", "noexec", "nodev", "relatime", access];
-        add("/sys/fs/cgroup", entry("/sys/fs/cgroup", "cgroup", "cgroup", &options));
-    } else {
-        // The OCI runtime would mount these writable, which would let the container change its own limits and devices.
-        let places = own.put(places.clone(), None, true);
-        add(
-            "/sys/fs/cgroup",
-            bind("/sys/fs/cgroup", &places, &["bind", "private", "nosuid", "noexec", "nodev", "ro"]),
-        );
-        for (controller, group) in groups {
-            let target = format!("/sys/fs/cgroup/{controller}");
-            add(&target, bind(&target, group, &["bind", "private", "nosuid", "noexec", "nodev", access]));
+    let dev_is_volume = has(&binds, "/dev");
+    // A volume at `/dev` brings its own terminals, devices and message queues, but not its `/dev/shm`.
+    let is_in_dev_volume = |target: &str| dev_is_volume && target.starts_with("/dev/");
+    let mut add = |target: &str, source: PathBuf, options: &[&str]| {
+        if !has(&binds, target) {
+            binds.push((target.to_owned(), bind(target, &source, options)));
         }
-    }
+    };
     for (target, source) in &input.files {
         let access = if security.readonly_rootfs { "ro" } else { "rw" };
-        let source = own.put(source.clone(), None, true);
-        add(target, bind(target, &source, &["rbind", "rprivate", access]));
+        add(target, own.put(source.clone(), None, true), &["rbind", "rprivate", access]);
+    }
+    add("/dev/shm", own.put(input.shm.clone(), None, true), &["rbind", "rprivate", "rw"]);
+    for (target, source) in &input.volumes {
+        // Their files belong to the pod's users on disk.
+        add(&clean_target(target)?, own.put(source.clone(), None, false), &["rbind", "rprivate", "rw"]);
     }
     if input.node.nested.is_some() {
         for (target, source) in super::devices::renamed(input.container)? {
             let target = clean_target(&target)?;
-            if !(dev_is_volume && target.starts_with("/dev/")) {
-                add(&target, bind(&target, &source, &["bind", "private", "rw"]));
+            if !is_in_dev_volume(&target) {
+                add(&target, source, &["bind", "private", "rw"]);
             }
         }
     }
-    for (target, source) in &input.volumes {
-        // Their files belong to the pod's users on disk.
-        let source = own.put(source.clone(), None, false);
-        add(&clean_target(target)?, bind(target, &source, &["rbind", "rprivate", "rw"]));
+    binds.sort_by_key(|(target, _)| target.matches('/').count());
+    let access = if security.privileged { "rw" } else { "ro" };
+    let defaults =
+        base(access).into_iter().filter(|(target, _)| !has(&binds, target) && !is_in_dev_volume(target));
+    let mut mounts: Vec<Value> = defaults.map(|(_, entry)| entry).collect();
+    if !has(&binds, CGROUP_MOUNT) {
+        mounts.extend(cgroups(&input.cgroup_mounts, access, &mut own));
     }
-    for (target, source) in &input.image_mounts {
-        // Mapped already, as the layers are.
-        let source = own.put(source.clone(), None, false);
-        let target = clean_target(target)?;
-        add(&target, bind(&target, &source, &["rbind", "rprivate", "ro"]));
-    }
-    for mount in input.container.mounts.iter().filter(|mount| mount.image.is_none()) {
-        let target = clean_target(&mount.container_path)?;
-        let mapped = Mapping::maps(input.users, &mount.uid_mappings, &mount.gid_mappings)?;
-        let identity = identities.get(&mount.container_path).copied();
-        let source = stage.put(source(mount, &target, identity)?, identity, mapped);
-        let target = if moves_dev && target == "/dev" { LEGACY_DEV.to_owned() } else { target };
-        add(&target, from_cri(mount, &target, &source)?);
-    }
+    mounts.extend(binds.into_iter().map(|(_, entry)| entry));
     own.staged.append(&mut stage.staged);
-    Ok((mounts.into_values().collect(), own.staged))
+    Ok((mounts, own.staged))
+}
+
+fn has(mounts: &[(String, Value)], target: &str) -> bool {
+    mounts.iter().any(|(known, _)| known == target)
+}
+
+/// The mounts at and below `/sys/fs/cgroup`.
+fn cgroups(CgroupMounts { places, groups }: &CgroupMounts, access: &str, own: &mut Stage<'_>) -> Vec<Value> {
+    if groups.is_empty() {
+        return vec![entry(
+            CGROUP_MOUNT,
+            "cgroup",
+            "cgroup",
+            &["nosuid", "noexec", "nodev", "relatime", access],
+        )];
+    }
+    let options = |access| ["bind", "private", "nosuid", "noexec", "nodev", access];
+    // All containers share this directory.
+    let top = bind(CGROUP_MOUNT, &own.put(places.clone(), None, true), &options("ro"));
+    let below =
+        groups.iter().map(|(name, group)| bind(&format!("{CGROUP_MOUNT}/{name}"), group, &options(access)));
+    std::iter::once(top).chain(below).collect()
 }
 
 /// The device and inode of each mount source that the kubelet checked, by container path.
@@ -152,8 +169,7 @@ fn entry(target: &str, kind: &str, source: &str, options: &[&str]) -> Value {
     json!({"destination": target, "type": kind, "source": source, "options": options})
 }
 
-fn base(security: &LinuxContainerSecurityContext) -> Vec<(&'static str, Value)> {
-    let access = if security.privileged { "rw" } else { "ro" };
+fn base(access: &str) -> Vec<(&'static str, Value)> {
     let entry =
         |target, kind: &str, source: &str, options: &[&str]| (target, entry(target, kind, source, options));
     vec![

@@ -1,5 +1,7 @@
 //! The process: command, environment, user, capabilities, limits.
 
+use std::path::Path;
+
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, SupplementalGroupsPolicy};
 use serde_json::{Value, json};
 
@@ -19,7 +21,7 @@ pub(super) fn process(input: &Input<'_>, security: &LinuxContainerSecurityContex
     let mut process = json!({
         "terminal": container.tty,
         "args": args(&container.command, &container.args, &image.entrypoint, &image.cmd)?,
-        "env": environment(container, &image.env, &input.hostname, &input.user.home),
+        "env": environment(container, &image.env, &input.hostname, home(input)),
         "cwd": cwd.map_or("/", String::as_str),
         "user": {
             "uid": input.user.uid,
@@ -29,7 +31,7 @@ pub(super) fn process(input: &Input<'_>, security: &LinuxContainerSecurityContex
         },
         "capabilities": rights::capabilities(security, input.node)?,
     });
-    if security.no_new_privs && !security.privileged {
+    if security.no_new_privs {
         process["noNewPrivileges"] = json!(true);
     }
     let resources = container.linux.as_ref().and_then(|linux| linux.resources.as_ref());
@@ -59,29 +61,48 @@ fn args(
     }
 }
 
-fn environment(container: &ContainerConfig, image: &[String], hostname: &str, home: &str) -> Vec<String> {
-    let mut env: Vec<(String, String)> = vec![("PATH".to_owned(), DEFAULT_PATH.to_owned())];
-    let mut set = |name: &str, value: &str| match env.iter_mut().find(|(known, _)| known == name) {
-        Some((_, known)) => value.clone_into(known),
-        None => env.push((name.to_owned(), value.to_owned())),
+/// The default `HOME`; none if a volume has `/etc/passwd`, which only the OCI runtime can read.
+fn home<'a>(input: &Input<'a>) -> Option<&'a str> {
+    let mut targets = input.container.mounts.iter().map(|mount| &mount.container_path);
+    let is_covered = targets.any(|target| Path::new("/etc/passwd").starts_with(target));
+    (!(input.finds_home && is_covered)).then_some(input.user.home.as_str())
+}
+
+fn environment(
+    container: &ContainerConfig,
+    image: &[String],
+    hostname: &str,
+    home: Option<&str>,
+) -> Vec<String> {
+    // A variable without a value is unset.
+    let mut env: Vec<(String, Option<String>)> = Vec::new();
+    let mut set = |name: &str, value: Option<&str>| match env.iter_mut().find(|(known, _)| known == name) {
+        Some((_, known)) => *known = value.map(str::to_owned),
+        None => env.push((name.to_owned(), value.map(str::to_owned))),
     };
-    set("HOSTNAME", hostname);
+    set("PATH", Some(DEFAULT_PATH));
     if container.tty {
-        set("TERM", "xterm");
+        set("TERM", Some("xterm"));
     }
+    set("HOSTNAME", Some(hostname));
     // As with containerd, the image overrides these: servers such as Next.js listen on `ENV HOSTNAME=0.0.0.0`.
     for entry in image {
-        let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
-        set(name, value);
+        match entry.split_once('=') {
+            Some((name, value)) => set(name, Some(value)),
+            None => set(entry, None),
+        }
     }
     for entry in &container.envs {
         // The OCI spec is JSON, so invalid UTF-8 cannot be passed unchanged.
-        set(&entry.key, &String::from_utf8_lossy(&entry.value));
+        set(&entry.key, Some(&String::from_utf8_lossy(&entry.value)));
     }
-    if !env.iter().any(|(name, _)| name == "HOME") {
-        env.push(("HOME".to_owned(), home.to_owned()));
+    let all = env.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+    // As with runc, an empty `HOME` is a missing one.
+    let mut env: Vec<String> = all.filter(|entry| entry != "HOME=").collect();
+    if !env.iter().any(|entry| entry.starts_with("HOME=")) {
+        env.extend(home.map(|home| format!("HOME={home}")));
     }
-    env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
+    env
 }
 
 /// The primary group, the requested groups and, with policy Merge, the user's groups in the image.
@@ -113,12 +134,17 @@ mod tests {
         let mut container = ContainerConfig { tty: true, ..ContainerConfig::default() };
         let image = ["PATH=/bin", "HOSTNAME=0.0.0.0", "TERM=linux"].map(str::to_owned);
         let check = |container: &ContainerConfig, image: &[String], expected: &str| {
-            assert_eq!(environment(container, image, "pod", "/root").join(" "), expected);
+            assert_eq!(environment(container, image, "pod", Some("/root")).join(" "), expected);
         };
-        check(&container, &image[..1], "PATH=/bin HOSTNAME=pod TERM=xterm HOME=/root");
-        check(&container, &image, "PATH=/bin HOSTNAME=0.0.0.0 TERM=linux HOME=/root");
+        check(&container, &image[..1], "PATH=/bin TERM=xterm HOSTNAME=pod HOME=/root");
+        check(&container, &image, "PATH=/bin TERM=linux HOSTNAME=0.0.0.0 HOME=/root");
+        check(
+            &container,
+            &["PATH", "A", "B=", "HOME="].map(str::to_owned),
+            "TERM=xterm HOSTNAME=pod B= HOME=/root",
+        );
         container.envs.push(isopod_cri::v1::KeyValue { key: "HOSTNAME".into(), value: b"given".to_vec() });
-        check(&container, &image, "PATH=/bin HOSTNAME=given TERM=linux HOME=/root");
+        check(&container, &image, "PATH=/bin TERM=linux HOSTNAME=given HOME=/root");
     }
 
     #[test]

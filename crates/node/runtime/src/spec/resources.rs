@@ -42,8 +42,9 @@ pub(super) fn resources(
     if resources.memory_limit_in_bytes != 0 {
         memory.insert("limit".to_owned(), json!(resources.memory_limit_in_bytes));
     }
-    if resources.memory_swap_limit_in_bytes != 0 && node.swap_accounting {
-        memory.insert("swap".to_owned(), json!(resources.memory_swap_limit_in_bytes));
+    let both = memory_and_swap(resources);
+    if both != 0 && node.swap_accounting {
+        memory.insert("swap".to_owned(), json!(both));
     }
     if !memory.is_empty() && node.may_use_controller("memory") {
         out.insert("memory".to_owned(), Value::Object(memory));
@@ -58,7 +59,7 @@ pub(super) fn resources(
         out.insert("hugepageLimits".to_owned(), json!(huge));
     }
     let mut unified = resources.unified.clone();
-    let (memory, both) = (resources.memory_limit_in_bytes, resources.memory_swap_limit_in_bytes);
+    let memory = resources.memory_limit_in_bytes;
     if node.cgroup_v2 && node.swap_accounting && memory > 0 && both == memory {
         // No swap: the OCI runtime would treat the difference, zero, as unset.
         unified.entry("memory.swap.max".to_owned()).or_insert_with(|| "0".to_owned());
@@ -68,6 +69,14 @@ pub(super) fn resources(
         out.insert("unified".to_owned(), json!(unified));
     }
     Ok(Value::Object(out))
+}
+
+/// The limit on memory and swap together. As with containerd, a memory limit alone allows no swap.
+fn memory_and_swap(resources: &LinuxContainerResources) -> i64 {
+    match resources.memory_swap_limit_in_bytes {
+        0 if !resources.unified.contains_key("memory.swap.max") => resources.memory_limit_in_bytes,
+        both => both,
+    }
 }
 
 /// Replaces the limits in the OCI spec of a container that has not started.
@@ -92,7 +101,7 @@ pub(crate) fn limits(resources: &LinuxContainerResources, swap_accounting: bool)
         cpus: resources.cpuset_cpus.clone(),
         mems: resources.cpuset_mems.clone(),
         memory: resources.memory_limit_in_bytes,
-        memory_swap: if swap_accounting { resources.memory_swap_limit_in_bytes } else { 0 },
+        memory_swap: if swap_accounting { memory_and_swap(resources) } else { 0 },
         unified: resources.unified.clone(),
     }
 }
@@ -142,6 +151,14 @@ mod tests {
         check(only("memory"), json!({"memory": memory, "unified": unified}));
         check(only("cpu"), json!({"cpu": {"shares": 2}}));
         check(Some(Delegation::Unavailable), json!({}));
+    }
+
+    #[test]
+    fn a_memory_limit_allows_no_swap_unless_some_is_granted() {
+        let mut wanted = LinuxContainerResources { memory_limit_in_bytes: 9, ..Default::default() };
+        assert_eq!((limits(&wanted, true).memory_swap, limits(&wanted, false).memory_swap), (9, 0));
+        wanted.unified.insert("memory.swap.max".to_owned(), "5".to_owned());
+        assert_eq!(memory_and_swap(&wanted), 0);
     }
 
     #[test]

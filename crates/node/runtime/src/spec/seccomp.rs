@@ -26,7 +26,8 @@ const ALLOWED: &str = "accept accept4 access adjtimex alarm arch_prctl bind brk 
     inotify_init1 inotify_rm_watch io_cancel io_destroy io_getevents io_pgetevents io_pgetevents_time64 \
     io_setup io_submit ioctl ioprio_get ioprio_set ipc kill landlock_add_rule landlock_create_ruleset \
     landlock_restrict_self lchown lchown32 lgetxattr link linkat listen listmount listxattr listxattrat \
-    llistxattr _llseek lremovexattr lseek lsetxattr lstat lstat64 madvise map_shadow_stack membarrier \
+    llistxattr _llseek lremovexattr lseek lsetxattr lsm_get_self_attr lsm_list_modules lsm_set_self_attr lstat \
+    lstat64 madvise map_shadow_stack membarrier \
     memfd_create memfd_secret mincore mkdir mkdirat mknod mknodat mlock mlock2 mlockall mmap mmap2 modify_ldt \
     mprotect mq_getsetattr mq_notify mq_open mq_timedreceive mq_timedreceive_time64 mq_timedsend \
     mq_timedsend_time64 mq_unlink mremap mseal msgctl msgget msgrcv msgsnd msync munlock munlockall munmap \
@@ -80,6 +81,7 @@ const GUARDED: &[(Capability, &str)] = &[
 
 /// The namespace flags of clone: making namespaces takes CAP_SYS_ADMIN.
 const CLONE_NAMESPACES: u64 = 0x7e02_0000;
+const AF_ALG: u64 = 38;
 const AF_VSOCK: u64 = 40;
 const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;
@@ -147,8 +149,11 @@ fn default(capabilities: &CapsHashSet, machine: &str) -> Value {
             rules.push(allow(names.split_whitespace().collect(), json!([])));
         }
     }
-    // Containers may not open vsock connections to a VM's host.
-    rules.push(allow(vec!["socket"], json!([{"index": 0, "value": AF_VSOCK, "op": "SCMP_CMP_NE"}])));
+    // No vsock connections to a VM's host, and no sockets of the kernel's crypto API. Rules are alternatives, so the
+    // families around these two are listed.
+    for (op, family) in [("SCMP_CMP_LT", AF_ALG), ("SCMP_CMP_EQ", AF_ALG + 1), ("SCMP_CMP_GT", AF_VSOCK)] {
+        rules.push(allow(vec!["socket"], json!([{"index": 0, "value": family, "op": op}])));
+    }
     for persona in [0u64, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff] {
         rules.push(allow(vec!["personality"], json!([{"index": 0, "value": persona, "op": "SCMP_CMP_EQ"}])));
     }

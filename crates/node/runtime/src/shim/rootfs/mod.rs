@@ -19,7 +19,9 @@
 //! - If `/dev` is a volume, devices outside `/dev` are still created. runc skips them silently.
 //! - Without a cgroup namespace the host's cgroup v2 mount is bound. Mounting it again would reset options such as
 //!   `nsdelegate` for the whole host.
+//! - The tmpfs that holds read-only cgroup v1 hierarchies is read-only too: see `cgroups.rs`.
 
+mod cgroups;
 mod devices;
 mod mounts;
 mod options;
@@ -36,6 +38,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 use nix::unistd::{chdir, fchdir, pivot_root};
 
+use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
 use crate::trees::{self, Depth};
 use root::{Kind, Root, is_dir};
@@ -47,6 +50,8 @@ pub(super) struct Rootfs<'a> {
     root: Root,
     linux: &'a Linux,
     readonly: bool,
+    /// Mounts that become read-only once the mount points in them exist.
+    readonly_later: Vec<OwnedFd>,
     propagation: MsFlags,
 }
 
@@ -58,7 +63,8 @@ impl AsFd for Rootfs<'_> {
 
 impl<'a> Rootfs<'a> {
     /// Makes the spec's mounts and devices. The calling process must be alone in a new mount namespace, with umask 0.
-    pub(super) fn mount(spec: &'a Spec) -> Result<Self, Error> {
+    /// `group` is its cgroup.
+    pub(super) fn mount(spec: &'a Spec, cgroups: &Cgroups, group: &str) -> Result<Self, Error> {
         let (Some(linux), Some(rootfs)) = (spec.linux(), spec.root()) else {
             return Err(Error::invalid("the OCI spec has no root or no linux section"));
         };
@@ -79,12 +85,17 @@ impl<'a> Rootfs<'a> {
         let namespaces: Vec<LinuxNamespaceType> =
             linux.namespaces().iter().flatten().map(|namespace| namespace.typ()).collect();
         let mounts = spec.mounts().as_deref().unwrap_or_default();
+        let mut readonly_later = Vec::new();
         for wanted in mounts {
-            mounts::mount(&mut root, wanted, &namespaces)?;
+            if wanted.typ().as_deref() == Some("cgroup") && !cgroups.is_v2() {
+                readonly_later.extend(cgroups::mount_v1(&mut root, spec, wanted, &cgroups.v1_view(group))?);
+            } else {
+                mounts::mount(&mut root, wanted, &namespaces)?;
+            }
         }
         let dev_is_volume = mounts.iter().any(|m| m.destination() == Path::new("/dev") && mounts::is_bind(m));
         devices::create(&root, linux.devices().as_deref().unwrap_or_default(), dev_is_volume)?;
-        Ok(Self { root, linux, readonly: rootfs.readonly() == Some(true), propagation })
+        Ok(Self { root, linux, readonly: rootfs.readonly() == Some(true), readonly_later, propagation })
     }
 
     /// Makes it the root of the mount namespace, and detaches the host's.
@@ -122,6 +133,10 @@ impl<'a> Rootfs<'a> {
         if self.readonly {
             trees::set_attributes(&self.root, libc::MOUNT_ATTR_RDONLY, Depth::Top)
                 .what(|| "make the root filesystem read-only".to_owned())?;
+        }
+        for tree in &self.readonly_later {
+            trees::set_attributes(tree, libc::MOUNT_ATTR_RDONLY, Depth::Top)
+                .what(|| "make the cgroup directory read-only".to_owned())?;
         }
         for path in self.linux.readonly_paths().iter().flatten() {
             self.make_readonly(Path::new(path)).what(|| format!("make {path} read-only"))?;

@@ -38,7 +38,7 @@ pub(super) fn is_bind(mount: &Mount) -> bool {
     options_of(mount).bind.is_some()
 }
 
-fn options_of(mount: &Mount) -> Options<'_> {
+pub(super) fn options_of(mount: &Mount) -> Options<'_> {
     Options::parse(mount.options().as_deref().unwrap_or_default())
 }
 
@@ -54,7 +54,7 @@ pub(super) fn mount(root: &mut Root, mount: &Mount, namespaces: &[LinuxNamespace
     let filesystem = mount.typ().as_deref().unwrap_or_default();
     let tree = match (options.bind, filesystem) {
         (Some(depth), _) => bind(source, depth, &options),
-        // On cgroup v1 the spec has a bind mount for each controller instead.
+        // `cgroups.rs` mounts cgroup v1.
         (None, "cgroup") if namespaces.contains(&LinuxNamespaceType::Cgroup) => {
             create("cgroup2", source, &options)
         }

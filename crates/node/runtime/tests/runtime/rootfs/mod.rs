@@ -177,6 +177,74 @@ fn later_mounts_propagate_as_each_volume_asks() {
     });
 }
 
+/// What systemd needs as PID 1.
+#[test]
+fn a_privileged_container_can_create_cgroups_in_every_hierarchy() {
+    host::run(Cgroups::Machine, async {
+        let pod = Pod::new().await;
+        let id = pod.create(privileged(Vec::new())).await;
+        let pid = pod.start(&id).await.unwrap();
+        let cgroups = isopod_runtime::cgroup::Cgroups::detect().unwrap();
+        let group = format!("{}/pod/{id}", pod.node.cgroup);
+        for mount in cgroups.v1.values().chain(&cgroups.v2) {
+            let members = fs::read_to_string(format!("{}{group}/cgroup.procs", mount.display())).unwrap();
+            assert!(members.lines().any(|member| member == pid), "{}", mount.display());
+        }
+        // Without a cgroup namespace, a container on cgroup v2 sees the whole hierarchy.
+        let mut dirs = vec![format!("/sys/fs/cgroup{}", if cgroups.is_v2() { group.as_str() } else { "" })];
+        dirs.extend(cgroups.v1.values().map(|mount| mount.display().to_string()));
+        for dir in dirs {
+            assert_eq!(pod.node.exec(&id, &format!("busybox mkdir {dir}/child")).await.1, "");
+        }
+        for mount in cgroups.v1.values() {
+            assert!(PathBuf::from(format!("{}{group}/child", mount.display())).is_dir());
+        }
+    });
+}
+
+#[test]
+fn a_volume_with_the_hosts_cgroups_is_not_covered() {
+    check_cgroup_volumes(Cgroups::Machine);
+}
+
+#[test]
+fn a_volume_with_the_hosts_cgroups_is_not_covered_on_cgroup_v2() {
+    check_cgroup_volumes(Cgroups::V2);
+}
+
+fn check_cgroup_volumes(cgroups: Cgroups) {
+    host::run(cgroups, async {
+        let pod = Pod::new().await;
+        let cgroups = isopod_runtime::cgroup::Cgroups::detect().unwrap();
+        let of_pod = cgroups.dir("memory", &pod.node.cgroup).unwrap().join("pod");
+        for path in ["/sys", "/sys/fs", "/sys/fs/cgroup"] {
+            let mounts = vec![Mount { readonly: true, ..pod.volume(path, path) }];
+            let id = pod.create(ContainerConfig { mounts, ..container("main", SLEEP) }).await;
+            pod.start(&id).await.unwrap();
+            let (_, error, code) = pod.node.exec(&id, &format!("ls {}/{id}", of_pod.display())).await;
+            assert_eq!(code, 0, "{path}: {error}");
+        }
+    });
+}
+
+/// Shims outlive an upgrade, and those of earlier releases take a mount of type `cgroup` for cgroup v2.
+#[test]
+fn an_older_shim_gets_bind_mounts_for_cgroup_v1() {
+    host::run(Cgroups::Machine, async {
+        let mut pod = Pod::new().await;
+        pod.node.runtime.close();
+        let path = pod.node.config.root.join("sandboxes").join(&pod.sandbox).join("record.json");
+        let record = fs::read_to_string(&path).unwrap();
+        fs::write(&path, record.replace(r#","shim_completes_spec":true"#, "")).unwrap();
+        pod.node.runtime = isopod_runtime::Runtime::open(pod.node.config.clone()).await.unwrap();
+        let id = pod.create(container("main", SLEEP)).await;
+        let spec = fs::read_to_string(pod.node.config.state.join("c").join(&id).join("config.json")).unwrap();
+        let is_v2 = isopod_runtime::cgroup::Cgroups::detect().unwrap().is_v2();
+        assert_eq!(spec.contains(r#""type":"cgroup""#), is_v2, "{spec}");
+        pod.start(&id).await.unwrap();
+    });
+}
+
 #[test]
 fn devices_outside_dev_can_be_used() {
     host::run(Cgroups::Machine, async {

@@ -51,18 +51,23 @@ impl Drop for Runc {
 }
 
 /// Starts the container with both runtimes, and compares what is inside and what is left on the host.
-async fn compare(pod: &Pod, config: ContainerConfig) {
+async fn compare(pod: &Pod, mut config: ContainerConfig) {
+    let is_privileged = security(&mut config).privileged;
     let ours = pod.create(config.clone()).await;
     let runc = Runc { state: pod.path("runc"), id: pod.create(config).await };
     let before = pod.host();
     let pid = pod.start(&ours).await.unwrap();
     assert_same("the host before and after isopod", &before, &pod.host());
     let runc_pid = runc.run(pod).unwrap();
-    assert_same(
-        "isopod and runc",
-        &observe::container(&pid, &ours),
-        &observe::container(&runc_pid, &runc.id),
-    );
+    let mut of_runc = observe::container(&runc_pid, &runc.id);
+    // The deliberate differences on cgroup v1: runc leaves the tmpfs writable, and the cgroups propagating.
+    for line in of_runc.iter_mut().filter(|line| line.starts_with("/sys/fs/cgroup")) {
+        if !is_privileged {
+            *line = line.replace("/sys/fs/cgroup tmpfs[/] rw", "/sys/fs/cgroup tmpfs[/] ro");
+        }
+        *line = line.replace(" shared:host", "").replace(" master:host", "");
+    }
+    assert_same("isopod and runc", &observe::container(&pid, &ours), &of_runc);
     let rights = |pid: &str| -> Vec<String> {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let names = ["Umask", "Uid", "Gid", "Groups", "Cap", "NoNewPrivs", "Seccomp:", "SigBlk"];
