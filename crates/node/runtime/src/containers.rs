@@ -20,6 +20,7 @@ use crate::error::{Context, Error};
 use crate::handlers::is_gvisor;
 use crate::image_mounts;
 use crate::images::{ImageConfig, ImageRecord, ImageStore, User, remove_tree, resolve_user};
+use crate::names;
 use crate::record::{ContainerRecord, save, save_container};
 use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
 use crate::sandboxes::modes;
@@ -50,15 +51,21 @@ impl Inner {
         if !sandbox.is_ready() {
             return Err(Error::Precondition(format!("sandbox {} is not running", sandbox.id)));
         }
-        if config.metadata.is_none() {
-            return Err(Error::invalid("container config has no metadata"));
-        }
+        let name = names::of_container(&config, &sandbox.config)
+            .ok_or_else(|| Error::invalid("container config has no metadata"))?;
         let wanted = config.image.clone().unwrap_or_default().image;
         let held = self.images.hold()?;
         let (store, image) = self.images.get(&wanted)?;
         let store = store.clone();
         image_mounts::resolve(&self.images, &mut config)?;
         let id = new_id();
+        let _reservation = self.container_names.reserve("container", name, &id, |name| {
+            let all = self.containers.read();
+            let name_of =
+                |other: &Container| names::of_container(&other.config.read(), &other.sandbox.config);
+            let owner = all.values().find(|other| name_of(other).as_deref() == Some(name));
+            owner.map(|other| other.id.clone())
+        })?;
         let dir = self.config.root.join("containers").join(&id);
         let bundle = self.bundle_path(&id);
         let record = ContainerRecord {

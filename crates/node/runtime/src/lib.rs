@@ -22,6 +22,7 @@ mod image_service;
 pub mod images;
 mod layer_format;
 mod metrics;
+mod names;
 mod netns;
 pub mod open_files;
 mod processes;

@@ -19,6 +19,7 @@ use crate::error::{Context, Error};
 use crate::filter_cache::FilterCache;
 use crate::handlers::Handlers;
 use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
+use crate::names::PendingNames;
 use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save};
 use crate::selinux;
 use crate::snapshotter::Snapshotter;
@@ -88,6 +89,8 @@ pub(crate) struct Inner {
     pub(crate) filters: FilterCache,
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
     pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
+    pub(crate) sandbox_names: PendingNames,
+    pub(crate) container_names: PendingNames,
     /// Boxed, since the channel allocates all its slots at the start.
     pub(crate) events: broadcast::Sender<Box<ContainerEventResponse>>,
     /// Why user namespaces are unsupported, determined on first use.
@@ -171,6 +174,8 @@ impl Runtime {
                 filters: FilterCache::default(),
                 sandboxes: RwLock::default(),
                 containers: RwLock::default(),
+                sandbox_names: PendingNames::default(),
+                container_names: PendingNames::default(),
                 events: broadcast::channel(EVENTS_MAX).0,
                 no_user_namespaces: tokio::sync::OnceCell::new(),
                 levels: AtomicU32::new(uuid::Uuid::new_v4().as_fields().0),

@@ -12,6 +12,7 @@ use crate::client::{ShimClient, blocking};
 use crate::clock::now;
 use crate::error::{Context, Error};
 use crate::images::Usage;
+use crate::names;
 use crate::record::{SandboxRecord, save, save_config};
 use crate::runtime::{Inner, Sandbox, new_id};
 use crate::selinux::{self, Labels, mount_option};
@@ -44,8 +45,9 @@ impl Inner {
         handler: String,
     ) -> Result<String, Error> {
         let oci_runtime = self.config.handlers.program(&handler)?;
-        let metadata =
-            config.metadata.clone().ok_or_else(|| Error::invalid("sandbox config has no metadata"))?;
+        let (Some(metadata), Some(name)) = (config.metadata.clone(), names::of_sandbox(&config)) else {
+            return Err(Error::invalid("sandbox config has no metadata"));
+        };
         let modes = modes(&config);
         let users = Mapping::of(&modes)?;
         if users.is_some() {
@@ -56,6 +58,11 @@ impl Inner {
             self.check_user_namespace(&modes).await?;
         }
         let id = new_id();
+        let _reservation = self.sandbox_names.reserve("sandbox", name, &id, |name| {
+            let all = self.sandboxes.read();
+            let owner = all.values().find(|other| names::of_sandbox(&other.config).as_deref() == Some(name));
+            owner.map(|other| other.id.clone())
+        })?;
         let (dir, run_dir) =
             (self.config.root.join("sandboxes").join(&id), self.config.state.join("s").join(&id));
         let netns = (!is_node(modes.network)).then(|| self.netns_path(&id).display().to_string());

@@ -144,3 +144,24 @@ async fn hard_links_and_holes_use_no_space_with_either_snapshotter() {
         assert!((1 << 20..2 << 20).contains(&used), "{snapshotter:?}: {used}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sandbox_and_container_names_are_unique_until_their_removal() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let request = RunPodSandboxRequest { config: Some(node.sandbox("pod")), runtime_handler: String::new() };
+    let error = node.runtime.run_pod_sandbox(request.clone()).await.unwrap_err().message;
+    assert!(error.ends_with(&format!("\"pod_default_uid-pod_0\" is reserved for {sandbox:?}")), "{error}");
+    let id = node.create(&sandbox, container("main", "true")).await;
+    let again = CreateContainerRequest {
+        pod_sandbox_id: sandbox.clone(),
+        config: Some(container("main", "true")),
+        sandbox_config: None,
+    };
+    let error = node.runtime.create_container(again.clone()).await.unwrap_err().message;
+    assert!(error.ends_with(&format!("\"main_pod_default_uid-pod_0\" is reserved for {id:?}")), "{error}");
+    node.runtime.remove_container(RemoveContainerRequest { container_id: id }).await.unwrap();
+    node.runtime.create_container(again).await.unwrap();
+    node.runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox }).await.unwrap();
+    node.runtime.run_pod_sandbox(request).await.unwrap();
+}

@@ -20,7 +20,10 @@ async fn a_server_that_is_killed() {
     let Ok(dir) = std::env::var(DIRECTORY) else { return };
     let runtime = Runtime::open(crate::support::config(dir.as_ref())).await.unwrap();
     for round in 0.. {
-        let config = crate::support::sandbox_in(dir.as_ref(), "/isopod-test-crash", &format!("pod{round}"));
+        let mut config =
+            crate::support::sandbox_in(dir.as_ref(), "/isopod-test-crash", &format!("pod{round}"));
+        // The sandboxes of earlier servers keep their names.
+        config.metadata.as_mut().unwrap().uid = std::process::id().to_string();
         let request = RunPodSandboxRequest { config: Some(config), runtime_handler: String::new() };
         let pod_sandbox_id = runtime.run_pod_sandbox(request).await.unwrap().pod_sandbox_id;
         let request = CreateContainerRequest {

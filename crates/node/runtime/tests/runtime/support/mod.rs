@@ -66,7 +66,16 @@ impl Node {
         self.runtime.run_pod_sandbox(request).await.unwrap().pod_sandbox_id
     }
 
-    pub(crate) async fn create(&self, sandbox: &str, config: ContainerConfig) -> String {
+    /// Creates a container, as the next attempt if the sandbox has one of its name.
+    pub(crate) async fn create(&self, sandbox: &str, mut config: ContainerConfig) -> String {
+        let metadata = config.metadata.as_mut().unwrap();
+        let all = self.runtime.list_containers(ListContainersRequest::default()).await.unwrap().containers;
+        let siblings = all.into_iter().filter(|other| other.pod_sandbox_id == sandbox);
+        for other in siblings.filter_map(|other| other.metadata) {
+            if other.name == metadata.name {
+                metadata.attempt = metadata.attempt.max(other.attempt + 1);
+            }
+        }
         let request = CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(config),
