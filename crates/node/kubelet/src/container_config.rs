@@ -139,7 +139,7 @@ pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::Conta
 
 fn stop_signal(c: &Container) -> i32 {
     let name = c.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).unwrap_or_default();
-    v1::Signal::from_str_name(name).map_or(0, |s| s as i32)
+    v1::Signal::from_str_name(&name.replace('+', "PLUS").replace('-', "MINUS")).map_or(0, |s| s as i32)
 }
 
 fn memory_capacity(kubelet: &Kubelet) -> i64 {

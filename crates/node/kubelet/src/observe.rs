@@ -108,6 +108,7 @@ fn convert(s: &v1::ContainerStatus, sandbox_id: &str) -> Container {
     };
     let image = s.image.clone().unwrap_or_default();
     let user = s.user.clone().and_then(|u| u.linux);
+    let stop_signal = v1::Signal::try_from(s.stop_signal).ok().filter(|s| *s != v1::Signal::RuntimeDefault);
     let hash = s.annotations.get(labels::HASH).and_then(|h| u64::from_str_radix(h, 16).ok());
     Container {
         id: s.id.clone(),
@@ -125,7 +126,8 @@ fn convert(s: &v1::ContainerStatus, sandbox_id: &str) -> Container {
         image_id: if s.image_ref.is_empty() { s.image_id.clone() } else { s.image_ref.clone() },
         hash: hash.unwrap_or(0),
         user: user.map(|u| (u.uid, u.gid, u.supplemental_groups)),
-        stop_signal: None,
+        stop_signal: stop_signal
+            .map(|signal| signal.as_str_name().replace("PLUS", "+").replace("MINUS", "-")),
         recursive_read_only: s
             .mounts
             .iter()

@@ -31,6 +31,7 @@ use crate::snapshot::{Layers, Snapshot, make_dir_inside};
 use crate::spec::{
     CgroupMounts, Input, Namespaces, PidNamespace, Staging, build, has_default_seccomp, pid_mode, security,
 };
+use crate::stop_signal;
 use crate::userns::Mapping;
 
 /// How long to wait for a killed process to exit; after that it is assumed to be stuck in the kernel.
@@ -163,7 +164,7 @@ impl Inner {
         if gvisor && record.shared_pids {
             return Err(Error::invalid("a container under gVisor cannot share a PID namespace"));
         }
-        record.stop_signal = stop_signal(config, &image_config);
+        record.stop_signal = stop_signal::of(config, &image_config);
         (record.uid, record.gid) = (user.uid, user.gid);
         let legacy_shim = oci_runtime.is_none() && !sandbox.record.lock().shim_prepares_rootfs;
         let completes_spec = oci_runtime.is_some() || sandbox.record.lock().shim_completes_spec;
@@ -502,36 +503,6 @@ fn user(snapshot: &Snapshot, config: &ContainerConfig, image: &ImageConfig) -> R
     Ok(user)
 }
 
-/// The number of the container's stop signal.
-fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> i32 {
-    let of_config = Signal::try_from(config.stop_signal).unwrap_or_default();
-    let name = match of_config {
-        Signal::RuntimeDefault => image.stop_signal.clone(),
-        signal => signal.as_str_name().to_owned(),
-    };
-    parse_signal(&name).unwrap_or(nix::libc::SIGTERM)
-}
-
-/// `SIGTERM`, `TERM`, `15`, `SIGRTMIN+3`, and CRI's `SIGRTMINPLUS3`.
-fn parse_signal(name: &str) -> Option<i32> {
-    if let Ok(number) = name.parse::<i32>() {
-        return (1..=64).contains(&number).then_some(number);
-    }
-    let name = name.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    // As the kernel and glibc number them.
-    let (first, last) = (34, 64);
-    if let Some(rest) = name.strip_prefix("RTMIN") {
-        let offset = rest.trim_start_matches("PLUS").trim_start_matches('+');
-        return Some(first + if offset.is_empty() { 0 } else { offset.parse::<i32>().ok()? });
-    }
-    if let Some(rest) = name.strip_prefix("RTMAX") {
-        let offset = rest.trim_start_matches("MINUS").trim_start_matches('-');
-        return Some(last - if offset.is_empty() { 0 } else { offset.parse::<i32>().ok()? });
-    }
-    format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32)
-}
-
 /// The host UID of a container's process. Fails for a user or group outside the pod's ID mapping.
 fn node_user(record: &ContainerRecord, mapping: &Mapping) -> Result<u32, Error> {
     let foreign = |kind: &str, id: u32| {
@@ -562,21 +533,5 @@ mod tests {
         let image = ImageConfig { user: "1000:2000".to_owned(), ..ImageConfig::default() };
         let user = user(&snapshot, &ContainerConfig::default(), &image).unwrap();
         assert_eq!((user.uid, user.gid), (1000, 2000));
-    }
-
-    #[test]
-    fn signals_parse_by_name_and_number() {
-        for (name, number) in [
-            ("SIGTERM", Some(15)),
-            ("term", Some(15)),
-            ("9", Some(9)),
-            ("SIGRTMIN+3", Some(37)),
-            ("SIGRTMINPLUS3", Some(37)),
-            ("SIGRTMAX", Some(64)),
-            ("65", None),
-            ("SIGNOTHING", None),
-        ] {
-            assert_eq!(parse_signal(name), number, "{name}");
-        }
     }
 }

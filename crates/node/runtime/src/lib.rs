@@ -41,6 +41,7 @@ mod snapshot;
 mod snapshotter;
 mod spec;
 mod status;
+mod stop_signal;
 mod streams;
 mod sysctls;
 mod trees;

@@ -89,7 +89,10 @@ impl Container {
                     supplemental_groups: record.groups.iter().map(|gid| i64::from(*gid)).collect(),
                 }),
             }),
-            stop_signal: config.stop_signal,
+            stop_signal: match config.stop_signal() {
+                Signal::RuntimeDefault => crate::stop_signal::named(record.stop_signal),
+                given => given,
+            } as i32,
         }
     }
 
