@@ -57,15 +57,6 @@ pub fn kernel_name(pod: &Pod, cluster_domain: &str) -> Result<String, FqdnTooLon
     Ok(full)
 }
 
-/// Sets `HOSTNAME` to the node's hostname in host-network containers that do not set it. The runtime would use the
-/// sandbox's, which is empty for them.
-pub fn set_variable(pod: &Pod, env: &mut Vec<(String, String)>, node: &str) {
-    const NAME: &str = "HOSTNAME";
-    if spec::host_network(pod) && !env.iter().any(|(name, _)| name == NAME) {
-        env.push((NAME.to_owned(), node.to_owned()));
-    }
-}
-
 /// The content of `/etc/hosts`; `host_file` is the node's own, used for host-network pods.
 #[must_use]
 pub fn file(pod: &Pod, ips: &[String], cluster_domain: &str, host_file: &str) -> String {
@@ -122,14 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn hostname_variable_is_set_once_and_only_for_host_network_pods() {
+    fn a_host_network_pod_leaves_its_hostname_to_the_runtime() {
         let mut pod = Pod::default();
-        let mut env = vec![];
-        set_variable(&pod, &mut env, "node");
-        assert_eq!(env, []);
+        pod.metadata.name = Some("web-0".into());
         pod.spec.get_or_insert_default().host_network = Some(true);
-        set_variable(&pod, &mut env, "node");
-        set_variable(&pod, &mut env, "other");
-        assert_eq!(env, [("HOSTNAME".to_owned(), "node".to_owned())]);
+        assert_eq!(kernel_name(&pod, "cluster.local").unwrap(), "");
     }
 }

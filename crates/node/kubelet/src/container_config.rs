@@ -24,8 +24,6 @@ use crate::{blocking, environment, labels, security, userns};
 pub(crate) enum Error {
     #[error("failed to resolve recursive read-only mode: {0}")]
     RecursiveReadOnly(#[from] recursive_read_only::Error),
-    #[error("failed to get the node's hostname: {0}")]
-    Hostname(#[source] nix::Error),
     #[error("volume {volume:?} of the device {path} is not mapped")]
     DeviceNotMapped { volume: String, path: String },
     #[error("volume {volume:?} of the mount at {path} is not mounted")]
@@ -76,7 +74,7 @@ pub(crate) fn log_path(container: &str, attempt: u32) -> String {
 pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::ContainerConfig, Error> {
     let (pod, c) = (r.pod, r.container);
     security::verify_non_root(pod, c, r.image)?;
-    let mut env = environment::of(kubelet, pod, c, r.volumes).await?;
+    let env = environment::of(kubelet, pod, c, r.volumes).await?;
     let lookup = |name: &str| env.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
     let words = |list: &Option<Vec<String>>| -> Vec<String> {
         list.iter().flatten().map(|w| expand(w, lookup)).collect()
@@ -106,9 +104,6 @@ pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::Conta
     context.supplemental_groups.extend(&r.volumes.groups);
     security::locate_seccomp(&mut context, &kubelet.config.data_dir, crate::config::WELL_KNOWN_DIR.as_ref());
     let user_image = c.image.clone().unwrap_or_default();
-    // Set last, so that `$(HOSTNAME)` is not expanded, as in containers where the runtime sets it.
-    let node = nix::unistd::gethostname().map_err(Error::Hostname)?;
-    hosts::set_variable(pod, &mut env, &node.to_string_lossy());
     Ok(v1::ContainerConfig {
         metadata: Some(v1::ContainerMetadata { name: c.name.clone(), attempt: r.attempt }),
         image: Some(v1::ImageSpec {
