@@ -2,6 +2,9 @@
 //!
 //! A record is written before the driver is called and removed after the driver has undone its work, so every possible
 //! mount can be found.
+//!
+//! For a raw block volume, upstream's kubelet gives the pod a symlink to the device instead of a record. It stands for the
+//! volume's staging record, and is kept so that upstream's kubelet can take the node back.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -73,6 +76,9 @@ impl Record {
 
     /// Writes the record, creating the directory.
     pub(super) fn write(&self, directory: &Path, node: &str) -> io::Result<()> {
+        if directory.is_symlink() {
+            return Ok(());
+        }
         fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
         let text = json!({
             "attachmentID": self.attachment(node),
@@ -109,6 +115,9 @@ impl Record {
 
 /// Removes a record and the directories that become empty. Files that a driver left there are kept.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
+    if directory.is_symlink() {
+        return fs::remove_file(directory);
+    }
     ignore_missing(fs::remove_file(directory.join(DATA)))?;
     ignore_missing(fs::remove_dir(directory))
 }
@@ -154,8 +163,14 @@ pub(super) fn published(data_dir: &Path) -> Vec<(String, Record)> {
 pub(super) fn of_pod(data_dir: &Path, uid: &str) -> Vec<Record> {
     let pod = data_dir.join("pods").join(uid);
     let mounted = below(&pod.join("volumes").join(PLUGIN));
-    let devices = below(&pod.join("volumeDevices").join(PLUGIN));
-    mounted.iter().chain(&devices).filter_map(|directory| Record::read(directory)).collect()
+    let devices =
+        below(&pod.join("volumeDevices").join(PLUGIN)).into_iter().map(|entry| match entry.file_name() {
+            Some(name) if entry.is_symlink() => {
+                plugin_dir(data_dir).join("volumeDevices").join(name).join("data")
+            }
+            _ => entry,
+        });
+    mounted.into_iter().chain(devices).filter_map(|directory| Record::read(&directory)).collect()
 }
 
 #[cfg(test)]
@@ -201,5 +216,21 @@ mod tests {
             .unwrap();
         let found = staged(tmp.path());
         assert!(matches!(found[..], [Record { attached: true, block: true, .. }]), "{found:?}");
+    }
+
+    #[test]
+    fn upstreams_symlink_to_a_raw_block_volume_is_the_pods_record() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (driver, handle, name) = ("d.io".into(), "h".into(), "pv".into());
+        let record = Record { driver, handle, name, block: true, attached: true, ephemeral: false };
+        record.write(&record.staging(tmp.path()).0, "n1").unwrap();
+        let (link, device) = record.target(tmp.path(), "uid");
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(&device, &link).unwrap();
+        record.write(&link, "n1").unwrap();
+        assert_eq!(fs::read_link(&link).unwrap(), device);
+        assert_eq!(of_pod(tmp.path(), "uid"), [record]);
+        remove(&link).unwrap();
+        assert!(of_pod(tmp.path(), "uid").is_empty() && staged(tmp.path()).len() == 1);
     }
 }

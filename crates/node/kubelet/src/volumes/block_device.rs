@@ -36,7 +36,7 @@ fn exited(program: &str, arguments: &[&str], output: &Output) -> Error {
     }
 }
 
-async fn run_checked(program: &str, arguments: &[&str]) -> Result<(), Error> {
+pub(super) async fn run_checked(program: &str, arguments: &[&str]) -> Result<(), Error> {
     let output = run(program, arguments).await?;
     if output.status.success() { Ok(()) } else { Err(exited(program, arguments, &output)) }
 }

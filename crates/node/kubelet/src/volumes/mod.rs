@@ -6,6 +6,7 @@
 mod atomic;
 mod block_device;
 mod claims;
+mod device_maps;
 mod error;
 mod files;
 pub(crate) mod host_path;
@@ -305,6 +306,7 @@ async fn unmount(cx: &Context, uid: &str) -> Result<(), Error> {
     // `subPath` bind mounts would keep drivers from unmounting.
     let parts = dir.join("volume-subpaths");
     blocking::run(move || mounts::unmount_below(&parts).map_err(Error::Mount)).await?;
+    device_maps::release(&cx.config.data_dir, uid).await?;
     local_mount::release_devices(cx, &dir).await?;
     csi::release(&cx.csi, uid).await?;
     blocking::run(move || tear_down(&dir)).await
