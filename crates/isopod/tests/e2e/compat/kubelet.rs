@@ -24,19 +24,19 @@ const SYSCTLS: [(&str, &str); 6] = [
 ];
 
 #[derive(Clone, Copy, Debug)]
-enum Kubelet {
+pub(super) enum Kubelet {
     Upstream,
     Isopod,
 }
 
 /// A node of the cluster, with one configuration for both kubelets.
-struct Machine<'a> {
+pub(super) struct Machine<'a> {
     cluster: &'a Cluster,
-    node: Node,
+    pub(super) node: Node,
 }
 
 impl<'a> Machine<'a> {
-    fn new(cluster: &'a Cluster, node: Node) -> Result<Self> {
+    pub(super) fn new(cluster: &'a Cluster, node: Node) -> Result<Self> {
         let file = |name: &str| node.directory.join(name);
         // The files cover the real settings in the sandbox's mount namespace.
         for (name, value) in SYSCTLS {
@@ -70,7 +70,7 @@ impl<'a> Machine<'a> {
     }
 
     /// Replaces the running kubelet, and waits until the new one has reported the node as Ready.
-    fn run(&mut self, kubelet: Kubelet) -> Result<()> {
+    pub(super) fn run(&mut self, kubelet: Kubelet) -> Result<()> {
         self.node.stop_kubelet();
         let (program, subcommand) = match kubelet {
             Kubelet::Upstream => (tools().join("kubernetes-server/bin/kubelet"), None),

@@ -1,6 +1,7 @@
 //! Tests with other projects' manifests and programs. `make test` skips them, and `make test-compat` runs them.
 
 mod addons;
+mod container_view;
 mod gateway_api;
 mod gateway_streams;
 mod helm;
