@@ -3,6 +3,9 @@
 //! An image pulled with credentials is available to pods with the same credentials. Other pods must pull it themselves,
 //! which contacts the registry but downloads nothing. Images that reached the node by other means, or under versions
 //! that kept no records, count as preloaded.
+//!
+//! Unlike in upstream, that is decided for each repository name and not for the image as a whole, so pulling the same
+//! content does not take an imported image away from its pods.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -56,13 +59,11 @@ impl ImageAccess {
                 image.repo_tags.contains(&intent) || image.repo_digests.contains(&intent)
             };
             let Some(image) = images.iter().find(has) else { continue };
-            if self.records.pulled(&image.id).ok().flatten().is_none() {
-                self.records.write_pulled(ImagePulledRecord {
-                    last_updated_time: now,
-                    image_ref: image.id.clone(),
-                    credential_mapping: Default::default(),
-                })?;
+            let mut record = self.record_or_new(&image.id, now);
+            if let Ok(name) = Reference::parse(&intent) {
+                record.credential_mapping.entry(name.name()).or_default();
             }
+            self.records.write_pulled(record)?;
             self.records.remove_intent(&intent)?;
         }
         Ok(())
@@ -76,12 +77,34 @@ impl ImageAccess {
         Ok(Pull { access: self, image })
     }
 
-    /// Who may use the image with this id under this name.
-    pub(crate) fn of(&self, image: &Reference, id: &str) -> Access {
+    /// The IDs of those images that any pod may use under a name in this repository. A pull with a Secret does not
+    /// change that.
+    pub(crate) fn open_to_all(&self, image: &Reference, present: &[v1::Image]) -> Vec<String> {
+        if self.policy != CredentialVerification::NeverVerifyPreloadedImages {
+            return Vec::new();
+        }
+        let is_open = |found: &&v1::Image| {
+            names_in_repository(image, found).first().is_some_and(|name| self.of(name, found) == Access::Open)
+        };
+        present.iter().filter(is_open).map(|found| found.id.clone()).collect()
+    }
+
+    /// Who may use the image that the runtime has found under this name.
+    pub(crate) fn of(&self, image: &Reference, present: &v1::Image) -> Access {
         let pulling = self.pulling.lock();
         let name = image.canonical();
-        let found = self.records.pulled(id).and_then(|record| {
-            let pulled = record.is_some() || pulling.contains_key(&name) || self.records.has_intent(&name)?;
+        let found = self.records.pulled(&present.id).and_then(|record| {
+            let names: Vec<String> =
+                names_in_repository(image, present).iter().map(Reference::canonical).collect();
+            // A runtime also finds an image by its ID. A record without names is of an interrupted pull.
+            let mut pulled = record.as_ref().is_some_and(|record| {
+                let mapping = &record.credential_mapping;
+                !names.contains(&name) || mapping.is_empty() || mapping.contains_key(&image.name())
+            });
+            // A pull by tag also adds a name with the digest.
+            for name in names.iter().chain([&name]) {
+                pulled = pulled || pulling.contains_key(name) || self.records.has_intent(name)?;
+            }
             Ok((record, pulled))
         });
         let (record, pulled) = match found {
@@ -144,17 +167,21 @@ impl ImageAccess {
         source: Option<&Source>,
         now: Timestamp,
     ) -> std::io::Result<()> {
-        // An unreadable record is replaced.
-        let mut record = self.records.pulled(id).ok().flatten().unwrap_or_else(|| ImagePulledRecord {
-            last_updated_time: now,
-            image_ref: id.to_owned(),
-            credential_mapping: Default::default(),
-        });
+        let mut record = self.record_or_new(id, now);
         if admit(record.credential_mapping.entry(image.name()).or_default(), source) {
             record.last_updated_time = now;
             self.records.write_pulled(record)?;
         }
         Ok(())
+    }
+
+    /// An unreadable record is replaced.
+    fn record_or_new(&self, id: &str, now: Timestamp) -> ImagePulledRecord {
+        self.records.pulled(id).ok().flatten().unwrap_or_else(|| ImagePulledRecord {
+            last_updated_time: now,
+            image_ref: id.to_owned(),
+            credential_mapping: Default::default(),
+        })
     }
 
     /// Forgets an image that was removed.
@@ -174,6 +201,13 @@ impl ImageAccess {
             }
         }
     }
+}
+
+/// The names that an image has in the repository of `image`.
+fn names_in_repository(image: &Reference, present: &v1::Image) -> Vec<Reference> {
+    let names =
+        present.repo_tags.iter().chain(&present.repo_digests).filter_map(|name| Reference::parse(name).ok());
+    names.filter(|name| name.registry == image.registry && name.repository == image.repository).collect()
 }
 
 /// Adds the credentials of a pull to a record; a pull without any opens the image to all pods. Returns whether the
@@ -274,10 +308,16 @@ mod tests {
         Source::Account(ImagePullServiceAccount { namespace, name, uid })
     }
 
+    fn present(names: &[&str]) -> v1::Image {
+        let (repo_digests, repo_tags) =
+            names.iter().map(|name| (*name).to_owned()).partition(|name| name.contains('@'));
+        v1::Image { id: ID.into(), repo_tags, repo_digests, ..v1::Image::default() }
+    }
+
     /// Whether pods may use an image: those without credentials, and those with some.
     fn allowed_without_and_with(access: &ImageAccess, image: &str, offered: &Source) -> (bool, bool) {
         let image = name(image);
-        match access.of(&image, ID) {
+        match access.of(&image, &present(&[])) {
             Access::Open => (true, true),
             Access::Closed => (false, false),
             Access::Holders(known) => {
@@ -362,5 +402,27 @@ mod tests {
         assert_eq!(allowed_without_and_with(&access, "a:1", &own), (false, true));
         access.keep(&[], Timestamp::MAX);
         assert_eq!(allowed_without_and_with(&access, "a:1", &own), (true, true));
+    }
+
+    #[test]
+    fn an_imported_image_stays_usable_when_its_content_is_pulled() {
+        let dir = tempfile::tempdir().unwrap();
+        let (access, own) = (open(dir.path()), secret("own", "a"));
+        let by_digest = format!("r.example/private@sha256:{}", "0".repeat(64));
+        let image = present(&["r.example/imported:1", "r.example/private:1", &by_digest, "r.example/cut:1"]);
+        let is_open = |access: &ImageAccess, text: &str| access.of(&name(text), &image) == Access::Open;
+        let pull = access.pull(name("r.example/private:1")).unwrap();
+        assert!(is_open(&access, "r.example/imported:1") && !is_open(&access, &by_digest));
+        pull.succeeded(ID, Some(&own), NOW);
+        drop(access.pull(name("r.example/cut:1")).unwrap());
+        let access = open(dir.path());
+        access.take_over(std::slice::from_ref(&image), NOW).unwrap();
+        assert!(is_open(&access, "r.example/imported:1"));
+        for closed in ["r.example/private:1", &by_digest, "r.example/cut:1", ID] {
+            assert!(!is_open(&access, closed), "{closed}");
+        }
+        let open_to_all = |text: &str| access.open_to_all(&name(text), std::slice::from_ref(&image));
+        assert_eq!(open_to_all("r.example/imported:2"), [ID]);
+        assert!(open_to_all("r.example/private:2").is_empty() && open_to_all("r.example/new:1").is_empty());
     }
 }

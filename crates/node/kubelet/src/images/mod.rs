@@ -154,7 +154,7 @@ async fn on_node(
         return Ok(None);
     }
     let Some(image) = look_up(&*cx.service, reference).await? else { return Ok(None) };
-    let is_open = match cx.access.of(named, &image.id) {
+    let is_open = match cx.access.of(named, &image) {
         Access::Open => true,
         Access::Closed => false,
         Access::Holders(known) => {
@@ -239,6 +239,12 @@ async fn pull(
     let (asked, name) = (Instant::now(), w.image);
     let slot = cx.puller.slots.clone().acquire_owned().await;
     let began = Instant::now();
+    let mut open_to_all = Vec::new();
+    if credentials.iter().any(|credential| credential.source.is_some())
+        && let Ok(list) = cx.service.list_images(v1::ListImagesRequest::default()).await
+    {
+        open_to_all = cx.access.open_to_all(&named, &list.images);
+    }
     let mut attempts: Vec<Option<Credential>> = credentials.into_iter().map(Some).collect();
     if attempts.is_empty() {
         attempts.push(None);
@@ -254,6 +260,7 @@ async fn pull(
             Ok(answer) => {
                 drop(slot);
                 let source = credential.and_then(|credential| credential.source);
+                let source = source.filter(|_| !open_to_all.contains(&answer.image_ref));
                 noted.succeeded(&answer.image_ref, source.as_ref(), cx.clock.now());
                 let found = look_up(&*cx.service, &answer.image_ref).await;
                 let image = found
