@@ -11,6 +11,8 @@ use isopod_installation::directories::Directories;
 use isopod_installation::node::external_runtime;
 use isopod_local_cluster::StateDir;
 use isopod_runtime::images::{ImageStore, ImportOptions, PackOptions, pack_binary};
+use std::io::Read;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use stores::Stores;
 
@@ -31,7 +33,7 @@ pub struct ImageArgs {
 pub(crate) enum ImageCommand {
     /// Import images from a Docker or OCI archive
     Import {
-        /// Archive from `docker save` or of an OCI image layout, uncompressed or gzipped
+        /// Archive from `docker save` or of an OCI image layout, uncompressed or with gzip or zstd; - for standard input
         file: PathBuf,
         /// Name for the image of a single-image archive, e.g. if the archive has none
         #[arg(long, value_name = "NAME")]
@@ -87,6 +89,8 @@ pub fn run(args: ImageArgs) -> Result<()> {
 }
 
 fn import(stores: &Stores, directories: &Directories, file: &Path, tag: Option<String>) -> Result<()> {
+    let copy = copy_if_stream(file)?;
+    let file = copy.as_ref().map_or(file, tempfile::NamedTempFile::path);
     let mut names = Vec::new();
     if stores.node {
         // Images can be imported before the server's first start.
@@ -99,6 +103,22 @@ fn import(stores: &Stores, directories: &Directories, file: &Path, tag: Option<S
     }
     names.iter().for_each(|name| println!("{name}"));
     Ok(())
+}
+
+/// Copies standard input or a pipe to a file, since an archive is read in any order, and once for each store.
+fn copy_if_stream(file: &Path) -> Result<Option<tempfile::NamedTempFile>> {
+    let mut stream: Box<dyn Read> = if file == Path::new("-") {
+        Box::new(std::io::stdin())
+    } else if file.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo()) {
+        Box::new(std::fs::File::open(file)?)
+    } else {
+        return Ok(None);
+    };
+    // /tmp is often in memory.
+    let copy = tempfile::NamedTempFile::new_in("/var/tmp").or_else(|_| tempfile::NamedTempFile::new());
+    let mut copy = copy.context("failed to create a temporary file")?;
+    std::io::copy(&mut stream, &mut copy).context("failed to copy the archive to a temporary file")?;
+    Ok(Some(copy))
 }
 
 /// Those of the selected stores that exist; at least one.

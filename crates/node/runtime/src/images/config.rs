@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
+use super::go_json;
 use crate::error::Error;
 
 /// The runtime settings in an image configuration.
@@ -41,7 +42,7 @@ struct Document {
 
 #[derive(Deserialize)]
 struct RootFs {
-    #[serde(default, deserialize_with = "empty_if_null")]
+    #[serde(default)]
     diff_ids: Vec<String>,
 }
 
@@ -58,17 +59,12 @@ struct ExecutionConfig {
     volumes: Option<BTreeMap<String, serde_json::Value>>,
 }
 
-/// Go encodes an empty list or map as `null`.
-fn empty_if_null<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
-    Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
-}
-
 impl ImageConfig {
     /// Parses a configuration document.
     pub fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let document: Document = serde_json::from_slice(bytes)
+        let document: Document = go_json::from_slice(bytes)
             .map_err(|e| Error::Invalid(format!("invalid image configuration: {e}")))?;
-        if !document.os.is_empty() && document.os != "linux" {
+        if !document.os.is_empty() && !document.os.eq_ignore_ascii_case("linux") {
             return Err(Error::Invalid(format!("the image is for {}, not linux", document.os)));
         }
         let run = document.config.unwrap_or_default();
@@ -121,12 +117,12 @@ pub(crate) struct Descriptor {
     pub(crate) size: u64,
     #[serde(default)]
     pub(crate) platform: Option<Platform>,
-    #[serde(default, deserialize_with = "empty_if_null")]
+    #[serde(default)]
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
 /// The platform of a manifest in an index.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct Platform {
     #[serde(default)]
     pub(crate) os: String,
@@ -136,8 +132,27 @@ pub(crate) struct Platform {
     pub(crate) variant: String,
 }
 
+impl Platform {
+    /// The architecture and variant by their usual names, as containerd normalizes them; `None` unless it is Linux.
+    pub(crate) fn on_linux(&self) -> Option<(String, String)> {
+        let (architecture, variant) = (self.architecture.to_lowercase(), self.variant.to_lowercase());
+        let is_number = variant.starts_with(|c: char| c.is_ascii_digit());
+        let variant = if is_number { format!("v{variant}") } else { variant };
+        let (architecture, variant) = match architecture.as_str() {
+            "x86_64" | "x86-64" => ("amd64", variant.as_str()),
+            "aarch64" => ("arm64", variant.as_str()),
+            "i386" => ("386", ""),
+            "armhf" => ("arm", "v7"),
+            "armel" => ("arm", "v6"),
+            other => (other, variant.as_str()),
+        };
+        let is_linux = self.os.is_empty() || self.os.eq_ignore_ascii_case("linux");
+        is_linux.then(|| (architecture.to_owned(), variant.to_owned()))
+    }
+}
+
 /// A manifest or an index: one document type has `config` and `layers`, the other `manifests`.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Manifest {
     #[serde(default)]
@@ -146,17 +161,18 @@ pub(crate) struct Manifest {
     artifact_type: Option<String>,
     #[serde(default)]
     pub(crate) config: Option<Descriptor>,
-    #[serde(default, deserialize_with = "empty_if_null")]
+    #[serde(default)]
     pub(crate) layers: Vec<Descriptor>,
-    #[serde(default, deserialize_with = "empty_if_null")]
+    #[serde(default)]
     pub(crate) manifests: Vec<Descriptor>,
 }
 
 impl Manifest {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let manifest: Self = serde_json::from_slice(bytes)
-            .map_err(|e| Error::Invalid(format!("invalid image manifest: {e}")))?;
-        if manifest.schema_version != 2 {
+        let manifest: Self =
+            go_json::from_slice(bytes).map_err(|e| Error::Invalid(format!("invalid image manifest: {e}")))?;
+        // Some tools omit the version, which containerd does not look at.
+        if !matches!(manifest.schema_version, 0 | 2) {
             return Err(Error::Invalid(format!(
                 "image manifest has schema version {}; only 2 is supported",
                 manifest.schema_version
@@ -198,7 +214,6 @@ impl Manifest {
                 ("arm64", ""),
                 ("arm64", "v8"),
                 ("arm64", "v8.0"),
-                ("aarch64", ""),
                 ("arm", "v8"),
                 ("arm", "v7"),
                 // Without a variant, it is v7.
@@ -212,7 +227,8 @@ impl Manifest {
         let suits = |d: &&Descriptor, (architecture, variant): (&str, &str)| {
             d.platform
                 .as_ref()
-                .is_some_and(|p| p.os == "linux" && p.architecture == architecture && p.variant == variant)
+                .and_then(Platform::on_linux)
+                .is_some_and(|p| p.0 == architecture && p.1 == variant)
         };
         platforms
             .iter()
@@ -302,6 +318,7 @@ mod tests {
         assert_eq!(chosen("arm/v7 arm64/v9 arm64/v8.0").as_deref(), Some("arm64/v8.0"));
         assert_eq!(chosen("amd64 arm/v6 arm").as_deref(), Some("arm/"));
         assert_eq!(chosen("amd64 arm/v5").as_deref(), Some("arm/v5"));
+        assert_eq!(chosen("arm/v7 AARCH64/8").as_deref(), Some("AARCH64/8"));
         assert_eq!(chosen("amd64 arm64/v9"), None);
     }
 

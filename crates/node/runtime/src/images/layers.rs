@@ -5,9 +5,9 @@ use std::io::Read;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use flate2::read::MultiGzDecoder;
 use sha2::{Digest, Sha256};
 
+use super::gzip::Members;
 use super::index::{LayerRecord, remove_tree};
 use super::lower::LowerLayers;
 use super::unpack::{LAYER_BYTES_MAX, unpack};
@@ -82,7 +82,7 @@ pub(crate) fn decompress<'a>(mut blob: impl Read + 'a) -> Result<Box<dyn Read + 
     }
     let blob = std::io::Cursor::new(magic).take(filled as u64).chain(blob);
     Ok(match Compression::of(magic) {
-        Compression::Gzip => Box::new(MultiGzDecoder::new(blob)),
+        Compression::Gzip => Box::new(Members::new(blob)),
         Compression::Zstd => Box::new(Frames::new(blob)),
         Compression::None => Box::new(blob),
     })

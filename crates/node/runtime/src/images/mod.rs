@@ -14,6 +14,8 @@ mod config;
 mod content;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+mod go_json;
+mod gzip;
 mod index;
 mod keyed_locks;
 mod layers;
@@ -187,7 +189,7 @@ impl ImageStore {
         self.root.join("images")
     }
 
-    /// Imports a docker archive or an OCI layout archive, plain or gzipped. Returns the image names (or IDs).
+    /// Imports a docker archive or an OCI layout archive, plain or compressed. Returns the image names (or IDs).
     pub fn import(&self, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {
         archive::import(self, path, options)
     }

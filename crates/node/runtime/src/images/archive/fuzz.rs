@@ -6,7 +6,8 @@ use isopod_fuzzing::{Input, piece, temporary_directory};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
-use super::{Archive, blob_path, docker_images, oci_images};
+use super::layout::{blob_path, images};
+use super::members::Archive;
 use crate::error::{Context, Error};
 use crate::images::unpack::fuzz::{append, repair_checksums};
 use crate::images::{ImageConfig, ImageStore, parse_reference};
@@ -43,9 +44,8 @@ pub(in crate::images) fn count_layers(data: &[u8]) -> Result<usize, Error> {
     let path = directory.path().join("archive");
     std::fs::write(&path, &bytes).expect("a new file");
     let archive = Archive::open(&ImageStore::at(directory.path()), &path)?;
-    let images = if archive.has("manifest.json") { docker_images(&archive)? } else { oci_images(&archive)? };
     let mut count = 0;
-    for image in images {
+    for image in images(&archive)? {
         ImageConfig::parse(&archive.document(&image.config)?)?;
         image.names.iter().try_for_each(|name| parse_reference(name).map(drop))?;
         for layer in &image.layers {

@@ -1,7 +1,13 @@
-//! Archives that would take unlimited memory.
+//! Archives with both an index and a list of images, and archives that would take unlimited memory.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use tar::EntryType;
 
+use super::layout::blob_path;
 use super::*;
 use crate::images::unpack::fuzz::append;
 
@@ -11,6 +17,70 @@ fn import_error(write: impl FnOnce(&File)) -> String {
     write(&File::create(&path).unwrap());
     let store = ImageStore::open_for(&dir.path().join("store"), None).unwrap();
     store.import(&path, &ImportOptions::default()).unwrap_err().to_string()
+}
+
+fn digest_of(document: &Value) -> String {
+    format!("sha256:{:x}", Sha256::digest(document.to_string()))
+}
+
+/// Imports an archive of JSON documents, and returns all names in the store.
+fn names_after_import(members: &[(String, &Value)], tag: Option<&str>) -> Result<Vec<String>, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let mut builder = tar::Builder::new(Vec::new());
+    for (name, content) in members {
+        append(
+            &mut builder,
+            EntryType::Regular,
+            &[("path", name.as_bytes())],
+            content.to_string().as_bytes(),
+        );
+    }
+    let path = dir.path().join("archive");
+    std::fs::write(&path, builder.into_inner().unwrap()).unwrap();
+    let store = ImageStore::open_for(&dir.path().join("store"), None).unwrap();
+    let options = ImportOptions { tag: tag.map(str::to_owned), pinned: false };
+    store.import(&path, &options).map_err(|error| error.to_string())?;
+    let images = store.list().unwrap().into_iter();
+    Ok(images
+        .flat_map(|image| [image.tags, image.digests])
+        .flatten()
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect())
+}
+
+#[test]
+fn the_index_gives_the_digests_and_manifest_json_what_it_lacks() {
+    let config = json!({"os": "linux"});
+    let manifest = json!({"schemaVersion": 2, "config": {"digest": digest_of(&config)}});
+    let (config_path, digest) = (blob_path(&digest_of(&config)), digest_of(&manifest));
+    let entry = |name: &str| json!({"digest": digest, "annotations": {"io.containerd.image.name": name}});
+    let list =
+        json!([{"Config": config_path, "RepoTags": ["r.example/a:1", "r.example/b:1"], "Layers": null}]);
+    let import = |entries: Value, manifest: &Value, tag| {
+        let index = json!({"schemaVersion": 2, "manifests": entries});
+        let members = [
+            (config_path.clone(), &config),
+            (blob_path(&digest), manifest),
+            ("index.json".to_owned(), &index),
+            ("manifest.json".to_owned(), &list),
+        ];
+        names_after_import(&members, tag).unwrap().join(" ").replace(&digest, "DIGEST")
+    };
+    let two = json!([entry("r.example/a:1"), entry("r.example/a:2")]);
+    let all = "r.example/a:1 r.example/a:2 r.example/a@DIGEST r.example/b:1 r.example/b@DIGEST";
+    assert_eq!(import(two.clone(), &manifest, None), all);
+    assert_eq!(import(two.clone(), &manifest, Some("r.example/c:1")), "r.example/c:1 r.example/c@DIGEST");
+    assert_eq!(import(Value::Null, &manifest, None), "r.example/a:1 r.example/b:1");
+    // No image gets the digest of a manifest that is not its own.
+    let forged = json!({"config": {"digest": digest_of(&config)}});
+    assert_eq!(import(two, &forged, None), "r.example/a:1 r.example/b:1");
+}
+
+#[test]
+fn an_unknown_compression_is_named() {
+    let error = import_error(|file| file.write_all_at(b"\xfd7zXZ\0\0\x04", 0).unwrap());
+    assert!(error.ends_with("is compressed with xz: only gzip and zstd are read"), "{error}");
 }
 
 #[test]
@@ -31,7 +101,8 @@ fn an_index_that_repeats_a_manifest_too_often_is_refused() {
     let digest = format!("sha256:{}", "0".repeat(64));
     let blobs = |count| vec![serde_json::json!({"digest": digest}); count];
     let manifest = serde_json::json!({"schemaVersion": 2, "config": blobs(1)[0], "layers": blobs(250)});
-    let index = serde_json::json!({"schemaVersion": 2, "manifests": blobs(401)});
+    let digest = digest_of(&manifest);
+    let index = serde_json::json!({"schemaVersion": 2, "manifests": vec![json!({"digest": digest}); 401]});
     let mut builder = tar::Builder::new(Vec::new());
     for (name, content) in [(blob_path(&digest), manifest), ("index.json".to_owned(), index)] {
         append(

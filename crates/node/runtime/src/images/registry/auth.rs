@@ -3,11 +3,14 @@
 use std::collections::HashMap;
 
 use isopod_cri::v1::AuthConfig;
-use reqwest::Url;
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
+use reqwest::{Method, Url};
 
 use super::endpoint::UrlError;
 use crate::error::Error;
+
+/// Docker's placeholder username for an identity token that is sent as a password.
+pub(super) const TOKEN_USER: &str = "<token>";
 
 /// Registry credentials. They are never printed.
 #[derive(Clone, PartialEq, Eq)]
@@ -55,12 +58,19 @@ impl Credentials {
         if !auth.auth.is_empty() {
             use base64::Engine;
             let bad = || Error::Invalid("registry credentials are not base64 of user:password".to_owned());
+            // The `base64` tool breaks long lines.
+            let encoded: String = auth.auth.split_whitespace().collect();
             let bytes =
-                base64::engine::general_purpose::STANDARD.decode(auth.auth.trim()).map_err(|_| bad())?;
+                base64::engine::general_purpose::STANDARD_NO_PAD.decode(encoded.trim_end_matches('='));
+            let bytes = bytes.map_err(|_| bad())?;
             let text = String::from_utf8(bytes).map_err(|_| bad())?;
             let (user, password) = text.split_once(':').ok_or_else(bad)?;
             let password = password.trim_end_matches('\0').to_owned();
-            return Ok(Self(Secret::Basic(user.to_owned(), password)));
+            return Ok(Self(match (user, password.is_empty()) {
+                ("", true) => Secret::None,
+                ("", false) => Secret::IdentityToken(password),
+                _ => Secret::Basic(user.to_owned(), password),
+            }));
         }
         Ok(Self::anonymous())
     }
@@ -81,13 +91,13 @@ pub(super) enum Challenge {
 impl Challenge {
     /// The challenge in a response; `Bearer` is preferred if there are several.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
-        let all =
-            headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| Self::parse(value.to_str().ok()?));
+        let all = headers.get_all(WWW_AUTHENTICATE).iter();
+        let all = all.filter_map(|value| Self::parse(&String::from_utf8_lossy(value.as_bytes())));
         all.min_by_key(|challenge| *challenge == Self::Basic)
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (scheme, rest) = text.trim().split_once(' ').unwrap_or((text.trim(), ""));
+        let (scheme, rest) = text.trim().split_once([' ', '\t', ',', ';']).unwrap_or((text.trim(), ""));
         if scheme.eq_ignore_ascii_case("basic") {
             return Some(Self::Basic);
         }
@@ -97,11 +107,15 @@ impl Challenge {
     }
 }
 
-/// `name=value` and `name="value"`, separated by commas.
+/// `name=value` and `name="value"`, separated by commas, up to the next challenge.
 fn parameters(mut text: &str) -> HashMap<String, String> {
     let mut found = HashMap::new();
     while let Some((name, rest)) = text.split_once('=') {
-        let (value, after) = match rest.strip_prefix('"') {
+        let name = name.trim_matches([' ', '\t', ',']);
+        if name.contains(' ') {
+            break;
+        }
+        let (value, after) = match rest.trim_start().strip_prefix('"') {
             Some(quoted) => {
                 let (mut value, mut chars) = (String::new(), quoted.char_indices());
                 let mut end = quoted.len();
@@ -122,7 +136,7 @@ fn parameters(mut text: &str) -> HashMap<String, String> {
                 (rest[..end].trim().to_owned(), &rest[end..])
             }
         };
-        found.insert(name.trim_matches([' ', ',']).to_ascii_lowercase(), value);
+        found.insert(name.to_ascii_lowercase(), value);
         text = after;
     }
     found
@@ -138,6 +152,7 @@ pub(super) struct InvalidRealm {
 
 /// Builds a token request: its URL, and the form body if it is a POST.
 pub(super) fn token_request(
+    method: &Method,
     realm: &str,
     service: Option<&str>,
     scope: &str,
@@ -145,17 +160,19 @@ pub(super) fn token_request(
 ) -> Result<(Url, Option<String>), InvalidRealm> {
     let mut url = Url::parse(realm).map_err(|source| InvalidRealm { realm: realm.to_owned(), source })?;
     let mut fields: Vec<(&str, &str)> = service.map(|service| ("service", service)).into_iter().collect();
-    let Secret::IdentityToken(token) = secret else {
-        fields.extend(scope.split(' ').map(|scope| ("scope", scope)));
-        url.query_pairs_mut().extend_pairs(fields);
-        return Ok((url, None));
+    let (grant_type, grant): (&str, Vec<(&str, &str)>) = match (secret, method == Method::POST) {
+        (Secret::IdentityToken(token), true) => ("refresh_token", vec![("refresh_token", token.as_str())]),
+        (Secret::Basic(user, password), true) => {
+            ("password", vec![("username", user.as_str()), ("password", password.as_str())])
+        }
+        _ => {
+            fields.extend(scope.split(' ').map(|scope| ("scope", scope)));
+            url.query_pairs_mut().extend_pairs(fields);
+            return Ok((url, None));
+        }
     };
-    fields.extend([
-        ("scope", scope),
-        ("grant_type", "refresh_token"),
-        ("client_id", "isopod"),
-        ("refresh_token", token),
-    ]);
+    fields.extend([("scope", scope), ("grant_type", grant_type), ("client_id", "isopod")]);
+    fields.extend(grant);
     // A form is encoded like a query.
     let mut form = url.clone();
     form.set_query(None);
@@ -186,6 +203,9 @@ mod tests {
         assert_eq!(of(&["Basic realm=x", docker]), wanted);
         assert_eq!(of(&["basic realm=\"a, b\""]), Some(Challenge::Basic));
         assert_eq!(of(&[r#"bearer service=x, Realm="a\"b""#]), bearer("a\"b", Some("x"), None));
+        let both = "Bearer\trealm=a,\tservice=s, Bearer realm=b,service=t";
+        assert_eq!(of(&[both]), bearer("a", Some("s"), None));
+        assert_eq!(of(&["Basic realm=\"Z\u{fc}rich\""]), Some(Challenge::Basic));
         for nothing in ["Bearer service=x", "Negotiate", "", "Bearer realm"] {
             assert_eq!(of(&[nothing]), None, "{nothing}");
         }
@@ -193,15 +213,25 @@ mod tests {
 
     #[test]
     fn token_request_uses_a_query_or_a_refresh_token_form() {
-        let request = |secret| {
-            token_request("https://a.example/t?x=1", Some("r s"), "repository:a:pull", &secret).unwrap()
+        let request = |method, secret| {
+            token_request(&method, "https://a.example/t?x=1", Some("r s"), "repository:a:pull", &secret)
+                .unwrap()
         };
-        let (url, form) = request(Secret::None);
+        let (url, form) = request(Method::GET, Secret::None);
         assert_eq!(url.as_str(), "https://a.example/t?x=1&service=r+s&scope=repository%3Aa%3Apull");
         assert_eq!(form, None);
-        let (url, form) = request(Secret::IdentityToken("a&b".into()));
+        let (url, form) = request(Method::POST, Secret::IdentityToken("a&b".into()));
         assert_eq!(url.as_str(), "https://a.example/t?x=1");
         let fields = "service=r+s&scope=repository%3Aa%3Apull&grant_type=refresh_token&client_id=isopod&refresh_token=a%26b";
         assert_eq!(form.as_deref(), Some(fields));
+    }
+
+    #[test]
+    fn the_auth_field_may_be_wrapped_or_lack_a_user() {
+        let secret = |auth: &str| {
+            Credentials::from_cri(Some(&AuthConfig { auth: auth.into(), ..AuthConfig::default() })).unwrap().0
+        };
+        assert!(secret("dXNlcjpz\nZWNyZXQ=\n") == Secret::Basic("user".into(), "secret".into()));
+        assert!(secret("OnQ=") == Secret::IdentityToken("t".into()) && secret("Og==") == Secret::None);
     }
 }

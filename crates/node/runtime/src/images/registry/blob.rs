@@ -1,9 +1,11 @@
 //! Blob downloads. Blobs can be many gigabytes, so an interrupted transfer is resumed.
 
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use flate2::write::MultiGzDecoder;
+use isopod_http_connection::client::is_gzipped;
 use reqwest::header::CONTENT_RANGE;
 use reqwest::{Method, Response, StatusCode};
 use sha2::{Digest, Sha256};
@@ -18,11 +20,25 @@ use crate::images::config::Descriptor;
 /// Limit on the transfers of one blob from one host; each may make progress and be interrupted again.
 const TRANSFERS_MAX: u32 = 100;
 
+/// How much of a compressed response is decompressed at once. It can grow a thousandfold.
+const ENCODED_PIECE_BYTES: usize = 1024;
+
+/// What is made of `Content-Encoding: gzip`. Some servers compress every response, and others only say so of a layer
+/// that is a gzip file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    NotSeen,
+    Ignored,
+    /// Ignoring it did not give the blob.
+    Decoded,
+}
+
 /// A partially downloaded blob.
 pub(in crate::images) struct PartialBlob {
     file: tokio::fs::File,
     hash: Sha256,
     pub(super) length: u64,
+    encoding: Encoding,
 }
 
 impl PartialBlob {
@@ -35,7 +51,8 @@ impl PartialBlob {
             loop {
                 let n = file.read(&mut buffer).what(what)?;
                 if n == 0 {
-                    return Ok(Self { file: tokio::fs::File::from_std(file), hash, length });
+                    let file = tokio::fs::File::from_std(file);
+                    return Ok(Self { file, hash, length, encoding: Encoding::NotSeen });
                 }
                 hash.update(&buffer[..n]);
                 length += n as u64;
@@ -90,6 +107,7 @@ impl Host {
     ) -> Result<(), Failure> {
         let failed = |e: std::io::Error| self.failure(Kind::Local, format!("failed to store a blob: {e}"));
         let (mut fruitless, mut was_restarted) = (0, false);
+        partial.encoding = Encoding::NotSeen;
         for _ in 0..TRANSFERS_MAX {
             let before = partial.length;
             let outcome = match before == descriptor.size {
@@ -97,6 +115,7 @@ impl Host {
                 false => self.receive(descriptor, partial, is_last).await,
             };
             partial.file.flush().await.map_err(failed)?;
+            let is_whole = outcome.as_ref().err().is_none_or(|failure| failure.kind == Kind::TooLarge);
             let failure = match outcome {
                 Ok(()) if partial.length == descriptor.size => {
                     let digest = format!("sha256:{:x}", partial.hash.clone().finalize());
@@ -109,6 +128,10 @@ impl Host {
                 Err(failure) => failure,
             };
             match failure.kind {
+                _ if is_whole && partial.encoding == Encoding::Ignored => {
+                    partial.encoding = Encoding::Decoded;
+                    partial.clear().await.map_err(failed)?;
+                }
                 // Bytes from earlier transfers, possibly from another host, may be at fault, or this host does not
                 // support ranges.
                 Kind::Corrupt | Kind::NoSuchRange | Kind::TooLarge => {
@@ -143,7 +166,8 @@ impl Host {
         is_last: bool,
     ) -> Result<(), Failure> {
         let path = format!("blobs/{}", descriptor.digest);
-        let response = self.fetch(Method::GET, &path, "*/*", partial.length, is_last).await?;
+        let from = if partial.encoding == Encoding::Decoded { 0 } else { partial.length };
+        let response = self.fetch(Method::GET, &path, "*/*", from, is_last).await?;
         self.append(response, descriptor.size, partial).await
     }
 
@@ -155,17 +179,54 @@ impl Host {
         partial: &mut PartialBlob,
     ) -> Result<(), Failure> {
         let mut known = partial.length - self.start(&response, partial.length)?;
-        while let Some(mut chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
-            let skipped = known.min(chunk.len() as u64);
-            chunk.advance(usize::try_from(skipped).unwrap_or(chunk.len()));
-            known -= skipped;
-            if partial.length + chunk.len() as u64 > size {
-                return Err(self.failure(Kind::TooLarge, "the blob is larger than its descriptor states"));
+        let is_encoded = is_gzipped(response.headers());
+        if is_encoded && partial.encoding == Encoding::NotSeen {
+            partial.encoding = Encoding::Ignored;
+        }
+        let is_decoded = is_encoded && partial.encoding == Encoding::Decoded;
+        let mut decoder = is_decoded.then(|| MultiGzDecoder::new(Vec::new()));
+        let mut received = 0;
+        while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
+            let Some(decoder) = &mut decoder else {
+                self.store(chunk, &mut known, size, partial).await?;
+                continue;
+            };
+            // Empty gzip blocks could go on forever.
+            received += chunk.len() as u64;
+            if received / 2 > size.saturating_add(ENCODED_PIECE_BYTES as u64) {
+                return Err(self.too_large());
             }
-            let written = partial.write(&chunk).await;
-            written.map_err(|e| self.failure(Kind::Local, format!("failed to store a blob: {e}")))?;
+            for piece in chunk.chunks(ENCODED_PIECE_BYTES) {
+                let decoded = decoder.write_all(piece).and_then(|()| decoder.flush());
+                decoded.map_err(|e| {
+                    self.failure(Kind::Corrupt, format!("failed to decompress the blob: {e}"))
+                })?;
+                self.store(std::mem::take(decoder.get_mut()).into(), &mut known, size, partial).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Adds the bytes of a chunk after the `known` ones, which the blob has already.
+    async fn store(
+        &self,
+        mut chunk: Bytes,
+        known: &mut u64,
+        size: u64,
+        partial: &mut PartialBlob,
+    ) -> Result<(), Failure> {
+        let skipped = (*known).min(chunk.len() as u64);
+        chunk.advance(usize::try_from(skipped).unwrap_or(chunk.len()));
+        *known -= skipped;
+        if partial.length + chunk.len() as u64 > size {
+            return Err(self.too_large());
+        }
+        let written = partial.write(&chunk).await;
+        written.map_err(|e| self.failure(Kind::Local, format!("failed to store a blob: {e}")))
+    }
+
+    fn too_large(&self) -> Failure {
+        self.failure(Kind::TooLarge, "the blob is larger than its descriptor states")
     }
 
     /// The offset at which a response starts. Some registries ignore the range and start at zero.

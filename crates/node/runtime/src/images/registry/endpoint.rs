@@ -1,5 +1,6 @@
 //! Registry endpoints: the registry itself or its mirrors.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub struct Endpoint {
     pub resolves: bool,
     /// The credentials to use, unless the request has credentials for the registry itself.
     pub credentials: Option<Credentials>,
+    /// The credentials for hosts that it may redirect to, by `host[:port]`.
+    pub other_credentials: BTreeMap<String, Credentials>,
     /// CA certificates to trust in addition to the system's, in PEM.
     pub ca_certs: Vec<Vec<u8>>,
     /// A client certificate and its key, in PEM.
@@ -42,6 +45,7 @@ impl Endpoint {
             repository: None,
             resolves: true,
             credentials: None,
+            other_credentials: BTreeMap::new(),
             ca_certs: Vec::new(),
             identity: None,
             skip_verify: false,
@@ -50,7 +54,8 @@ impl Endpoint {
         }
     }
 
-    /// The registry's own endpoint, by its name in image references. A registry on this host uses plain HTTP.
+    /// The registry's own endpoint, by its name in image references. A registry on this host is asked in plain HTTP
+    /// first.
     pub fn of_registry(registry: &str) -> Self {
         let scheme = if is_loopback(registry) { "http" } else { "https" };
         Self::new(format!("{scheme}://{}/v2", host_of(registry)))
@@ -63,7 +68,7 @@ pub(super) fn host_of(registry: &str) -> &str {
 }
 
 /// Whether a host, with an optional port, is a loopback address.
-fn is_loopback(host: &str) -> bool {
+pub(super) fn is_loopback(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => name,
         _ => host,

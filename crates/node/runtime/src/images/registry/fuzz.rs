@@ -12,7 +12,7 @@ use hyper::body::Frame;
 use isopod_cri::Reference;
 use isopod_fuzzing::{Input, piece};
 use reqwest::header::{CONTENT_RANGE, HeaderMap, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
-use reqwest::{Body, Response, StatusCode};
+use reqwest::{Body, Method, Response, StatusCode};
 use tokio::runtime::{Builder, Runtime};
 
 use super::auth::{Challenge, Secret, token_request};
@@ -71,13 +71,18 @@ fn check_headers(status: StatusCode, headers: &HeaderMap) {
     let pause = retry::pause(1, status, retry_after, true, jiff::Timestamp::UNIX_EPOCH);
     assert!(pause.is_none_or(|pause| pause.as_secs() <= 60));
     let Some(Challenge::Bearer { realm, service, scope }) = Challenge::of(headers) else { return };
-    let url = |secret: Secret| {
+    let url = |method: Method, secret: Secret| {
         let request =
-            token_request(&realm, service.as_deref(), scope.as_deref().unwrap_or_default(), &secret);
+            token_request(&method, &realm, service.as_deref(), scope.as_deref().unwrap_or_default(), &secret);
         request.ok().map(|(url, _)| url)
     };
-    assert_eq!(url(Secret::IdentityToken("one".to_owned())), url(Secret::IdentityToken("two".to_owned())));
-    assert_eq!(url(Secret::Basic("user".to_owned(), "password".to_owned())), url(Secret::None));
+    let token = |token: &str| Secret::IdentityToken(token.to_owned());
+    let password = |password: &str| Secret::Basic("user".to_owned(), password.to_owned());
+    assert_eq!(url(Method::POST, token("one")), url(Method::POST, token("two")));
+    assert_eq!(url(Method::POST, password("one")), url(Method::POST, password("two")));
+    for secret in [token("one"), password("one")] {
+        assert_eq!(url(Method::GET, secret), url(Method::GET, Secret::None));
+    }
 }
 
 pub(in crate::images) fn seeds() -> Vec<Vec<u8>> {

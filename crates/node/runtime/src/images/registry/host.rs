@@ -1,21 +1,22 @@
 //! Requests to one registry host, with authentication and retries.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use isopod_api::error_chain::with_causes;
+use isopod_http_connection::client::decoded;
 use jiff::Timestamp;
 use reqwest::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName,
-    InvalidHeaderValue, RANGE, RETRY_AFTER,
+    ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName, InvalidHeaderValue, RANGE,
+    RETRY_AFTER,
 };
 use reqwest::{Certificate, Identity, Method, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
-use super::auth::{Challenge, Secret, token_request};
+use super::auth::{Challenge, Secret};
 use super::endpoint::{UrlError, host_of};
+use super::https_fallback::HttpsFallback;
 use super::{Credentials, Endpoint, Failure, Kind, Proxies, redirect, retry};
 use crate::images::DOCUMENT_BYTES_MAX;
 
@@ -23,8 +24,10 @@ use crate::images::DOCUMENT_BYTES_MAX;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const USER_AGENT: &str = concat!("isopod/", env!("CARGO_PKG_VERSION"));
-/// Docker's placeholder username for an identity token that is sent as a password.
-const TOKEN_USER: &str = "<token>";
+/// Limit on the hosts whose challenges one request answers.
+const CHALLENGES_MAX: usize = 4;
+/// Limit on the hosts whose authorization is kept for later requests.
+const AUTHORIZATIONS_MAX: usize = 64;
 /// Limit on the characters quoted from a registry's error message.
 const MESSAGE_CHARS_MAX: usize = 300;
 
@@ -50,22 +53,28 @@ pub(super) enum ClientError {
     Tls(#[from] reqwest::Error),
 }
 
+/// The `Authorization` headers that were obtained after 401 responses, by [`Host::key`].
+pub(super) type Authorizations = BTreeMap<String, HeaderValue>;
+
 /// A registry host, with its HTTP client and credentials.
 pub(super) struct Host {
     /// The name in messages.
     pub(super) name: String,
     /// The URL prefix before `manifests` and `blobs`.
     base: String,
-    repository: String,
+    /// The URL of the endpoint.
+    pub(super) url: Url,
+    pub(super) repository: String,
     /// The mirrored registry, if this host is a mirror.
     mirrored: Option<String>,
     pub(super) resolves: bool,
-    http: reqwest::Client,
+    pub(super) http: reqwest::Client,
+    https: Option<HttpsFallback>,
     /// The endpoint's own headers. As defaults of the client, they would also be sent after a redirect.
-    headers: HeaderMap,
-    secret: Secret,
-    /// The `Authorization` header obtained after the last 401 response.
-    authorization: Mutex<Option<HeaderValue>>,
+    pub(super) headers: HeaderMap,
+    pub(super) secret: Secret,
+    pub(super) other_credentials: BTreeMap<String, Credentials>,
+    pub(super) authorizations: Mutex<Authorizations>,
 }
 
 impl Host {
@@ -79,9 +88,9 @@ impl Host {
     ) -> Result<Self, HostError> {
         let url = Url::parse(&endpoint.url)
             .map_err(|source| HostError::Url { url: endpoint.url.clone(), source })?;
-        let host = url.host_str().unwrap_or_default();
-        let name = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
-        let mirrored = (name != host_of(&image.registry)).then(|| image.registry.clone());
+        let name = name_of(&url);
+        let named = Url::parse(&format!("{}://{}", url.scheme(), host_of(&image.registry)));
+        let mirrored = (!named.is_ok_and(|named| name_of(&named) == name)).then(|| image.registry.clone());
         let credentials = match &endpoint.credentials {
             Some(own) if mirrored.is_some() || credentials.is_anonymous() => own,
             _ => credentials,
@@ -92,12 +101,17 @@ impl Host {
             http: client(&endpoint, proxies)
                 .map_err(|source| HostError::Client { host: name.clone(), source })?,
             headers: headers(&endpoint).map_err(|source| HostError::Client { host: name.clone(), source })?,
-            authorization: Mutex::new(match &credentials.0 {
-                Secret::RegistryToken(token) => Some(header("Bearer", token)?),
-                _ => None,
+            https: HttpsFallback::of(&endpoint, &url, proxies),
+            authorizations: Mutex::new(match &credentials.0 {
+                Secret::RegistryToken(token) => {
+                    Authorizations::from([(name.clone(), header("Bearer", token)?)])
+                }
+                _ => Authorizations::new(),
             }),
             secret: credentials.0.clone(),
             resolves: endpoint.resolves,
+            other_credentials: endpoint.other_credentials,
+            url,
             name,
             repository,
             mirrored,
@@ -118,154 +132,97 @@ impl Host {
         if let Some(registry) = &self.mirrored {
             url.query_pairs_mut().append_pair("ns", registry);
         }
-        let mut was_challenged = false;
+        let request = || {
+            let request = self.http.request(method.clone(), url.clone()).headers(self.headers.clone());
+            let request = request.header(ACCEPT, accept);
+            if from > 0 { request.header(RANGE, format!("bytes={from}-")) } else { request }
+        };
+        let mut answered = Vec::new();
         loop {
-            let shown = self.authorization.lock().await.clone();
-            let request = || {
-                let mut request = self.http.request(method.clone(), url.clone()).header(ACCEPT, accept);
-                if let Some(shown) = &shown {
-                    request = request.header(AUTHORIZATION, shown);
-                }
-                if from > 0 { request.header(RANGE, format!("bytes={from}-")) } else { request }
-            };
-            let response = self.send(request, is_last).await?;
+            let shown = self.authorizations.lock().await.clone();
+            let response = self.send(request, &shown, is_last).await?;
             if response.status().is_success() {
                 return Ok(response);
             }
-            // The target of a redirect could otherwise have the credentials sent to a realm of its choice.
-            let is_own = response.url().origin() == url.origin();
-            let challenge = Challenge::of(response.headers()).filter(|_| is_own);
-            match challenge.filter(|_| response.status() == StatusCode::UNAUTHORIZED && !was_challenged) {
-                Some(challenge) => {
-                    was_challenged = true;
-                    self.authorize(challenge, shown, is_last).await?;
-                }
-                None => return Err(self.refused(response).await),
-            }
+            let key = self.key(response.url());
+            let is_answerable = response.status() == StatusCode::UNAUTHORIZED
+                && !answered.contains(&key)
+                && answered.len() < CHALLENGES_MAX
+                && shown.len() < AUTHORIZATIONS_MAX;
+            let Some(challenge) = Challenge::of(response.headers()).filter(|_| is_answerable) else {
+                return Err(self.refused(response).await);
+            };
+            let url = response.url().clone();
+            self.authorize(&url, challenge, shown.get(&key), is_last).await?;
+            answered.push(key);
         }
     }
 
+    /// Whether a URL is of this host. It may have moved from HTTP to HTTPS.
+    pub(super) fn is_own(&self, url: &Url) -> bool {
+        let is_port =
+            url.port() == self.url.port() || url.port_or_known_default() == self.url.port_or_known_default();
+        url.origin() == self.url.origin()
+            || (url.scheme() == "https" && url.host() == self.url.host() && is_port)
+    }
+
+    /// Names the authorization for a URL.
+    pub(super) fn key(&self, url: &Url) -> String {
+        if self.is_own(url) { self.name.clone() } else { url.origin().ascii_serialization() }
+    }
+
     /// Sends a request, and retries transient failures. The response may have an error status.
-    async fn send(&self, request: impl Fn() -> RequestBuilder, is_last: bool) -> Result<Response, Failure> {
+    pub(super) async fn send(
+        &self,
+        request: impl Fn() -> RequestBuilder,
+        shown: &Authorizations,
+        is_last: bool,
+    ) -> Result<Response, Failure> {
         let mut attempt = 1;
         loop {
-            let response = self.follow(request()).await?;
-            let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-            let now = Timestamp::from_nanosecond(crate::clock::now().into()).unwrap_or_default();
-            let Some(pause) = retry::pause(attempt, response.status(), retry_after, is_last, now) else {
-                return Ok(response);
+            let pause = match self.follow(request(), shown).await {
+                Ok(Some(response)) => {
+                    let retry_after =
+                        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+                    let now = Timestamp::from_nanosecond(crate::clock::now().into()).unwrap_or_default();
+                    let Some(pause) = retry::pause(attempt, response.status(), retry_after, is_last, now)
+                    else {
+                        return Ok(response);
+                    };
+                    tracing::info!(host = self.name, status = %response.status(), ?pause, "retrying registry request");
+                    pause
+                }
+                Ok(None) => return Err(self.failure(Kind::Unreachable, "too many redirects")),
+                Err(error) => retry::after_error(attempt, &error).ok_or_else(|| self.unreachable(error))?,
             };
-            tracing::info!(host = self.name, status = %response.status(), ?pause, "retrying registry request");
             tokio::time::sleep(pause).await;
             attempt += 1;
         }
     }
 
-    /// Sends a request with the endpoint's headers, and follows redirects. Their bodies are not read.
-    async fn follow(&self, request: RequestBuilder) -> Result<Response, Failure> {
-        let mut request = request.build().map_err(|e| self.unreachable(e))?;
-        let own = std::mem::replace(request.headers_mut(), self.headers.clone());
-        request.headers_mut().extend(own);
+    /// Sends a request and follows redirects, each with the authorization for its host. Their bodies are not read.
+    /// Returns `None` if there are too many.
+    async fn follow(
+        &self,
+        request: RequestBuilder,
+        shown: &Authorizations,
+    ) -> reqwest::Result<Option<Response>> {
+        let mut request = request.build()?;
         for _ in 0..=redirect::REDIRECTS_MAX {
+            if let Some(authorization) = shown.get(&self.key(request.url())) {
+                request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+            }
             let sent = request.try_clone();
-            let response = self.http.execute(request).await.map_err(|e| self.unreachable(e))?;
+            let response = match self.https.as_ref().filter(|_| self.is_own(request.url())) {
+                Some(https) => https.execute(&self.http, request).await?,
+                None => self.http.execute(request).await?,
+            };
             match sent.and_then(|sent| redirect::next(sent, response.status(), response.headers())) {
                 Some(next) => request = next,
-                None => return Ok(response),
+                None => return Ok(Some(response)),
             }
         }
-        Err(self.failure(Kind::Unreachable, "too many redirects"))
-    }
-
-    /// Obtains authorization for a challenge. `shown` is the rejected header; another request may have replaced it
-    /// already.
-    async fn authorize(
-        &self,
-        challenge: Challenge,
-        shown: Option<HeaderValue>,
-        is_last: bool,
-    ) -> Result<(), Failure> {
-        let mut authorization = self.authorization.lock().await;
-        if *authorization != shown {
-            return Ok(());
-        }
-        let unauthorized = |message: &str| self.failure(Kind::Unauthorized, message);
-        let value = match (challenge, &self.secret) {
-            (_, Secret::RegistryToken(_)) => return Err(unauthorized("the registry rejected the token")),
-            (Challenge::Basic, Secret::Basic(user, password)) => {
-                header("Basic", &STANDARD.encode(format!("{user}:{password}")))
-            }
-            (Challenge::Basic, Secret::IdentityToken(token)) => {
-                header("Basic", &STANDARD.encode(format!("{TOKEN_USER}:{token}")))
-            }
-            (Challenge::Basic, _) => {
-                return Err(unauthorized("the registry requires a username and password"));
-            }
-            (Challenge::Bearer { realm, service, scope }, secret) => {
-                let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.repository));
-                let token = self.token(&realm, service.as_deref(), &scope, secret, is_last).await?;
-                header("Bearer", &token)
-            }
-        };
-        *authorization = Some(value.map_err(|e| self.failure(Kind::Unauthorized, e))?);
-        Ok(())
-    }
-
-    async fn token(
-        &self,
-        realm: &str,
-        service: Option<&str>,
-        scope: &str,
-        secret: &Secret,
-        is_last: bool,
-    ) -> Result<String, Failure> {
-        let mut response = self.request_token(realm, service, scope, secret, is_last).await?;
-        // Not every token server accepts a POST. These are the status codes on which containerd falls back to GET.
-        if let (Secret::IdentityToken(token), 400 | 401 | 404 | 405) = (secret, response.status().as_u16()) {
-            let secret = Secret::Basic(TOKEN_USER.to_owned(), token.clone());
-            response = self.request_token(realm, service, scope, &secret, is_last).await?;
-        }
-        self.read_token(response).await
-    }
-
-    /// The token in a token server's response.
-    pub(super) async fn read_token(&self, response: Response) -> Result<String, Failure> {
-        #[derive(Deserialize)]
-        struct TokenResponse {
-            token: Option<String>,
-            access_token: Option<String>,
-        }
-        if !response.status().is_success() {
-            return Err(self.refused(response).await);
-        }
-        let bytes = self.body(response).await?;
-        let answer: Option<TokenResponse> = serde_json::from_slice(&bytes).ok();
-        answer
-            .and_then(|answer| answer.token.filter(|token| !token.is_empty()).or(answer.access_token))
-            .ok_or_else(|| self.failure(Kind::Unauthorized, "the token server returned no token"))
-    }
-
-    async fn request_token(
-        &self,
-        realm: &str,
-        service: Option<&str>,
-        scope: &str,
-        secret: &Secret,
-        is_last: bool,
-    ) -> Result<Response, Failure> {
-        let (url, form) =
-            token_request(realm, service, scope, secret).map_err(|e| self.failure(Kind::Refused, e))?;
-        let request = || match (&form, secret) {
-            (Some(form), _) => {
-                let kind = "application/x-www-form-urlencoded";
-                self.http.post(url.clone()).header(CONTENT_TYPE, kind).body(form.clone())
-            }
-            (None, Secret::Basic(user, password)) => {
-                self.http.get(url.clone()).basic_auth(user, Some(password))
-            }
-            (None, _) => self.http.get(url.clone()),
-        };
-        self.send(request, is_last).await
+        Ok(None)
     }
 
     /// Reads a response body of limited size.
@@ -278,7 +235,11 @@ impl Host {
             }
             bytes.extend_from_slice(&chunk);
         }
-        Ok(bytes)
+        let bytes = decoded(response.headers(), bytes.into(), DOCUMENT_BYTES_MAX as usize);
+        bytes.map(Vec::from).map_err(|e| match e.kind() {
+            std::io::ErrorKind::FileTooLarge => self.failure(Kind::TooLarge, e),
+            _ => self.failure(Kind::Corrupt, format!("failed to decompress the response: {e}")),
+        })
     }
 
     pub(super) fn failure(&self, kind: Kind, message: impl std::fmt::Display) -> Failure {
@@ -291,7 +252,7 @@ impl Host {
     }
 
     /// The failure for an error response, with the registry's message if there is one.
-    async fn refused(&self, response: Response) -> Failure {
+    pub(super) async fn refused(&self, response: Response) -> Failure {
         #[derive(Deserialize)]
         struct ErrorResponse {
             errors: Vec<ErrorEntry>,
@@ -316,7 +277,13 @@ impl Host {
     }
 }
 
-fn header(scheme: &str, value: &str) -> Result<HeaderValue, HostError> {
+/// The host of a URL, with its port unless that is the default.
+pub(super) fn name_of(url: &Url) -> String {
+    let host = url.host_str().unwrap_or_default();
+    url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
+}
+
+pub(super) fn header(scheme: &str, value: &str) -> Result<HeaderValue, HostError> {
     let mut value = HeaderValue::from_str(&format!("{scheme} {value}")).map_err(HostError::Credentials)?;
     value.set_sensitive(true);
     Ok(value)
@@ -332,7 +299,7 @@ fn headers(endpoint: &Endpoint) -> Result<HeaderMap, ClientError> {
     Ok(headers)
 }
 
-fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
+pub(super) fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
     // reqwest is built without a crypto provider. One that the process has installed already is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut ca_certs = Vec::new();

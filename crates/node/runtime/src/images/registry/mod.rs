@@ -11,10 +11,12 @@ mod endpoint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
 mod host;
+mod https_fallback;
 mod redirect;
 mod retry;
 #[cfg(test)]
 mod tests;
+mod token;
 
 use isopod_cri::Reference;
 use reqwest::Method;
@@ -32,10 +34,13 @@ use crate::error::Error;
 /// Limit on the nesting of image indexes.
 const INDEXES_MAX: usize = 3;
 
+/// Attempts to read a manifest whose transfer is interrupted.
+const DOCUMENT_ATTEMPTS_MAX: u32 = 3;
+
 const MEDIA_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
                            application/vnd.docker.distribution.manifest.list.v2+json, \
                            application/vnd.oci.image.manifest.v1+json, \
-                           application/vnd.docker.distribution.manifest.v2+json";
+                           application/vnd.docker.distribution.manifest.v2+json, */*";
 
 /// The kind of a host's failure, ordered from least to most informative about the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,8 +129,18 @@ impl Registry {
         let mut failures = Failures::default();
         for (host, is_last) in self.hosts(wanted.is_none()) {
             let got = async {
-                let response = host.fetch(Method::GET, &path, MEDIA_TYPES, 0, is_last).await?;
-                let bytes = host.body(response).await?;
+                let mut attempt = 1;
+                let bytes = loop {
+                    let response = host.fetch(Method::GET, &path, MEDIA_TYPES, 0, is_last).await?;
+                    match host.body(response).await {
+                        Err(failure)
+                            if failure.kind == Kind::Unreachable && attempt < DOCUMENT_ATTEMPTS_MAX =>
+                        {
+                            attempt += 1;
+                        }
+                        read => break read?,
+                    }
+                };
                 let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
                 match wanted {
                     Some(wanted) if wanted != digest => {

@@ -21,7 +21,13 @@ pub(super) fn next(mut request: Request, status: StatusCode, headers: &HeaderMap
         _ => return None,
     }
     let url = request.url().join(str::from_utf8(headers.get(LOCATION)?.as_bytes()).ok()?).ok()?;
-    if url.origin() != request.url().origin() {
+    let from = request.url();
+    let is_upgrade = url.scheme() == "https" && (url.host(), url.port()) == (from.host(), from.port());
+    if url.origin() != from.origin() && !is_upgrade {
+        // The form of a token request has the password. Go would pass it on.
+        if request.body().is_some() {
+            return None;
+        }
         for name in [AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION] {
             request.headers_mut().remove(name);
         }
@@ -50,6 +56,7 @@ mod tests {
             (Method::GET, 308, "//r.example:1/", Some("GET https://r.example:1/ 0")),
             (Method::POST, 303, "/t", Some("GET https://r.example/t 1")),
             (Method::POST, 307, "/t", Some("POST https://r.example/t 1")),
+            (Method::GET, 307, "https://r.example:443/", Some("GET https://r.example/ 1")),
             (Method::GET, 201, "/t", None),
         ] {
             assert_eq!(follow(method, status, location).as_deref(), expected);

@@ -11,12 +11,20 @@ use reqwest::StatusCode;
 const ATTEMPTS_MAX: u32 = 5;
 /// The longest `Retry-After` that is honoured. Beyond it the pull fails, and the kubelet retries later.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The delay after a closed connection, as in containerd.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// The delays between attempts, unless the registry sends `Retry-After`.
 const BACKOFF: Exponential = Exponential::new(Duration::from_millis(500), PAUSE_MAX);
 
 /// The delay after an attempt, counted from 1; `None` after the last.
 pub(super) fn back_off(attempt: u32) -> Option<Duration> {
     (attempt < ATTEMPTS_MAX).then(|| BACKOFF.delay(attempt.saturating_sub(1)))
+}
+
+/// The delay before a retry, if the connection was closed without a response, as an idle one may be at any moment.
+pub(super) fn after_error(attempt: u32, error: &reqwest::Error) -> Option<Duration> {
+    let is_closed = error.is_request() && !error.is_connect() && !error.is_timeout();
+    (is_closed && attempt < ATTEMPTS_MAX).then_some(RECONNECT_PAUSE)
 }
 
 /// The delay before a retry, if the response is retryable. Server errors are retried only on the last host.

@@ -183,6 +183,47 @@ async fn the_target_of_a_redirect_gets_no_credentials() {
     let location = format!("http://{}/first", storage.address);
     let registry = registry(descriptor("x"), move || redirect(&location)).await;
     assert_fails(&registry, "401 Unauthorized").await;
-    assert!(!storage.saw_credentials(), "{:?}", storage.requests.lock());
-    assert!(registry.saw_credentials() && !storage.requests.lock().is_empty());
+    // It sees only the token that it gave out itself, and no form.
+    let seen = storage.requests.lock().concat().replace("authorization: bearer t\r\n", "");
+    assert!(!seen.contains("authorization") && !seen.contains("post ") && seen.contains("/token"), "{seen}");
+    assert!(registry.saw_credentials());
+}
+
+#[tokio::test]
+async fn the_target_of_a_redirect_is_shown_its_own_token_or_password() {
+    for wanted in ["bearer t", "basic b3duOnB3"] {
+        let storage = Server::start(move |address, path, head| match path {
+            "/token" => ok(r#"{"Token": "other", "access_token": "t"} trailing"#),
+            _ if head.contains(&wanted.to_lowercase()) => ok(LAYER),
+            _ if wanted.starts_with("basic") => response(401, "www-authenticate: Basic", ""),
+            _ => token_challenge(address),
+        })
+        .await;
+        let location = format!("http://{}/layer", storage.address);
+        let registry = Server::start(move |_, _, _| redirect(&location)).await;
+        let image = Reference::parse(&format!("{}/a", registry.address)).unwrap();
+        let own = AuthConfig { username: "own".into(), password: "pw".into(), ..AuthConfig::default() };
+        let mut endpoint = Endpoint::of_registry(&image.registry);
+        endpoint
+            .other_credentials
+            .insert(storage.address.clone(), Credentials::from_cri(Some(&own)).unwrap());
+        let host = Host::new(endpoint, &image, &Credentials::anonymous(), &Proxies::default()).unwrap();
+        for _ in 0..2 {
+            host.fetch(Method::GET, "blobs/x", "*/*", 0, true).await.unwrap();
+        }
+        assert!(!registry.saw_credentials(), "{wanted}");
+    }
+}
+
+#[tokio::test]
+async fn the_form_of_a_token_request_is_not_redirected_to_another_host() {
+    let other = Server::start(|_, _, _| ok(r#"{"token": "t"}"#)).await;
+    let location = format!("http://{}/token", other.address);
+    let registry = Server::start(move |address, path, head| match path {
+        "/token" if head.starts_with("post") => redirect(&location),
+        "/token" => response(401, "", ""),
+        _ => token_challenge(address),
+    });
+    assert_fails(&registry.await, "401 Unauthorized").await;
+    assert_eq!(*other.requests.lock(), [""; 0]);
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use super::{read, read_identity, read_pem, within};
+use super::{clean, read, read_identity, read_pem, within};
 use crate::error::{Context, Error};
 use crate::images::Endpoint;
 
@@ -89,20 +89,21 @@ impl Host {
             }
         }
         endpoint.skip_verify = self.skip_verify;
-        let timeout = self.dial_timeout.as_deref().map(isopod_api::duration::parse).transpose();
-        endpoint.connect_timeout = timeout.map_err(|e| within("dial_timeout", e))?;
+        let timeout = self.dial_timeout.as_deref().filter(|timeout| !timeout.is_empty());
+        let timeout = timeout.map(isopod_api::duration::parse).transpose();
+        endpoint.connect_timeout =
+            timeout.map_err(|e| within("dial_timeout", e))?.filter(|limit| !limit.is_zero());
         Ok(endpoint)
     }
 }
 
 /// A server's URL prefix before the repository.
 fn url(server: &str, is_path_whole: bool) -> String {
-    let server = server.trim_end_matches('/');
-    let url = match server.split_once("://").map_or(server, |(_, rest)| rest) {
+    let (scheme, rest) = server.split_once("://").unwrap_or(("https", server));
+    let url = match clean(rest).as_str() {
         // This is Docker Hub's website, but many files use it for the registry.
         "docker.io" => return Endpoint::of_registry("docker.io").url,
-        _ if server.contains("://") => server.to_owned(),
-        _ => format!("https://{server}"),
+        rest => format!("{scheme}://{rest}"),
     };
     if is_path_whole || url.ends_with("/v2") { url } else { format!("{url}/v2") }
 }
@@ -194,6 +195,7 @@ mod tests {
             ("r.example:5000", false, "https://r.example:5000/v2"),
             ("http://r.example/v2/", false, "http://r.example/v2"),
             ("https://r.example/proxy", true, "https://r.example/proxy"),
+            ("http://r.example//a//v2", false, "http://r.example/a/v2"),
             ("https://docker.io", false, "https://registry-1.docker.io/v2"),
         ] {
             assert_eq!(url(server, is_path_whole), wanted);

@@ -53,6 +53,11 @@ fn within(place: impl Display, error: impl Display) -> Error {
     Error::Invalid(format!("{place}: {error}"))
 }
 
+/// A URL path without empty segments, which containerd drops and registries do not expect.
+fn clean(path: &str) -> String {
+    path.split('/').filter(|segment| !segment.is_empty()).collect::<Vec<_>>().join("/")
+}
+
 fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     isopod_trusted_file::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;

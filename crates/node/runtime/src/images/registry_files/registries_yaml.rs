@@ -1,19 +1,23 @@
 //! k3s-style `registries.yaml`: one file that configures all registries.
+//!
+//! Templates render unset values as `""` or as nothing, which k3s takes for absent.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::Path;
 
 use isopod_cri::Reference;
 use isopod_cri::v1::AuthConfig;
 use regex::Regex;
 use serde::Deserialize;
 
-use super::{read_identity, read_pem, within};
+use super::{clean, read_identity, read_pem, within};
 use crate::error::Error;
 use crate::images::{Credentials, Endpoint};
 
 /// The entry for registries that have none of their own.
 const ANY: &str = "*";
+/// The names of Docker Hub in `configs`, by precedence.
+const HUB_NAMES: [&str; 3] = ["registry-1.docker.io", "docker.io", "index.docker.io"];
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -25,34 +29,34 @@ struct File {
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Mirror {
-    endpoint: Vec<String>,
+    endpoint: Vec<Option<String>>,
     /// Regular expressions and their replacements, applied to repository names.
-    rewrite: BTreeMap<String, String>,
+    rewrite: BTreeMap<String, Option<String>>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Config {
     auth: Option<Auth>,
-    tls: Tls,
+    tls: Option<Tls>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Auth {
-    username: String,
-    password: String,
-    auth: String,
-    identity_token: String,
+    username: Option<String>,
+    password: Option<String>,
+    auth: Option<String>,
+    identity_token: Option<String>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Tls {
-    ca_file: Option<PathBuf>,
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
-    insecure_skip_verify: bool,
+    ca_file: Option<String>,
+    cert_file: Option<String>,
+    key_file: Option<String>,
+    insecure_skip_verify: Option<bool>,
 }
 
 /// The mirrors of an image's registry, then the registry itself.
@@ -60,54 +64,100 @@ pub(super) fn endpoints(text: &str, image: &Reference) -> Result<Vec<Endpoint>, 
     // A file with only comments parses as null.
     let file: Option<File> = isopod_api::yaml::from_slice(text.as_bytes()).map_err(Error::invalid)?;
     let file = file.unwrap_or_default();
-    let mut endpoints = Vec::new();
-    let own = file.own(&image.registry)?;
-    if let Some(mirror) = file.mirrors.get(&image.registry).or_else(|| file.mirrors.get(ANY)) {
+    let mut endpoints: Vec<Endpoint> = Vec::new();
+    let own = file.endpoint(&image.registry, Endpoint::of_registry(&image.registry).url)?;
+    let mirror = [image.registry.as_str(), ANY, "_default"].into_iter().find_map(|key| file.mirrors.get(key));
+    if let Some(mirror) = mirror {
         let repository = mirror.rewritten(&image.repository)?;
-        for address in &mirror.endpoint {
-            let (host, url) = url(address);
-            let mut endpoint = Endpoint::new(url);
-            endpoint.repository = Some(repository.clone());
-            file.configure(host, &mut endpoint)?;
-            endpoints.push(endpoint);
+        for address in mirror.endpoint.iter().flatten() {
+            let (host, url) = url(address.trim());
+            if host.is_empty() || reqwest::Url::parse(&url).is_err() {
+                tracing::warn!(registry = image.registry, "ignoring a mirror endpoint that is not a URL");
+            } else if !endpoints.iter().any(|known| known.url == url) {
+                endpoints
+                    .push(Endpoint { repository: Some(repository.clone()), ..file.endpoint(host, url)? });
+            }
         }
     }
-    if !endpoints.iter().any(|endpoint| endpoint.url == own.url) {
+    // As the last endpoint, the registry is asked only for the rewritten name.
+    let is_asked = endpoints.iter().enumerate().any(|(i, endpoint)| {
+        let is_enough = i + 1 == endpoints.len() || endpoint.repository.as_ref() == Some(&image.repository);
+        endpoint.url == own.url && is_enough
+    });
+    if !is_asked {
         endpoints.push(own);
     }
     Ok(endpoints)
 }
 
 impl File {
-    fn own(&self, registry: &str) -> Result<Endpoint, Error> {
-        let mut endpoint = Endpoint::of_registry(registry);
-        self.configure(registry, &mut endpoint)?;
-        Ok(endpoint)
+    /// The entries for a host, by precedence. A key may also be a URL, or have the port 443.
+    fn configs(&self, host: &str) -> Vec<&Config> {
+        let names: &[&str] = if HUB_NAMES.contains(&host) { &HUB_NAMES } else { &[host] };
+        let exact = names.iter().filter_map(|name| self.configs.get(*name));
+        let similar =
+            self.configs.iter().filter(|(key, _)| names.iter().any(|name| host_name(name) == host_name(key)));
+        let found: Vec<&Config> = exact.chain(similar.map(|(_, config)| config)).collect();
+        if found.is_empty() { self.configs.get(ANY).into_iter().collect() } else { found }
     }
 
-    /// Applies the host's configuration to an endpoint.
-    fn configure(&self, host: &str, endpoint: &mut Endpoint) -> Result<(), Error> {
-        let Some(config) = self.configs.get(host).or_else(|| self.configs.get(ANY)) else { return Ok(()) };
-        if let Some(auth) = &config.auth {
+    /// The credentials for a host. Those of Docker Hub may be under another of its names than the TLS settings.
+    fn credentials(&self, host: &str) -> Result<Option<Credentials>, Error> {
+        for auth in self.configs(host).into_iter().filter_map(|config| config.auth.as_ref()) {
+            let text = |field: &Option<String>| field.clone().unwrap_or_default();
             let auth = AuthConfig {
-                username: auth.username.clone(),
-                password: auth.password.clone(),
-                auth: auth.auth.clone(),
-                identity_token: auth.identity_token.clone(),
+                username: text(&auth.username),
+                password: text(&auth.password),
+                auth: text(&auth.auth),
+                identity_token: text(&auth.identity_token),
                 ..AuthConfig::default()
             };
-            endpoint.credentials = Some(Credentials::from_cri(Some(&auth)).map_err(|e| within(host, e))?);
+            let credentials = Credentials::from_cri(Some(&auth)).map_err(|e| within(host, e))?;
+            if credentials != Credentials::anonymous() {
+                return Ok(Some(credentials));
+            }
         }
-        let tls = &config.tls;
-        if let Some(path) = &tls.ca_file {
+        Ok(None)
+    }
+
+    /// An endpoint with the host's configuration.
+    fn endpoint(&self, host: &str, url: String) -> Result<Endpoint, Error> {
+        let mut endpoint = Endpoint::new(url);
+        endpoint.credentials = self.credentials(host)?;
+        let named = self.configs.keys().filter(|key| *key != ANY).map(|key| host_name(key));
+        for name in
+            named.map(|name| if HUB_NAMES.contains(&name.as_str()) { HUB_NAMES[0].to_owned() } else { name })
+        {
+            // A mistake in another host's entry does not fail this pull.
+            if let Ok(Some(credentials)) = self.credentials(&name) {
+                endpoint.other_credentials.insert(name, credentials);
+            }
+        }
+        let Some(tls) = self.configs(host).into_iter().find_map(|config| config.tls.as_ref()) else {
+            return Ok(endpoint);
+        };
+        if let Some(path) = given(tls.ca_file.as_deref()) {
             endpoint.ca_certs.push(read_pem(path)?);
         }
-        if let Some(path) = &tls.cert_file {
-            endpoint.identity = Some(read_identity(path, tls.key_file.as_deref())?);
+        if let Some(path) = given(tls.cert_file.as_deref()) {
+            endpoint.identity = Some(read_identity(path, given(tls.key_file.as_deref()))?);
         }
-        endpoint.skip_verify = tls.insecure_skip_verify;
-        Ok(())
+        endpoint.skip_verify = tls.insecure_skip_verify.unwrap_or_default();
+        Ok(endpoint)
     }
+}
+
+fn given(path: Option<&str>) -> Option<&Path> {
+    path.filter(|path| !path.is_empty()).map(Path::new)
+}
+
+/// The host of a key in `configs`, in lower case and without the port 443. A key with a repository names none.
+fn host_name(key: &str) -> String {
+    let host = match key.split_once("://") {
+        Some((_, rest)) => ["/", "/v1", "/v2"].into_iter().fold(rest, |rest, end| rest.trim_end_matches(end)),
+        None => key,
+    };
+    host.strip_suffix(":443").unwrap_or(host).to_ascii_lowercase()
 }
 
 impl Mirror {
@@ -115,9 +165,9 @@ impl Mirror {
     fn rewritten(&self, repository: &str) -> Result<String, Error> {
         for (pattern, text) in &self.rewrite {
             let pattern = Regex::new(pattern).map_err(|e| within("rewrite", e))?;
-            let rewritten = pattern.replace_all(repository, text);
+            let rewritten = pattern.replace_all(repository, text.as_deref().unwrap_or_default());
             if rewritten != repository {
-                return Ok(rewritten.into_owned());
+                return Ok(clean(&rewritten));
             }
         }
         Ok(repository.to_owned())
@@ -128,18 +178,14 @@ impl Mirror {
 fn url(address: &str) -> (&str, String) {
     let (scheme, rest) = match address.split_once("://") {
         Some((scheme, rest)) => (Some(scheme), rest),
-        None => (None, address),
+        None => (None, address.trim_start_matches("//")),
     };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let own = Endpoint::of_registry(host).url;
     let (own_scheme, own_rest) = own.split_once("://").unwrap_or(("https", &own));
-    let path = match path.trim_end_matches('/') {
-        "" | "v2" => "v2",
-        path => path,
-    };
-    let server = own_rest.trim_end_matches("/v2");
-    let registry = if server == "registry-1.docker.io" { "docker.io" } else { host };
-    (registry, format!("{}://{server}/{path}", scheme.unwrap_or(own_scheme)))
+    let path = clean(path);
+    let path = if path.is_empty() { "v2" } else { &path };
+    (host, format!("{}://{}/{path}", scheme.unwrap_or(own_scheme), own_rest.trim_end_matches("/v2")))
 }
 
 #[cfg(test)]
@@ -199,5 +245,54 @@ configs:
             let error = endpoints(text, &image).expect_err(want).to_string();
             assert!(error.contains(want), "{error}");
         }
+    }
+
+    #[test]
+    fn docker_hub_is_configured_under_any_of_its_names() {
+        for key in ["docker.io", "registry-1.docker.io", "https://index.docker.io/v1/", "Docker.io:443"] {
+            let text = format!(
+                "configs: {{'{key}': {{auth: {{username: u, password: 0123}}}}, \
+                 index.docker.io: {{tls: {{insecure_skip_verify: true}}}}}}"
+            );
+            let of =
+                |name: &str| endpoints(&text, &Reference::parse(name).expect("a name")).expect(key).remove(0);
+            let auth = AuthConfig { username: "u".into(), password: "0123".into(), ..AuthConfig::default() };
+            assert_eq!(of("busybox").credentials, Credentials::from_cri(Some(&auth)).ok(), "{key}");
+            assert!(of("busybox").skip_verify, "{key}");
+            let other = of("r.example/a");
+            assert!(
+                other.credentials.is_none() && other.other_credentials.keys().eq([HUB_NAMES[0]]),
+                "{key}"
+            );
+        }
+    }
+
+    #[test]
+    fn values_that_a_template_left_empty_are_absent() {
+        let text = r#"
+mirrors:
+  docker.io:
+    endpoint: ["", null, "https://", "m.example", "https://m.example/", "https://docker.io", "n.example//v2//p"]
+    rewrite: {"^library": }
+  quay.io:
+configs:
+  m.example:
+    auth: {username: "", password: , auth: }
+    tls: {ca_file: "", cert_file: "", key_file: , insecure_skip_verify: }
+  docker.io:
+    auth:
+    tls:
+"#;
+        let found = endpoints(text, &Reference::parse("busybox").expect("a name")).expect("endpoints");
+        let seen: Vec<_> = found.iter().map(|e| (e.url.as_str(), e.repository.as_deref())).collect();
+        let hub = "https://registry-1.docker.io/v2";
+        let name = Some("busybox");
+        assert_eq!(
+            seen,
+            [("https://m.example/v2", name), (hub, name), ("https://n.example/v2/p", name), (hub, None)]
+        );
+        assert!(
+            found.iter().all(|e| e.credentials.is_none() && e.ca_certs.is_empty() && e.identity.is_none())
+        );
     }
 }
