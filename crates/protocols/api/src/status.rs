@@ -38,6 +38,8 @@ pub struct Status {
     pub causes: Vec<Cause>,
     /// Seconds to wait before retrying; zero if unspecified.
     pub retry_after_seconds: u32,
+    /// Whether `details` is present even though it is empty, as in upstream's generic errors.
+    pub empty_details: bool,
 }
 
 impl std::error::Error for Status {}
@@ -57,6 +59,9 @@ impl Status {
     /// A failure without details.
     pub fn failure(code: u16, reason: Reason, message: impl Into<String>) -> Self {
         Status { code, reason, message: message.into(), ..Status::default() }
+    }
+    fn generic(code: u16, reason: Reason, message: impl Into<String>) -> Self {
+        Status { empty_details: true, ..Self::failure(code, reason, message) }
     }
     fn about(code: u16, reason: Reason, group: &str, resource: &str, name: &str, message: String) -> Self {
         Status {
@@ -84,7 +89,7 @@ impl Status {
     }
     /// No such resource or path is served.
     pub fn no_such_resource() -> Self {
-        Self::failure(404, Reason::NotFound, "the server could not find the requested resource")
+        Self::generic(404, Reason::NotFound, "the server could not find the requested resource")
     }
     /// An object of that name exists.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
@@ -121,7 +126,8 @@ impl Status {
     /// The request is forbidden.
     pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let message = if resource.is_empty() && group.is_empty() {
-            format!("forbidden: {why}")
+            let message = format!("forbidden: {why}");
+            return Status { name: name.to_owned(), ..Self::generic(403, Reason::Forbidden, message) };
         } else if name.is_empty() {
             format!("{} is forbidden: {why}", qualified(group, resource))
         } else {
@@ -155,7 +161,7 @@ impl Status {
     }
     /// The HTTP method is not served for the path.
     pub fn method_not_allowed() -> Self {
-        Self::failure(
+        Self::generic(
             405,
             Reason::MethodNotAllowed,
             "the server does not allow this method on the requested resource",
@@ -286,6 +292,7 @@ impl Status {
             uid: text(details, "uid"),
             causes: causes.map(cause).collect(),
             retry_after_seconds: seconds.and_then(|seconds| seconds.try_into().ok()).unwrap_or_default(),
+            empty_details: details.as_object().is_some_and(Map::is_empty),
         }
     }
 
@@ -303,7 +310,7 @@ impl Status {
         if self.retry_after_seconds > 0 {
             details.insert("retryAfterSeconds", self.retry_after_seconds.into());
         }
-        (!details.is_empty()).then_some(Value::Object(details))
+        (self.empty_details || !details.is_empty()).then_some(Value::Object(details))
     }
 }
 

@@ -31,12 +31,15 @@ pub(crate) struct Context<'t> {
     problems: Vec<String>,
     error: Option<String>,
     depth: usize,
+    /// The earlier value of a repeated field, into which Go decodes the later one.
+    earlier: Option<Map>,
 }
 
 impl<'t> Context<'t> {
     /// With `track`, unknown and duplicate fields are noted.
     pub(crate) fn new(types: &'t Types, track: bool) -> Self {
-        Context { types, track, steps: Vec::with_capacity(16), problems: Vec::new(), error: None, depth: 0 }
+        let steps = Vec::with_capacity(16);
+        Context { types, track, steps, problems: Vec::new(), error: None, depth: 0, earlier: None }
     }
 
     /// The first type or format error, and the unknown and duplicate fields.
@@ -249,6 +252,7 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
         let read = match self.ty {
             Ty::List(element) => read_list(self.context, self.context.types.element(element), access),
             Ty::Wrapped | Ty::SchemaOrStrings => read_list(self.context, Ty::String, access),
+            Ty::Bytes => read_bytes(self.context, access),
             Ty::SchemaOrArray => {
                 let element = schema_props(self.context.types);
                 read_list(self.context, element, access)
@@ -302,6 +306,14 @@ fn read_list<'de, A: SeqAccess<'de>>(
     }
 }
 
+/// Decodes bytes that are written as a list of numbers.
+fn read_bytes<'de, A: SeqAccess<'de>>(context: &mut Context<'_>, access: A) -> Result<Value, A::Error> {
+    let numbers = read_list(context, Ty::Int32, access)?;
+    let byte = |number: &Value| u8::try_from(number.as_i64()?).ok();
+    let bytes: Option<Vec<u8>> = numbers.as_array().into_iter().flatten().map(byte).collect();
+    bytes.map(|bytes| scalar::to_base64(&bytes).into()).ok_or_else(|| context.mismatch("array", Ty::Bytes))
+}
+
 fn read_map<'de, A: MapAccess<'de>>(
     context: &mut Context<'_>,
     element: ElementId,
@@ -310,7 +322,7 @@ fn read_map<'de, A: MapAccess<'de>>(
     let element = context.types.element(element);
     // Strict errors include a map key only for fields nested below it.
     let nested = matches!(element, Ty::Struct(_) | Ty::List(_) | Ty::Map(_));
-    let mut map = Map::new();
+    let (mut map, earlier) = (Map::new(), context.earlier.take());
     while let Some(key) = access.next_key_seed(Key)? {
         if nested {
             context.steps.push(Step::Key(key.clone()));
@@ -327,7 +339,11 @@ fn read_map<'de, A: MapAccess<'de>>(
         }
         map.insert(key, value);
     }
-    Ok(Value::Object(map))
+    let Some(mut merged) = earlier else { return Ok(Value::Object(map)) };
+    for (key, value) in &map {
+        merged.insert(key.clone(), value.clone());
+    }
+    Ok(Value::Object(merged))
 }
 
 fn read_any<'de, A: MapAccess<'de>>(context: &mut Context<'_>, mut access: A) -> Result<Value, A::Error> {
@@ -367,7 +383,7 @@ fn read_struct<'de, A: MapAccess<'de>>(
     let types = context.types;
     let def = *types.def(id);
     let numbers = types.json_fields(id);
-    let mut seen = 0u128;
+    let (mut seen, mut earlier) = (0u128, context.earlier.take());
     let mut map = if numbers.len() > FIELDS_MANY { Map::with_capacity(FIELDS_MANY) } else { Map::new() };
     while let Some(name) = access.next_key_seed(Name { types, id, is_kind: def.is_kind })? {
         let position = match name {
@@ -398,9 +414,15 @@ fn read_struct<'de, A: MapAccess<'de>>(
         let name = types.str(field.json);
         if seen & (1 << position) != 0 {
             context.problem("duplicate", name);
+            let is_merged = matches!(field.ty, Ty::Struct(_) | Ty::Map(_));
+            // Moved, since copying a large map for each repetition would take quadratic time.
+            if is_merged && let Some(Value::Object(earlier)) = map.remove(name) {
+                context.earlier = Some(earlier);
+            }
         }
         context.steps.push(Step::Field { owner: id, name });
         let value = access.next_value_seed(Seed::new(context, field.ty))?;
+        context.earlier = None;
         context.steps.pop();
         if zero::omitted(types, field, &value) {
             seen &= !(1 << position);
@@ -412,7 +434,11 @@ fn read_struct<'de, A: MapAccess<'de>>(
     }
     for (position, number) in numbers.iter().enumerate() {
         if seen & (1 << position) == 0 {
-            zero::fill(types, types.field_def(*number), &mut map);
+            let field = types.field_def(*number);
+            match earlier.as_mut().and_then(|earlier| earlier.remove(types.str(field.json))) {
+                Some(value) => drop(map.insert(types.str(field.json), value)),
+                None => zero::fill(types, field, &mut map),
+            }
         }
     }
     Ok(Value::Object(map))

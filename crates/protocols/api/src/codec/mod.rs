@@ -5,6 +5,8 @@
 //! times, quantities and bytes are normalized. Equal objects are therefore equal values, whatever their encoding.
 
 mod json;
+mod lossy;
+pub mod ordered;
 pub mod outline;
 pub mod proto;
 pub(crate) mod scalar;
@@ -31,12 +33,9 @@ pub enum MediaType {
 impl MediaType {
     /// The media type of a `Content-Type`, parameters ignored; JSON patches are not objects.
     pub fn from_content_type(text: &str) -> Option<MediaType> {
-        match text.split(';').next().unwrap_or_default().trim() {
-            "" | "application/json" => Some(MediaType::Json),
-            "application/yaml" => Some(MediaType::Yaml),
-            "application/vnd.kubernetes.protobuf" => Some(MediaType::Protobuf),
-            _ => None,
-        }
+        let name = text.split(';').next().unwrap_or_default().trim();
+        let mut all = [MediaType::Json, MediaType::Yaml, MediaType::Protobuf].into_iter();
+        all.find(|media| name.is_empty() || name.eq_ignore_ascii_case(media.as_str()))
     }
 
     /// The value for a `Content-Type` header.
@@ -117,15 +116,12 @@ pub fn decode(
 ) -> Result<Decoded, DecodeError> {
     let schema = schema.reading();
     match media {
-        MediaType::Json => {
-            let mut context = json::Context::new(schema.root().types, validation != FieldValidation::Ignore);
-            let mut deserializer = serde_json::Deserializer::from_slice(bytes);
-            let read = json::Seed::new(&mut context, schema.root().ty)
-                .deserialize(&mut deserializer)
-                .and_then(|value| deserializer.end().map(|()| value))
-                .map_err(|error| json_syntax(&error));
-            finish(read, context, validation)
-        }
+        MediaType::Json => match decode_json(bytes, schema, validation) {
+            Err(error @ DecodeError::Syntax(_)) => {
+                lossy::repaired(bytes).map_or(Err(error), |json| decode_json(&json, schema, validation))
+            }
+            decoded => decoded,
+        },
         MediaType::Yaml => decode_yaml(bytes, schema, validation),
         MediaType::Protobuf => {
             let value = proto::decode(bytes)?.value;
@@ -134,11 +130,21 @@ pub fn decode(
     }
 }
 
+fn decode_json(bytes: &[u8], schema: &Schema, validation: FieldValidation) -> Result<Decoded, DecodeError> {
+    let mut context = json::Context::new(schema.root().types, validation != FieldValidation::Ignore);
+    let mut deserializer = serde_json::Deserializer::from_slice(bytes);
+    let read = json::Seed::new(&mut context, schema.root().ty)
+        .deserialize(&mut deserializer)
+        .and_then(|value| deserializer.end().map(|()| value))
+        .map_err(|error| json_syntax(&error));
+    finish(read, context, validation)
+}
+
 fn decode_yaml(bytes: &[u8], schema: &Schema, validation: FieldValidation) -> Result<Decoded, DecodeError> {
     // Most bodies sent as YAML are JSON, such as server-side apply from kubectl and client-go, and the JSON parser is
     // many times faster. On any error, fall back to YAML, whose messages clients expect.
     if bytes.starts_with(b"{")
-        && let Ok(decoded) = decode(bytes, MediaType::Json, schema, validation)
+        && let Ok(decoded) = decode_json(bytes, schema, validation)
         && decoded.warnings.is_empty()
     {
         return Ok(decoded);
@@ -231,8 +237,12 @@ pub fn peek(bytes: &[u8], media: MediaType) -> Result<(String, String), DecodeEr
         kind: Option<String>,
     }
     let meta: TypeMeta = match media {
-        MediaType::Json => serde_json::from_slice(bytes).map_err(|error| {
-            DecodeError::Syntax(format!("couldn't get version/kind; json parse error: {error}"))
+        MediaType::Json => serde_json::from_slice(bytes).or_else(|error| {
+            // The derived parser refuses a repeated field.
+            let whole = Value::from_json(bytes).ok().filter(Value::is_object);
+            whole.and_then(|whole| crate::object::typed(&whole).ok()).ok_or_else(|| {
+                DecodeError::Syntax(format!("couldn't get version/kind; json parse error: {error}"))
+            })
         })?,
         MediaType::Yaml => {
             let json = bytes.starts_with(b"{").then(|| serde_json::from_slice(bytes).ok()).flatten();

@@ -5,7 +5,11 @@
 use crate::Value;
 use crate::quantity::Quantity;
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
+
+/// Go ignores the unused bits of the last character.
+const WITH_SPARE_BITS: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 /// Text that is not a value of its format.
 #[derive(Debug, thiserror::Error)]
@@ -32,9 +36,12 @@ pub(crate) fn bytes(text: &str) -> Result<Value, Error> {
     };
     match STANDARD.decode(joined.as_bytes()) {
         Ok(_) => Ok(Value::from(joined)),
-        Err(base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _)) => {
-            Err(Error::Base64 { offset: at })
-        }
+        Err(base64::DecodeError::InvalidLastSymbol(at, _)) => match WITH_SPARE_BITS.decode(joined.as_bytes())
+        {
+            Ok(bytes) => Ok(Value::from(to_base64(&bytes))),
+            Err(_) => Err(Error::Base64 { offset: at }),
+        },
+        Err(base64::DecodeError::InvalidByte(at, _)) => Err(Error::Base64 { offset: at }),
         Err(_) => Err(Error::Base64 { offset: joined.len() - joined.len() % 4 }),
     }
 }

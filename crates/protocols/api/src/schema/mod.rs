@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 pub use build::{Builder, NewField};
-pub(crate) use table::parse;
+pub(crate) use table::{FIELDS_MAX, parse};
 
 /// Up to this many fields are searched linearly, which beats binary search since most names differ in length.
 const SCANNED_MAX: usize = 64;
@@ -25,6 +25,10 @@ pub(crate) struct Span {
 }
 
 impl Span {
+    pub(crate) fn start(self) -> u32 {
+        self.start
+    }
+
     pub(crate) fn of(self, text: &str) -> &str {
         &text[self.start as usize..(self.start + self.len) as usize]
     }

@@ -20,6 +20,7 @@ pub use literal::Leaf;
 pub use map::Map;
 pub use serde_json::Number;
 pub use write::write_text;
+pub(crate) use write::{close, escape_html};
 
 /// A string that is stored inline up to 15 bytes, and shared between clones otherwise.
 pub type Text = ecow::EcoString;

@@ -18,16 +18,7 @@ impl Value {
     /// The value as Go's `encoding/json` writes a map, with HTML's special characters escaped. Upstream's controllers
     /// and kubectl compare the bytes of a ControllerRevision's `data` with such JSON.
     pub fn to_go_json(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(128);
-        for character in self.to_string().chars() {
-            match character {
-                '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                    write!(out, "\\u{:04x}", u32::from(character)).expect("memory takes all");
-                }
-                other => out.extend_from_slice(other.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        out
+        escape_html(self.to_json())
     }
 
     /// Appends the value as compact JSON.
@@ -60,8 +51,27 @@ impl Value {
     }
 }
 
+/// Escapes the characters of a JSON document that are special in HTML or JavaScript, as Go does.
+pub(crate) fn escape_html(json: Vec<u8>) -> Vec<u8> {
+    // The first byte of both separators in UTF-8.
+    let may_be_special = |byte: u8| (byte == b'<') | (byte == b'>') | (byte == b'&') | (byte == 0xe2);
+    if !json.iter().fold(false, |any, byte| any | may_be_special(*byte)) {
+        return json;
+    }
+    let mut out = Vec::with_capacity(json.len() + 32);
+    for character in String::from_utf8_lossy(&json).chars() {
+        match character {
+            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
+                write!(out, "\\u{:04x}", u32::from(character)).expect("memory takes all");
+            }
+            other => out.extend_from_slice(other.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    out
+}
+
 /// Closes a list or an object, replacing the trailing comma.
-fn close(out: &mut Vec<u8>, bracket: u8) {
+pub(crate) fn close(out: &mut Vec<u8>, bracket: u8) {
     match out.last_mut() {
         Some(last @ b',') => *last = bracket,
         _ => out.push(bracket),
