@@ -16,8 +16,20 @@ const BYTES_MAX: usize = 8 << 20;
 /// Cap on the TTL of cached responses, so that pods do not see stale records for long.
 const KEEP_MAX: Duration = Duration::from_secs(30);
 
-/// Lower-case name, record type, and whether DNSSEC records were requested.
-pub(crate) type CacheKey = (String, RecordType, bool);
+/// How long a SERVFAIL is cached, as by CoreDNS, so that retries do not flood a failing server (RFC 9520).
+const KEEP_FAILURE: Duration = Duration::from_secs(5);
+
+/// The DNSSEC bits of a query. Each changes the response, so each is forwarded and is part of the [`CacheKey`].
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Dnssec {
+    /// DO: the client wants the DNSSEC records.
+    pub(crate) wants_records: bool,
+    /// CD: the client accepts data that failed validation, which no other client may get.
+    pub(crate) checking_disabled: bool,
+}
+
+/// Lower-case name, record type and DNSSEC bits.
+pub(crate) type CacheKey = (String, RecordType, Dnssec);
 
 struct Entry {
     message: Message,
@@ -112,6 +124,7 @@ fn lifetime(message: &Message) -> Option<Duration> {
                 message.answers.iter().map(|record| record.ttl).min()?
             }
         }
+        ResponseCode::ServFail if !message.metadata.truncation => return Some(KEEP_FAILURE),
         _ => return None,
     };
     (seconds > 0).then(|| Duration::from_secs(seconds.into()).min(KEEP_MAX))
@@ -130,10 +143,23 @@ mod tests {
         let mut large = Message::response(1, OpCode::Query);
         large.add_answers(vec![record; 2000]);
         let (cache, question) =
-            (Cache::default(), |n: usize| (format!("{n}.example."), RecordType::A, false));
+            (Cache::default(), |n: usize| (format!("{n}.example."), RecordType::A, Dnssec::default()));
         (0..50).for_each(|n| cache.put(question(n), &large));
         let records: usize =
             (0..50).filter_map(|n| cache.get(&question(n))).map(|kept| kept.answers.len()).sum();
         assert!((1..=8 << 20).contains(&(records * size_of::<Record>())), "{records} records");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn servfail_is_cached_for_five_seconds_and_refused_not_at_all() {
+        let (cache, question) =
+            (Cache::default(), ("a.example.".to_owned(), RecordType::A, Dnssec::default()));
+        cache.put(question.clone(), &Message::error_msg(1, OpCode::Query, ResponseCode::Refused));
+        assert!(cache.get(&question).is_none());
+        cache.put(question.clone(), &Message::error_msg(1, OpCode::Query, ResponseCode::ServFail));
+        tokio::time::advance(Duration::from_secs(4)).await;
+        assert!(cache.get(&question).is_some());
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert!(cache.get(&question).is_none());
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that query the server on loopback with `dig`.
 
+use crate::cache::Dnssec;
 use crate::config::Config;
 use crate::forward::Forwarder;
 use crate::resolv_conf::ResolvConf;
@@ -56,6 +57,11 @@ fn upstream_answer(request: &[u8], limit: usize) -> Option<Vec<u8>> {
     match name.to_ascii().to_ascii_lowercase().as_str() {
         "example.org." => answer.add_answer(a(1)),
         "long.example." => answer.add_answers((1..=200).map(a)),
+        "bogus.example." if request.metadata.checking_disabled => answer.add_answer(a(66)),
+        "bogus.example." => {
+            answer.metadata.response_code = ResponseCode::ServFail;
+            &mut answer
+        }
         "silent.example." => return None,
         _ => {
             answer.metadata.response_code = ResponseCode::NXDomain;
@@ -162,6 +168,16 @@ async fn cluster_names_are_answered_and_others_forwarded_and_cached() {
 }
 
 #[tokio::test]
+async fn unvalidated_answers_reach_only_clients_that_set_the_cd_bit() {
+    let server = Server::start().await;
+    server.check("+cdflag bogus.example", "NOERROR", &["bogus.example. 30 IN A 192.0.2.66"]).await;
+    server.check("bogus.example", "SERVFAIL", &[]).await;
+    let text = server.dig("+cdflag bogus.example").await;
+    assert!(text.contains("flags: qr rd ra cd;") && text.contains("192.0.2.66"), "{text}");
+    server.stop.cancel();
+}
+
+#[tokio::test]
 async fn large_answers_are_truncated_and_bad_queries_get_error_codes() {
     let server = Server::start().await;
     let cut = server.dig("+ignore +noedns many.ns.svc.cluster.local").await;
@@ -229,7 +245,7 @@ async fn a_silent_server_is_probed_and_used_again_once_it_answers() {
     let name = Name::from_ascii("example.org.").unwrap();
     let ask = async || {
         let before = asked_second.load(Ordering::SeqCst);
-        forwarder.query_upstream(None, &name, RecordType::A, false, false).await.unwrap();
+        forwarder.query_upstream(None, &name, RecordType::A, Dnssec::default(), false).await.unwrap();
         asked_second.load(Ordering::SeqCst) > before
     };
     assert!(ask().await);

@@ -3,7 +3,7 @@
 //! Each attempt uses its own connected socket, so the source port is random and only that server can respond. A
 //! response must match the query's random ID and its question. Identical queries [share](crate::coalesce) their attempts.
 
-use crate::cache::{Cache, CacheKey, cap_ttls};
+use crate::cache::{Cache, CacheKey, Dnssec, cap_ttls};
 use crate::coalesce::Coalescer;
 use crate::config::Config;
 use crate::health::Health;
@@ -89,7 +89,7 @@ impl Forwarder {
     }
 
     /// An answer from the cache. Every forwarded query starts here, so this is where `resolv.conf` is refreshed.
-    pub(crate) fn cached(&self, name: &Name, wanted: RecordType, dnssec: bool) -> Option<Message> {
+    pub(crate) fn cached(&self, name: &Name, wanted: RecordType, dnssec: Dnssec) -> Option<Message> {
         let has_changed = self.resolv_conf.lock().refresh();
         let has_new_uplinks = self.uses_resolved() && self.uplinks.lock().refresh();
         if has_changed || has_new_uplinks {
@@ -107,7 +107,7 @@ impl Forwarder {
         stub: Option<&[SocketAddr]>,
         name: &Name,
         wanted: RecordType,
-        dnssec: bool,
+        dnssec: Dnssec,
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
@@ -120,7 +120,7 @@ impl Forwarder {
         stub: Option<&[SocketAddr]>,
         name: &Name,
         wanted: RecordType,
-        dnssec: bool,
+        dnssec: Dnssec,
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let default = self.resolv_conf.lock().servers();
@@ -143,7 +143,7 @@ impl Forwarder {
         &self,
         name: &Name,
         wanted: RecordType,
-        dnssec: bool,
+        dnssec: Dnssec,
         mut answer: Message,
     ) -> Message {
         cap_ttls(&mut answer);
@@ -157,7 +157,7 @@ impl Forwarder {
         servers: &[SocketAddr],
         name: &Name,
         wanted: RecordType,
-        dnssec: bool,
+        dnssec: Dnssec,
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let plan = self.health.lock().plan(servers, Instant::now());
@@ -181,7 +181,7 @@ impl Forwarder {
         servers: &[SocketAddr],
         name: &Name,
         wanted: RecordType,
-        dnssec: bool,
+        dnssec: Dnssec,
         stream: bool,
     ) -> Option<Message> {
         let mut failure = None;
@@ -220,16 +220,17 @@ async fn attempt(health: &Mutex<Health>, server: SocketAddr, query: &Message) ->
     answer
 }
 
-fn question(name: &Name, wanted: RecordType, dnssec: bool) -> CacheKey {
+fn question(name: &Name, wanted: RecordType, dnssec: Dnssec) -> CacheKey {
     (name.to_ascii().to_ascii_lowercase(), wanted, dnssec)
 }
 
-pub(crate) fn query(name: &Name, wanted: RecordType, dnssec: bool) -> Message {
+pub(crate) fn query(name: &Name, wanted: RecordType, dnssec: Dnssec) -> Message {
     let mut query = Message::new(rand::random(), MessageType::Query, OpCode::Query);
     query.metadata.recursion_desired = true;
+    query.metadata.checking_disabled = dnssec.checking_disabled;
     query.add_query(Query::query(name.clone(), wanted));
     let mut edns = Edns::new();
-    edns.set_max_payload(UDP_PAYLOAD_BYTES).set_version(0).set_dnssec_ok(dnssec);
+    edns.set_max_payload(UDP_PAYLOAD_BYTES).set_version(0).set_dnssec_ok(dnssec.wants_records);
     query.set_edns(edns);
     query
 }

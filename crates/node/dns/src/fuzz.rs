@@ -3,6 +3,7 @@
 //! Each accepts arbitrary bytes and panics only if an invariant is violated. They are compiled only for tests or with
 //! the `fuzzing` feature. The resolver has no upstream server, so they open no sockets.
 
+use crate::cache::Dnssec;
 use crate::config::Config;
 use crate::forward::{self, Forwarder};
 use crate::resolv_conf::ResolvConf;
@@ -75,7 +76,7 @@ fn name(text: &str) -> Name {
 }
 
 fn query(text: &str, wanted: RecordType, edns: bool) -> Message {
-    let mut query = forward::query(&name(text), wanted, false);
+    let mut query = forward::query(&name(text), wanted, Dnssec::default());
     query.metadata.id = 0x1234;
     query.edns = query.edns.filter(|_| edns);
     query
@@ -198,13 +199,15 @@ fn stream_seeds() -> Vec<Vec<u8>> {
 fn upstream(data: &[u8]) {
     let Some(response) = forward::response_to(&query(FORWARDED, RecordType::A, true), data) else { return };
     let forwarder = forwarder();
-    let response = forwarder.remember(&name(FORWARDED), RecordType::A, false, response);
+    let plain = Dnssec::default();
+    let response = forwarder.remember(&name(FORWARDED), RecordType::A, plain, response);
     for (other, wanted, dnssec) in [
-        (FORWARDED, RecordType::AAAA, false),
-        (FORWARDED, RecordType::A, true),
-        ("www.example.org.", RecordType::A, false),
+        (FORWARDED, RecordType::AAAA, plain),
+        (FORWARDED, RecordType::A, Dnssec { wants_records: true, ..plain }),
+        (FORWARDED, RecordType::A, Dnssec { checking_disabled: true, ..plain }),
+        ("www.example.org.", RecordType::A, plain),
     ] {
-        assert!(forwarder.cached(&name(other), wanted, dnssec).is_none(), "{other} {wanted} {dnssec}");
+        assert!(forwarder.cached(&name(other), wanted, dnssec).is_none(), "{other} {wanted} {dnssec:?}");
     }
     let resolver = Resolver::new(ZONE.clone(), forwarder);
     for (asked, edns) in [("EXAMPLE.org.", false), ("away.ns.svc.cluster.local.", true)] {
@@ -214,7 +217,8 @@ fn upstream(data: &[u8]) {
             Step::Done(cached) => {
                 let is_final =
                     matches!(cached.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
-                assert!(is_final && !cached.metadata.truncation, "a failure is cached");
+                let is_failure = response.metadata.response_code == ResponseCode::ServFail;
+                assert!((is_final || is_failure) && !cached.metadata.truncation, "a refusal is cached");
                 cached
             }
             Step::Forward(pending) => pending.complete(response.clone()),

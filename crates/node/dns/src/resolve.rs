@@ -1,5 +1,6 @@
 //! Resolves a DNS query message into a response.
 
+use crate::cache::Dnssec;
 use crate::forward::{Forwarder, UDP_PAYLOAD_BYTES};
 use crate::metrics::FORWARD_FAILURES;
 use crate::rules::Rules;
@@ -39,7 +40,7 @@ pub(crate) struct PendingQuery {
     answer: Message,
     next: Name,
     wanted: RecordType,
-    dnssec: bool,
+    dnssec: Dnssec,
     aliases: usize,
     /// A query is rewritten at most once, since the target of a wildcard may match that wildcard.
     rewritten: bool,
@@ -111,7 +112,10 @@ impl Resolver {
             answer,
             next: query.name.clone(),
             wanted: query.query_type,
-            dnssec: request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
+            dnssec: Dnssec {
+                wants_records: request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
+                checking_disabled: request.metadata.checking_disabled,
+            },
             aliases: 0,
             rewritten: false,
         };

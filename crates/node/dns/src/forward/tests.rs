@@ -35,8 +35,10 @@ async fn forwarder(respond: impl Fn(u16) -> Vec<Vec<u8>> + Send + 'static) -> Fo
 }
 
 async fn address(forwarder: &Forwarder) -> RData {
-    let answer =
-        forwarder.query_upstream(None, &name("example.org."), RecordType::A, false, false).await.unwrap();
+    let answer = forwarder
+        .query_upstream(None, &name("example.org."), RecordType::A, Dnssec::default(), false)
+        .await
+        .unwrap();
     answer.answers[0].data.clone()
 }
 
