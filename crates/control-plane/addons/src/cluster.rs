@@ -9,11 +9,23 @@ use isopod_api::{Value, json};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::manifest::ObjectId;
+use crate::merge::{Merged, merge};
 
 /// The prefix of the field managers of all servers.
 const MANAGER_PREFIX: &str = "isopod-addons/";
 /// The API server's limit on the name of a field manager.
 const MANAGER_BYTES_MAX: usize = 128;
+/// How often an update is tried that conflicts with another write, such as that of the object's controller.
+const ATTEMPTS_MAX: usize = 10;
+/// The group, kind and immutable field of the objects that are deleted and created again when the field changes, as by
+/// k3s. None of them holds data that the file lacks.
+const REPLACED: [(&str, &str, &str); 4] = [
+    ("", "Secret", "type"),
+    ("apps", "DaemonSet", "spec.selector"),
+    ("apps", "Deployment", "spec.selector"),
+    ("batch", "Job", "spec.template"),
+];
+const JSON: &str = "application/json";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// Why a request about an object failed.
@@ -43,13 +55,44 @@ pub(crate) struct Resource {
     pub(crate) is_namespaced: bool,
 }
 
+fn escape(name: &str) -> String {
+    utf8_percent_encode(name, ESCAPED).to_string()
+}
+
 impl Resource {
-    fn path(&self, id: &ObjectId) -> String {
-        let escape = |name: &str| utf8_percent_encode(name, ESCAPED).to_string();
+    fn collection(&self, id: &ObjectId) -> String {
         let scope =
             if self.is_namespaced { format!("/namespaces/{}", escape(&id.namespace)) } else { String::new() };
-        format!("{}{scope}/{}/{}", self.root, self.plural, escape(&id.name))
+        format!("{}{scope}/{}", self.root, self.plural)
     }
+
+    fn path(&self, id: &ObjectId) -> String {
+        format!("{}/{}", self.collection(id), escape(&id.name))
+    }
+}
+
+/// Repeats a write, which reads the object first, while it conflicts with others.
+async fn retry_on_conflict<T, F>(mut write: impl FnMut() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    for _ in 1..ATTEMPTS_MAX {
+        match write().await {
+            Err(Error::Refused { code: 409, .. }) => {}
+            other => return other,
+        }
+    }
+    write().await
+}
+
+/// Whether the object was refused for the change of a field in [`REPLACED`].
+fn needs_replacement(id: &ObjectId, error: &Error) -> bool {
+    let Error::Refused { code: 422, message } = error else { return false };
+    message.contains("field is immutable")
+        && REPLACED.iter().any(|(group, kind, field)| {
+            (id.group.as_str(), id.kind.as_str()) == (*group, *kind)
+                && message.contains(&format!("{field}: Invalid value"))
+        })
 }
 
 /// Who manages a live object.
@@ -146,14 +189,81 @@ impl Cluster {
         if !resource.is_namespaced {
             object.remove(&["metadata", "namespace"]);
         }
-        let manager = utf8_percent_encode(&self.manager, ESCAPED);
-        let path = format!("{}?fieldManager={manager}&force=true&fieldValidation=Strict", resource.path(id));
-        match self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await {
+        let mut written = self.write(&resource, id, &object).await;
+        if written.as_ref().is_err_and(|error| needs_replacement(id, error))
+            && self.delete_for_replacement(&resource, id, &object).await?
+        {
+            written = self.write(&resource, id, &object).await;
+        }
+        match written {
             Err(Error::Refused { code: 400 | 422 | 500, .. }) if id.kind == "Secret" => {
                 Err(Error::InvalidSecret)
             }
-            other => other.map(drop),
+            other => other,
         }
+    }
+
+    fn query(&self) -> String {
+        format!("fieldManager={}&fieldValidation=Strict", escape(&self.manager))
+    }
+
+    /// Uses server-side apply or, if that refuses the object, an update.
+    async fn write(&self, resource: &Resource, id: &ObjectId, object: &Object) -> Result<(), Error> {
+        let path = format!("{}?{}&force=true", resource.path(id), self.query());
+        let refusal =
+            match self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await {
+                Err(refusal @ Error::Refused { code: 422 | 500, .. }) => refusal,
+                other => return other.map(drop),
+            };
+        let entry = retry_on_conflict(|| self.update(resource, id, object)).await?.ok_or(refusal)?;
+        // With the entry of an applier, a later server-side apply removes the fields that have left the file.
+        retry_on_conflict(|| self.record_fields(resource, id, &entry)).await
+    }
+
+    /// Creates or updates the object with the result of [`merge`], if there is one. Returns its entry.
+    async fn update(
+        &self,
+        resource: &Resource,
+        id: &ObjectId,
+        file: &Object,
+    ) -> Result<Option<Value>, Error> {
+        let live = Object(self.get(&resource.path(id)).await?);
+        let mut managers: Vec<&str> =
+            managed_fields(&live).filter_map(|entry| entry["manager"].as_str()).collect();
+        managers.retain(|manager| manager.starts_with(MANAGER_PREFIX) && *manager != self.manager);
+        managers.push(&self.manager);
+        let Some(Merged { object, entry }) = merge(file, &live.0, &managers) else { return Ok(None) };
+        let (method, path) = if live.0.is_null() {
+            (Method::POST, resource.collection(id))
+        } else {
+            (Method::PUT, resource.path(id))
+        };
+        self.send(method, &format!("{path}?{}", self.query()), Some((JSON, &object.0))).await?;
+        Ok(Some(entry))
+    }
+
+    async fn record_fields(&self, resource: &Resource, id: &ObjectId, entry: &Value) -> Result<(), Error> {
+        let live = Object(self.get(&resource.path(id)).await?);
+        self.replace_entries(resource, id, &live, Some(entry)).await
+    }
+
+    /// Deletes an add-on's object if the file's could be created in its place. Returns whether it did.
+    async fn delete_for_replacement(
+        &self,
+        resource: &Resource,
+        id: &ObjectId,
+        file: &Object,
+    ) -> Result<bool, Error> {
+        let path = format!("{}?{}&dryRun=All", resource.collection(id), self.query());
+        let created = self.send(Method::POST, &path, Some((JSON, &file.0))).await;
+        let is_valid = matches!(created, Err(Error::Refused { code: 409, .. }));
+        let live = Object(self.get(&resource.path(id)).await?);
+        if !is_valid || self.ownership(&live) == Ownership::Foreign || is_protected(&live) {
+            return Ok(false);
+        }
+        self.delete(resource, id, &live).await?;
+        tracing::info!("deleted {id} to create it again, since an immutable field has changed in its add-on");
+        Ok(true)
     }
 
     /// The live object in any version that is served, if it exists.
@@ -196,10 +306,23 @@ impl Cluster {
         id: &ObjectId,
         live: &Object,
     ) -> Result<(), Error> {
-        let others: Vec<&Value> =
-            managed_fields(live).filter(|entry| entry["manager"] != self.manager.as_str()).collect();
+        self.replace_entries(resource, id, live, None).await
+    }
+
+    /// Replaces this server's entries of `managedFields`, unless the object has changed.
+    async fn replace_entries(
+        &self,
+        resource: &Resource,
+        id: &ObjectId,
+        live: &Object,
+        own: Option<&Value>,
+    ) -> Result<(), Error> {
+        let entries: Vec<&Value> = managed_fields(live)
+            .filter(|entry| entry["manager"] != self.manager.as_str())
+            .chain(own)
+            .collect();
         let patch =
-            json!({"metadata": {"resourceVersion": live.resource_version(), "managedFields": others}});
+            json!({"metadata": {"resourceVersion": live.resource_version(), "managedFields": entries}});
         self.send(Method::PATCH, &resource.path(id), Some(("application/merge-patch+json", &patch)))
             .await
             .map(drop)
@@ -216,7 +339,7 @@ impl Cluster {
             "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
             "preconditions": {"uid": live.uid(), "resourceVersion": live.resource_version()},
         });
-        self.send(Method::DELETE, &resource.path(id), Some(("application/json", &options))).await.map(drop)
+        self.send(Method::DELETE, &resource.path(id), Some((JSON, &options))).await.map(drop)
     }
 }
 

@@ -257,6 +257,7 @@ impl Controller {
             let (exists, lookalike) = (file.is_some(), file.and_then(|file| file.lookalike.as_deref()));
             let state = match faults.get(name) {
                 Some(errors) => FileState::Failed(summary(errors, lookalike)),
+                None if file.is_some_and(|file| file.is_skipped) => FileState::Removed,
                 None if exists => FileState::Applied,
                 None if plan::is_unreadable(files, name) => FileState::Pending,
                 None => FileState::Removed,

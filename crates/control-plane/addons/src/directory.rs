@@ -31,6 +31,8 @@ pub(crate) struct File {
     pub(crate) objects: Result<Vec<Object>, Unreadable>,
     /// See [`manifest::Manifest::lookalike`].
     pub(crate) lookalike: Option<String>,
+    /// As in k3s, `NAME.skip` beside it keeps it from being read. The objects that it had stay.
+    pub(crate) is_skipped: bool,
 }
 
 impl File {
@@ -44,7 +46,13 @@ impl File {
             Ok(manifest) => (Ok(manifest.objects), manifest.lookalike),
             Err((error, text)) => (Err(Unreadable { error, text: text.into_owned() }), None),
         };
-        Self { name: name.to_owned(), version, objects, lookalike }
+        Self { name: name.to_owned(), version, objects, lookalike, is_skipped: false }
+    }
+
+    /// A file that was not read.
+    fn unread(name: &str, objects: Result<Vec<Object>, Unreadable>) -> Self {
+        let (version, is_skipped) = (FileVersion::default(), objects.is_ok());
+        Self { name: name.to_owned(), version, objects, lookalike: None, is_skipped }
     }
 }
 
@@ -119,7 +127,7 @@ impl Scan<'_> {
                 && let Err(error) = self.entry(&entry.path(), &name, is_manifest(&own))
             {
                 let objects = Err(Unreadable { error: error.to_string(), text: String::new() });
-                self.files.push(File { name, version: FileVersion::default(), objects, lookalike: None });
+                self.files.push(File::unread(&name, objects));
             }
         }
         Ok(())
@@ -137,6 +145,12 @@ impl Scan<'_> {
             return self.directory(path, &format!("{name}/"));
         }
         if !is_manifest {
+            return Ok(());
+        }
+        let mut marker = path.as_os_str().to_owned();
+        marker.push(".skip");
+        if Path::new(&marker).exists() {
+            self.files.push(File::unread(name, Ok(Vec::new())));
             return Ok(());
         }
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
@@ -163,7 +177,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         fs::create_dir(path("sub")).unwrap();
-        for name in ["b.yaml", "sub/a.YML", ".b.yaml", "b.yaml~", "b.yaml.skip", "README.md"] {
+        for name in
+            ["b.yaml", "sub/a.YML", ".b.yaml", "b.yaml~", "c.yaml", "c.yaml.skip", "d.yaml.skip", "README.md"]
+        {
             fs::write(path(name), MAP).unwrap();
         }
         symlink("b.yaml", path("link.json")).unwrap();
@@ -173,12 +189,14 @@ mod tests {
         let found: Vec<_> = files.iter().map(|file| (file.name.as_str(), file.objects.is_ok())).collect();
         let want = [
             ("b.yaml", true),
+            ("c.yaml", true),
             ("dangling", false),
             ("link.json", true),
             ("sub/a.YML", true),
             ("zero.yaml", false),
         ];
         assert_eq!(found, want);
+        assert!(files[1].is_skipped && !files[0].is_skipped && !files[2].is_skipped);
         assert_eq!(files_with_other_kinds(directory.path()), ["b.yaml", "link.json", "sub/a.YML"]);
 
         symlink("..", path("sub/loop")).unwrap();

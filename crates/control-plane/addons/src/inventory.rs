@@ -38,7 +38,7 @@ pub enum FileState {
     Applied,
     /// The file is invalid, or an object could not be applied or pruned.
     Failed(String),
-    /// The file is gone, and some of its objects are kept.
+    /// The file is gone or skipped, and some of its objects are kept.
     Removed,
 }
 

@@ -1,6 +1,7 @@
 //! Add-ons: the manifests in a server's `addons` directory, applied at start and whenever they change.
 //!
 //! Objects are written by server-side apply, in dependency order, and deleted when no file defines them any more.
+//! What server-side apply refuses and `kubectl apply` accepts is [merged here](merge), and written as an update.
 //!
 //! Invariants:
 //! - An object is in the [`Inventory`] before it is applied, so a crash cannot make it escape pruning.
@@ -16,6 +17,7 @@ mod controller;
 mod directory;
 mod inventory;
 mod manifest;
+mod merge;
 mod plan;
 mod watch;
 

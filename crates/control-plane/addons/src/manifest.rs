@@ -1,5 +1,6 @@
 //! Parses a manifest file into objects, and orders objects by what depends on what. Pure.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use isopod_api::object::{Object, split_api_version};
@@ -137,18 +138,35 @@ pub(crate) fn parse(text: &str) -> Result<Manifest, ParseError> {
             lookalike = in_place()?.lookalikes.cause(None);
         }
         let line = lines_before + 1;
-        let is_list = value["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
-        match value["items"].as_array().filter(|_| is_list) {
-            Some(items) => {
-                for item in items.iter() {
-                    objects.push(object(item.clone(), line)?);
-                }
-            }
-            None if value.is_null() => {}
-            None => objects.push(object(value.clone(), line)?),
+        if !value.is_null() {
+            add_objects(&mut objects, value, line)?;
         }
     }
+    // As for `kubectl apply`, the last definition counts.
+    let mut seen = BTreeSet::new();
+    objects.reverse();
+    objects.retain(|object| seen.insert(ObjectId::of(object)));
+    objects.reverse();
     Ok(Manifest { objects, lookalike })
+}
+
+/// Adds an object, or the items of a list. Those of a typed list, such as a ConfigMapList, may omit their type.
+fn add_objects(objects: &mut Vec<Object>, value: Value, line: usize) -> Result<(), ParseError> {
+    let item_kind = value["kind"].as_str().and_then(|kind| kind.strip_suffix("List"));
+    let has_items = value["items"].is_array() || item_kind == Some("") && value["items"].is_null();
+    let Some(kind) = item_kind.filter(|_| has_items) else {
+        objects.push(object(value, line)?);
+        return Ok(());
+    };
+    for mut item in value["items"].as_array().cloned().unwrap_or_default() {
+        let is_untyped = item["kind"].is_null() && item["apiVersion"].is_null();
+        if let Some(fields) = item.as_object_mut().filter(|_| is_untyped) {
+            fields.insert("apiVersion", value["apiVersion"].clone());
+            fields.insert("kind", kind.into());
+        }
+        add_objects(objects, item, line)?;
+    }
+    Ok(())
 }
 
 fn object(value: Value, line: usize) -> Result<Object, ParseError> {
@@ -184,6 +202,14 @@ mod tests {
             assert_eq!(names(&text).as_deref(), Ok("ConfigMap a, Deployment n/b"));
         }
         assert_eq!(names("# nothing for now\n").as_deref(), Ok(""));
+    }
+
+    #[test]
+    fn typed_nested_and_empty_lists_are_read_and_the_last_definition_counts() {
+        let typed = "{apiVersion: v1, kind: ConfigMapList, items: [{metadata: {name: a}, data: {last: x}}]}";
+        let text = format!("{MAP}---\n{{kind: List, items: [{typed}]}}\n---\n{{kind: List, items: null}}\n");
+        assert_eq!(names(&text).as_deref(), Ok("ConfigMap a"));
+        assert_eq!(parse(&text).unwrap().objects[0].0["data"]["last"], "x");
     }
 
     #[test]

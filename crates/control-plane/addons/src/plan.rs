@@ -67,13 +67,14 @@ pub(crate) fn is_unreadable(files: &[File], name: &str) -> bool {
 
 /// The objects to prune, in order, each with a file that defined it.
 ///
-/// A faulty file keeps all that it ever had. An object whose name occurs in an unreadable file may have moved there,
+/// A faulty or skipped file keeps all that it ever had. An object whose name occurs in an unreadable file may have moved there,
 /// and stays too.
 pub(crate) fn stale(inventory: &Inventory, files: &[File], faults: &Faults) -> Vec<(ObjectId, String)> {
     let mut stale: BTreeMap<&ObjectId, &String> = BTreeMap::new();
     let mut kept = BTreeSet::new();
     for (name, record) in &inventory.files {
-        if faults.contains_key(name) || is_unreadable(files, name) {
+        let is_skipped = files.iter().any(|file| file.name == *name && file.is_skipped);
+        if faults.contains_key(name) || is_unreadable(files, name) || is_skipped {
             kept.extend(record.objects.iter().cloned());
         }
         stale.extend(record.objects.iter().map(|id| (id, name)));
