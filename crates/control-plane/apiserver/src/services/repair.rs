@@ -1,5 +1,7 @@
 //! Repairs allocations left inconsistent by a crash between two writes: leaked cluster IPs and node ports, and Services
 //! whose IP is not reserved for them. What it finds wrong with a Service is reported as an Event.
+//!
+//! Besides the rounds over all allocations, an IPAddress that is changed or deleted is checked at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,11 +17,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::addresses::{AllocationError, belongs, cidrs_of, has_labels, is_managed};
 use super::{Allocator, cluster_ips, families, node_ports, text};
+use crate::cache::Filter;
+use crate::cache::resource::Events;
 
 const GROUP: &str = "networking.k8s.io";
 
 /// The interval between repair rounds.
 const INTERVAL: Duration = Duration::from_secs(180);
+/// The pause before IPAddresses are watched again.
+const WATCH_RETRY: Duration = Duration::from_secs(10);
 /// Consecutive rounds in which an allocation must be unused before it is released, since its Service may still be being
 /// created.
 const ROUNDS: u32 = 3;
@@ -42,6 +48,8 @@ fn confirmed_leaks<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTre
 
 /// Runs repair rounds until shutdown.
 pub(crate) async fn run(allocator: Allocator, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
+    let follow = follow_addresses(allocator.clone(), Arc::clone(&clock));
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(follow));
     let mut suspects = LeakCounts::default();
     loop {
         if let Err(error) = repair_once(&allocator, &mut suspects, clock.now()).await {
@@ -51,6 +59,55 @@ pub(crate) async fn run(allocator: Allocator, clock: Arc<dyn Clock>, shutdown: C
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(INTERVAL) => {}
         }
+    }
+}
+
+/// Repairs the Service of each IPAddress that changes. What it misses between two watches is left to the rounds.
+async fn follow_addresses(allocator: Allocator, clock: Arc<dyn Clock>) {
+    loop {
+        match watch_addresses(&allocator).await {
+            Ok(mut events) => {
+                while let Some((_, event)) = events.recv().await {
+                    let Some(before) = event.before.as_ref().map(|entry| entry.object()) else { continue };
+                    if let Err(error) = repair_parent(&allocator, &before, clock.now()).await {
+                        tracing::warn!(ip = text(&before, "name"), %error, "failed to repair Service cluster IP");
+                    }
+                }
+            }
+            Err(error) => tracing::debug!(%error, "failed to watch IPAddresses"),
+        }
+        tokio::time::sleep(WATCH_RETRY).await;
+    }
+}
+
+async fn watch_addresses(allocator: &Allocator) -> Result<Events, Status> {
+    let stored = allocator.registry.stored(GROUP, "ipaddresses")?;
+    let revision = allocator.registry.cached(&stored).await?.revision;
+    stored.cache.subscribe(Filter::namespace(""), revision)
+}
+
+/// Checks the Service to which an IPAddress belonged `before` its change.
+async fn repair_parent(allocator: &Allocator, before: &Value, now: jiff::Timestamp) -> Result<(), Status> {
+    let (objects, name) = (&allocator.objects, text(before, "name"));
+    let parent = |address: &Value| {
+        let part = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        (part(&address["spec"]["parentRef"]["namespace"]), part(&address["spec"]["parentRef"]["name"]))
+    };
+    let (namespace, owner) = parent(before);
+    // Usually the Service has released the IP, or is gone.
+    let service = objects.get("", "services", &namespace, &owner).await?;
+    let service = service.filter(|service| cluster_ips(service).iter().any(|ip| ip == name));
+    let (Some(service), Ok(ip)) = (service, name.parse::<IpAddr>()) else { return Ok(()) };
+    let address = objects.get_latest(GROUP, "ipaddresses", "", name).await?;
+    let mut holders = Vec::new();
+    if let Some((namespace, holder)) = address.as_ref().map(parent) {
+        holders.extend(objects.get_latest("", "services", &namespace, &holder).await?);
+    }
+    // Whether the IP is in a Service CIDR is for the rounds to find.
+    match diagnose(&service, ip, address.as_ref(), &holders, &[IpNet::from(ip)]) {
+        // Another parent may be a Service that is being created.
+        None | Some(ReservationFault::WrongParent) => Ok(()),
+        Some(fault) => repair(allocator, &service, ip, fault, now).await,
     }
 }
 
