@@ -187,6 +187,7 @@ async fn lead(
         scheduler.follow(groups, State::pod_group_changed);
     }
     scheduler.follow(&pods, State::pod_changed);
+    scheduler.report_skipped_pods(&pods);
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = scheduler.clone().decide() => {}
@@ -208,6 +209,20 @@ impl Scheduler {
         informer.on_change(move |change| {
             if let Some(scheduler) = weak.upgrade() {
                 scheduler.observe(|state, now| apply(state, change, now));
+            }
+        });
+    }
+
+    /// Records an event for each pod that is deleted before it was scheduled, and that a finalizer keeps.
+    fn report_skipped_pods(self: &Arc<Self>, pods: &Informer<Pod>) {
+        let weak = Arc::downgrade(self);
+        pods.on_change(move |change| {
+            if let Change::Updated { old, new } = change
+                && new.metadata.deletion_timestamp.is_some()
+                && old.metadata.deletion_timestamp.is_none()
+                && let Some(scheduler) = weak.upgrade()
+            {
+                scheduler.report_skipped(new);
             }
         });
     }

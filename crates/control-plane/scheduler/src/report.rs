@@ -102,6 +102,29 @@ impl Scheduler {
         self.recorder(pod).action(object, EventType::Warning, "FailedScheduling", "Scheduling", message);
     }
 
+    /// Reports that a pod which has just been deleted is not scheduled, if it was waiting for this scheduler.
+    pub(crate) fn report_skipped(&self, pod: &Pod) {
+        let (metadata, spec) = (&pod.metadata, pod.spec.as_ref());
+        let is_kept = metadata.finalizers.as_ref().is_some_and(|finalizers| !finalizers.is_empty());
+        let waiting = spec.filter(|spec| {
+            spec.node_name.as_deref().is_none_or(str::is_empty)
+                && spec.scheduling_gates.as_ref().is_none_or(Vec::is_empty)
+        });
+        let profile = waiting.filter(|_| is_kept).and_then(|spec| spec.scheduler_name.as_deref());
+        if let Some(recorder) = profile.and_then(|name| self.recorders.get(name)) {
+            let [namespace, name] =
+                [&metadata.namespace, &metadata.name].map(|text| text.as_deref().unwrap_or_default());
+            let message = format!("skip schedule deleting pod: {namespace}/{name}");
+            recorder.action(
+                object_reference(pod),
+                EventType::Warning,
+                "FailedScheduling",
+                "Scheduling",
+                message,
+            );
+        }
+    }
+
     /// Patches the pod's status, guarded by its UID against a new pod with the same name.
     pub(crate) async fn write_status(&self, pod: &PodInfo, status: isopod_api::Value) -> kube::Result<()> {
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});

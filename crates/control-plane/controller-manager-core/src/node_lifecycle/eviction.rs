@@ -8,7 +8,7 @@ use std::time::Duration;
 use isopod_api::json;
 use isopod_rules::taints::tolerates;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 
 use super::taints;
 use crate::meta::{Meta, plus_seconds, reference, time, until};
@@ -56,14 +56,34 @@ fn bound_at(pod: &Pod) -> Option<Timestamp> {
     scheduled.map(|time| time.0).max(pod.created())
 }
 
+fn cancellation(pod: ObjectReference, namespace: &str, name: &str) -> Event {
+    Event::normal(pod, "TaintManagerEviction", format!("Cancelling deletion of Pod {namespace}/{name}"))
+}
+
+/// Reports that a pod is gone before its eviction, which was due `at`.
+pub fn pod_deleted(namespace: &str, name: &str, uid: String, at: Timestamp, now: Timestamp) -> Plan {
+    let mut plan = Plan::nothing();
+    if at > now {
+        let pod = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            namespace: Some(namespace.to_owned()),
+            name: Some(name.to_owned()),
+            uid: Some(uid),
+            ..ObjectReference::default()
+        };
+        plan.note(cancellation(pod, namespace, name));
+    }
+    plan
+}
+
 /// Reconciles one pod. `scheduled` is the time of its eviction, which the caller keeps between passes.
 pub fn reconcile(pod: &Pod, node: &Node, scheduled: &mut Option<Timestamp>, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let at = match due(pod, node, now) {
         EvictionTime::Never => {
             if scheduled.take().is_some_and(|at| at > now) {
-                let text = format!("Cancelling deletion of Pod {}/{}", pod.namespace(), pod.name());
-                plan.note(Event::normal(reference(pod), "TaintManagerEviction", text));
+                plan.note(cancellation(reference(pod), pod.namespace(), pod.name()));
             }
             return plan;
         }

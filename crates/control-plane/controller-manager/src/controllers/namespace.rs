@@ -132,6 +132,16 @@ impl DeletionResult {
     }
 }
 
+/// Deletes the collection of a resource that cannot be listed. As in upstream, nothing is then taken to remain.
+async fn delete_unlisted(
+    collection: &Target,
+    served: &ServedResource,
+    executor: &Executor,
+) -> DeletionResult {
+    let plan = delete_content(collection, &[], served.can("deletecollection"));
+    DeletionResult { failure: executor.run(plan, &Unobserved).await.failure, ..DeletionResult::default() }
+}
+
 /// Deletes all objects of one resource, and checks what remains.
 async fn clear(
     name: &str,
@@ -143,10 +153,14 @@ async fn clear(
         Target { resource: served.resource.clone(), namespace: Some(name.to_owned()), name: String::new() };
     let mut cleared = DeletionResult::default();
     let client = executor.client();
+    if !served.can("list") {
+        return delete_unlisted(&target, served, executor).await;
+    }
     let before = match request::metadata_list(client, &target).await {
         Ok(items) => items,
         // The resource may have gone since discovery, with its objects.
-        Err(error) if error.is_not_found() || error.code == 405 => return cleared,
+        Err(error) if error.is_not_found() => return cleared,
+        Err(error) if error.code == 405 => return delete_unlisted(&target, served, executor).await,
         Err(error) => return DeletionResult { failure: Some(error.message), ..cleared },
     };
     if before.is_empty() {

@@ -237,7 +237,9 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     control.on(&pods, move |queue, change| {
         let pod = change.object();
         if matches!(change, Change::Deleted(_)) {
-            announced.lock().remove(&change.key());
+            if announced.lock().contains_key(&change.key()) {
+                queue.add(change.key());
+            }
             return;
         }
         if let Change::Updated { old, new } = change {
@@ -269,7 +271,12 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     let (nodes, pods, context) = (nodes.store(), pods.store(), context.clone());
     Some(control.run(move |key, _| {
         let remembered = scheduled.lock().remove(key);
-        let Some(pod) = pods.get(key) else { return Plan::nothing() };
+        let Some(pod) = pods.get(key) else {
+            let cancel = |(uid, at): (String, Timestamp)| {
+                eviction::pod_deleted(key.namespace(), key.name(), uid, at, context.now())
+            };
+            return remembered.map_or_else(Plan::nothing, cancel);
+        };
         let Some(node) = nodes.find("", podview::node(&pod)) else { return Plan::nothing() };
         let mut at = remembered.filter(|(uid, _)| uid == pod.uid()).map(|(_, at)| at);
         let plan = eviction::reconcile(&pod, &node, &mut at, context.now());
