@@ -76,7 +76,7 @@ pub(crate) enum Command {
     /// Run the kubelet as a standalone component
     Kubelet(Box<ParsedFlags<crate::components::kubelet::Flags>>),
     /// Run kube-proxy as a standalone component
-    KubeProxy(ParsedFlags<crate::components::proxy::Flags>),
+    KubeProxy(ParsedFlags<crate::components::proxy::flags::Flags>),
     /// Run the container runtime as a standalone CRI service, for any kubelet
     Runtime(crate::components::runtime::Flags),
     /// Print a shell completion script for bash, zsh or fish

@@ -1,17 +1,22 @@
 //! Publishes `kube-public/cluster-info`, the API server's address and CA, as `kubeadm init` does.
 //!
 //! The bootstrap signer adds the signatures. Anonymous clients cannot read it unless an administrator allows that.
+//!
+//! A server writes it when it starts, which it also does when its address or the CA changes. After that it only repairs
+//! it, so that the servers of an HA cluster do not overwrite each other.
 
-use anyhow::Result;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use isopod_client::Watch;
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
+const NAMESPACE: &str = "kube-public";
 const NAME: &str = "cluster-info";
 const KEY: &str = "kubeconfig";
 /// The label of a ConfigMap that a server created. Any other belongs to the administrator, and is left alone.
@@ -19,7 +24,7 @@ const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "isopod");
 const RETRY: Duration = Duration::from_secs(5);
 
 /// A kubeconfig with one unnamed cluster and no credentials.
-pub(crate) fn kubeconfig(server: SocketAddr, ca_pem: &str) -> String {
+fn kubeconfig(server: SocketAddr, ca_pem: &str) -> String {
     let ca = STANDARD.encode(ca_pem);
     format!(
         "apiVersion: v1\nkind: Config\nclusters:\n- name: \"\"\n  cluster:\n    server: https://{server}\n    \
@@ -27,18 +32,72 @@ pub(crate) fn kubeconfig(server: SocketAddr, ca_pem: &str) -> String {
     )
 }
 
-/// Writes the ConfigMap, retrying until that succeeds, and then waits for `stop`.
-pub(crate) async fn publish(client: kube::Client, kubeconfig: String, stop: CancellationToken) -> Result<()> {
-    let maps: Api<ConfigMap> = Api::namespaced(client, "kube-public");
-    let written = async {
-        while let Err(error) = write(&maps, &kubeconfig).await {
-            tracing::info!(%error, "failed to publish cluster-info, retrying");
-            tokio::time::sleep(RETRY).await;
+/// What a server publishes.
+pub(crate) struct ClusterInfo {
+    pub(crate) server: SocketAddr,
+    pub(crate) ca_pem: String,
+    /// Whether the ConfigMap may name another server, which can leave the cluster.
+    pub(crate) has_other_servers: bool,
+}
+
+impl ClusterInfo {
+    /// Writes the ConfigMap, and does so again whenever it is of no use, until `stop`.
+    pub(crate) async fn publish(self, client: kube::Client, stop: CancellationToken) {
+        let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
+        let text = kubeconfig(self.server, &self.ca_pem);
+        let published = async {
+            loop {
+                match write(&maps, &text).await {
+                    Ok(()) => self.until_outdated(&client).await,
+                    Err(error) => tracing::info!(%error, "failed to publish cluster-info, retrying"),
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        stop.run_until_cancelled(published).await;
+    }
+
+    async fn until_outdated(&self, client: &kube::Client) {
+        let mut maps = Watch::<ConfigMap>::object(client.clone(), Some(NAMESPACE), NAME);
+        let mut slices = Watch::<EndpointSlice>::object(client.clone(), Some("default"), "kubernetes");
+        let (mut map, mut servers) = (None, None);
+        loop {
+            // After an error, the next call waits out a back-off.
+            tokio::select! {
+                state = maps.state() => map = state.ok().or(map),
+                state = slices.state(), if self.has_other_servers => servers = state.ok().unwrap_or(servers),
+            }
+            if map.as_ref().is_some_and(|map: &Option<ConfigMap>| is_outdated(map.as_ref(), servers.as_ref()))
+            {
+                return;
+            }
         }
+    }
+}
+
+fn is_managed(map: &ConfigMap) -> bool {
+    let label = map.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY.0));
+    label.is_some_and(|manager| manager == MANAGED_BY.1)
+}
+
+/// Whether the ConfigMap is missing, has lost its kubeconfig, or names none of the API `servers`.
+fn is_outdated(map: Option<&ConfigMap>, servers: Option<&EndpointSlice>) -> bool {
+    let Some(map) = map else { return true };
+    let text = map.data.as_ref().and_then(|data| data.get(KEY));
+    let is_named = |text: &str, address: &String| {
+        text.contains(&format!("https://{address}:")) || text.contains(&format!("https://[{address}]:"))
     };
-    stop.run_until_cancelled(written).await;
-    stop.cancelled().await;
-    Ok(())
+    let is_gone = |text: &String| {
+        servers.is_some_and(|slice| {
+            !slice
+                .endpoints
+                .iter()
+                .flatten()
+                .flat_map(|one| &one.addresses)
+                .any(|address| is_named(text, address))
+        })
+    };
+    is_managed(map) && text.is_none_or(is_gone)
 }
 
 async fn write(maps: &Api<ConfigMap>, kubeconfig: &str) -> Result<(), kube::Error> {
@@ -59,7 +118,7 @@ fn updated(current: Option<ConfigMap>, kubeconfig: &str) -> Option<ConfigMap> {
         },
         ..ConfigMap::default()
     });
-    let is_own = map.metadata.labels.as_ref()?.get(MANAGED_BY.0)? == MANAGED_BY.1;
+    let is_own = is_managed(&map);
     let before = map.data.get_or_insert_default().insert(KEY.to_owned(), kubeconfig.to_owned());
     (is_own && before.as_deref() != Some(kubeconfig)).then_some(map)
 }
@@ -81,5 +140,21 @@ mod tests {
         assert!(updated(Some(map.clone()), "rotated").is_some());
         map.metadata.labels = None;
         assert_eq!(updated(Some(map), "rotated"), None);
+    }
+
+    #[test]
+    fn a_config_map_that_is_gone_or_names_a_former_server_is_outdated() {
+        let mut map = updated(None, &kubeconfig("192.0.2.1:6443".parse().unwrap(), "PEM")).unwrap();
+        let servers = |address: &str| -> EndpointSlice {
+            let slice = isopod_api::json!({"addressType": "IPv4", "endpoints": [{"addresses": [address]}]});
+            isopod_api::object::typed(&slice).unwrap()
+        };
+        assert!(is_outdated(None, None) && !is_outdated(Some(&map), None));
+        assert!(!is_outdated(Some(&map), Some(&servers("192.0.2.1"))));
+        assert!(is_outdated(Some(&map), Some(&servers("192.0.2.10"))));
+        map.data = None;
+        assert!(is_outdated(Some(&map), None));
+        map.metadata.labels = None;
+        assert!(!is_outdated(Some(&map), None));
     }
 }

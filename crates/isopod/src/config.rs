@@ -1,12 +1,15 @@
 //! The server's configuration, validated once. Flags override the file, which overrides the defaults.
 
 mod addresses;
+mod components;
 mod quota;
 mod remembered;
 mod tokens;
 
 use crate::components::kubelet::config_file::KubeletFile;
-use crate::flags::{Overlay, ServerArgs, component_args, config_file, proxy_mode};
+use crate::components::proxy::flags::Settings as ProxySettings;
+use crate::flags::component_args::{self, ControlPlaneArgs};
+use crate::flags::{Overlay, ServerArgs, config_file, disable, proxy_mode};
 use addresses::{by_family, nth, ranges};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use ipnet::IpNet;
@@ -66,6 +69,10 @@ pub(crate) struct Config {
     pub(crate) node_monitor_grace_period: Duration,
     /// The part of `--kubelet-config` that is not merged into `flags`.
     pub(crate) kubelet: KubeletFile,
+    /// The same for `--kube-proxy-arg`.
+    pub(crate) kube_proxy: ProxySettings,
+    /// The same for the `--…-arg` flags of the other components.
+    pub(crate) control_plane: ControlPlaneArgs,
     /// Warnings for settings that have no effect.
     pub(crate) notes: Vec<String>,
 }
@@ -84,9 +91,11 @@ impl Config {
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
         let mut flags = config_file::merge(flags)?;
         let mut notes = std::mem::take(&mut flags.notes);
-        component_args::expand_server(&mut flags, &mut notes)?;
+        let control_plane = component_args::expand_server(&mut flags, &mut notes)?;
+        let kube_proxy = component_args::expand_node(&mut flags, &mut notes)?;
         crate::import::settings::recall(&mut flags)?;
-        let kubelet = KubeletFile::merge(&mut flags)?;
+        let mut kubelet = KubeletFile::merge(&mut flags)?;
+        notes.append(&mut kubelet.notes);
         remembered::recall(&mut flags)?;
         let published = flags.published();
         let ParsedFlags { mut args, locations, values, .. } = flags;
@@ -95,9 +104,9 @@ impl Config {
         });
         let explicit_flags = explicit.map(|(name, value)| format!("--{name}={value}")).collect();
         for component in &args.disable {
-            notes.extend(component.disable(&mut args.ingress, &mut args.controllers).map(str::to_owned));
+            notes.extend(disable(component, &mut args.ingress, &mut args.controllers));
         }
-        Self::new(args, published, kubelet, notes)
+        Self::new(args, published, kubelet, kube_proxy, control_plane, notes)
             .map(|config| Self { explicit_flags, ..config })
             .map_err(|error| anyhow!(locations.annotate(format_error(&error))))
     }
@@ -106,7 +115,9 @@ impl Config {
         flags: ServerArgs,
         published_flags: BTreeMap<String, String>,
         kubelet: KubeletFile,
-        notes: Vec<String>,
+        kube_proxy: ProxySettings,
+        control_plane: ControlPlaneArgs,
+        mut notes: Vec<String>,
     ) -> Result<Self> {
         let data_dir = flags.directories.data_dir.clone();
         let node_name = flags.node_name.clone().map_or_else(hostname, Ok)?;
@@ -118,13 +129,19 @@ impl Config {
         });
         let cluster_cidrs = ranges("cluster-cidr", &flags.cluster_cidr)?;
         let service_cidrs = ranges("service-cluster-ip-range", &flags.service_cluster_ip_range)?;
-        let mut node_ips = by_family("node-ip", &flags.node_ip, "an address", IpAddr::is_ipv6)?;
+        let given = by_family("node-ip", &flags.node_ip, "an address", IpAddr::is_ipv6)?;
+        let mut node_ips = flags.network.node_ips(given, &cluster_cidrs)?;
         if node_ips.is_empty() {
             node_ips = node_addresses(&cluster_cidrs);
         }
         // The first node IP is the endpoint of the `kubernetes` Service, so it must have the first Service CIDR's IP
         // family.
         node_ips.sort_by_key(|ip| ip.is_ipv6() != service_cidrs[0].addr().is_ipv6());
+        if flags.cluster_dns.len() > 1 {
+            notes.push(
+                "--cluster-dns: only the last address of the first Service CIDR's IP family is used".into(),
+            );
+        }
         let tokens = ServerTokens::new(flags.token.as_deref(), flags.agent_token.as_deref())?;
         let config = Config {
             bind_address: flags.bind_address.unwrap_or_else(|| everywhere(&node_ips)),
@@ -151,6 +168,8 @@ impl Config {
             published_flags,
             explicit_flags: Vec::new(),
             kubelet,
+            kube_proxy,
+            control_plane,
             notes,
             flags,
         };
@@ -204,6 +223,12 @@ impl Config {
                 "--quota-backend-bytes applies to the embedded etcd: with --etcd-servers, set it on the external etcd"
             );
         }
+        // Snapshots, restores and the reserve of a full store know the keys.
+        ensure!(
+            self.etcd.is_some()
+                || self.control_plane.api_server.settings.etcd_prefix.trim_matches('/') == "registry",
+            "--kube-apiserver-arg etcd-prefix requires --etcd-servers: the embedded etcd uses /registry"
+        );
         self.flags.node.check()?;
         self.flags.rootless.check()?;
         self.flags.network.ingress.trusted_proxies()?;
@@ -214,12 +239,11 @@ impl Config {
         Ok(())
     }
 
-    /// Validates the files that the API server will read, so that errors are reported before anything starts.
+    /// Validates the settings and files of the components, so that errors are reported before anything starts.
     pub(crate) fn check_files(&self) -> Result<()> {
-        let mut api =
-            isopod_apiserver::Config::new(self.node_ip(), self.flags.https_port, self.service_cidrs[0]);
         self.service_account_keys()?;
-        self.configure_api(&mut api)
+        self.configure_api(&mut self.new_api())?;
+        self.check_components()
     }
 
     /// The content of each `--service-account-key-file`.
@@ -230,6 +254,8 @@ impl Config {
 
     /// Applies the flags to the API server's configuration.
     pub(crate) fn configure_api(&self, api: &mut isopod_apiserver::Config) -> Result<()> {
+        let settings = &self.control_plane.api_server.settings;
+        settings.apply(api).map_err(|error| component_args::error_of("kube-apiserver", &error))?;
         api.node_ports = self.flags.service_node_port_range.clone();
         let own = api.authentication.service_accounts.as_ref().map(|tokens| tokens.issuers());
         if let Some(issuers) = self.flags.oidc.issuers(&own.unwrap_or_default())? {
@@ -267,7 +293,7 @@ impl Config {
         isopod_node_ip::Server {
             data_dir: self.data_dir.clone(),
             node_ips: self.node_ips.clone(),
-            are_node_ips_given: !self.flags.node_ip.is_empty(),
+            are_node_ips_given: !self.flags.node_ip.is_empty() || self.flags.network.node_interface.is_some(),
             bind_address: self.bind_address,
             cluster_cidrs: self.cluster_cidrs.clone(),
             service_cidrs: self.service_cidrs.clone(),
@@ -296,7 +322,9 @@ impl Config {
 
     /// The address of cluster DNS: by default the tenth of the range.
     pub(crate) fn dns_service_ip(&self) -> IpAddr {
-        self.flags.cluster_dns.unwrap_or_else(|| nth(&self.service_cidrs[0], 10))
+        let (given, range) = (&self.flags.cluster_dns, &self.service_cidrs[0]);
+        let of_family = given.iter().rfind(|ip| ip.is_ipv6() == range.addr().is_ipv6());
+        of_family.or(given.last()).copied().unwrap_or_else(|| nth(range, 10))
     }
 
     /// The URL under which this machine reaches the API server.

@@ -3,20 +3,23 @@
 //! Components keep the boundaries they would have over the network: the API server uses a `Store`, and every other
 //! component uses an API client with its own identity, which is subject to authorization.
 
+use crate::cluster_info::ClusterInfo;
 use crate::components::controller_manager::certificate_signer::SigningCas;
 use crate::components::controller_manager::token_signer::Signer;
-use crate::components::feature_gates;
+use crate::components::serving::{CONTROLLER_MANAGER, SCHEDULER};
 use crate::config::{Config, ExternalEtcd, Quota};
+use crate::flags::component_args::error_of;
+use crate::identities::{component, controller_clients};
 use crate::readers::Readers;
 use anyhow::{Context, Result};
-use ipnet::IpNet;
 use isopod_api::identity::{GROUP_MASTERS, GROUP_NODES, UserInfo};
+use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_apiserver::registry::encryption;
-use isopod_apiserver::{ApiServer, Gate};
 use isopod_certificates::ServedCertificates;
 use isopod_cli::tls_files::etcd_client;
 use isopod_client::{Clock, Informers, SystemClock};
+use isopod_controller_manager::OwnerGraph;
 use isopod_installation::admin;
 use isopod_kv::Store;
 use isopod_membership::{Member, NodeSettings, Services, SharedTokens};
@@ -55,7 +58,8 @@ pub(crate) struct ControlPlane {
 /// The names and addresses for this machine's certificates.
 fn pki_config(config: &Config) -> isopod_pki::Config {
     let mut names = vec![config.node_name.clone()];
-    names.extend(config.flags.api_vip.map(|address| address.to_string()));
+    let other_addresses = [config.flags.api_vip, config.flags.advertise_address];
+    names.extend(other_addresses.iter().flatten().map(IpAddr::to_string));
     let mut addresses = config.node_ips.clone();
     if !config.bind_address.is_unspecified() {
         addresses.push(config.bind_address);
@@ -92,7 +96,8 @@ async fn store(
     let quota = Quota::new(config.quota_bytes, data_dir);
     if config.is_clustered() {
         let server = crate::high_availability::server(config)?;
-        let member = Member::open(&server, quota.bytes(), pki, services).await?;
+        let settings = config.etcd(Member::settings(&server, quota.bytes()))?;
+        let member = Member::open(&server, settings, pki, services).await?;
         // Serve snapshots before waiting for quorum: if quorum is lost, this member's data is all that is left.
         let snapshots = isopod_backup::serve(
             data_dir,
@@ -104,21 +109,40 @@ async fn store(
         )?;
         member.take_part(&server, pki, shutdown).await?;
         quota.apply(&member.engine);
+        serve_store_metrics(config, member.engine.clone(), parts, shutdown).await?;
         isopod_backup::keep_schedule(snapshots, parts, shutdown);
         return Ok((member.engine.clone(), Some(member)));
     }
-    let engine = isopod_etcd::open(isopod_etcd::Config {
+    let engine = isopod_etcd::open(config.etcd(isopod_etcd::Config {
         name: config.node_name.clone(),
         quota_bytes: quota.bytes(),
         disk_reserve_bytes: config.disk_reserve_bytes,
         ..isopod_etcd::Config::embedded(config.data_dir.join("etcd"))
-    });
+    })?);
     let engine = engine.context("failed to open the etcd store")?;
     quota.apply(&engine);
+    serve_store_metrics(config, engine.clone(), parts, shutdown).await?;
     let snapshots =
         isopod_backup::serve(data_dir, owner, &config.flags.snapshots, engine.clone(), parts, shutdown)?;
     isopod_backup::keep_schedule(snapshots, parts, shutdown);
     Ok((engine, None))
+}
+
+/// Serves health and metrics at the `listen-metrics-urls` of `--etcd-arg`.
+async fn serve_store_metrics(
+    config: &Config,
+    engine: Arc<isopod_etcd::Engine>,
+    parts: &mut JoinSet<Result<()>>,
+    shutdown: &CancellationToken,
+) -> Result<()> {
+    let metrics =
+        config.control_plane.etcd.metrics_listeners().await.map_err(|error| error_of("etcd", &error))?;
+    if !metrics.is_empty() {
+        let listeners = isopod_etcd::Listeners { client: Vec::new(), metrics };
+        let served = isopod_etcd::serve(engine, listeners, None, shutdown.clone());
+        parts.spawn(async move { served.await.context("failed to serve the metrics of etcd") });
+    }
+    Ok(())
 }
 
 async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
@@ -129,13 +153,14 @@ fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
     let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
     let verifying =
         [vec![pki.service_account_public_key_pem.clone()], config.service_account_keys()?].concat();
-    config.flags.api.service_accounts.tokens(Some(&issuer), &pki.service_account_key_pem, &verifying)
+    let given = config.signing_key()?;
+    let signing = given.as_deref().unwrap_or(&pki.service_account_key_pem);
+    config.flags.api.service_accounts.tokens(Some(&issuer), signing, &verifying)
 }
 
 fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result<isopod_apiserver::Config> {
     let tokens = tokens(config, pki)?;
-    let mut api =
-        isopod_apiserver::Config::new(config.node_ip(), config.flags.https_port, config.service_cidrs[0]);
+    let mut api = config.new_api();
     api.service_cidrs.clone_from(&config.service_cidrs);
     api.hostname = Some(config.node_name.clone());
     api.flags.clone_from(&config.published_flags);
@@ -145,7 +170,6 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
     api.authentication.client_ca = Some(Arc::new(ClientTrust::new(pki.client_ca.certificate_pem())?));
     api.authentication.front_proxy_ca =
         Some(Arc::new(ClientTrust::new(pki.front_proxy_ca.certificate_pem())?));
-    api.authentication.front_proxy_names = vec!["front-proxy-client".into()];
     api.authentication.service_accounts = Some(Arc::new(tokens));
     api.authentication.bootstrap_tokens = true;
     // `--encryption-provider-config` replaces the generated file.
@@ -195,21 +219,6 @@ where
     }
 }
 
-/// The identity of an in-process component.
-pub(crate) fn component(name: &str) -> UserInfo {
-    UserInfo::authenticated(name, &[])
-}
-
-/// In-process clients for the controller manager, and for each controller as its service account.
-pub(crate) fn controller_clients(api: Arc<ApiServer>) -> isopod_controller_manager::Clients {
-    Arc::new(move |name: &str| {
-        api.in_process(match name {
-            "kube-controller-manager" => component("system:kube-controller-manager"),
-            controller => UserInfo::service_account("kube-system", controller, ""),
-        })
-    })
-}
-
 impl ControlPlane {
     /// Starts everything. Listens before anything is written, so that an occupied port leaves the data untouched.
     pub(crate) async fn start(config: &Config, shutdown: &CancellationToken) -> Result<Self> {
@@ -223,7 +232,13 @@ impl ControlPlane {
         let (mut parts, mut store_services) = (JoinSet::new(), Services::default());
         let (store, member) = store(config, &pki, &mut parts, &mut store_services, shutdown).await?;
         let served = ServedCertificates::new(&pki, member)?;
-        let api_config = api_config(config, &pki, &served)?;
+        let mut api_config = api_config(config, &pki, &served)?;
+        let flags = &config.flags;
+        let (ca, cert, key) = (&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile);
+        let client = async |servers: &[String]| {
+            etcd_client(servers, ca.as_deref(), cert.as_deref(), key.as_deref()).await
+        };
+        api_config.store_overrides = config.control_plane.api_server.settings.store_overrides(client).await?;
         let api = ApiServer::new(api_config, store).await.context("failed to start the API server")?;
         let hint = format!("{}{}", pki.client_ca.certificate_pem(), pki.front_proxy_ca.certificate_pem());
         let clients = Clients::Optional { hint_pem: hint };
@@ -261,9 +276,9 @@ impl ControlPlane {
         };
         write_kubeconfig(config, &plane.pki)?;
         plane.spawn(shared_tokens.run(&plane.informers, plane.admin_client(), shutdown.clone()));
-        plane.run_controllers(config, shutdown)?;
+        let owner_graph = plane.run_controllers(config, shutdown)?;
         plane.run_addons(config, shutdown);
-        plane.offer_metrics(config, shutdown)?;
+        plane.offer_metrics(config, owner_graph, shutdown).await?;
         plane.run_fake_nodes(config, shutdown);
         let (member, admin) = (served.member.as_ref(), plane.admin_client());
         crate::high_availability::spawn_tasks(
@@ -279,10 +294,14 @@ impl ControlPlane {
         plane.parts.spawn(served.keep(pki_config(config), on_renewal, shutdown.clone()));
         let told = node_settings(config, &plane.pki).publish(plane.admin_client(), shutdown.clone());
         plane.parts.spawn(async move { Ok(told.await?) });
-        let endpoint =
-            SocketAddr::new(config.flags.api_vip.unwrap_or(config.node_ip()), config.flags.https_port);
-        let info = crate::cluster_info::kubeconfig(endpoint, plane.pki.serving_ca.certificate_pem());
-        plane.parts.spawn(crate::cluster_info::publish(plane.admin_client(), info, shutdown.clone()));
+        let address = flags.api_vip.or(flags.advertise_address).unwrap_or(config.node_ip());
+        let info = ClusterInfo {
+            server: SocketAddr::new(address, flags.https_port),
+            ca_pem: plane.pki.serving_ca.certificate_pem().to_owned(),
+            has_other_servers: config.is_clustered() && flags.api_vip.is_none(),
+        };
+        let published = info.publish(plane.admin_client(), shutdown.clone());
+        plane.spawn(published);
         let (informers, client) = (plane.informers.clone(), plane.admin_client());
         let expiry = isopod_membership::expire_lost_endpoints(informers, client, shutdown.clone());
         plane.spawn(expiry);
@@ -325,15 +344,38 @@ impl ControlPlane {
     }
 
     /// Serves the metrics of the scheduler and the controller manager, and publishes the cluster's scrape targets.
-    fn offer_metrics(&self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
+    async fn offer_metrics(
+        &self,
+        config: &Config,
+        owner_graph: OwnerGraph,
+        shutdown: &CancellationToken,
+    ) -> Result<()> {
+        let (args, tls) = (&config.control_plane, self.kubelet_tls()?);
+        let scheduler = args.has_scheduler_port.then_some(&args.scheduler.serving);
+        let controller_manager = args.has_controller_manager_port.then_some(&args.controller_manager.serving);
+        if let Some(flags) = scheduler {
+            let page = isopod_monitoring::server::resources(self.readers.scheduler.clone());
+            let started =
+                flags.start(SCHEDULER, page, Some(&tls), self.readers.scheduler.client(), shutdown.clone());
+            started.await.map_err(|error| error_of("kube-scheduler", &error))?;
+        }
+        if let Some(flags) = controller_manager {
+            let page = isopod_monitoring::server::owner_graph(owner_graph.clone());
+            let started =
+                flags.start(CONTROLLER_MANAGER, page, Some(&tls), self.informers.client(), shutdown.clone());
+            started.await.map_err(|error| error_of("kube-controller-manager", &error))?;
+        }
         let server = isopod_monitoring::server::Config {
             name: &config.node_name,
             ip: config.node_ip(),
             forced: config.flags.metrics_targets,
-            tls: &self.kubelet_tls()?,
+            tls: &tls,
             tls_options: &config.flags.api.tls.parse()?,
             admin: self.admin_client(),
             scheduler: self.readers.scheduler.clone(),
+            owner_graph,
+            scheduler_address: scheduler.map(|flags| flags.address(SCHEDULER)),
+            controller_manager_address: controller_manager.map(|flags| flags.address(CONTROLLER_MANAGER)),
         };
         isopod_monitoring::server::start(server, &self.informers, shutdown)
     }
@@ -352,15 +394,9 @@ impl ControlPlane {
         self.spawn(run);
     }
 
-    /// Starts the scheduler and the controllers, with leader election only in an HA cluster.
-    fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
-        let identity = config.is_clustered().then(|| config.node_name.clone());
+    fn run_scheduler(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
         let (client, informers) = (self.readers.scheduler.client(), self.readers.scheduler.clone());
-        let scheduler = isopod_scheduler::Config {
-            leader_elect: identity.as_deref().map(isopod_scheduler::leader_election),
-            gang_scheduling: feature_gates::parse(&config.flags.api.feature_gates)?.has(Gate::GangScheduling),
-            ..isopod_scheduler::Config::default()
-        };
+        let scheduler = config.scheduler()?;
         let stop = shutdown.clone();
         self.parts.spawn(async move {
             let run =
@@ -368,10 +404,18 @@ impl ControlPlane {
             let lost = |error: &isopod_scheduler::Error| matches!(error, isopod_scheduler::Error::LostLease);
             lead_again("kube-scheduler", &stop, run, lost).await
         });
+        Ok(())
+    }
+
+    /// Starts the scheduler and the controllers, and returns the garbage collector's graph.
+    fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<OwnerGraph> {
+        if !config.flags.disable_scheduler {
+            self.run_scheduler(config, shutdown)?;
+        }
         let clients = controller_clients(self.api.clone());
         let informers = self.informers.clone();
-        let mut manager = controller_config(config, &self.pki)?;
-        manager.leader_elect = identity.as_deref().map(isopod_controller_manager::leader_election);
+        let manager = controller_config(config, &self.pki)?;
+        let owner_graph = manager.owner_graph.clone();
         let stop = shutdown.clone();
         self.parts.spawn(async move {
             let run = || {
@@ -383,14 +427,8 @@ impl ControlPlane {
             };
             lead_again("kube-controller-manager", &stop, run, lost).await
         });
-        Ok(())
+        Ok(owner_graph)
     }
-}
-
-/// The IPv6 node CIDR mask: /64 if that leaves room for 256 nodes, else 1/256 of the cluster CIDR.
-fn node_mask_ipv6(cluster: &[IpNet]) -> u8 {
-    let cluster = cluster.iter().find(|range| range.addr().is_ipv6());
-    cluster.map_or(64, |range| (range.prefix_len() + 8).clamp(64, 120).max(range.prefix_len()))
 }
 
 fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_manager::Config> {
@@ -405,21 +443,11 @@ fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_man
     let names = isopod_pki::apiserver_identity(&pki_config(config));
     let addresses = names.addresses.iter().map(IpAddr::to_string);
     Ok(isopod_controller_manager::Config {
-        allocate_node_cidrs: true,
-        local_volumes: true,
-        cluster_cidrs: config.cluster_cidrs.clone(),
-        node_cidr_mask_size_ipv6: node_mask_ipv6(&config.cluster_cidrs),
-        service_cidrs: config.service_cidrs.clone(),
         root_ca: Some(pki.serving_ca.certificate_pem().to_owned().into()),
-        node_monitor_grace_period: config.node_monitor_grace_period,
-        terminated_pod_gc_threshold: config.flags.terminated_pod_gc_threshold.into(),
         token_signer: Some(Arc::new(signer)),
         certificate_signer: Some(Arc::new(signing_cas)),
         api_server_hosts: names.dns_names.into_iter().chain(addresses).collect(),
-        controllers: config.flags.controllers.clone(),
-        max_unavailable_stateful_set: feature_gates::parse(&config.flags.api.feature_gates)?
-            .has(Gate::MaxUnavailableStatefulSet),
-        ..isopod_controller_manager::Config::default()
+        ..config.controller_manager()?
     })
 }
 

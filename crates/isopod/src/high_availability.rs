@@ -30,7 +30,11 @@ pub(crate) fn server(config: &Config) -> Result<Server> {
         settings: settings(config),
         join: config.join.clone(),
         disk_reserve_bytes: config.disk_reserve_bytes,
-        tls_options: config.flags.api.tls.parse()?,
+        tls_options: if config.control_plane.has_etcd_tls {
+            config.control_plane.etcd.tls.options()?
+        } else {
+            config.flags.api.tls.parse()?
+        },
     })
 }
 

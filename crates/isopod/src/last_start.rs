@@ -5,7 +5,7 @@
 
 use crate::flags::{ServerArgs, config_file};
 use anyhow::{Context, Result};
-use isopod_cli::config_file::CONFIG;
+use isopod_cli::config_file::{CONFIG, drop_in_directory};
 use isopod_cli::flags::ParsedFlags;
 use isopod_installation::default_file::DefaultFile;
 use isopod_installation::directories::DATA_DIR;
@@ -36,8 +36,11 @@ pub(crate) fn of(flags: &ParsedFlags<ServerArgs>) -> Result<SavedFlags> {
     let mut saved = SavedFlags::new(flags)?;
     saved.0.retain(|name, _| !NOT_REMEMBERED.contains(&name.as_str()));
     // A pipe or an open file cannot be read by another process.
-    let is_lasting =
-        |path: &PathBuf| path.is_file() && !path.starts_with("/dev") && !path.starts_with("/proc");
+    let is_lasting = |path: &PathBuf| {
+        (path.is_file() || drop_in_directory(path).is_dir())
+            && !path.starts_with("/dev")
+            && !path.starts_with("/proc")
+    };
     let file = flags.merged_file.as_ref().and_then(|path| std::path::absolute(path).ok()).filter(is_lasting);
     saved.0.extend(file.and_then(|path| Some((CONFIG.to_owned(), vec![path.to_str()?.to_owned()]))));
     Ok(saved)

@@ -1,8 +1,9 @@
 //! isopod: Kubernetes in one static binary. Parses flags, builds configurations and wires up the components.
 //!
 //! Components receive values and do not read the environment, which can differ unnoticed between a shell, a service
-//! manager and a test. This crate reads only the invoking user's variables and etcd's `ETCD_…`, which are converted to
-//! flags before parsing. Most other subcommands are crates of their own, in `crates/operations` and `crates/local`.
+//! manager and a test. This crate reads only the invoking user's variables, and `ETCD_…` and `K3S_…`, which are
+//! converted to flags before parsing. Most other subcommands are crates of their own, in `crates/operations` and
+//! `crates/local`.
 
 #[macro_use]
 extern crate isopod_cli;
@@ -15,6 +16,7 @@ mod config;
 mod control_plane;
 mod flags;
 mod high_availability;
+mod identities;
 mod import;
 mod last_start;
 mod local_nodes;
@@ -81,7 +83,11 @@ fn parse(
     let (component, head) = called(&arguments);
     let mut arguments = match &component {
         Some(component) if component == "etcd" => components::etcd::with_environment(arguments, variables),
-        _ => arguments,
+        Some(name) => match upstream::k3s::COMMANDS.iter().find(|command| name == **command) {
+            Some(command) => upstream::k3s::with_environment(command, arguments, variables),
+            None => arguments,
+        },
+        None => arguments,
     };
     let mut command = Cli::command().multicall(head == 1);
     let own =

@@ -5,7 +5,7 @@
 //! Everything else it requests itself, and the API server refuses what its roles lack. The lists here therefore grant
 //! nothing: a missing entry only costs memory.
 
-use crate::control_plane::component;
+use crate::identities::component;
 use isopod_api::identity::{GROUP_NODES, UserInfo};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::{Attributes, Decision, Verb};

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::names;
+use crate::owner_graph::OwnerGraph;
 
 /// The error of a [`TokenSigner`] or [`CertificateSigner`]; its type depends on the implementation.
 pub type SignerError = Box<dyn std::error::Error + Send + Sync>;
@@ -126,6 +127,8 @@ pub struct Config {
     /// How long the garbage collector waits for the informers of newly discovered resources before it continues
     /// without them. Zero does not wait.
     pub gc_sync_timeout: Duration,
+    /// Where the garbage collector offers its graph for debugging.
+    pub owner_graph: OwnerGraph,
     /// HorizontalPodAutoscaler settings.
     pub autoscaling: isopod_controller_manager_core::autoscaling::Settings,
     /// Feature gate `MaxUnavailableStatefulSet` (off): StatefulSet updates may replace several pods at once.
@@ -163,6 +166,7 @@ impl Default for Config {
             concurrent_syncs: 5,
             concurrent_gc_syncs: 20,
             gc_sync_timeout: Duration::from_secs(30),
+            owner_graph: OwnerGraph::default(),
             autoscaling: Default::default(),
             max_unavailable_stateful_set: false,
         }

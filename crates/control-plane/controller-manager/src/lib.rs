@@ -14,6 +14,7 @@ mod executor;
 mod metrics;
 mod names;
 mod own_writes;
+mod owner_graph;
 mod pacing;
 mod projection;
 mod request;
@@ -33,6 +34,7 @@ pub use context::Clients;
 pub use isopod_controller_manager_core::autoscaling::Settings as Autoscaling;
 pub use isopod_controller_manager_core::certificate;
 pub use names::{UnknownController, check_controllers};
+pub use owner_graph::OwnerGraph;
 
 use context::{Context, Deletions};
 use names::SELF;

@@ -71,31 +71,9 @@ async fn listen(address: IpAddr, port: u16, what: &str) -> Result<TcpListener, E
 }
 
 impl Member {
-    /// Opens this server's member, joining the other server's cluster if it has no data yet, and serves peers and
-    /// clients through `services`. Its data may be stale until [`Member::take_part`] returns.
-    ///
-    /// # Errors
-    /// Its ports are in use, its data is corrupt, or the cluster rejects it.
-    pub fn open<'a>(
-        server: &'a Server,
-        quota_bytes: u64,
-        pki: &'a Pki,
-        services: &'a mut Services,
-    ) -> BoxFuture<'a, Result<Member, Error>> {
-        Box::pin(Self::begin(server, quota_bytes, pki, services))
-    }
-
-    async fn begin(
-        server: &Server,
-        quota_bytes: u64,
-        pki: &Pki,
-        services: &mut Services,
-    ) -> Result<Member, Error> {
-        let peers = listen(server.address, PEER_PORT, "peers").await?;
-        let mut clients = vec![listen(server.address, CLIENT_PORT, "clients").await?];
-        clients.push(listen(Ipv4Addr::LOCALHOST.into(), CLIENT_PORT, "clients").await?);
-        let directory = server.data_dir.join("etcd");
-        let settings = isopod_etcd::Config {
+    /// The default settings of this server's member, for [`Member::open`].
+    pub fn settings(server: &Server, quota_bytes: u64) -> isopod_etcd::Config {
+        isopod_etcd::Config {
             name: server.name.clone(),
             client_urls: vec![url(server.address, CLIENT_PORT)],
             peer_urls: vec![url(server.address, PEER_PORT)],
@@ -105,8 +83,34 @@ impl Member {
             health_interval: Duration::ZERO,
             initial_corrupt_check: true,
             corrupt_check: CORRUPT_CHECK,
-            ..isopod_etcd::Config::embedded(&directory)
-        };
+            ..isopod_etcd::Config::embedded(server.data_dir.join("etcd"))
+        }
+    }
+
+    /// Opens this server's member, joining the other server's cluster if it has no data yet, and serves peers and
+    /// clients through `services`. Its data may be stale until [`Member::take_part`] returns.
+    ///
+    /// # Errors
+    /// Its ports are in use, its data is corrupt, or the cluster rejects it.
+    pub fn open<'a>(
+        server: &'a Server,
+        settings: isopod_etcd::Config,
+        pki: &'a Pki,
+        services: &'a mut Services,
+    ) -> BoxFuture<'a, Result<Member, Error>> {
+        Box::pin(Self::begin(server, settings, pki, services))
+    }
+
+    async fn begin(
+        server: &Server,
+        settings: isopod_etcd::Config,
+        pki: &Pki,
+        services: &mut Services,
+    ) -> Result<Member, Error> {
+        let peers = listen(server.address, PEER_PORT, "peers").await?;
+        let mut clients = vec![listen(server.address, CLIENT_PORT, "clients").await?];
+        clients.push(listen(Ipv4Addr::LOCALHOST.into(), CLIENT_PORT, "clients").await?);
+        let directory = settings.data_dir.clone();
         let known =
             isopod_etcd::is_member(&directory).context(format!("failed to read {}", directory.display()))?;
         let engine = match (&server.join, known) {

@@ -3,6 +3,7 @@
 use super::dns::{ClusterDns, Role};
 use super::ingress::Ingress;
 use crate::components::kubelet::config_file::KubeletFile;
+use crate::components::proxy::flags::Settings as ProxySettings;
 use crate::flags::config_file::NodeCommand;
 use crate::flags::{ComponentFlags, LogFlags, NodeFlags, NodeNetworkFlags, WorkerFlags};
 use anyhow::{Context, Result, anyhow, bail};
@@ -13,7 +14,7 @@ use isopod_client::{Clock, SystemClock};
 use isopod_daemon::notify::say_ready;
 use isopod_daemon::shutdown::{until_one_ends, until_signal};
 use isopod_installation::directories::Directories;
-use isopod_installation::node::hostname;
+use isopod_installation::node::{hostname, node_name};
 use isopod_installation::saved_flags::SavedFlags;
 use isopod_installation::{data_dir, process, rejoin, server_log};
 use isopod_kubelet::certificates;
@@ -37,13 +38,13 @@ pub(crate) struct AgentArgs {
     config: Option<PathBuf>,
     /// URL of any server of the cluster to join, e.g. https://HOST:6443; --server and --token are only needed on the
     /// first start
-    #[arg(long, requires = "token", value_name = "URL", help_heading = "Cluster")]
+    #[arg(long, value_name = "URL", help_heading = "Cluster")]
     server: Option<String>,
     /// Join token from `isopod token create --node`, or a server's --token or --agent-token; @FILE reads it from a file
-    #[arg(long, requires = "server", value_name = "TOKEN", help_heading = "Cluster")]
+    #[arg(long, value_name = "TOKEN", help_heading = "Cluster")]
     token: Option<String>,
     /// Name of this node; cannot be changed after joining [default: the hostname]
-    #[arg(long, value_name = "NAME", help_heading = "Node")]
+    #[arg(long, value_parser = node_name, value_name = "NAME", help_heading = "Node")]
     node_name: Option<String>,
     /// IP addresses of this node [default: the address of the default route, else the first non-loopback address]
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Node")]
@@ -146,18 +147,24 @@ fn node(
 pub(crate) async fn run(mut flags: ParsedFlags<AgentArgs>) -> Result<()> {
     let saved = SavedFlags::new(&flags)?;
     let mut notes = Vec::new();
-    crate::flags::component_args::expand_node(&mut flags, &mut notes)?;
+    let kube_proxy = crate::flags::component_args::expand_node(&mut flags, &mut notes)?;
     notes.iter().for_each(|note| warn!("{note}"));
     let kubelet = KubeletFile::merge(&mut flags)?;
     crate::components::upstream::log_config_file(flags.args.config.as_deref());
-    let ended = run_node(&flags.args, &kubelet, saved).await;
+    let ended = run_node(&flags.args, &kubelet, &kube_proxy, saved).await;
     ended.map_err(|error| anyhow!(flags.locations.annotate(format_error(&error))))
 }
 
-async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) -> Result<()> {
+async fn run_node(
+    args: &AgentArgs,
+    kubelet: &KubeletFile,
+    kube_proxy: &ProxySettings,
+    saved: SavedFlags,
+) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root");
     }
+    let target = crate::config::join(args.server.clone(), args.token.as_deref())?;
     args.worker.check()?;
     isopod_node_ip::check::node_ips(&args.node_ip)?;
     let overlay = args.network.overlay()?;
@@ -170,15 +177,15 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
     isopod_pki::make_directory(&kubelet_dir)?;
     process::write_pid_file(data_dir)?;
     rejoin::join_agent(data_dir, &kubelet_dir).await?;
-    let target = crate::config::join(args.server.clone(), args.token.as_deref())?;
     let joined = cluster(args, target.clone(), &kubelet_dir).await?;
     saved.save(data_dir)?;
     let ended = until_signal(async |shutdown| {
         tokio::spawn(server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
+        let given = args.network.node_ips(args.node_ip.clone(), &settings.cluster_cidr)?;
         let addresses = isopod_node_ip::follow_agent(
-            &args.node_ip,
+            &given,
             settings,
             data_dir,
             args.worker.node.has_built_in_network(&args.directories.run_dir),
@@ -215,11 +222,11 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
             mode: crate::flags::proxy_mode(args.network.proxy_mode.as_deref())?,
             cluster_cidrs: node.cluster_cidrs.clone(),
             service_cidrs: node.service_cidrs.clone(),
-            ..args.network.proxy.config(&joined.node)?
+            ..kube_proxy.over(args.network.proxy.config(&joined.node)?)
         };
         let proxy_client = servers.client_of(isopod_metrics::Target::Proxy);
         let informers = isopod_client::Informers::new(proxy_client.clone(), shutdown.clone());
-        node.offer_metrics(client.clone(), informers.clone(), &shutdown)?;
+        node.offer_metrics(kube_proxy, client.clone(), informers.clone(), &shutdown)?;
         let network = super::start_node(
             node,
             Some(dns.local()),

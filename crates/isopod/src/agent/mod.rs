@@ -18,6 +18,7 @@ pub(crate) use pod_network::NodeNetwork;
 
 use crate::components::kubelet::config_file::KubeletFile;
 use crate::components::kubelet::tuning::Tuning;
+use crate::components::proxy::flags::Settings as ProxySettings;
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
 use crate::flags::{ComponentFlags, NodeFlags, Overlay};
@@ -106,6 +107,7 @@ impl Node {
     /// Offers the metrics of kube-proxy and DNS to a cluster's Prometheus. `client` has the node's identity.
     fn offer_metrics(
         &self,
+        proxy: &ProxySettings,
         client: kube::Client,
         informers: Informers,
         shutdown: &CancellationToken,
@@ -113,7 +115,7 @@ impl Node {
         let node = isopod_monitoring::node::Config {
             name: &self.name,
             ip: *self.addresses.first().context("the node has no IP address")?,
-            has_proxy: !self.components.disable_kube_proxy,
+            proxy: (!self.components.disable_kube_proxy).then_some(proxy.metrics_bind_address),
             tls: &self.tls,
             tls_options: &self.tls_options,
         };
@@ -355,7 +357,7 @@ pub(crate) async fn start(
     let node = node.prepare(&config.kubelet)?;
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
-    node.offer_metrics(client.clone(), plane.readers.node.clone(), shutdown)?;
+    node.offer_metrics(&config.kube_proxy, client.clone(), plane.readers.node.clone(), shutdown)?;
     // Servers connect to each other directly, so none is behind NAT.
     let (_, hidden) = watch::channel(None);
     let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);
@@ -414,13 +416,7 @@ fn run_proxy(
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) -> Result<()> {
-    let proxy = isopod_proxy::Config {
-        mode: config.proxy_mode,
-        cluster_cidrs: config.cluster_cidrs.clone(),
-        service_cidrs: config.service_cidrs.clone(),
-        local_dns: Some(dns),
-        ..config.flags.network.proxy.config(&config.node_name)?
-    };
+    let proxy = isopod_proxy::Config { local_dns: Some(dns), ..config.proxy()? };
     replaced::run_proxy(&config.flags.components, proxy, client, informers, parts, shutdown);
     Ok(())
 }

@@ -31,25 +31,51 @@ pub(crate) struct ElectionFlags {
     leader_elect_retry_period: Option<Duration>,
 }
 
+/// Builds a component's default leader election settings for an identity.
+type Defaults = fn(&str) -> LeaderElectionConfig;
+
+fn resolve(
+    settings: ElectionSettings,
+    defaults: LeaderElectionConfig,
+) -> Result<Option<LeaderElectionConfig>> {
+    settings.config(defaults).map_err(anyhow::Error::msg).context("invalid leader election settings")
+}
+
 impl ElectionFlags {
-    /// The component's leader election settings: flags override the file, which overrides the defaults that `part`
-    /// builds for an identity.
-    pub(super) fn config(
-        self,
-        file: ElectionSettings,
-        part: fn(&str) -> LeaderElectionConfig,
-    ) -> Result<Option<LeaderElectionConfig>> {
-        let flags = ElectionSettings {
+    fn settings(&self) -> ElectionSettings {
+        ElectionSettings {
             leader_elect: self.leader_elect,
-            namespace: self.leader_elect_resource_namespace,
-            name: self.leader_elect_resource_name,
+            namespace: self.leader_elect_resource_namespace.clone(),
+            name: self.leader_elect_resource_name.clone(),
             lease_duration: self.leader_elect_lease_duration,
             renew_deadline: self.leader_elect_renew_deadline,
             retry_period: self.leader_elect_retry_period,
-        };
+        }
+    }
+
+    /// The settings of a standalone component: flags override the file, which overrides the defaults.
+    pub(super) fn config(
+        &self,
+        file: ElectionSettings,
+        defaults: Defaults,
+    ) -> Result<Option<LeaderElectionConfig>> {
         // Hostname and PID are unique among the candidates.
-        let part = part(&format!("{}_{}", hostname()?, std::process::id()));
-        flags.or(file).config(part).map_err(anyhow::Error::msg).context("invalid leader election settings")
+        resolve(self.settings().or(file), defaults(&format!("{}_{}", hostname()?, std::process::id())))
+    }
+
+    /// The settings of a server's component. A single server holds an election only if it has any setting for one.
+    pub(crate) fn embedded(
+        &self,
+        file: ElectionSettings,
+        defaults: LeaderElectionConfig,
+        is_clustered: bool,
+    ) -> Result<Option<LeaderElectionConfig>> {
+        let mut settings = self.settings().or(file);
+        if is_clustered && settings.leader_elect.replace(true) == Some(false) {
+            let component = &defaults.name;
+            tracing::warn!("{component}: leader-elect=false has no effect: HA servers always elect a leader");
+        }
+        if settings == ElectionSettings::default() { Ok(None) } else { resolve(settings, defaults) }
     }
 }
 
@@ -96,6 +122,22 @@ mod tests {
             "--leader-elect-retry-period=soon",
         ] {
             assert!(lease(&[wrong], none()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn ha_servers_always_elect_and_a_single_server_on_request() {
+        for (flag, is_clustered, seconds) in [
+            (None, false, None),
+            (None, true, Some(15)),
+            (Some("--leader-elect=false"), false, None),
+            (Some("--leader-elect=false"), true, Some(15)),
+            (Some("--leader-elect-lease-duration=60s"), false, Some(60)),
+        ] {
+            let flags = Command::parse_from(["part"].into_iter().chain(flag)).election;
+            let defaults = isopod_scheduler::leader_election("n");
+            let config = flags.embedded(ElectionSettings::default(), defaults, is_clustered).unwrap();
+            assert_eq!(config.map(|config| config.lease_duration.as_secs()), seconds, "{flag:?}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Flags for a standalone component's health and metrics endpoints, served over TLS and by default on loopback.
+//! Flags for a component's health and metrics endpoints, served over TLS and by default on loopback.
 
 use super::serving_certificate::CertificateSource;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_cli::tls_files::TlsFile;
 use isopod_client::SystemClock;
-use isopod_component_server::{Delegated, Endpoint, ExtraMetrics, Memory};
+use isopod_component_server::{Delegated, Endpoint, ExtraPage, Memory};
 use isopod_metrics::Target;
 use isopod_pki::tls::{Clients, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -42,35 +42,62 @@ pub(crate) struct ServingFlags {
     tls: crate::flags::TlsFlags,
 }
 
-/// Starts serving; invalid flags fail immediately.
-pub(crate) async fn start(
-    flags: &ServingFlags,
-    component: &str,
+/// A component that has these flags.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ServedComponent {
+    name: &'static str,
     target: Target,
-    resources: Option<ExtraMetrics>,
-    default_port: u16,
-    client: kube::Client,
-    shutdown: CancellationToken,
-) -> Result<()> {
-    let port = flags.secure_port.unwrap_or(default_port);
-    if port == 0 {
-        return Ok(());
+    /// Upstream's default.
+    pub(crate) port: u16,
+}
+
+pub(crate) const SCHEDULER: ServedComponent =
+    ServedComponent { name: "kube-scheduler", target: Target::Scheduler, port: 10259 };
+pub(crate) const CONTROLLER_MANAGER: ServedComponent =
+    ServedComponent { name: "kube-controller-manager", target: Target::ControllerManager, port: 10257 };
+
+impl ServingFlags {
+    /// The address to listen on; port 0 means none.
+    pub(crate) fn address(&self, component: ServedComponent) -> SocketAddr {
+        SocketAddr::new(self.bind_address, self.secure_port.unwrap_or(component.port))
     }
-    let files = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone());
-    let identity = isopod_pki::Identity::server("localhost", ["localhost".to_owned()], [flags.bind_address]);
-    let shown =
-        CertificateSource { files, directory: flags.cert_dir.as_deref(), stem: component }.load(&identity)?;
-    let trust =
-        flags.client_ca_file.as_deref().map(|path| TlsFile::new("client-ca-file", path).client_trust());
-    let delegated = Delegated::new(client, trust.transpose()?, Memory::default());
-    let clients = Clients::Optional { hint_pem: String::new() };
-    let tls = server_config_with(shown, &clients, &["http/1.1"], &flags.tls.options()?)?;
-    let address = SocketAddr::new(flags.bind_address, port);
-    let listener = TcpListener::bind(address)
-        .await
-        .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))?;
-    info!(%address, "serving health and metrics");
-    let endpoint = Endpoint { target, tls: Some(tls), delegated, clock: Arc::new(SystemClock), resources };
-    tokio::spawn(isopod_component_server::serve(listener, Arc::new(endpoint), shutdown));
-    Ok(())
+
+    /// Starts serving; invalid flags fail immediately. In a server, `node` has the default certificate and client CA.
+    pub(crate) async fn start(
+        &self,
+        component: ServedComponent,
+        page: ExtraPage,
+        node: Option<&isopod_kubelet::Tls>,
+        client: kube::Client,
+        shutdown: CancellationToken,
+    ) -> Result<()> {
+        let address = self.address(component);
+        if address.port() == 0 {
+            return Ok(());
+        }
+        let files = self.tls_cert_file.clone().zip(self.tls_private_key_file.clone());
+        let shown = match node.filter(|_| files.is_none() && self.cert_dir.is_none()) {
+            Some(node) => node.serving.clone(),
+            None => {
+                let names = ["localhost".to_owned()];
+                let identity = isopod_pki::Identity::server("localhost", names, [self.bind_address]);
+                CertificateSource { files, directory: self.cert_dir.as_deref(), stem: component.name }
+                    .load(&identity)?
+            }
+        };
+        let trust =
+            self.client_ca_file.as_deref().map(|path| TlsFile::new("client-ca-file", path).client_trust());
+        let trust = trust.transpose()?.or_else(|| node.map(|node| node.clients.clone()));
+        let delegated = Delegated::new(client, trust, Memory::default());
+        let clients = Clients::Optional { hint_pem: String::new() };
+        let tls = server_config_with(shown, &clients, &["http/1.1"], &self.tls.options()?)?;
+        let listener = TcpListener::bind(address)
+            .await
+            .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))?;
+        info!(component = component.name, %address, "serving health and metrics");
+        let (target, clock) = (component.target, Arc::new(SystemClock));
+        let endpoint = Endpoint { target, tls: Some(tls), delegated, clock, page: Some(page) };
+        tokio::spawn(isopod_component_server::serve(listener, Arc::new(endpoint), shutdown));
+        Ok(())
+    }
 }

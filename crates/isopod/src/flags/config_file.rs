@@ -1,16 +1,22 @@
 //! The `--config` file of `isopod server` and `isopod agent`. Its keys are [the flag names](isopod_cli::config_file), or
 //! those of k3s's `config.yaml`.
+//!
+//! As in k3s, the files in `FILE.d` are read after it. A key replaces that of an earlier file, unless it ends in `+`.
 
 use super::{ComponentFlags, NodeFlags, ServerArgs};
-use crate::components::upstream::k3s::K3sFlags;
+use crate::components::upstream::k3s::{self, K3sFlags};
+use crate::components::upstream::own;
 use anyhow::{Context, Result, ensure};
-use clap::{Args, Command};
+use clap::{Arg, ArgAction, Args, Command};
+use isopod_api::Value;
+use isopod_api::boolean::parse_bool;
 use isopod_api::yaml::Document;
-use isopod_api::{Map, Value};
-use isopod_cli::config_file::{CONFIG, FileSettings, document, invalid};
-use isopod_cli::flag_file;
-use isopod_cli::flags::{FlagValues, ParsedFlags, declarations, names_of};
+use isopod_cli::config_file::{CONFIG, FileSettings, document, invalid, read, with_drop_ins};
+use isopod_cli::flag_file::{self, SettingLocations};
+use isopod_cli::flags::{FlagValues, ParsedFlags, declarations, has_type, names_of};
 use isopod_installation::default_file::DefaultFile;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The flags of a command that runs a node.
@@ -45,62 +51,135 @@ pub(crate) fn without_default(mut values: FlagValues) -> FlagValues {
 pub(crate) fn merge(mut flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
     let Some(path) = flags.args.config.take() else { return Ok(flags) };
     flags.values.0.remove(CONFIG);
-    let merged = merge_node_document(flags.values, &path, document(&path)?)?;
+    let merged = merge_files(flags.values, &path, &[])?;
     Ok(ParsedFlags { merged_file: Some(path), ..merged })
 }
 
-/// [`merge`] for an agent, which keeps `--config`. The default file may be shared with servers, so their keys in it only
-/// add warnings to `notes`.
+/// [`merge`] for an agent, which keeps `--config`. The file may be shared with servers, so their keys in it only add
+/// warnings to `notes`.
 pub(crate) fn merge_agent<A: NodeCommand>(
     flags: ParsedFlags<A>,
     notes: &mut Vec<String>,
 ) -> Result<ParsedFlags<A>> {
     let Some(path) = DefaultFile::default().select(&flags.values) else { return Ok(flags) };
-    let mut document = document(&path)?;
-    if !flags.values.0.contains_key(CONFIG) {
-        let (server, agent) = (declarations::<ServerArgs>(), declarations::<A>());
-        let foreign: Vec<&str> = keys(&server).filter(|key| keys(&agent).all(|own| own != *key)).collect();
-        for (name, line) in document.take(&foreign).names() {
-            let location = flag_file::location(&path, Some(line), name);
-            notes.push(format!("{location} has no effect: it applies only to servers"));
-        }
-    }
-    let mut merged = merge_node_document(flags.values, &path, document)?;
+    let (server, agent, k3s) = (declarations::<ServerArgs>(), declarations::<A>(), K3sFlags::new());
+    // A key that k3s's agent has too is meant for this agent, unless it is in the default file.
+    let is_meant = |key: &str| flags.values.0.contains_key(CONFIG) && k3s.contains(key);
+    let foreign: Vec<&str> =
+        keys(&server).filter(|key| own(&agent, key).is_none() && !is_meant(key)).collect();
+    let mut merged = merge_files(flags.values, &path, &foreign)?;
     notes.append(&mut merged.notes);
     Ok(merged)
 }
 
-/// [`merge_document`] for a server or agent, whose file may also have the keys of k3s's `config.yaml`.
-fn merge_node_document<A: NodeCommand>(
-    given: FlagValues,
-    path: &Path,
-    mut document: Document,
-) -> Result<ParsedFlags<A>> {
-    let (command, k3s) = (declarations::<A>(), K3sFlags::new());
-    let is_declared = |name: &str| keys(&command).any(|key| key == name);
-    let undeclared: Vec<String> = document
-        .names()
-        .filter(|(name, _)| k3s.contains(name) && !is_declared(name))
-        .map(|(name, _)| name.to_owned())
-        .collect();
-    let undeclared = document.take(&undeclared.iter().map(String::as_str).collect::<Vec<_>>());
-    let (mut file, mut notes) = (FileSettings::read::<A>(path, &document)?, Vec::new());
-    for (name, value) in undeclared.to::<Map>().with_context(|| invalid(path))? {
-        let location = flag_file::location(path, undeclared.line_of(&name), &name);
-        let text = match &value {
-            Value::Null => continue,
-            Value::String(text) => text.to_string(),
-            other => other.to_string(),
+/// The values of a key in flag syntax, and the last place that sets it.
+#[derive(Default)]
+struct Entry {
+    values: Vec<OsString>,
+    location: String,
+}
+
+/// Entries by the long name of their flag, which is isopod's or one that only k3s has.
+type Entries = BTreeMap<String, Entry>;
+
+/// Whether the value is written as the flag's type. k3s turns every value into text, so that it also takes `1` for a
+/// boolean, a list for a single value, and an empty string for none.
+fn is_typed(flag: &Arg, value: &Value) -> bool {
+    match value {
+        // The data and run directories must not fall back to their defaults.
+        Value::String(text) if text.is_empty() => flag.is_global_set(),
+        Value::Array(_) => matches!(flag.get_action(), ArgAction::Append),
+        other => !has_type::<bool>(flag) || parse_bool(&text_of(other)).is_none(),
+    }
+}
+
+fn text_of(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// The items of a value as k3s would put them on its command line.
+fn untyped(flag: Option<&Arg>, value: &Value) -> Vec<OsString> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let texts = items.iter().filter(|item| !item.is_null()).map(text_of).filter(|text| !text.is_empty());
+    let spelled = |text: String| match parse_bool(&text).filter(|_| flag.is_some_and(has_type::<bool>)) {
+        Some(on) => on.to_string(),
+        None => text,
+    };
+    texts.map(spelled).map(OsString::from).collect()
+}
+
+/// Adds the keys of one file to those of the earlier ones. The `foreign` keys are accepted without being flags of `A`.
+fn read_file<A: NodeCommand>(path: &Path, foreign: &[&str], entries: &mut Entries) -> Result<()> {
+    let (command, k3s, mut rest) = (declarations::<A>(), K3sFlags::new(), document(path)?);
+    let typed = |document: &Document| read::<A>(document).with_context(|| invalid(path));
+    let lines: Vec<(String, usize)> = rest.names().map(|(key, line)| (key.to_owned(), line)).collect();
+    let mut replaced = BTreeSet::new();
+    for (key, line) in &lines {
+        let single = rest.take(&[key.as_str()]);
+        if single.names().next().is_none() {
+            // The key is repeated, and was read at its first line.
+            continue;
+        }
+        let spelled = k3s::long_name(key.trim_end_matches('+'));
+        let flag = own(&command, spelled).filter(|_| spelled != CONFIG);
+        let name = flag.and_then(Arg::get_long).unwrap_or(spelled);
+        let plain = single.to::<Value>().map(|entry| entry[key.as_str()].clone());
+        let fits = |flag: &Arg| spelled == key.as_str() && plain.iter().all(|value| is_typed(flag, value));
+        let values = match flag {
+            Some(flag) if fits(flag) => typed(&single)?.0,
+            None if !k3s.contains(name) && !foreign.contains(&name) => typed(&single)?.0,
+            _ => BTreeMap::from([(name.to_owned(), untyped(flag, &plain.with_context(|| invalid(path))?))]),
         };
-        match k3s.convert(&name, &text, &location, &mut notes)? {
-            Some((flag, value)) if is_declared(flag) => {
-                file.values.0.entry(flag.to_owned()).or_default().push(value.into());
-                file.locations.add(flag, flag, location);
-            }
-            Some(_) => notes.push(format!("{location} has no effect: it applies only to servers")),
-            None => {}
+        if !key.ends_with('+') && replaced.insert(name.to_owned()) {
+            entries.remove(name);
+        }
+        for (name, values) in values.into_iter().filter(|(_, values)| !values.is_empty()) {
+            let entry = entries.entry(name).or_default();
+            entry.values.extend(values);
+            entry.location = flag_file::location(path, Some(*line), key);
         }
     }
+    // A document that is no mapping has no keys to take.
+    typed(&rest).map(drop)
+}
+
+/// Adds the values of a file and its drop-ins to the `given` ones. The `foreign` keys only yield warnings.
+fn merge_files<A: NodeCommand>(given: FlagValues, path: &Path, foreign: &[&str]) -> Result<ParsedFlags<A>> {
+    let mut entries = Entries::new();
+    for file in with_drop_ins(path)? {
+        read_file::<A>(&file, foreign, &mut entries)?;
+    }
+    let (command, k3s) = (declarations::<A>(), K3sFlags::new());
+    let mut file = FileSettings { values: FlagValues::default(), locations: SettingLocations::default() };
+    let mut notes = Vec::new();
+    for (name, Entry { values, location }) in entries {
+        let only_servers = || format!("{location} has no effect: it applies only to servers");
+        if foreign.contains(&name.as_str()) {
+            notes.push(only_servers());
+            continue;
+        }
+        for value in values {
+            let setting = match own(&command, &name) {
+                Some(_) => Some((name.as_str(), value)),
+                None => k3s
+                    .convert(&name, &value.to_string_lossy(), &location, &mut notes)?
+                    .map(|(flag, value)| (flag, OsString::from(value))),
+            };
+            let Some((flag, value)) = setting else { continue };
+            let Some(declared) = own(&command, flag) else {
+                notes.push(only_servers());
+                continue;
+            };
+            // k3s would add the two lists up.
+            let is_list = matches!(declared.get_action(), ArgAction::Append);
+            if is_list && given.0.get(flag).is_some_and(|list| !list.contains(&value)) {
+                notes.push(format!("{location} has no effect: --{flag} on the command line replaces it"));
+            }
+            file.values.0.entry(flag.to_owned()).or_default().push(value);
+            file.locations.add(flag, flag, location.clone());
+        }
+    }
+    notes.dedup();
     Ok(ParsedFlags { notes, ..file.merge(given, parse)? })
 }
 
@@ -110,7 +189,7 @@ fn keys(command: &Command) -> impl Iterator<Item = &str> {
 
 /// Parses values that were merged from the command line and from files.
 pub(crate) fn parse<A: NodeCommand>(values: &FlagValues) -> Result<ParsedFlags<A>> {
-    // clap would name only the missing flag, which has no line in the file.
+    // Either may come from the file, so clap cannot require them together.
     let paired = !values.0.contains_key("server") || values.0.contains_key("token");
     ensure!(paired, "--server and --token must be specified together");
     let mut merged = ParsedFlags::<A>::parse(values.arguments())?;
@@ -128,7 +207,6 @@ mod tests {
     use crate::cli::Cli;
     use crate::flags::tests::parse;
     use clap::CommandFactory;
-    use std::ffi::OsString;
 
     #[test]
     fn the_default_file_applies_only_to_its_own_data_directory() -> Result<()> {
@@ -156,6 +234,12 @@ mod tests {
             assert_eq!(with_directories(unchanged), Some(unchanged.into()));
         }
         assert_eq!(with_directories("down --purge"), None);
+
+        std::fs::remove_file(&file)?;
+        std::fs::create_dir(directory.path().join("isopod.yaml.d"))?;
+        std::fs::write(directory.path().join("isopod.yaml.d/a.yaml"), "data-dir: /mnt")?;
+        assert_eq!(select(&[]), Some(file.clone()));
+        assert_eq!(with_directories("token list"), Some("token --data-dir /mnt list".into()));
 
         std::fs::create_dir_all(data_dir.join("pki"))?;
         assert_eq!((select(&[]), with_directories("down")), (None, Some("down".into())));

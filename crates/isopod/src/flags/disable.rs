@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 /// A component by k3s's name.
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PackagedComponent {
+enum PackagedComponent {
     /// Same as --ingress=false
     Traefik,
     /// Assign no addresses to LoadBalancer Services
@@ -19,9 +19,22 @@ pub(crate) enum PackagedComponent {
     Runtimes,
 }
 
+/// Switches off the component of this name, through the flags `--ingress` and `--controllers`. Returns a warning if that
+/// does not have its full effect.
+pub(crate) fn disable(name: &str, ingress: &mut bool, controllers: &mut Vec<String>) -> Option<String> {
+    match (name.trim(), PackagedComponent::from_str(name.trim(), false)) {
+        (_, Ok(component)) => component.disable(ingress, controllers).map(str::to_owned),
+        ("", _) => None,
+        (name, _) => Some(format!(
+            "--disable {name} has no effect: no built-in component has this name; a file {name}.yaml.skip beside an \
+             add-on skips it"
+        )),
+    }
+}
+
 impl PackagedComponent {
     /// Changes the flags `--ingress` and `--controllers`. Returns a warning if the counterpart keeps running.
-    pub(crate) fn disable(self, ingress: &mut bool, controllers: &mut Vec<String>) -> Option<&'static str> {
+    fn disable(self, ingress: &mut bool, controllers: &mut Vec<String>) -> Option<&'static str> {
         // The first entry that names a controller counts.
         let mut stop = |name: &str| controllers.insert(0, format!("-{name}"));
         match self {

@@ -51,6 +51,7 @@ use clap::Args;
 
 pub(crate) use api::ApiFlags;
 pub(crate) use components::{ComponentFlags, RuntimeEndpoints, snapshotter};
+pub(crate) use disable::disable;
 pub(crate) use images::RegistryFlags;
 pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};

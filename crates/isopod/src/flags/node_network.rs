@@ -4,6 +4,7 @@ use super::ProxyFlags;
 use super::ingress::IngressFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use ipnet::IpNet;
 use isopod_network::wireguard::PORT;
 use isopod_proxy::Mode;
 use std::net::{IpAddr, SocketAddr};
@@ -14,6 +15,9 @@ pub(crate) struct NodeNetworkFlags {
     /// Port on which the kubelet listens
     #[arg(long, default_value_t = 10250, value_name = "PORT", help_heading = "Node")]
     pub(crate) kubelet_port: u16,
+    /// Network interface whose addresses are the node IPs, unless --node-ip is set
+    #[arg(long, visible_alias = "flannel-iface", value_name = "NAME", help_heading = "Node")]
+    pub(crate) node_interface: Option<String>,
     /// kube-proxy mode: nftables, or userspace to proxy connections in this process; iptables and ipvs select the
     /// default [default: nftables if available, else userspace]
     #[arg(long, value_name = "MODE", help_heading = "Networking")]
@@ -39,6 +43,23 @@ pub(crate) struct Overlay {
 }
 
 impl NodeNetworkFlags {
+    /// The `given` node IPs or, without any, those of `--node-interface` in the IP families of the cluster's `ranges`.
+    pub(crate) fn node_ips(&self, given: Vec<IpAddr>, ranges: &[IpNet]) -> Result<Vec<IpAddr>> {
+        let Some(link) = self.node_interface.as_ref().filter(|_| given.is_empty()) else { return Ok(given) };
+        let addresses = isopod_network::host::addresses()?;
+        let of_family = |range: &IpNet| {
+            let own = addresses.iter().filter(|address| address.link == *link && address.is_stable);
+            // One without a subnet may be a virtual IP.
+            own.filter(|address| address.net.addr().is_ipv6() == range.addr().is_ipv6())
+                .min_by_key(|address| address.net.prefix_len() == address.net.max_prefix_len())
+                .map(|address| address.net.addr())
+                .with_context(|| {
+                    format!("--node-interface: {link} has no address in the IP family of {range}")
+                })
+        };
+        ranges.iter().map(of_family).collect()
+    }
+
     pub(crate) fn overlay(&self) -> Result<Overlay> {
         let vxlan = match self.overlay.as_str() {
             "auto" => false,

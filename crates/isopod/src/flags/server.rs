@@ -1,6 +1,5 @@
 //! The flags of `isopod server`, `isopod up` and `isopod check`.
 
-use super::disable::PackagedComponent;
 use super::kubeconfig::KubeconfigFlags;
 use super::{ApiFlags, LogFlags, NodeFlags, NodeNetworkFlags};
 use crate::components::apiserver::oidc_flags::OidcFlags;
@@ -10,6 +9,7 @@ use isopod_backup::SnapshotFlags;
 use isopod_cli::flags::{CommaSeparated, Switch};
 use isopod_installation::directories::Directories;
 use isopod_installation::last_start::DEFAULT_CLUSTER_DOMAIN;
+use isopod_installation::node::node_name;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -34,12 +34,15 @@ pub(crate) struct ServerArgs {
     /// IP address on which the API server listens [default: all interfaces]
     #[arg(long, value_name = "IP", help_heading = "API server")]
     pub(crate) bind_address: Option<IpAddr>,
+    /// IP address at which pods and agents reach this API server [default: the node IP]
+    #[arg(long, value_name = "IP", help_heading = "API server")]
+    pub(crate) advertise_address: Option<IpAddr>,
     /// Port on which the API server listens
     #[arg(long, default_value_t = 6443, value_name = "PORT", help_heading = "API server")]
     #[arg(visible_alias = "https-listen-port")]
     pub(crate) https_port: u16,
     /// Name of this node; cannot be changed later [default: the hostname at the first start]
-    #[arg(long, value_name = "NAME", help_heading = "Node")]
+    #[arg(long, value_parser = node_name, value_name = "NAME", help_heading = "Node")]
     pub(crate) node_name: Option<String>,
     /// IP address of this node, or an IPv4 and an IPv6 address for dual-stack [default: for each IP family of the
     /// cluster, the address of the default route, else the first non-loopback address]
@@ -59,8 +62,8 @@ pub(crate) struct ServerArgs {
     pub(crate) service_node_port_range: RangeInclusive<u16>,
     /// Address of the cluster DNS Service, in the first Service CIDR; the same on every server and at every start
     /// [default: the tenth address of that CIDR]
-    #[arg(long, value_name = "IP", help_heading = "Networking")]
-    pub(crate) cluster_dns: Option<IpAddr>,
+    #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Networking")]
+    pub(crate) cluster_dns: Vec<IpAddr>,
     /// DNS domain of the cluster
     #[arg(long, default_value = DEFAULT_CLUSTER_DOMAIN, value_name = "DOMAIN", help_heading = "Networking")]
     pub(crate) cluster_domain: String,
@@ -84,7 +87,7 @@ pub(crate) struct ServerArgs {
     #[arg(long, switch = false, help_heading = "High availability")]
     pub(crate) cluster_init: bool,
     /// URL of a server whose cluster to join, e.g. https://HOST:6443
-    #[arg(long, requires = "token", value_name = "URL", help_heading = "High availability")]
+    #[arg(long, value_name = "URL", help_heading = "High availability")]
     pub(crate) server: Option<String>,
     /// Join token from `isopod token create`, or a secret of your own, of at least 16 characters, with which servers and
     /// agents may join; @FILE reads it from a file
@@ -141,9 +144,13 @@ pub(crate) struct ServerArgs {
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(value_name = "LIST", help_heading = "Controllers")]
     pub(crate) controllers: Vec<String>,
-    /// Built-in components to switch off, by the names of their counterparts in k3s
+    /// Built-in components to switch off, by the names of their counterparts in k3s: traefik, servicelb, local-storage,
+    /// coredns, metrics-server or runtimes
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Controllers")]
-    pub(crate) disable: Vec<PackagedComponent>,
+    pub(crate) disable: Vec<String>,
+    /// Do not run the scheduler
+    #[arg(long, switch = false, help_heading = "Controllers")]
+    pub(crate) disable_scheduler: bool,
     /// Flag for the API server, as NAME=VALUE; can be repeated
     #[arg(long, allow_hyphen_values = true, value_name = "FLAG", help_heading = "Component flags")]
     pub(crate) kube_apiserver_arg: Vec<String>,

@@ -211,7 +211,8 @@ fn an_invalid_setting_is_reported_with_its_line_and_key() {
         ("node-name: n\ncluster-cidr: x", ": line 2: cluster-cidr: \"x\" is not a CIDR"),
         ("node-name: n\nserver: https://a", ": line 2: server and --token must be specified together"),
         ("node-name: n\nservice-cidr: x", ": line 2: service-cidr: \"x\" is not a CIDR"),
-        ("node-name: n\nflannel-iface: eth1", ": line 2: flannel-iface is not supported: use --node-ip"),
+        ("node-name: n\nflannel-iface: none0", ": line 2: flannel-iface: none0 has no address"),
+        ("node-name: n\ndocker: true", ": line 2: docker is not supported: run cri-dockerd"),
         ("node-name: n\ntoken: 12345", ": line 2: token: not a join token"),
         ("node-name: n\ncluster-dns: 10.43.0.1", ": line 2: cluster-dns 10.43.0.1 must be"),
         ("node-name: n\ndata-dir: ''", ": line 2: data-dir: "),
@@ -244,6 +245,51 @@ fn the_configuration_file_of_k3s_works() -> Result<()> {
     let tuning = format!("{:?}", config.kubelet.tuning);
     assert!(tuning.contains("\"/r\"") && tuning.contains("nodefs.available<1%"), "{tuning}");
     assert!(matches!(&config.notes[..], [note] if note.contains(": line 9: pause-image has no effect: ")));
+    Ok(())
+}
+
+#[test]
+fn values_are_read_as_loosely_as_in_k3s() -> Result<()> {
+    let text = "node-name: Kitchen-Pi\ntls-san+: [a.example]\ntoken: ''\nserver: ''\nbind-address: ''\n\
+                disable-agent: 1\ncluster-domain: [a.local, b.local]\ndisable: 'traefik, servicelb, shop'\n\
+                cluster-dns: 10.43.0.53,fd43::a\ni: 192.0.2.1\netcd-snapshot-retention: 3\n";
+    let config = Config::load(with_file(text, &[])?)?;
+    assert_eq!((config.node_name.as_str(), config.flags.cluster_domain.as_str()), ("kitchen-pi", "b.local"));
+    assert_eq!(config.flags.tls_san, ["a.example"]);
+    assert!(!config.agent && !config.flags.ingress && config.join.is_none());
+    assert_eq!(config.flags.controllers, ["-service-lb-controller", "*"]);
+    assert_eq!(
+        [config.dns_service_ip(), config.node_ip()].map(|ip| ip.to_string()),
+        ["10.43.0.53", "192.0.2.1"]
+    );
+    assert_eq!(config.flags.snapshots.schedule(Path::new("/d"))?.map(|schedule| schedule.keep), Some(3));
+    assert!(config.notes[0].starts_with("--disable shop has no effect") && config.notes.len() == 2);
+    Ok(())
+}
+
+#[test]
+fn drop_ins_replace_keys_unless_these_end_in_a_plus() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    std::fs::create_dir(directory.path().join("config.yaml.d"))?;
+    for (name, text) in [
+        ("config.yaml", "tls-san: a\nnode-label: [a=b]\ndisable: [traefik]\nresolv-conf: /r\nhttps-port: 1"),
+        ("config.yaml.d/1.yaml", "tls-san+: [b]\nnode-labels: [c=d]\ndisable: []\nkubelet-arg: v=2"),
+        ("config.yaml.d/2.yml", "tls-san+: c\nhttps-port: 2"),
+        ("config.yaml.d/3.txt", "https-port: 3"),
+    ] {
+        std::fs::write(directory.path().join(name), text)?;
+    }
+    let config = format!("--config={}", directory.path().join("config.yaml").display());
+    let want = "--https-port=2 --kubelet-arg=v=2 --kubelet-arg=resolv-conf=/r --node-labels=c=d --tls-san=a \
+                --tls-san=b --tls-san=c";
+    assert_eq!(merge(parse(&[&config]))?.values.arguments().join(" ".as_ref()), want);
+    let notes = merge(parse(&[config.as_str(), "--tls-san=d"]))?.notes;
+    let want = "2.yml: line 1: tls-san+ has no effect: --tls-san on the command line replaces it";
+    assert!(matches!(&notes[..], [note] if note.ends_with(want)), "{notes:?}");
+
+    let mut notes = Vec::new();
+    config_file::merge_agent(parse::<AgentArgs>(&[&config]), &mut notes)?;
+    assert!(notes.len() == 2 && notes[0].ends_with("https-port has no effect: it applies only to servers"));
     Ok(())
 }
 

@@ -27,6 +27,23 @@ pub fn document(path: &Path) -> Result<Document> {
     Document::parse(&flag_file::bytes(CONFIG, path)?).with_context(|| invalid(path))
 }
 
+/// The directory with the drop-ins of a file.
+pub fn drop_in_directory(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".d");
+    name.into()
+}
+
+/// The file and its drop-ins, in the order in which they apply. The file may be missing if it has a drop-in directory.
+pub fn with_drop_ins(path: &Path) -> Result<Vec<PathBuf>> {
+    let directory = drop_in_directory(path);
+    if !directory.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let drop_ins = flag_file::files(CONFIG, &directory, &["yaml", "yml", "YAML", "YML"])?;
+    Ok(path.exists().then(|| path.to_owned()).into_iter().chain(drop_ins).collect())
+}
+
 /// Adds the document's values to those of the command line, and passes the result to `parse`.
 pub fn merge_document<A: Args>(
     given: FlagValues,

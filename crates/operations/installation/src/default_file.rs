@@ -7,8 +7,7 @@
 use crate::directories::DATA_DIR;
 use anyhow::{Result, ensure};
 use clap::Command;
-use isopod_api::yaml::Document;
-use isopod_cli::flag_file;
+use isopod_cli::config_file::{document, drop_in_directory, with_drop_ins};
 use isopod_cli::flags::FlagValues;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -42,13 +41,18 @@ impl Default for DefaultFile<'_> {
 impl DefaultFile<'_> {
     /// The file's directories, if it applies to a command with this `--data-dir`.
     fn directories(&self, given: Option<&Path>) -> Option<DirectoryKeys> {
-        if given.is_some_and(|given| given != self.data_dir) || !self.file.exists() {
+        let exists = self.file.exists() || drop_in_directory(self.file).is_dir();
+        if given.is_some_and(|given| given != self.data_dir) || !exists {
             return None;
         }
         // An invalid file is reported by the commands that read all of it.
-        let document =
-            flag_file::bytes("config", self.file).ok().and_then(|bytes| Document::parse(&bytes).ok());
-        let keys: DirectoryKeys = document.and_then(|document| document.to().ok()).unwrap_or_default();
+        let mut keys = DirectoryKeys::default();
+        for file in with_drop_ins(self.file).unwrap_or_default() {
+            let later: DirectoryKeys =
+                document(&file).ok().and_then(|document| document.to().ok()).unwrap_or_default();
+            keys.data_dir = later.data_dir.or(keys.data_dir);
+            keys.run_dir = later.run_dir.or(keys.run_dir);
+        }
         let is_moved = keys.data_dir.as_deref().is_some_and(|named| named != self.data_dir);
         let is_in_use = || IN_USE.iter().any(|entry| self.data_dir.join(entry).exists());
         (!is_moved || given.is_none() && !is_in_use()).then_some(keys)

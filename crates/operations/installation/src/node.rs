@@ -21,6 +21,13 @@ pub fn hostname() -> Result<String> {
     Ok(name.to_string_lossy().trim().to_lowercase())
 }
 
+/// Parses a flag that names a node. As in the kubelet, the name is trimmed and lower-cased; one that is invalid even then
+/// stays as it was typed, for the error that follows.
+pub fn node_name(text: &str) -> Result<String, std::convert::Infallible> {
+    let name = text.trim().to_lowercase();
+    Ok(if isopod_api::names::is_dns1123_subdomain(&name).is_empty() { name } else { text.to_owned() })
+}
+
 /// The external runtime that the node has used since the last `isopod down`.
 pub fn external_runtime(data_dir: &Path) -> Option<String> {
     std::fs::read_to_string(data_dir.join(ENDPOINT_FILE)).ok()

@@ -3,7 +3,7 @@
 use crate::objects::Component;
 use anyhow::Result;
 use isopod_client::SystemClock;
-use isopod_component_server::{Delegated, Endpoint, ExtraMetrics, Memory};
+use isopod_component_server::{Delegated, Endpoint, ExtraPage, Memory};
 use isopod_pki::tls::{ClientTrust, Clients, server_config_with};
 use rustls::ServerConfig;
 use std::net::{IpAddr, SocketAddr};
@@ -34,14 +34,14 @@ impl Credentials {
         &self,
         component: Component,
         client: kube::Client,
-        resources: Option<ExtraMetrics>,
+        page: Option<ExtraPage>,
     ) -> Arc<Endpoint> {
         Arc::new(Endpoint {
             target: component.target,
             tls: component.has_tls().then(|| self.tls.clone()),
             delegated: Delegated::new(client, Some(self.clients.clone()), Memory::default()),
             clock: Arc::new(SystemClock),
-            resources,
+            page,
         })
     }
 }
@@ -53,17 +53,26 @@ pub(super) struct Listener {
     endpoint: Arc<Endpoint>,
     open: Option<DropGuard>,
     has_warned: bool,
+    /// The component listens on this address itself.
+    is_covered: bool,
 }
 
 impl Listener {
     /// A closed port.
     pub(super) fn new(component: Component, ip: IpAddr, endpoint: Arc<Endpoint>) -> Self {
-        Self { component, ip, endpoint, open: None, has_warned: false }
+        Self { component, ip, endpoint, open: None, has_warned: false, is_covered: false }
+    }
+
+    /// Counts the port as open if it is part of the address on which the component listens itself.
+    pub(super) fn beside(self, own: Option<SocketAddr>) -> Self {
+        let has_ip = |ip: IpAddr| ip == self.ip || ip.is_unspecified() && (ip.is_ipv6() || self.ip.is_ipv4());
+        let is_covered = own.is_some_and(|own| own.port() == self.component.port && has_ip(own.ip()));
+        Self { is_covered, ..self }
     }
 
     /// Opens the port unless it is open, and returns whether it is. A port that is in use is only logged.
     pub(super) async fn open(&mut self) -> bool {
-        if self.open.is_some() {
+        if self.open.is_some() || self.is_covered {
             return true;
         }
         let (component, address) = (self.component.name, SocketAddr::new(self.ip, self.component.port));

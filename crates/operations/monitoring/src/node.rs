@@ -10,7 +10,7 @@ use isopod_api::keys::METRICS_TARGETS;
 use isopod_client::{Informers, Scope};
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::api::{Api, Patch, PatchParams};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -22,8 +22,8 @@ pub struct Config<'a> {
     pub name: &'a str,
     /// The primary node IP.
     pub ip: IpAddr,
-    /// Whether the node runs kube-proxy.
-    pub has_proxy: bool,
+    /// Where kube-proxy serves its metrics itself; `None` if the node does not run it.
+    pub proxy: Option<SocketAddr>,
     /// The kubelet's serving certificate and client CA, which the metrics ports use too.
     pub tls: &'a isopod_kubelet::Tls,
     /// The TLS versions and cipher suites to serve.
@@ -39,10 +39,11 @@ pub fn start(
     shutdown: &CancellationToken,
 ) -> Result<()> {
     let (credentials, ip) = (Credentials::new(config.tls, config.tls_options)?, config.ip);
-    let components = config.has_proxy.then_some(PROXY).into_iter().chain([DNS]);
+    let components = config.proxy.map(|_| PROXY).into_iter().chain([DNS]);
     let listeners = components
         .filter(|_| objects::is_publishable(ip))
         .map(|component| Listener::new(component, ip, credentials.endpoint(component, client.clone(), None)))
+        .map(|listener| listener.beside(config.proxy))
         .collect();
     let follow = follow(config.name.to_owned(), ip, listeners, Api::all(client), informers);
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(follow));

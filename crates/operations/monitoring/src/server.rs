@@ -4,12 +4,14 @@ use crate::listener::{self, Credentials, Listener, RETRY};
 use crate::objects::{self, CONTROLLER_MANAGER, Component, NAMESPACE, Observed, PROXY, SCHEDULER};
 use anyhow::Result;
 use isopod_client::{Change, Informer, Informers, Scope};
-use isopod_component_server::ExtraMetrics;
+use isopod_component_server::query::query_pairs;
+use isopod_component_server::{ExtraPage, PageRenderer};
+use isopod_controller_manager::OwnerGraph;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind, PartialObjectMeta};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -36,26 +38,35 @@ pub struct Config<'a> {
     pub admin: kube::Client,
     /// The scheduler's informers, which have its identity.
     pub scheduler: Informers,
+    /// The garbage collector's graph.
+    pub owner_graph: OwnerGraph,
+    /// Where flags make the scheduler listen itself, instead of on loopback.
+    pub scheduler_address: Option<SocketAddr>,
+    /// The same for the controller manager.
+    pub controller_manager_address: Option<SocketAddr>,
 }
 
 /// Runs in the background until `shutdown`. `informers` are the controller manager's.
 pub fn start(config: Config<'_>, informers: &Informers, shutdown: &CancellationToken) -> Result<()> {
     let credentials = Credentials::new(config.tls, config.tls_options)?;
-    let endpoints = [
+    let (mut loopback, mut published) = (Vec::new(), Vec::new());
+    for (component, client, page, own) in [
+        (SCHEDULER, config.scheduler.client(), resources(config.scheduler), config.scheduler_address),
         (
-            SCHEDULER,
-            credentials.endpoint(SCHEDULER, config.scheduler.client(), Some(resources(config.scheduler))),
+            CONTROLLER_MANAGER,
+            informers.client(),
+            owner_graph(config.owner_graph),
+            config.controller_manager_address,
         ),
-        (CONTROLLER_MANAGER, credentials.endpoint(CONTROLLER_MANAGER, informers.client(), None)),
-    ];
-    let on = |ip| -> Vec<Listener> {
-        endpoints
-            .iter()
-            .map(|(component, endpoint)| Listener::new(*component, ip, endpoint.clone()))
-            .collect()
-    };
-    let mut loopback = on(Ipv4Addr::LOCALHOST.into());
-    let published = if objects::is_publishable(config.ip) { on(config.ip) } else { Vec::new() };
+    ] {
+        let endpoint = credentials.endpoint(component, client, Some(page));
+        if own.is_none() {
+            loopback.push(Listener::new(component, Ipv4Addr::LOCALHOST.into(), endpoint.clone()));
+        }
+        if objects::is_publishable(config.ip) {
+            published.push(Listener::new(component, config.ip, endpoint).beside(own));
+        }
+    }
     let definitions = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     let monitors = Scope::fields(&format!("metadata.name={MONITORS}"));
     let publisher = Publisher {
@@ -77,11 +88,22 @@ pub fn start(config: Config<'_>, informers: &Informers, shutdown: &CancellationT
 }
 
 /// The scheduler's `/metrics/resources`.
-pub fn resources(informers: Informers) -> ExtraMetrics {
-    Arc::new(move || {
+pub fn resources(informers: Informers) -> ExtraPage {
+    let render: PageRenderer = Arc::new(move |_: &str| {
         let metrics = isopod_scheduler::resource_metrics(&informers);
         Box::pin(async move { tokio::time::timeout(RETRY, metrics).await.ok() })
-    })
+    });
+    ExtraPage { path: "/metrics/resources", content_type: isopod_metrics::CONTENT_TYPE, render }
+}
+
+/// The garbage collector's graph in Graphviz's format, or the part that is connected to each `uid` in the query.
+pub fn owner_graph(graph: OwnerGraph) -> ExtraPage {
+    let render: PageRenderer = Arc::new(move |query: &str| {
+        let uids = query_pairs(query).filter(|(key, _)| key == "uid").map(|(_, uid)| uid);
+        Box::pin(std::future::ready(graph.dot(&uids.collect::<Vec<_>>())))
+    });
+    let path = "/debug/controllers/garbage-collector-controller/graph";
+    ExtraPage { path, content_type: "text/vnd.graphviz", render }
 }
 
 struct Publisher {

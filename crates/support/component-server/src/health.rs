@@ -35,8 +35,18 @@ const CONNECTIONS_MAX: usize = 256;
 /// A client must finish its handshake, and its headers, within this time.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Renders metrics that have a path of their own.
-pub type ExtraMetrics = Arc<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
+/// Renders a page for a query string; `None` while it is unavailable.
+pub type PageRenderer = Arc<dyn Fn(&str) -> BoxFuture<'static, Option<String>> + Send + Sync>;
+
+/// A page that only one component has, such as the scheduler's `/metrics/resources`.
+pub struct ExtraPage {
+    /// Its path.
+    pub path: &'static str,
+    /// Its media type.
+    pub content_type: &'static str,
+    /// Its content.
+    pub render: PageRenderer,
+}
 
 /// What a component serves, and to whom.
 pub struct Endpoint {
@@ -48,8 +58,8 @@ pub struct Endpoint {
     pub delegated: Delegated,
     /// Expires cached decisions.
     pub clock: Arc<dyn Clock>,
-    /// `/metrics/resources`, which is unavailable while this gives `None`.
-    pub resources: Option<ExtraMetrics>,
+    /// The component's own page.
+    pub page: Option<ExtraPage>,
 }
 
 /// Serves the component's health and metrics until `shutdown`.
@@ -133,6 +143,17 @@ impl Endpoint {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed\n");
         }
+        if let Some(page) = self.page.as_ref().filter(|page| page.path == path) {
+            let Some(body) = (page.render)(request.uri().query().unwrap_or_default()).await else {
+                return text(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "the component has no data for this page yet\n",
+                );
+            };
+            let (mut response, kind) = (text(StatusCode::OK, body), page.content_type);
+            response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(kind));
+            return response;
+        }
         let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
         match path {
             "/healthz" | "/livez" | "/readyz" | "/healthz/ping" | "/livez/ping" | "/readyz/ping" => {
@@ -140,13 +161,6 @@ impl Endpoint {
                 text(StatusCode::OK, "ok")
             }
             "/metrics" => text(StatusCode::OK, self.target.render()),
-            "/metrics/resources" => match &self.resources {
-                Some(render) => match render().await {
-                    Some(metrics) => text(StatusCode::OK, metrics),
-                    None => text(StatusCode::SERVICE_UNAVAILABLE, "pods are not synced yet\n"),
-                },
-                None => not_found(),
-            },
             _ => {
                 let accept =
                     request.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
@@ -231,7 +245,7 @@ mod tests {
         let endpoint = Endpoint {
             target: Target::Scheduler,
             tls: None,
-            resources: None,
+            page: None,
             delegated: Delegated::new(api_server(Arc::default()), None, Memory::default()),
             clock: Arc::new(ManualClock::new(Timestamp::UNIX_EPOCH)),
         };
@@ -246,7 +260,7 @@ mod tests {
         let server = Endpoint {
             target: Target::Scheduler,
             tls: None,
-            resources: None,
+            page: None,
             delegated: Delegated::new(api_server(asked.clone()), None, Memory::default()),
             clock: clock.clone(),
         };

@@ -13,5 +13,5 @@ mod recent;
 pub mod zpages;
 
 pub use delegated::{Action, AuthenticationError, Delegated, Memory};
-pub use health::{Endpoint, ExtraMetrics, serve};
+pub use health::{Endpoint, ExtraPage, PageRenderer, serve};
 pub use introspection::introspect;

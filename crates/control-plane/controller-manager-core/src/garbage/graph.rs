@@ -3,6 +3,8 @@
 //! It has a node for every object of the cluster, so nodes share what they have in common: kind and namespace, the
 //! owner references of siblings, and the text of a UID.
 
+mod dot;
+
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 

@@ -75,7 +75,7 @@ enum Retry {
 }
 
 struct Collector {
-    graph: Mutex<Graph>,
+    graph: Arc<Mutex<Graph>>,
     delete: WorkQueue<String>,
     orphan: WorkQueue<String>,
     absent: Mutex<AbsentOwnerCache>,
@@ -95,7 +95,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     Some(Box::pin(async move {
         let (warnings, mut warned) = mpsc::channel(WARNINGS_MAX);
         let collector = Arc::new(Collector {
-            graph: Mutex::default(),
+            graph: context.config.owner_graph.renew(),
             delete: WorkQueue::new("garbage_collector_attempt_to_delete"),
             orphan: WorkQueue::new("garbage_collector_attempt_to_orphan"),
             absent: Mutex::default(),

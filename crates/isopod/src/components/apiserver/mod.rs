@@ -2,14 +2,15 @@
 
 mod etcd_overrides;
 pub(crate) mod oidc_flags;
+mod settings;
+
+pub(crate) use settings::Settings;
 
 use super::envtest::Components;
 use super::serving_certificate::CertificateSource;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use etcd_overrides::EtcdOverride;
-use isopod_apiserver::authn::{IdentityHeaders, ServiceAccountTokens};
-use isopod_apiserver::egress::Egress;
+use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_apiserver::{ApiServer, Controllers};
 use isopod_cli::flags::ParsedFlags;
 use isopod_cli::tls_files::{self, TlsFile, etcd_client};
@@ -23,16 +24,12 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Upstream's flags that are supported.
+/// Upstream's flags that are supported. One that a server can honor too belongs in [`Settings`] or `ApiFlags`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Flags {
     /// URLs of the etcd servers
     #[arg(long, value_delimiter = ',', required = true, value_name = "URL", help_heading = "etcd")]
     etcd_servers: Vec<String>,
-    /// Other etcd clusters for built-in resources, each as GROUP/RESOURCE#URL;URL, e.g. /events#https://192.0.2.20:2379
-    #[arg(long, value_delimiter = ',', value_parser = EtcdOverride::parse)]
-    #[arg(value_name = "LIST", help_heading = "etcd")]
-    etcd_servers_overrides: Vec<EtcdOverride>,
     /// CA bundle that verifies etcd's serving certificate
     #[arg(long, value_name = "FILE", help_heading = "etcd")]
     etcd_cafile: Option<PathBuf>,
@@ -42,9 +39,6 @@ pub(crate) struct Flags {
     /// Private key for --etcd-certfile
     #[arg(long, value_name = "FILE", help_heading = "etcd")]
     etcd_keyfile: Option<PathBuf>,
-    /// Prefix of all keys in etcd
-    #[arg(long, default_value = "/registry", value_name = "PREFIX", help_heading = "etcd")]
-    etcd_prefix: String,
     /// IP address to listen on
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::UNSPECIFIED))]
     #[arg(value_name = "IP", help_heading = "Serving")]
@@ -55,9 +49,6 @@ pub(crate) struct Flags {
     /// IP address at which the cluster reaches this API server [default: --bind-address, else the node's address]
     #[arg(long, value_name = "IP", help_heading = "Serving")]
     advertise_address: Option<IpAddr>,
-    /// Host name in the URLs that discovery publishes [default: --advertise-address]
-    #[arg(long, value_name = "HOST", help_heading = "Serving")]
-    external_hostname: Option<String>,
     /// Serving certificate [default: from --cert-dir, else self-signed and not stored]
     #[arg(long, requires = "tls_private_key_file", value_name = "FILE", help_heading = "Serving")]
     tls_cert_file: Option<PathBuf>,
@@ -73,25 +64,6 @@ pub(crate) struct Flags {
     /// CA bundle that verifies the client certificates of front proxies
     #[arg(long, value_name = "FILE", help_heading = "Aggregation layer")]
     requestheader_client_ca_file: Option<PathBuf>,
-    /// Common names allowed in the client certificates of front proxies [default: any]
-    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Aggregation layer")]
-    requestheader_allowed_names: Vec<String>,
-    /// Request headers in which a front proxy passes the user name
-    #[arg(long, value_delimiter = ',', default_value = "X-Remote-User")]
-    #[arg(value_name = "LIST", help_heading = "Aggregation layer")]
-    requestheader_username_headers: Vec<String>,
-    /// Request headers in which a front proxy passes the user's UID
-    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Uid")]
-    #[arg(value_name = "LIST", help_heading = "Aggregation layer")]
-    requestheader_uid_headers: Vec<String>,
-    /// Request headers in which a front proxy passes the user's groups
-    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Group")]
-    #[arg(value_name = "LIST", help_heading = "Aggregation layer")]
-    requestheader_group_headers: Vec<String>,
-    /// Prefixes of the request headers in which a front proxy passes extra user attributes
-    #[arg(long, value_delimiter = ',', default_value = "X-Remote-Extra-")]
-    #[arg(value_name = "LIST", help_heading = "Aggregation layer")]
-    requestheader_extra_headers_prefix: Vec<String>,
     /// Client certificate presented to extension API servers, signed by the CA in --requestheader-client-ca-file
     #[arg(long, requires = "proxy_client_key_file", value_name = "FILE", help_heading = "Aggregation layer")]
     proxy_client_cert_file: Option<PathBuf>,
@@ -103,15 +75,6 @@ pub(crate) struct Flags {
         help_heading = "Aggregation layer"
     )]
     proxy_client_key_file: Option<PathBuf>,
-    /// EgressSelectorConfiguration file: a proxy for traffic to kubelets, webhooks and other endpoints in the cluster
-    /// [default: direct connections]
-    #[arg(long, value_name = "FILE", help_heading = "Networking")]
-    egress_selector_config_file: Option<PathBuf>,
-    /// Accepted for compatibility; requests to extension API servers are always routed to Service endpoints
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(default_value_t = true, action = clap::ArgAction::Set)]
-    #[arg(value_name = "BOOL", help_heading = "Aggregation layer")]
-    enable_aggregator_routing: bool,
     /// Allow anonymous requests to the health, version and issuer discovery endpoints [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Authentication")]
@@ -139,20 +102,12 @@ pub(crate) struct Flags {
     /// CA bundle that verifies kubelet serving certificates, which are always verified [default: --client-ca-file]
     #[arg(long, value_name = "FILE", help_heading = "Kubelet connections")]
     kubelet_certificate_authority: Option<PathBuf>,
-    /// How long to retain events
-    #[arg(long, default_value = "1h", value_parser = isopod_api::duration::parse)]
-    #[arg(value_name = "DURATION", help_heading = "API server")]
-    event_ttl: std::time::Duration,
-    /// Accepted for compatibility; false has no effect and is logged, since Pod Security admission decides whether
-    /// privileged containers are allowed
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(default_value_t = true, action = clap::ArgAction::Set)]
-    #[arg(value_name = "BOOL", help_heading = "Admission")]
-    allow_privileged: bool,
     /// Serve a test: enable only upstream's default admission plugins, and also run the listed components: all,
     /// controllers, scheduler, nodes, nodes=N, or controllers by name
     #[arg(long, value_parser = Components::parse, value_name = "LIST", help_heading = "API server")]
     envtest: Option<Components>,
+    #[command(flatten)]
+    settings: Settings,
     #[command(flatten)]
     oidc: oidc_flags::OidcFlags,
     #[command(flatten)]
@@ -178,26 +133,14 @@ fn tokens(flags: &Flags, external_address: &str) -> Result<ServiceAccountTokens>
     Ok(tokens)
 }
 
-/// Adds `port` to a host name or IP address, unless it has a port.
-fn with_port(host: &str, port: u16) -> String {
-    match host.parse::<IpAddr>() {
-        Ok(address) => SocketAddr::new(address, port).to_string(),
-        Err(_) if host.contains(':') => host.to_owned(),
-        Err(_) => format!("{host}:{port}"),
-    }
-}
-
 fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
     let first = *flags.service_cluster_ip_range.first().context("--service-cluster-ip-range is empty")?;
     let mut config = isopod_apiserver::Config::new(address, flags.secure_port, first);
     config.service_cidrs.clone_from(&flags.service_cluster_ip_range);
-    let external = flags.external_hostname.as_deref().filter(|host| !host.is_empty());
-    config.external_address = external.map(|host| with_port(host, flags.secure_port));
+    flags.settings.apply(&mut config)?;
     let hostname = nix::unistd::gethostname().context("failed to read the hostname")?;
     config.hostname = Some(hostname.to_string_lossy().into_owned());
     config.node_ports = flags.service_node_port_range.clone();
-    config.storage_prefix = flags.etcd_prefix.trim_matches('/').to_owned();
-    config.event_ttl_seconds = u32::try_from(flags.event_ttl.as_secs()).context("--event-ttl")?;
     let file = |flag, path: &Option<PathBuf>| path.as_deref().map(|path| TlsFile::new(flag, path));
     let trust = |flag, path: &Option<PathBuf>| {
         let path = path.as_deref().filter(|path| !super::is_empty(path));
@@ -206,13 +149,6 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
     config.authentication.client_ca = trust("client-ca-file", &flags.client_ca_file)?;
     config.authentication.front_proxy_ca =
         trust("requestheader-client-ca-file", &flags.requestheader_client_ca_file)?;
-    config.authentication.front_proxy_names.clone_from(&flags.requestheader_allowed_names);
-    config.authentication.front_proxy_headers = IdentityHeaders {
-        username: flags.requestheader_username_headers.clone(),
-        uid: flags.requestheader_uid_headers.clone(),
-        group: flags.requestheader_group_headers.clone(),
-        extra_prefix: flags.requestheader_extra_headers_prefix.clone(),
-    };
     if let (Some(cert), Some(key)) = (&flags.proxy_client_cert_file, &flags.proxy_client_key_file) {
         let key = TlsFile::new("proxy-client-key-file", key);
         config.proxy_client = Some(TlsFile::new("proxy-client-cert-file", cert).certificate(key)?);
@@ -230,15 +166,10 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
             (TlsFile::new("kubelet-client-certificate", cert), TlsFile::new("kubelet-client-key", key));
         config.kubelet_tls = Some(tls_files::to_kubelets(ca, cert, key)?);
     }
-    if let Some(path) = &flags.egress_selector_config_file {
-        let egress = Egress::parse(super::read("egress-selector-config-file", path)?.as_bytes());
-        config.egress =
-            egress.with_context(|| format!("--egress-selector-config-file: {}", path.display()))?;
-    }
     let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     config.controllers = Controllers::Apart {
-        scheduler: here(super::scheduler::PORT),
-        controller_manager: here(super::controller_manager::PORT),
+        scheduler: here(super::serving::SCHEDULER.port),
+        controller_manager: here(super::serving::CONTROLLER_MANAGER.port),
     };
     if let Some(issuers) = flags.oidc.issuers(&tokens.issuers())? {
         if flags.api.identity.authentication_config.is_some() {
@@ -286,9 +217,6 @@ async fn start(
 /// Runs the component.
 pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let (published, flags) = (flags.published(), flags.args);
-    if !flags.allow_privileged {
-        tracing::warn!("--allow-privileged=false has no effect: label namespaces for Pod Security instead");
-    }
     let address = SocketAddr::new(flags.bind_address, flags.secure_port);
     let listener = TcpListener::bind(address)
         .await
@@ -314,7 +242,7 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let client =
         async |servers: &[String]| etcd_client(servers, ca.as_deref(), cert.as_deref(), key.as_deref()).await;
     let store = client(&flags.etcd_servers).await?;
-    config.store_overrides = etcd_overrides::connect(&flags.etcd_servers_overrides, client).await?;
+    config.store_overrides = flags.settings.store_overrides(client).await?;
     let api = ApiServer::new(config.clone(), store).await.context("failed to start the API server")?;
     until_signal(async |shutdown| {
         let closing = CancellationToken::new();
@@ -349,14 +277,4 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
         Ok(())
     })
     .await
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn an_external_hostname_gets_the_port() {
-        let addresses =
-            ["api.example", "api.example:443", "fd00::1"].map(|host| super::with_port(host, 6443));
-        assert_eq!(addresses, ["api.example:6443", "api.example:443", "[fd00::1]:6443"]);
-    }
 }

@@ -4,7 +4,7 @@
 //! scheduler and simulated nodes use in-process clients.
 
 use crate::components::controller_manager::token_signer::Signer;
-use crate::control_plane::{component, controller_clients};
+use crate::identities::{component, controller_clients};
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};

@@ -11,15 +11,15 @@ pub(super) struct Features {
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Corruption checks")]
     feature_gates: Vec<String>,
     /// Compare data with the other members before serving clients; same as the InitialCorruptCheck feature gate
+    /// [default: false]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(default_value_t = false, action = ArgAction::Set)]
     #[arg(value_name = "BOOL", help_heading = "Corruption checks")]
-    experimental_initial_corrupt_check: bool,
-    /// Interval between the leader's corruption checks of all members; 0s disables them
+    experimental_initial_corrupt_check: Option<bool>,
+    /// Interval between the leader's corruption checks of all members; 0s disables them [default: 0s]
     #[arg(long, alias = "experimental-corrupt-check-time")]
-    #[arg(default_value = "0s", value_parser = isopod_api::duration::parse)]
+    #[arg(value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Corruption checks")]
-    corrupt_check_time: Duration,
+    corrupt_check_time: Option<Duration>,
     /// Compare the members' hashes after compactions; same as the CompactHashCheck feature gate
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(default_value_t = false, action = ArgAction::Set)]
@@ -71,9 +71,9 @@ const GATES: [Gate; 4] = [
 ];
 
 impl Features {
-    /// Whether a feature gate is enabled.
-    fn is_on(&self, name: &str) -> Result<bool> {
-        let mut on = false;
+    /// Whether a feature gate is enabled, if it is set.
+    fn is_on(&self, name: &str) -> Result<Option<bool>> {
+        let mut on = None;
         for pair in self.feature_gates.iter().filter(|pair| !pair.is_empty()) {
             let (gate, value) = crate::components::feature_gates::switch(pair)?;
             match GATES.iter().find(|known| known.name == gate) {
@@ -84,7 +84,7 @@ impl Features {
                 Some(Gate { fixed: Some(fixed), .. }) if *fixed != value => {
                     bail!("--feature-gates: {gate} is always {fixed}");
                 }
-                Some(_) if gate == name => on = value,
+                Some(_) if gate == name => on = Some(value),
                 Some(_) => {}
             }
         }
@@ -99,10 +99,12 @@ impl Features {
         if self.watch_progress_notify_interval.is_zero() {
             bail!("--watch-progress-notify-interval must be greater than 0s");
         }
-        config.initial_corrupt_check =
-            self.experimental_initial_corrupt_check || self.is_on("InitialCorruptCheck")?;
-        config.corrupt_check = self.corrupt_check_time;
-        let compacted = self.experimental_compact_hash_check_enabled || self.is_on("CompactHashCheck")?;
+        // Among booleans, true is the greatest and unset the least.
+        let initial = self.experimental_initial_corrupt_check.max(self.is_on("InitialCorruptCheck")?);
+        config.initial_corrupt_check = initial.unwrap_or(config.initial_corrupt_check);
+        config.corrupt_check = self.corrupt_check_time.unwrap_or(config.corrupt_check);
+        let compacted =
+            self.experimental_compact_hash_check_enabled || self.is_on("CompactHashCheck")? == Some(true);
         if compacted && self.compact_hash_check_time.is_zero() {
             bail!("--compact-hash-check-time must be greater than 0s");
         }

@@ -3,6 +3,8 @@
 mod features;
 mod tls;
 
+pub(crate) use tls::EtcdTlsFlags;
+
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_cli::tls_files::TlsFile;
@@ -14,10 +16,11 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// Upstream's flags that are supported.
+/// Upstream's flags that are supported. One that a server can honor too belongs in [`Settings`].
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Flags {
     /// Name of this member
@@ -33,9 +36,6 @@ pub(crate) struct Flags {
     /// Client URLs to advertise in the member list [default: --listen-client-urls]
     #[arg(long, value_delimiter = ',', value_name = "URL", help_heading = "Member")]
     advertise_client_urls: Vec<String>,
-    /// URLs to serve health and metrics on, over plain HTTP
-    #[arg(long, value_delimiter = ',', value_name = "URL", help_heading = "Member")]
-    listen_metrics_urls: Vec<String>,
     /// All members of the new cluster, or of the cluster being joined, as NAME=PEER_URL [default: only this member]
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Clustering")]
     initial_cluster: Vec<String>,
@@ -52,25 +52,6 @@ pub(crate) struct Flags {
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2380")]
     #[arg(value_name = "URL", help_heading = "Clustering")]
     initial_advertise_peer_urls: Vec<String>,
-    /// Interval between leader heartbeats, in milliseconds
-    #[arg(long, default_value_t = 100, value_name = "MS", help_heading = "Clustering")]
-    heartbeat_interval: u64,
-    /// Time without a heartbeat before a member starts an election, in milliseconds
-    #[arg(long, default_value_t = 1000, value_name = "MS", help_heading = "Clustering")]
-    election_timeout: u64,
-    /// Raft entries kept in memory for slow followers; a follower that needs older entries receives a snapshot
-    #[arg(long, default_value_t = 10_000, value_name = "N", help_heading = "Clustering")]
-    snapshot_count: usize,
-    /// Run a Raft pre-vote before an election
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(default_value_t = true, action = clap::ArgAction::Set)]
-    #[arg(value_name = "BOOL", help_heading = "Clustering")]
-    pre_vote: bool,
-    /// Reject membership changes that would cause a loss of quorum
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(default_value_t = true, action = clap::ArgAction::Set)]
-    #[arg(value_name = "BOOL", help_heading = "Clustering")]
-    strict_reconfig_check: bool,
     /// Certificate for peer traffic, used as both server and client certificate
     #[arg(long, value_name = "FILE", help_heading = "TLS")]
     peer_cert_file: Option<PathBuf>,
@@ -99,8 +80,6 @@ pub(crate) struct Flags {
     #[arg(default_value_t = false, action = clap::ArgAction::Set)]
     #[arg(value_name = "BOOL", help_heading = "TLS")]
     client_cert_auth: bool,
-    #[command(flatten)]
-    tls: tls::EtcdTlsFlags,
     /// Total size of keys and values above which writes are rejected; 0 means 2 GiB
     #[arg(long, default_value_t = 0, value_name = "BYTES", help_heading = "Storage and limits")]
     quota_backend_bytes: u64,
@@ -111,6 +90,37 @@ pub(crate) struct Flags {
     /// disables it
     #[arg(long, default_value = "0", value_name = "RETENTION", help_heading = "Storage and limits")]
     auto_compaction_retention: String,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// The settings that mean the same in a standalone and in an embedded etcd.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct Settings {
+    /// URLs to serve health and metrics on, over plain HTTP
+    #[arg(long, value_delimiter = ',', value_name = "URL", help_heading = "Member")]
+    listen_metrics_urls: Vec<String>,
+    /// Interval between leader heartbeats, in milliseconds
+    #[arg(long, default_value_t = 100, value_name = "MS", help_heading = "Clustering")]
+    heartbeat_interval: u64,
+    /// Time without a heartbeat before a member starts an election, in milliseconds
+    #[arg(long, default_value_t = 1000, value_name = "MS", help_heading = "Clustering")]
+    election_timeout: u64,
+    /// Raft entries kept in memory for slow followers; a follower that needs older entries receives a snapshot
+    #[arg(long, default_value_t = 10_000, value_name = "N", help_heading = "Clustering")]
+    snapshot_count: usize,
+    /// Run a Raft pre-vote before an election
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(value_name = "BOOL", help_heading = "Clustering")]
+    pre_vote: bool,
+    /// Reject membership changes that would cause a loss of quorum
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(default_value_t = true, action = clap::ArgAction::Set)]
+    #[arg(value_name = "BOOL", help_heading = "Clustering")]
+    strict_reconfig_check: bool,
+    #[command(flatten)]
+    pub(crate) tls: EtcdTlsFlags,
     /// Maximum size of a client request
     #[arg(long, default_value_t = 1_572_864, value_name = "BYTES", help_heading = "Storage and limits")]
     max_request_bytes: usize,
@@ -128,6 +138,28 @@ pub(crate) struct Flags {
     max_txn_ops: usize,
     #[command(flatten)]
     features: features::Features,
+}
+
+impl Settings {
+    /// Applies the flags, except those for TLS and metrics.
+    pub(crate) fn apply(&self, config: &mut isopod_etcd::Config) -> Result<()> {
+        config.heartbeat_interval = Duration::from_millis(self.heartbeat_interval);
+        config.election_timeout = Duration::from_millis(self.election_timeout);
+        config.pre_vote = self.pre_vote;
+        config.strict_reconfig_check = self.strict_reconfig_check;
+        config.catch_up_entries = self.snapshot_count;
+        config.max_request_bytes = self.max_request_bytes;
+        config.max_txn_ops = self.max_txn_ops;
+        config.bcrypt_cost = self.bcrypt_cost;
+        config.auth_token = auth_token(&self.auth_token)?;
+        config.auth_token_ttl = Duration::from_secs(self.auth_token_ttl);
+        self.features.apply(config)
+    }
+
+    /// Opens the ports of `--listen-metrics-urls`.
+    pub(crate) async fn metrics_listeners(&self) -> Result<Vec<TcpListener>> {
+        listen("listen-metrics-urls", &self.listen_metrics_urls, false).await
+    }
 }
 
 /// The address in a URL, and whether it asks for TLS.
@@ -153,7 +185,7 @@ fn auto_compaction(flags: &Flags) -> Result<isopod_etcd::AutoCompaction> {
     match flags.auto_compaction_mode.as_str() {
         // A bare number counts hours, as upstream has it.
         "periodic" => match text.parse::<u64>() {
-            Ok(hours) => Ok(AutoCompaction::Periodic(std::time::Duration::from_secs(hours * 3600))),
+            Ok(hours) => Ok(AutoCompaction::Periodic(Duration::from_secs(hours * 3600))),
             Err(_) => Ok(AutoCompaction::Periodic(isopod_api::duration::parse(text).with_context(bad)?)),
         },
         "revision" => Ok(AutoCompaction::Revision(text.parse().with_context(bad)?)),
@@ -286,12 +318,13 @@ pub(crate) fn with_environment(
 
 /// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
-    let auth_token = auth_token(&flags.auth_token)?;
-    let options = flags.tls.options()?;
+    let mut config = isopod_etcd::Config::new(&flags.data_dir);
+    flags.settings.apply(&mut config)?;
+    let options = flags.settings.tls.options()?;
     let tls = tls(&flags, &options)?;
     let listeners = isopod_etcd::Listeners {
         client: listen("listen-client-urls", &flags.listen_client_urls, tls.is_some()).await?,
-        metrics: listen("listen-metrics-urls", &flags.listen_metrics_urls, false).await?,
+        metrics: flags.settings.metrics_listeners().await?,
     };
     let peer_tls = peer_tls(&flags, &options)?;
     let peers = listen("listen-peer-urls", &flags.listen_peer_urls, peer_tls.is_some()).await?;
@@ -300,7 +333,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         bail!("--listen-peer-urls is required when --initial-cluster lists other members");
     }
     let bootstrap = bootstrap(&flags, peer_tls.as_ref()).await?;
-    let mut config = isopod_etcd::Config {
+    let config = isopod_etcd::Config {
         name: flags.name.clone(),
         client_urls: if flags.advertise_client_urls.is_empty() {
             flags.listen_client_urls.clone()
@@ -308,21 +341,10 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             flags.advertise_client_urls.clone()
         },
         peer_urls: flags.initial_advertise_peer_urls.clone(),
-        heartbeat_interval: std::time::Duration::from_millis(flags.heartbeat_interval),
-        election_timeout: std::time::Duration::from_millis(flags.election_timeout),
-        pre_vote: flags.pre_vote,
-        strict_reconfig_check: flags.strict_reconfig_check,
-        catch_up_entries: flags.snapshot_count,
         quota_bytes: flags.quota_backend_bytes,
         auto_compaction: auto_compaction(&flags)?,
-        max_request_bytes: flags.max_request_bytes,
-        max_txn_ops: flags.max_txn_ops,
-        bcrypt_cost: flags.bcrypt_cost,
-        auth_token,
-        auth_token_ttl: std::time::Duration::from_secs(flags.auth_token_ttl),
-        ..isopod_etcd::Config::new(&flags.data_dir)
+        ..config
     };
-    flags.features.apply(&mut config)?;
     let engine = isopod_etcd::open_member(config, bootstrap).context("failed to open the etcd store")?;
     until_signal(async |shutdown| {
         // Stopped last, since pending client requests may need the peers.
@@ -366,7 +388,8 @@ mod tests {
     #[test]
     fn flags_are_consistent() {
         CommandLine::command().debug_assert();
-        let flags = flags(&["--pre-vote=false", "--strict-reconfig-check", "--election-timeout", "500"]);
+        let flags =
+            flags(&["--pre-vote=false", "--strict-reconfig-check", "--election-timeout", "500"]).settings;
         assert!(!flags.pre_vote && flags.strict_reconfig_check);
         assert_eq!(flags.election_timeout, 500);
     }
@@ -389,7 +412,7 @@ mod tests {
                 .flags
         };
         let flags = line(&["etcd", "--listen-client-urls", "http://127.0.0.1:3"]);
-        assert_eq!((flags.name.as_str(), flags.pre_vote), ("b", false));
+        assert_eq!((flags.name.as_str(), flags.settings.pre_vote), ("b", false));
         assert_eq!(flags.listen_client_urls, ["http://127.0.0.1:3"]);
         assert_eq!(flags.data_dir, PathBuf::from("default.etcd"));
         assert_eq!(line(&["etcd", "--name=a"]).listen_client_urls.len(), 2);

@@ -6,7 +6,7 @@ use isopod_pki::{TlsOptions, TlsOptionsError};
 
 /// The flags.
 #[derive(Args, Debug, Clone)]
-pub(super) struct EtcdTlsFlags {
+pub(crate) struct EtcdTlsFlags {
     /// Minimum TLS version of the client and peer ports: TLS1.2 or TLS1.3
     #[arg(long, default_value = "TLS1.2", value_name = "VERSION", help_heading = "TLS")]
     tls_min_version: String,
@@ -18,7 +18,7 @@ pub(super) struct EtcdTlsFlags {
 
 impl EtcdTlsFlags {
     /// Checks the flags, and logs the suites that are not offered.
-    pub(super) fn options(&self) -> Result<TlsOptions> {
+    pub(crate) fn options(&self) -> Result<TlsOptions> {
         let invalid = || anyhow!("--tls-min-version: {:?} must be TLS1.2 or TLS1.3", self.tls_min_version);
         let version = match self.tls_min_version.as_str() {
             "" | "TLS1.2" => "VersionTLS12",

@@ -4,13 +4,12 @@
 //! which take precedence. The others are kept in a [`KubeletFile`]. Every field that has no effect yields a warning.
 
 use super::tuning::Tuning;
-use crate::components::upstream;
-use crate::flags::component_args;
+use crate::components::upstream::{self, arguments};
 use crate::flags::config_file::{self, NodeCommand};
 use crate::flags::{NodeFlags, TlsFlags};
 use anyhow::{Result, anyhow};
 use clap::{Arg, Args, Command};
-use isopod_cli::flags::{FlagValues, ParsedFlags};
+use isopod_cli::flags::{FlagValues, ParsedFlags, declarations};
 use isopod_cli::output::format_error;
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
@@ -22,18 +21,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const FLAG: &str = "kubelet-config";
-const CERTIFICATES: &str = "isopod issues and renews the kubelet's certificates";
-/// Flags of `isopod kubelet` that do not apply within a server or agent, and why.
-const NOT_APPLICABLE: [(&str, &str); 6] = [
-    ("client-ca-file", "the kubelet trusts the cluster's client CA"),
-    ("pod-cidr", "the control plane allocates pod CIDRs"),
-    ("rotate-certificates", CERTIFICATES),
-    ("rotate-server-certificates", CERTIFICATES),
-    ("tls-cert-file", CERTIFICATES),
-    ("tls-private-key-file", CERTIFICATES),
-];
 /// Flags of the kubelet, and their names in a server or agent.
 const RENAMED: [(&str, &str); 2] = [("port", "kubelet-port"), ("hostname-override", "node-name")];
+/// The flags whose files are converted to other flags.
+const FILES: [&str; 2] = ["config", "config-dir"];
 /// A server has these flags for the API server too, which the file must not affect.
 const TLS: [&str; 2] = ["tls-min-version", "tls-cipher-suites"];
 
@@ -78,15 +69,20 @@ fn kubelet_command() -> Command {
             text("pod-manifest-path"),
             text("port").value_parser(clap::value_parser!(u16)),
         ])
-        .args(NOT_APPLICABLE.map(|(name, _)| text(name)))
+        .args(upstream::embedded_flags("kubelet").into_iter().map(text))
+}
+
+/// The name that a flag of the kubelet has in a server or agent.
+fn renamed(name: &str) -> &str {
+    RENAMED.iter().find(|(own, _)| *own == name).map_or(name, |(_, flag)| *flag)
 }
 
 /// The file's fields and the `--kubelet-arg`s as flags of `isopod kubelet`.
 fn translate(path: Option<&OsString>, given: &[String]) -> Result<upstream::TranslatedArguments> {
     let mut line: Vec<OsString> = vec!["kubelet".into()];
     line.extend(path.into_iter().flat_map(|path| ["--config".into(), path.clone()]));
-    let given = given.iter().map(|argument| component_args::split(argument));
-    line.extend(given.clone().map(|(name, value)| format!("--{name}={value}").into()));
+    let given = arguments::words(given);
+    line.extend(given.iter().cloned());
     let mut translated = upstream::translate(&kubelet_command(), line, 1).map_err(|error| {
         let text = format_error(&error);
         match text.strip_prefix("--config") {
@@ -94,7 +90,7 @@ fn translate(path: Option<&OsString>, given: &[String]) -> Result<upstream::Tran
             None => anyhow!(text),
         }
     })?;
-    for (name, _) in given {
+    for (name, _) in given.iter().filter_map(|word| word.to_str()).map(arguments::split) {
         translated.locations.add(name, name, format!("--kubelet-arg {name}"));
     }
     Ok(translated)
@@ -122,26 +118,24 @@ impl KubeletFile {
         }
         let upstream::TranslatedArguments { arguments, mut notes, mut locations } = translate(path, given)?;
         let command = kubelet_command();
-        let kubelet_only = KubeletOnlyFlags::augment_args(Command::new("kubelet"));
+        let (kubelet_only, decided) =
+            (declarations::<KubeletOnlyFlags>(), upstream::embedded_flags("kubelet"));
         let (mut own, mut shared) = (FlagValues::default(), flags.values.clone());
         let fields = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix("--")?.split_once('='));
-        for (name, value) in fields.filter(|(name, _)| !["config", "config-dir"].contains(name)) {
-            if !command.get_arguments().any(|known| known.get_long() == Some(name)) {
-                return Err(component_args::unknown("kubelet", name));
-            }
-            let flag = RENAMED.iter().find(|(own, _)| *own == name).map_or(name, |(_, flag)| *flag);
-            let is_own = kubelet_only.get_arguments().any(|known| known.get_long() == Some(name));
-            if let Some((_, reason)) = NOT_APPLICABLE.iter().find(|(known, _)| *known == name) {
-                if !(name.starts_with("rotate-") && value == "true") {
-                    notes.push(locations.annotate(format!("--{name} has no effect: {reason}")));
-                }
+        for (given, value) in fields.filter(|(name, _)| !FILES.contains(name)) {
+            let name = upstream::own(&command, given).and_then(Arg::get_long);
+            let name = name.ok_or_else(|| arguments::unknown("kubelet", given))?;
+            let (flag, is_own) = (renamed(name), upstream::own(&kubelet_only, name).is_some());
+            let field = locations.annotate(format!("--{given}"));
+            if decided.contains(&name) {
+                upstream::check_embedded("kubelet", name, value, &field, &mut notes)?;
+                locations.remove(name);
             } else if flags.values.0.contains_key(flag) && (!is_own || TLS.contains(&name)) {
-                let field = locations.annotate(format!("--{name}"));
                 notes.push(format!("{field} has no effect: --{flag} takes precedence"));
                 locations.remove(name);
             } else {
                 let values = if is_own { &mut own } else { &mut shared };
-                values.0.insert(flag.to_owned(), vec![value.into()]);
+                values.0.entry(flag.to_owned()).or_default().push(value.into());
             }
         }
         let cluster_domain = locations.annotate("--cluster-domain".to_owned());
@@ -180,6 +174,7 @@ mod tests {
     use super::*;
     use crate::flags::ServerArgs;
     use crate::flags::tests::parse;
+    use std::collections::BTreeSet;
     use std::path::Path;
 
     /// The merged flags, the rest of the file, and its notes without the file's name.
@@ -243,5 +238,22 @@ mod tests {
             error.expect_err("endless").to_string(),
             "--kubelet-config: /dev/zero is larger than 4 MiB"
         );
+    }
+
+    /// A new flag of the standalone kubelet belongs in `Tuning` or `NodeFlags`, unless a server must decide it.
+    #[test]
+    fn every_flag_of_the_standalone_kubelet_has_a_destination_in_servers_and_agents() {
+        let names = |command: Command| -> BTreeSet<String> {
+            command.get_arguments().filter_map(Arg::get_long).map(str::to_owned).collect()
+        };
+        let standalone = names(declarations::<crate::components::kubelet::Flags>());
+        assert_eq!(names(kubelet_command()), standalone);
+        let (own, decided) = (names(declarations::<KubeletOnlyFlags>()), upstream::embedded_flags("kubelet"));
+        let commands =
+            [declarations::<ServerArgs>(), declarations::<crate::agent::command::AgentArgs>()].map(names);
+        for name in standalone.iter().map(String::as_str).filter(|name| !FILES.contains(name)) {
+            let is_shared = commands.iter().all(|command| command.contains(renamed(name)));
+            assert!(is_shared || own.contains(name) || decided.contains(&name), "--{name}");
+        }
     }
 }

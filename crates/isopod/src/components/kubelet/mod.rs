@@ -20,7 +20,7 @@ use isopod_client::Informers;
 use isopod_daemon::notify::feed_watchdog;
 use isopod_daemon::shutdown::{until_one_ends, until_signal};
 use isopod_installation::directories::RUN_DIR;
-use isopod_installation::node::hostname;
+use isopod_installation::node::{hostname, node_name};
 use isopod_kubelet::certificates::{self, Kubeconfigs};
 use isopod_kubelet::{Standalone, Tls};
 use isopod_pki::Leaf;
@@ -51,7 +51,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "DIR")]
     config_dir: Option<PathBuf>,
     /// Name of the node [default: the hostname]
-    #[arg(long, value_name = "NAME", help_heading = "Node")]
+    #[arg(long, value_parser = node_name, value_name = "NAME", help_heading = "Node")]
     hostname_override: Option<String>,
     /// IP addresses of this node [default: the address of the default route, else the first non-loopback address]
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Node")]

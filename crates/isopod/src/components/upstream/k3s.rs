@@ -3,7 +3,7 @@
 //! A flag that differs only by name is an alias of the declared one. Messages never repeat a value, since several of
 //! these flags take credentials.
 
-use super::table::{Handling, Table};
+use super::table::{Flag, Handling, Table};
 use anyhow::{Context, Result, bail};
 use clap::{Arg, Command};
 use isopod_api::boolean::parse_bool;
@@ -11,7 +11,7 @@ use std::ffi::OsString;
 
 const FLAGS: &str = include_str!("k3s.txt");
 /// The commands that take the flags of a server or an agent.
-pub(super) const COMMANDS: [&str; 4] = ["server", "agent", "up", "check"];
+pub(crate) const COMMANDS: [&str; 4] = ["server", "agent", "up", "check"];
 const SHORT_FLAGS: [(&str, &str); 7] = [
     ("c", "config"),
     ("d", "data-dir"),
@@ -21,6 +21,54 @@ const SHORT_FLAGS: [(&str, &str); 7] = [
     ("s", "server"),
     ("t", "token"),
 ];
+
+/// k3s's variables for servers and agents. Each has the flag that it sets, and the others that override it.
+const NODE_VARIABLES: [(&str, &[&str]); 7] = [
+    ("K3S_CONFIG_FILE", &["config"]),
+    ("K3S_DEBUG", &["debug", "log-level"]),
+    ("K3S_NODE_NAME", &["node-name"]),
+    ("K3S_RESOLV_CONF", &["resolv-conf"]),
+    ("K3S_TOKEN", &["token", "token-file"]),
+    ("K3S_TOKEN_FILE", &["token-file", "token"]),
+    ("K3S_URL", &["server"]),
+];
+/// The same for servers alone.
+const SERVER_VARIABLES: [(&str, &[&str]); 10] = [
+    ("K3S_AGENT_TOKEN", &["agent-token", "agent-token-file"]),
+    ("K3S_AGENT_TOKEN_FILE", &["agent-token-file", "agent-token"]),
+    ("K3S_CLUSTER_INIT", &["cluster-init"]),
+    ("K3S_DATASTORE_CAFILE", &["datastore-cafile", "etcd-cafile"]),
+    ("K3S_DATASTORE_CERTFILE", &["datastore-certfile", "etcd-certfile"]),
+    ("K3S_DATASTORE_ENDPOINT", &["datastore-endpoint", "etcd-servers"]),
+    ("K3S_DATASTORE_KEYFILE", &["datastore-keyfile", "etcd-keyfile"]),
+    ("K3S_KUBECONFIG_GROUP", &["write-kubeconfig-group"]),
+    ("K3S_KUBECONFIG_MODE", &["write-kubeconfig-mode"]),
+    ("K3S_KUBECONFIG_OUTPUT", &["write-kubeconfig"]),
+];
+
+/// The long name for a short one; any other name stays.
+pub(crate) fn long_name(name: &str) -> &str {
+    SHORT_FLAGS.iter().find(|(letter, _)| *letter == name).map_or(name, |(_, long)| *long)
+}
+
+/// Adds the flags that k3s's variables set, unless the command line has them. Its second word is the `command`.
+pub(crate) fn with_environment(
+    command: &str,
+    mut arguments: Vec<OsString>,
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Vec<OsString> {
+    let known = NODE_VARIABLES.iter().chain(SERVER_VARIABLES.iter().filter(|_| command != "agent"));
+    let given: Vec<&str> = arguments.iter().filter_map(|word| Some(split(word.to_str()?)?.0)).collect();
+    let setting = |(variable, value): (OsString, OsString)| {
+        let (_, flags) = known.clone().find(|(name, _)| variable == *name)?;
+        let mut setting = OsString::from(format!("--{}=", flags[0]));
+        setting.push(&value);
+        (!value.is_empty() && !flags.iter().any(|flag| given.contains(flag))).then_some(setting)
+    };
+    let settings: Vec<OsString> = variables.filter_map(setting).collect();
+    arguments.splice(2..2, settings);
+    arguments
+}
 
 /// A flag of isopod, and its value.
 type Setting = (&'static str, String);
@@ -67,6 +115,14 @@ fn equivalent(name: &str, value: &str) -> Option<Setting> {
         (_, "") => return None,
         ("token-file", _) => ("token", format!("@{value}")),
         ("agent-token-file", _) => ("agent-token", format!("@{value}")),
+        ("cluster-secret", _) => ("token", value.to_owned()),
+        ("no-deploy", _) => ("disable", value.to_owned()),
+        ("kube-controller-arg", _) => ("kube-controller-manager-arg", value.to_owned()),
+        // Only an agent lacks the flag.
+        ("bind-address", _) => ("kubelet-arg", format!("address={value}")),
+        ("etcd-snapshot-schedule-cron", _) => ("snapshot-schedule", value.to_owned()),
+        ("etcd-snapshot-retention", _) => ("snapshot-keep", value.to_owned()),
+        ("etcd-snapshot-dir", _) => ("snapshot-dir", value.to_owned()),
         ("debug", "true") => ("log-level", "debug".to_owned()),
         ("resolv-conf", _) => ("kubelet-arg", format!("resolv-conf={value}")),
         // Where k3s's containerd then looks for a plugin's configuration.
@@ -105,8 +161,9 @@ pub(super) fn translate(
             translated.push(word);
             continue;
         };
-        let declared = command.get_arguments().find(|flag| flag.get_long() == Some(name));
-        let Some(flag) = k3s.0.flag(name).filter(|_| declared.is_none()) else {
+        let declared = super::own(command, name);
+        let is_unset = |flag: &Flag<'_>| value == Some("") && flag.harmless.contains(&"");
+        let Some(flag) = k3s.0.flag(name).filter(|flag| declared.is_none() || is_unset(flag)) else {
             translated
                 .push(value.map_or_else(|| format!("--{name}"), |value| format!("--{name}={value}")).into());
             // Its value may look like a flag.
@@ -177,6 +234,8 @@ mod tests {
             ("--token-file /t --debug --secrets-encryption", "--token=@/t --log-level=debug"),
             ("--flannel-backend none --flannel-backend=vxlan --docker=0", "--cni-conf-dir=/etc/cni/net.d"),
             ("--kubelet-arg --v=2 -v 2", "--kubelet-arg --v=2 | k3s's --v has no effect: use --log-level"),
+            ("--etcd-snapshot-retention 3 --advertise-address=", "--snapshot-keep=3"),
+            ("--flannel-iface eth1 --no-deploy=traefik", "--flannel-iface eth1 --disable=traefik"),
             ("--datastore-endpoint=https://e:2379 --rootless", "--etcd-servers=https://e:2379 --rootless"),
         ] {
             assert_eq!(line("server", given).as_deref(), Ok(want));
@@ -185,10 +244,29 @@ mod tests {
             ("up", "--datastore-endpoint=mysql://u:hunter2@db", "(--etcd-servers)"),
             ("server", "--flannel-backend=wireguard-native", "to encrypt all of it"),
             ("agent", "--rootless", "only a single server"),
-            ("agent", "--flannel-iface", "--flannel-iface needs a value"),
+            ("agent", "--flannel-conf", "--flannel-conf needs a value"),
         ] {
             let error = line(command, given).expect_err(given);
             assert!(error.contains(want) && !error.contains("hunter2"), "{error}");
         }
+    }
+
+    #[test]
+    fn variables_supply_the_flags_that_are_not_given() {
+        let line = |line: &str| {
+            let variables = [
+                ("K3S_URL", "u"),
+                ("K3S_TOKEN", "t"),
+                ("K3S_CLUSTER_INIT", "1"),
+                ("K3S_NODE_NAME", ""),
+                ("X", "x"),
+            ];
+            let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+            let words: Vec<&str> = line.split(' ').collect();
+            with_environment(words[1], words.iter().map(OsString::from).collect(), variables)
+                .join(" ".as_ref())
+        };
+        assert_eq!(line("isopod agent"), "isopod agent --server=u --token=t");
+        assert_eq!(line("isopod up -s a --token-file f"), "isopod up --cluster-init=1 -s a --token-file f");
     }
 }

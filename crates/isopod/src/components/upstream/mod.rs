@@ -3,6 +3,7 @@
 //! Flags that an isopod component declares are left to it. The others are looked up in a table and removed from the
 //! command line before parsing. Configuration file fields are mapped to flags.
 
+pub(crate) mod arguments;
 mod file;
 pub(crate) mod k3s;
 mod syntax;
@@ -27,6 +28,8 @@ pub(crate) struct TranslatedArguments {
     /// The locations of flags that come from a configuration file.
     pub(crate) locations: SettingLocations,
 }
+
+const EMBEDDED: &str = include_str!("embedded.txt");
 
 /// Components that accept upstream's flags through the table.
 const COMPONENTS: [&str; 6] =
@@ -98,22 +101,27 @@ fn flag(word: &str) -> Option<(&str, Option<&str>)> {
 }
 
 /// The component's declared flag of that name.
-fn own<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+pub(crate) fn own<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|argument| {
         argument.get_long() == Some(name) || argument.get_all_aliases().is_some_and(|all| all.contains(&name))
     })
 }
 
-/// Handles a flag as the standalone `part` does, if that does not declare it either. Returns whether it knows the flag.
-pub(crate) fn check_flag(
+/// The flags of the standalone `part` that a server or agent decides itself.
+pub(crate) fn embedded_flags(part: &str) -> Vec<&'static str> {
+    Table::parse(EMBEDDED, part).names().collect()
+}
+
+/// Accepts, warns about or rejects one of the [`embedded_flags`]. Any other flag is an error.
+pub(crate) fn check_embedded(
     part: &str,
     name: &str,
     value: &str,
     named: &str,
     notes: &mut Vec<String>,
-) -> Result<bool> {
-    let flag = Table::of(part).flag(name);
-    flag.map_or(Ok(false), |flag| check_undeclared(&flag, named, value, notes).map(|()| true))
+) -> Result<()> {
+    let flag = Table::parse(EMBEDDED, part).flag(name).ok_or_else(|| arguments::unknown(part, name))?;
+    check_undeclared(&flag, named, value, notes)
 }
 
 /// Accepts, warns about or rejects a flag or field that isopod does not declare.

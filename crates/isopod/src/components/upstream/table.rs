@@ -65,6 +65,11 @@ impl<'a> Table<'a> {
         self.0.get(name).filter(|flag| !flag.name.starts_with('.')).cloned()
     }
 
+    /// The names of its flags.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'a str> {
+        self.0.keys().copied().filter(|name| !name.starts_with('.'))
+    }
+
     /// Looks up a field that has no flag, by its path or that of an ancestor.
     pub(super) fn field(&self, path: &str) -> Option<Flag<'a>> {
         let whole = format!(".{path}");
@@ -80,11 +85,7 @@ impl<'a> Table<'a> {
 }
 
 #[cfg(test)]
-impl<'a> Table<'a> {
-    pub(super) fn names(&self) -> impl Iterator<Item = &'a str> {
-        self.0.keys().copied().filter(|name| !name.starts_with('.'))
-    }
-
+impl Table<'_> {
     /// Whether the flag's entry is shared by several components, some of which may declare it.
     pub(super) fn is_shared(name: &str) -> bool {
         super::COMPONENTS.iter().filter(|part| Table::of(part).flag(name).is_some()).count() > 1
