@@ -11,6 +11,8 @@ use isopod_snapshot::s3::{Credentials, Location, Lookup};
 use isopod_snapshot::{Protection, SnapshotLocation, default_directory};
 use std::path::{Path, PathBuf};
 
+const DEFAULT_PROFILE: &str = "default";
+
 /// Flags for the snapshot location.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct LocationFlags {
@@ -43,7 +45,7 @@ pub(crate) struct LocationFlags {
     /// $AWS_SECRET_ACCESS_KEY]
     #[arg(long, requires = "s3_access_key", value_name = "KEY", help_heading = "Snapshot location")]
     s3_secret_key: Option<String>,
-    /// AWS credentials file; the "default" profile is used
+    /// AWS credentials file; the profile is $AWS_PROFILE or "default"
     #[arg(long, requires = "s3", conflicts_with = "s3_access_key")]
     #[arg(value_name = "FILE", help_heading = "Snapshot location")]
     s3_credentials_file: Option<PathBuf>,
@@ -109,9 +111,10 @@ pub(super) struct Bucket {
 impl Bucket {
     pub(super) fn place(self, credentials: Credentials) -> Result<SnapshotLocation> {
         let region = self.region.unwrap_or_else(|| "us-east-1".to_owned());
+        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         let read = |path: PathBuf| TlsFile::new("s3-endpoint-ca", &path).bundle();
         let location = Location {
-            endpoint: self.endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")),
+            endpoint: self.endpoint.unwrap_or_else(|| format!("https://s3.{region}.{domain}")),
             bucket: self.bucket,
             folder: self.folder.unwrap_or_default(),
             lookup: self.lookup.unwrap_or_default(),
@@ -123,24 +126,39 @@ impl Bucket {
     }
 }
 
-/// Reads an AWS credentials file: the `default` profile, or the entries before any profile.
+/// Reads the `default` profile of an AWS credentials file, or the entries before any profile.
 pub(super) fn credentials_file(path: &Path) -> Result<Credentials> {
-    credentials(&flag_file::text("s3-credentials-file", path)?)
+    profile_file(path, DEFAULT_PROFILE)
+}
+
+/// A file without this profile gives its `default` one.
+fn profile_file(path: &Path, profile: &str) -> Result<Credentials> {
+    let text = flag_file::text("s3-credentials-file", path)?;
+    let has_profile = text.lines().any(|line| section(line) == Some(profile));
+    credentials(&text, if has_profile { profile } else { DEFAULT_PROFILE })
         .with_context(|| format!("--s3-credentials-file: {}", path.display()))
 }
 
-fn credentials(text: &str) -> Result<Credentials> {
-    let mut applies = true;
+/// The profile that a line begins, as `[NAME]` or, in the form of AWS's config file, as `[profile NAME]`.
+fn section(line: &str) -> Option<&str> {
+    let name = line.trim().strip_prefix('[')?.split(']').next()?.trim();
+    Some(name.strip_prefix("profile ").unwrap_or(name).trim())
+}
+
+/// Reads a profile as the AWS SDK for Go does: names in any case, `=` or `:`, quotes, and comments after a space.
+fn credentials(text: &str, profile: &str) -> Result<Credentials> {
+    let mut applies = profile == DEFAULT_PROFILE;
     let (mut access, mut secret, mut session) = (None, None, None);
     for line in text.lines().map(str::trim) {
-        if let Some(profile) = line.strip_prefix('[') {
-            applies = profile.trim_end_matches(']').trim() == "default";
-        } else if applies
-            && !line.starts_with(['#', ';'])
-            && let Some((name, value)) = line.split_once('=')
-        {
-            let value = Some(value.trim().to_owned()).filter(|value| !value.is_empty());
-            match name.trim() {
+        if let Some(name) = section(line) {
+            applies = name == profile;
+        } else if applies && let Some((name, value)) = line.split_once(['=', ':']) {
+            let comment = [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
+            let value = value[..comment.unwrap_or(value.len())].trim();
+            let unquoted =
+                ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+            let value = Some(unquoted.unwrap_or(value).to_owned()).filter(|value| !value.is_empty());
+            match name.trim().to_ascii_lowercase().as_str() {
                 "aws_access_key_id" => access = value,
                 "aws_secret_access_key" => secret = value,
                 "aws_session_token" => session = value,
@@ -148,9 +166,10 @@ fn credentials(text: &str) -> Result<Credentials> {
             }
         }
     }
+    let missing = |name: &str| format!("no {name} in profile {profile:?}");
     Ok(Credentials {
-        access_key: access.context("no aws_access_key_id in profile \"default\"")?,
-        secret_key: secret.context("no aws_secret_access_key in profile \"default\"")?.into(),
+        access_key: access.with_context(|| missing("aws_access_key_id"))?,
+        secret_key: secret.with_context(|| missing("aws_secret_access_key"))?.into(),
         session_token: session.map(Into::into),
     })
 }
@@ -180,24 +199,37 @@ impl LocationFlags {
     }
 
     fn credentials(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Credentials> {
+        // CI systems set the variables that they have no value for to the empty string.
+        let variable = |name: &str| {
+            variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+        };
+        let profile = variable("AWS_PROFILE").unwrap_or_else(|| DEFAULT_PROFILE.to_owned());
         if let Some(path) = &self.s3_credentials_file {
-            return credentials_file(path);
+            return profile_file(path, &profile);
         }
         if let (Some(access_key), Some(secret)) = (&self.s3_access_key, &self.s3_secret_key) {
             let secret_key = secret.clone().into();
             return Ok(Credentials { access_key: access_key.clone(), secret_key, session_token: None });
         }
-        match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
-            (Some(access_key), Some(secret)) => Ok(Credentials {
-                access_key,
-                secret_key: secret.into(),
-                session_token: variable("AWS_SESSION_TOKEN").map(Into::into),
-            }),
-            _ => bail!(
-                "--s3 needs credentials: --s3-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in \
-             the environment"
-            ),
+        if let (Some(access_key), Some(secret)) =
+            (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
+        {
+            let session_token = variable("AWS_SESSION_TOKEN").map(Into::into);
+            return Ok(Credentials { access_key, secret_key: secret.into(), session_token });
         }
+        let at_home = || {
+            variable("HOME")
+                .map(|home| Path::new(&home).join(".aws/credentials"))
+                .filter(|path| path.exists())
+        };
+        let Some(path) = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(at_home) else {
+            bail!(
+                "--s3 needs credentials: --s3-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in \
+                 the environment"
+            );
+        };
+        credentials(&flag_file::text("s3-credentials-file", &path)?, &profile)
+            .with_context(|| path.display().to_string())
     }
 }
 
@@ -234,11 +266,11 @@ mod tests {
     fn s3_credentials_come_from_a_file_the_environment_or_flags() {
         let text = "[other]\naws_access_key_id = no\n\n[default]\n# mine\naws_access_key_id = AK\n\
                     aws_secret_access_key=s=k\n[last]\naws_secret_access_key = no\n";
-        let found = credentials(text).expect("both are there");
+        let found = credentials(text, "default").expect("both are there");
         assert_eq!((found.access_key.as_str(), found.secret_key.reveal()), ("AK", "s=k"));
-        credentials("[other]\naws_access_key_id = no\n").expect_err("none");
+        credentials("[other]\naws_access_key_id = no\n", "default").expect_err("none");
         assert_eq!(
-            credentials("aws_access_key_id=A\naws_secret_access_key=S").expect("fine").access_key,
+            credentials("aws_access_key_id=A\naws_secret_access_key=S", "default").expect("fine").access_key,
             "A"
         );
         let flags = LocationFlags { s3: true, s3_bucket: Some("bucket".into()), ..LocationFlags::default() };
@@ -249,6 +281,26 @@ mod tests {
         let given =
             LocationFlags { s3_access_key: Some("A".into()), s3_secret_key: Some("S".into()), ..flags };
         assert_eq!(given.credentials(|_| None).expect("given").access_key, "A");
+    }
+
+    #[test]
+    fn credentials_are_read_as_by_the_aws_sdk() {
+        let home = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(home.path().join(".aws")).expect("created");
+        let text = "[default]\naws_access_key_id = no\n[profile b] # backups\r\nAWS_ACCESS_KEY_ID: 'A' # mine\r\n\
+                    # aws_access_key_id = no\naws_secret_access_key = \"s#:k\"\n";
+        std::fs::write(home.path().join(".aws/credentials"), text).expect("written");
+        let variable = |name: &str| match name {
+            "HOME" => Some(home.path().display().to_string()),
+            "AWS_PROFILE" => Some("b".to_owned()),
+            _ => Some(String::new()),
+        };
+        let found = LocationFlags::default().credentials(variable).expect("the profile");
+        assert_eq!((found.access_key.as_str(), found.secret_key.reveal()), ("A", "s#:k"));
+        let variable = |name: &str| Some(if name == "AWS_SESSION_TOKEN" { "" } else { "a" }.to_owned());
+        assert!(
+            LocationFlags::default().credentials(variable).expect("the variables").session_token.is_none()
+        );
     }
 
     #[test]

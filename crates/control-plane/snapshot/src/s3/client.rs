@@ -1,48 +1,31 @@
 //! S3 requests: list, put, get and delete.
 
-use super::error::explain;
-use super::sign::{self, encode_path, hash, query};
-use super::{Error, Location, Lookup, xml};
+use super::request::{Call, Retries};
+use super::route::Route;
+use super::{Error, Location, xml};
 use crate::error::Error as Failure;
 use crate::place::ListedFile;
 use bytes::Bytes;
-use isopod_backoff::Backoff;
-use isopod_client::{Clock, SystemClock};
-use reqwest::{Method, Response, StatusCode};
+use isopod_http_connection::client::{self, Proxies};
+use parking_lot::Mutex;
+use reqwest::{Method, StatusCode};
+use std::io::SeekFrom;
 use std::path::Path;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 /// The part size of multipart uploads; smaller files take one request, and a failure repeats one part. S3 allows 10,000
 /// parts of at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
-/// Maximum size of a response other than an object; a listing of 1,000 objects is about 0.5 MB.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// Attempts per request, for network errors and busy servers.
-const TRIES: u32 = 4;
-/// Delay before the first retry; it doubles with each further one.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Read timeout, which includes the time to upload a part.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
-type Pairs = Vec<(String, String)>;
-
 /// A client of one location.
 pub(crate) struct Client<'a> {
-    location: &'a Location,
-    http: reqwest::Client,
-    /// The Host header: the host, and the port unless it is the default.
-    host: String,
-}
-
-/// A request before signing.
-struct Call<'a> {
-    method: Method,
-    /// Key of the object; empty for the bucket.
-    key: &'a str,
-    query: Pairs,
-    body: Bytes,
+    pub(super) location: &'a Location,
+    pub(super) http: reqwest::Client,
+    pub(super) route: Mutex<Route>,
 }
 
 impl<'a> Client<'a> {
@@ -54,7 +37,7 @@ impl<'a> Client<'a> {
         // A provider that is already installed is kept.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = || {
-            reqwest::Client::builder()
+            client::builder(Proxies::of_process())
                 .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
                 .http1_only()
                 .connect_timeout(CONNECT_TIMEOUT)
@@ -71,19 +54,7 @@ impl<'a> Client<'a> {
             // reqwest fails on a host without CA certificates, even if it is to speak plain HTTP.
             None => builder().build().or_else(|_| builder().tls_certs_only([]).build())?,
         };
-        let url = location.endpoint.parse::<http::Uri>().ok();
-        let url = url.filter(|url| url.host().is_some()).ok_or(Error::Flag("--s3-endpoint has no host"))?;
-        let name = url.host().unwrap_or_default();
-        let name = match location.lookup {
-            Lookup::Path => name.to_owned(),
-            Lookup::Dns => format!("{}.{name}", location.bucket),
-        };
-        let default_port = if url.scheme_str() == Some("http") { 80 } else { 443 };
-        let host = match url.port_u16() {
-            Some(port) if port != default_port => format!("{name}:{port}"),
-            _ => name,
-        };
-        Ok(Client { location, http, host })
+        Ok(Client { location, http, route: Mutex::new(Route::new(location)?) })
     }
 
     /// Lists the objects directly in the folder.
@@ -94,37 +65,42 @@ impl<'a> Client<'a> {
     async fn pages(&self) -> Result<Vec<ListedFile>, Error> {
         let prefix = self.location.key("");
         let mut found = Vec::new();
-        let mut next: Option<String> = None;
+        // The parameter that names the next page.
+        let mut next: Option<(&str, String)> = None;
         loop {
-            let mut query = pairs(&[("list-type", "2"), ("prefix", &prefix), ("delimiter", "/")]);
-            if let Some(token) = &next {
-                query.push(("continuation-token".into(), token.clone()));
-            }
-            let page = self.request_text(Method::GET, "", query, Bytes::new()).await?;
+            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str()), ("delimiter", "/")];
+            query.extend(next.as_ref().map(|(name, value)| (*name, value.as_str())));
+            let (_, page) = self.exchange(&Call::new(Method::GET, "", &query)).await?;
+            let is_encoded = xml::value(&page, "EncodingType").is_some_and(|encoding| encoding == "url");
+            let mut last_key = None;
             for object in xml::elements(&page, "Contents") {
-                let text = |name| xml::text(object, name).unwrap_or_default();
-                let key = text("Key");
-                if let Some(file) = key.strip_prefix(&prefix).filter(|file| !file.is_empty()) {
-                    let time = text("LastModified").parse().unwrap_or_default();
-                    let bytes = text("Size").parse().unwrap_or_default();
+                let value = |name| xml::value(object, name).unwrap_or_default();
+                let key = xml::key(is_encoded, object, "Key").unwrap_or_default();
+                if let Some(file) =
+                    key.strip_prefix(&prefix).filter(|file| !file.is_empty() && !file.contains('/'))
+                {
+                    let time = value("LastModified").parse().unwrap_or_default();
+                    let bytes = value("Size").parse().unwrap_or_default();
                     found.push(ListedFile { file: file.to_owned(), bytes, time });
                 }
+                last_key = Some(key);
             }
-            let more = xml::text(&page, "IsTruncated").as_deref() == Some("true");
-            let token = xml::text(&page, "NextContinuationToken").filter(|token| !token.is_empty());
-            match (more, token) {
-                (false, _) => return Ok(found),
-                (true, Some(token)) if next.as_ref() != Some(&token) => next = Some(token),
-                (true, _) => {
-                    return Err(Error::InvalidResponse(
-                        "the truncated listing has no new continuation token",
-                    ));
-                }
+            if !xml::value(&page, "IsTruncated").is_some_and(|more| more.eq_ignore_ascii_case("true")) {
+                return Ok(found);
             }
+            // An old server ignores `list-type`, and pages as the first version of the call does.
+            let token = xml::value(&page, "NextContinuationToken").map(|token| ("continuation-token", token));
+            let marker = xml::key(is_encoded, &page, "NextMarker").or(last_key).map(|key| ("marker", key));
+            let following = token.or(marker);
+            if following.is_none() || following == next {
+                return Err(Error::InvalidResponse("the truncated listing has no new continuation token"));
+            }
+            next = following;
         }
     }
 
-    /// Stores a local file; once this returns, the object is there with the file's size.
+    /// Stores a local file; once this returns, the object is there with the file's size, unless the credentials
+    /// may only write.
     pub(crate) async fn put(&self, from: &Path, file: &str) -> Result<(), Failure> {
         let key = self.location.key(file);
         self.store(from, &key).await.map_err(failed(format!("store {key}")))
@@ -135,13 +111,15 @@ impl<'a> Client<'a> {
         let size = source.metadata().await.map_err(unread)?.len();
         let first = piece(&mut source).await?;
         if first.len() as u64 == size {
-            self.request_text(Method::PUT, key, Vec::new(), first).await?;
+            self.exchange(&Call { body: first, ..Call::new(Method::PUT, key, &[]) }).await?;
         } else {
             self.put_in_parts(key, first, &mut source, size).await?;
         }
-        match self.size(key).await? {
-            Some(found) if found == size => Ok(()),
-            found => Err(Error::Size { found, sent: size }),
+        match self.size(key).await {
+            Ok(Some(found)) if found != size => Err(Error::Size { found, sent: size }),
+            // The server has checked the content against its signature and checksum.
+            Ok(_) | Err(Error::Answered { status: StatusCode::FORBIDDEN, .. }) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
@@ -152,16 +130,16 @@ impl<'a> Client<'a> {
         source: &mut tokio::fs::File,
         size: u64,
     ) -> Result<(), Error> {
-        let begun = self.request_text(Method::POST, key, pairs(&[("uploads", "")]), Bytes::new()).await?;
+        let (_, begun) = self.exchange(&Call::new(Method::POST, key, &[("uploads", "")])).await?;
         let upload =
-            xml::text(&begun, "UploadId").ok_or(Error::InvalidResponse("the response has no UploadId"))?;
+            xml::value(&begun, "UploadId").ok_or(Error::InvalidResponse("the response has no UploadId"))?;
+        let query = [("uploadId", upload.as_str())];
         let stored = self.parts(key, &upload, first, source).await;
         let ended = match stored {
             Ok(list) => {
-                let ended =
-                    self.request_text(Method::POST, key, pairs(&[("uploadId", &upload)]), list.into()).await;
-                // The response to an earlier attempt may have been lost, and an error may come with status 200.
-                match ended.and_then(|answer| refuse_error(&answer)) {
+                let call = Call { body: list.into(), ..Call::new(Method::POST, key, &query) };
+                // The response to an earlier attempt may have been lost.
+                match self.exchange(&call).await.map(drop) {
                     Err(_) if self.size(key).await.is_ok_and(|found| found == Some(size)) => Ok(()),
                     ended => ended,
                 }
@@ -170,8 +148,7 @@ impl<'a> Client<'a> {
         };
         if ended.is_err() {
             // Abort the upload, since its parts are billed until then; report the original error.
-            let _ =
-                self.request_text(Method::DELETE, key, pairs(&[("uploadId", &upload)]), Bytes::new()).await;
+            let _ = self.exchange(&Call::new(Method::DELETE, key, &query)).await;
         }
         ended
     }
@@ -184,14 +161,18 @@ impl<'a> Client<'a> {
         first: Bytes,
         source: &mut tokio::fs::File,
     ) -> Result<String, Error> {
-        let mut list = String::from("<CompleteMultipartUpload>");
-        let (mut part, mut number) = (first, 1);
+        let mut list =
+            String::from(r#"<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#);
+        let (mut part, mut number) = (first, 1_u32);
         while !part.is_empty() {
-            let query = pairs(&[("partNumber", &number.to_string()), ("uploadId", upload)]);
-            let call = Call { method: Method::PUT, key, query, body: part };
-            let answer =
-                self.send(call).await.map_err(|source| Error::Part { number, source: Box::new(source) })?;
-            let tag = answer.headers().get("etag").and_then(|tag| tag.to_str().ok());
+            let number_text = number.to_string();
+            let query = [("partNumber", number_text.as_str()), ("uploadId", upload)];
+            let call = Call { body: part, ..Call::new(Method::PUT, key, &query) };
+            let (headers, _) = self
+                .exchange(&call)
+                .await
+                .map_err(|source| Error::Part { number, source: Box::new(source) })?;
+            let tag = headers.get("etag").and_then(|tag| tag.to_str().ok());
             let tag =
                 xml::escape(tag.ok_or(Error::InvalidResponse("the response to a part upload has no ETag"))?);
             list.push_str(&format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>"));
@@ -209,98 +190,47 @@ impl<'a> Client<'a> {
     }
 
     async fn fetch(&self, key: &str, to: &mut tokio::fs::File) -> Result<(), Error> {
-        let call = Call { method: Method::GET, key, query: Vec::new(), body: Bytes::new() };
-        let mut answer = self.send(call).await?;
-        while let Some(piece) = answer.chunk().await? {
-            to.write_all(&piece)
-                .await
-                .map_err(|error| Error::File("failed to write the downloaded snapshot", error))?;
+        let (mut retries, mut length) = (Retries::default(), 0);
+        loop {
+            let before = length;
+            let Err(error) = self.receive(key, to, &mut length).await else { return Ok(()) };
+            if length > before {
+                retries = Retries::default();
+            }
+            retries.wait(error).await?;
         }
-        Ok(())
+    }
+
+    /// Downloads what follows the first `length` bytes, and counts it. A snapshot's key is never written twice.
+    async fn receive(&self, key: &str, to: &mut tokio::fs::File, length: &mut u64) -> Result<(), Error> {
+        let unwritten = |error| Error::File("failed to write the downloaded snapshot", error);
+        let mut answer = self.send(&Call { from: *length, ..Call::new(Method::GET, key, &[]) }).await?;
+        // A server may ignore the range.
+        let mut at = if answer.status() == StatusCode::PARTIAL_CONTENT { *length } else { 0 };
+        to.seek(SeekFrom::Start(at)).await.map_err(unwritten)?;
+        while let Some(piece) = answer.chunk().await? {
+            to.write_all(&piece).await.map_err(unwritten)?;
+            at += piece.len() as u64;
+            *length = at.max(*length);
+        }
+        to.flush().await.map_err(unwritten)
     }
 
     /// Deletes an object; a missing one is not an error.
     pub(crate) async fn delete(&self, file: &str) -> Result<(), Failure> {
         let key = self.location.key(file);
-        let deleted = self.request_text(Method::DELETE, &key, Vec::new(), Bytes::new()).await;
-        deleted.map(drop).map_err(failed(format!("delete {key}")))
+        match self.exchange(&Call::new(Method::DELETE, &key, &[])).await {
+            // Google Cloud Storage says so where S3 reports success.
+            Err(Error::Answered { code, .. }) if code == "NoSuchKey" => Ok(()),
+            deleted => deleted.map(drop).map_err(failed(format!("delete {key}"))),
+        }
     }
 
     async fn size(&self, key: &str) -> Result<Option<u64>, Error> {
-        let call = Call { method: Method::HEAD, key, query: Vec::new(), body: Bytes::new() };
-        let answer = self.send(call).await?;
-        let length = answer.headers().get("content-length").and_then(|length| length.to_str().ok());
+        let (headers, _) = self.exchange(&Call::new(Method::HEAD, key, &[])).await?;
+        let length = headers.get("content-length").and_then(|length| length.to_str().ok());
         Ok(length.and_then(|length| length.parse().ok()))
     }
-
-    /// Sends a request and returns the response body as text.
-    async fn request_text(
-        &self,
-        method: Method,
-        key: &str,
-        query: Pairs,
-        body: Bytes,
-    ) -> Result<String, Error> {
-        read(self.send(Call { method, key, query, body }).await?).await
-    }
-
-    /// Sends a request, retrying transient failures. An error status is returned as an error.
-    async fn send(&self, call: Call<'_>) -> Result<Response, Error> {
-        let mut backoff = Backoff::new(RETRY_DELAY, Duration::MAX);
-        for attempt in 1.. {
-            let outcome = self.once(&call).await;
-            let (error, transient) = match outcome {
-                Ok(answer) if answer.status().is_success() => return Ok(answer),
-                Ok(answer) => {
-                    let status = answer.status();
-                    let transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-                    (explain(status, &read(answer).await.unwrap_or_default()), transient)
-                }
-                Err(error) => (error.into(), true),
-            };
-            if !transient || attempt >= TRIES {
-                return Err(error);
-            }
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-        unreachable!("the last try returns")
-    }
-
-    async fn once(&self, call: &Call<'_>) -> Result<Response, reqwest::Error> {
-        let mut path = String::from("/");
-        if self.location.lookup == Lookup::Path {
-            path.push_str(&self.location.bucket);
-            path.push('/');
-        }
-        path.push_str(&encode_path(call.key));
-        let scheme = if self.location.endpoint.starts_with("http://") { "http" } else { "https" };
-        let mut url = format!("{scheme}://{}{path}", self.host);
-        if !call.query.is_empty() {
-            url.push('?');
-            url.push_str(&query(&call.query));
-        }
-        let mut headers = vec![("host".into(), self.host.clone())];
-        if call.method == Method::PUT {
-            headers.push(("content-md5".into(), sign::content_md5(&call.body)));
-        }
-        let request = sign::Request {
-            method: call.method.as_str(),
-            path: &path,
-            query: &call.query,
-            headers,
-            body_hash: &hash(&call.body),
-        };
-        let Location { credentials, region, .. } = self.location;
-        let mut builder = self.http.request(call.method.clone(), url);
-        for (name, value) in sign::sign(request, credentials, region, SystemClock.now()) {
-            builder = builder.header(name, value);
-        }
-        builder.body(call.body.clone()).send().await
-    }
-}
-
-fn pairs(pairs: &[(&str, &str)]) -> Pairs {
-    pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
 fn failed(operation: impl Into<String>) -> impl FnOnce(Error) -> Failure {
@@ -316,20 +246,4 @@ async fn piece(source: &mut tokio::fs::File) -> Result<Bytes, Error> {
     let mut piece = Vec::with_capacity(PART_BYTES);
     source.take(PART_BYTES as u64).read_to_end(&mut piece).await.map_err(unread)?;
     Ok(piece.into())
-}
-
-async fn read(mut answer: Response) -> Result<String, Error> {
-    let mut text = Vec::new();
-    while let Some(piece) = answer.chunk().await? {
-        if text.len() + piece.len() > ANSWER_BYTES_MAX {
-            return Err(Error::InvalidResponse("the response is too large"));
-        }
-        text.extend_from_slice(&piece);
-    }
-    Ok(String::from_utf8_lossy(&text).into_owned())
-}
-
-/// A failure may come with status 200.
-fn refuse_error(answer: &str) -> Result<(), Error> {
-    xml::elements(answer, "Error").first().map_or(Ok(()), |error| Err(explain(StatusCode::OK, error)))
 }

@@ -6,21 +6,33 @@ use reqwest::StatusCode;
 
 use super::xml;
 
+/// The error codes that the AWS SDKs retry, whatever the status.
+const TRANSIENT_CODES: &str = "BandwidthLimitExceeded InternalError PriorRequestNotComplete RequestLimitExceeded \
+    RequestThrottled RequestTimeout RequestTimeoutException ServiceUnavailable SlowDown Throttling ThrottlingException \
+    TooManyRequestsException";
+
 /// A failure of one request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The server's error message, or its status if there is none.
-    #[error("the server answered {0}")]
-    Answered(String),
+    /// An error response.
+    #[error("the server answered {text}")]
+    Answered {
+        /// Its status, which may be 200.
+        status: StatusCode,
+        /// S3's error code; empty if it has none.
+        code: String,
+        /// The code and message, or else the status.
+        text: String,
+    },
     /// A malformed response.
     #[error("{0}")]
     InvalidResponse(&'static str),
     /// The stored object's size differs from the upload's.
-    #[error("size mismatch: uploaded {sent} bytes, but the bucket reports {found:?}")]
+    #[error("size mismatch: uploaded {sent} bytes, but the bucket reports {found}")]
     Size {
-        /// The stored size, if the server reports it.
-        found: Option<u64>,
+        /// The stored size.
+        found: u64,
         /// The uploaded size.
         sent: u64,
     },
@@ -44,12 +56,27 @@ pub enum Error {
     File(&'static str, #[source] io::Error),
 }
 
+impl Error {
+    /// Whether another attempt may succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Error::Answered { status, code, .. } => {
+                matches!(status.as_u16(), 408 | 429 | 500 | 502..)
+                    || TRANSIENT_CODES.split_whitespace().any(|known| known == code)
+            }
+            Error::Http(error) => !error.is_builder(),
+            _ => false,
+        }
+    }
+}
+
 /// Converts an error response.
 pub(super) fn explain(status: StatusCode, answer: &str) -> Error {
-    let text = |name| xml::text(answer, name).filter(|text| !text.is_empty());
-    Error::Answered(match (text("Code"), text("Message")) {
+    let code = xml::value(answer, "Code");
+    let text = match (&code, xml::value(answer, "Message")) {
         (Some(code), Some(message)) => format!("{code}: {message}"),
-        (Some(code), None) => code,
+        (Some(code), None) => code.clone(),
         _ => status.to_string(),
-    })
+    };
+    Error::Answered { status, code: code.unwrap_or_default(), text }
 }

@@ -4,6 +4,8 @@
 
 mod client;
 mod error;
+mod request;
+mod route;
 mod sign;
 pub(crate) mod xml;
 
@@ -43,7 +45,7 @@ pub enum Lookup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Location {
-    /// `https://HOST[:PORT]`.
+    /// `https://HOST[:PORT][/PATH]`.
     pub endpoint: String,
     /// The bucket name.
     pub bucket: String,
@@ -83,12 +85,13 @@ impl Location {
             }
             _ => return refused(format!("--s3-endpoint: {:?} is neither https nor http", self.endpoint)),
         }
-        if !url.path().trim_matches('/').is_empty() || url.query().is_some() || url.host().is_none() {
-            return refused(format!("--s3-endpoint: {:?} is not https://HOST[:PORT]", self.endpoint));
+        if url.query().is_some() || url.host().is_none() {
+            return refused(format!("--s3-endpoint: {:?} is not https://HOST[:PORT][/PATH]", self.endpoint));
         }
         self.endpoint = self.endpoint.trim_end_matches('/').to_owned();
+        // Ceph names the bucket of a tenant `TENANT:BUCKET`.
         let bucket_is_plain =
-            self.bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+            self.bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:".contains(&byte));
         if self.bucket.len() < 3 || self.bucket.len() > 255 || !bucket_is_plain || self.bucket.contains("..")
         {
             return refused(format!("--s3-bucket: {:?} is not a valid bucket name", self.bucket));
@@ -123,7 +126,7 @@ impl fmt::Display for Location {
 mod tests {
     use super::*;
 
-    fn location(endpoint: &str, bucket: &str, folder: &str) -> Location {
+    pub(super) fn location(endpoint: &str, bucket: &str, folder: &str) -> Location {
         Location {
             endpoint: endpoint.into(),
             bucket: bucket.into(),
@@ -148,7 +151,7 @@ mod tests {
         for (endpoint, bucket, folder, want) in [
             ("http://s3.example", "bucket", "", "--s3-insecure"),
             ("ftp://s3.example", "bucket", "", "--s3-endpoint"),
-            ("https://s3.example/path", "bucket", "", "--s3-endpoint"),
+            ("https://s3.example/?query", "bucket", "", "--s3-endpoint"),
             ("https://s3 example", "bucket", "", "--s3-endpoint"),
             ("s3.example", "b", "", "--s3-bucket"),
             ("s3.example", "bu/cket", "", "--s3-bucket"),

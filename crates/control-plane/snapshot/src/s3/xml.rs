@@ -1,4 +1,5 @@
-//! A minimal XML reader for S3 responses: elements and text with entities. Attributes are ignored.
+//! A minimal XML reader for S3 responses: elements, and text with entities or CDATA. Attributes and namespace
+//! prefixes are ignored.
 //!
 //! Input is untrusted; anything unrecognized is skipped.
 
@@ -6,8 +7,7 @@
 pub(crate) fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
     let mut found = Vec::new();
     let mut rest = xml;
-    let close = format!("</{name}>");
-    while let Some((content, after)) = next(rest, name, &close) {
+    while let Some((content, after)) = next(rest, name) {
         found.push(content);
         rest = after;
     }
@@ -16,25 +16,39 @@ pub(crate) fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
 
 /// The text of the first element of a name.
 pub(crate) fn text(xml: &str, name: &str) -> Option<String> {
-    let (content, _) = next(xml, name, &format!("</{name}>"))?;
-    Some(unescape(content))
+    let (content, _) = next(xml, name)?;
+    let literal = content.trim().strip_prefix("<![CDATA[").and_then(|rest| rest.strip_suffix("]]>"));
+    Some(literal.map_or_else(|| unescape(content), str::to_owned))
 }
 
-fn next<'a>(xml: &'a str, name: &str, close: &str) -> Option<(&'a str, &'a str)> {
+/// The same without the white space of an indented document, unless that leaves nothing.
+pub(crate) fn value(xml: &str, name: &str) -> Option<String> {
+    text(xml, name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+}
+
+/// A key in a part of a listing. Some servers URL-encode keys unasked.
+pub(crate) fn key(is_encoded: bool, part: &str, name: &str) -> Option<String> {
+    let key = text(part, name).filter(|key| !key.is_empty())?;
+    if !is_encoded {
+        return Some(key);
+    }
+    Some(percent_encoding::percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned())
+}
+
+fn next<'a>(xml: &'a str, name: &str) -> Option<(&'a str, &'a str)> {
     let mut rest = xml;
     loop {
         let (_, after) = rest.split_once('<')?;
         rest = after;
-        let Some(tag) = after.strip_prefix(name) else { continue };
-        let (head, content) = tag.split_once('>')?;
-        // A longer name, an empty element, or this one.
-        if !head.is_empty() && !head.starts_with([' ', '\n', '\t', '\r', '/']) {
+        let (qualified, tag) = after.split_at(after.find(['>', '<', '/', ' ', '\n', '\t', '\r'])?);
+        if qualified.rsplit(':').next() != Some(name) {
             continue;
         }
+        let (head, content) = tag.split_once('>')?;
         if head.ends_with('/') {
             return Some(("", content));
         }
-        return content.split_once(close);
+        return content.split_once(&format!("</{qualified}>"));
     }
 }
 
@@ -115,5 +129,14 @@ mod tests {
             "a&b &nope; &#x110000; &#99999999999; &"
         );
         assert_eq!(unescape(&escape(r#"<a "b"> & c"#)), r#"<a "b"> & c"#);
+    }
+
+    #[test]
+    fn prefixes_cdata_indentation_and_url_encoding_are_understood() {
+        let list = "<s3:Contents><s3:Key><![CDATA[a+%2B&]]></s3:Key><s3:Size>\n 1\n</s3:Size></s3:Contents>";
+        let object = elements(list, "Contents")[0];
+        assert_eq!(value(object, "Size").as_deref(), Some("1"));
+        assert_eq!(key(false, object, "Key").as_deref(), Some("a+%2B&"));
+        assert_eq!(key(true, object, "Key").as_deref(), Some("a +&"));
     }
 }

@@ -1,0 +1,163 @@
+//! Signs and sends one S3 request, with its redirects and retries.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use isopod_backoff::Exponential;
+use isopod_client::{Clock, SystemClock};
+use isopod_http_connection::client::{decoded, needs_length};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, RANGE};
+use reqwest::{Method, Response, Url};
+
+use super::error::explain;
+use super::route::{Route, redirect};
+use super::{Client, Error, sign, xml};
+
+/// Maximum size of a response other than an object; a listing of 1,000 objects is about 0.5 MB.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Attempts per request, for network errors and busy servers.
+const TRIES: u32 = 4;
+/// The delays between attempts.
+const BACKOFF: Exponential = Exponential::new(Duration::from_millis(500), Duration::from_secs(20));
+/// Limit on the redirects and corrections of one attempt.
+const HOPS_MAX: usize = 10;
+
+/// A request before signing.
+pub(super) struct Call<'a> {
+    pub(super) method: Method,
+    /// Key of the object; empty for the bucket.
+    pub(super) key: &'a str,
+    pub(super) query: &'a [(&'a str, &'a str)],
+    pub(super) body: Bytes,
+    /// The first byte that is wanted of an object.
+    pub(super) from: u64,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(method: Method, key: &'a str, query: &'a [(&'a str, &'a str)]) -> Self {
+        Self { method, key, query, body: Bytes::new(), from: 0 }
+    }
+}
+
+/// Counts the failed attempts of a request.
+#[derive(Default)]
+pub(super) struct Retries(u32);
+
+impl Retries {
+    /// Waits until the next attempt, or returns the error if there is none.
+    pub(super) async fn wait(&mut self, error: Error) -> Result<(), Error> {
+        self.0 += 1;
+        if !error.is_transient() || self.0 >= TRIES {
+            return Err(error);
+        }
+        tokio::time::sleep(BACKOFF.delay(self.0 - 1)).await;
+        Ok(())
+    }
+}
+
+impl Client<'_> {
+    /// Sends a request, retrying transient failures, and returns the headers and text of a successful response.
+    pub(super) async fn exchange(&self, call: &Call<'_>) -> Result<(HeaderMap, String), Error> {
+        let mut retries = Retries::default();
+        loop {
+            let outcome = async {
+                let mut answer = self.send(call).await?;
+                let text = read(&mut answer).await?;
+                // A failure may come with status 200.
+                let error =
+                    xml::elements(&text, "Error").first().map(|error| explain(answer.status(), error));
+                error.map_or_else(|| Ok((answer.headers().clone(), text)), Err)
+            };
+            match outcome.await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => retries.wait(error).await?,
+            }
+        }
+    }
+
+    /// Makes one attempt. An error status is returned as an error.
+    pub(super) async fn send(&self, call: &Call<'_>) -> Result<Response, Error> {
+        let mut redirected: Option<(Url, bool)> = None;
+        for _ in 0..HOPS_MAX {
+            let route = self.route.lock().clone();
+            let mut own = route.url(self.location, call.key)?;
+            let query: Vec<_> =
+                call.query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+            own.set_query(Some(sign::query(&query).as_str()).filter(|query| !query.is_empty()));
+            let (url, is_signed) = redirected.take().unwrap_or_else(|| (own.clone(), true));
+            let mut answer = self.once(call, &url, is_signed.then_some(&route)).await?;
+            let status = answer.status();
+            if status.is_success() {
+                return Ok(answer);
+            }
+            let text = read(&mut answer).await.unwrap_or_default();
+            let corrected =
+                route.corrected(status, answer.headers(), &text, SystemClock.now()).filter(|_| is_signed);
+            redirected = redirect(&call.method, (&own, &url), status, answer.headers());
+            match corrected {
+                Some(route) => *self.route.lock() = route,
+                None if redirected.is_some() => {}
+                None => return Err(explain(status, &text)),
+            }
+        }
+        Err(Error::InvalidResponse("too many redirects"))
+    }
+
+    /// Sends the request to `url`, signed if there is a route.
+    async fn once(
+        &self,
+        call: &Call<'_>,
+        url: &Url,
+        route: Option<&Route>,
+    ) -> Result<Response, reqwest::Error> {
+        let name = url.host_str().unwrap_or_default();
+        let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
+        let mut headers = vec![("host".to_owned(), host)];
+        if call.method == Method::PUT {
+            headers.push(("content-md5".into(), sign::content_md5(&call.body)));
+        }
+        if !call.body.is_empty() {
+            let kind =
+                if call.method == Method::POST { "application/xml" } else { "application/octet-stream" };
+            headers.push((CONTENT_TYPE.to_string(), kind.into()));
+        }
+        if let Some(route) = route {
+            let query: Vec<(String, String)> = url.query_pairs().into_owned().collect();
+            let (method, body_hash) = (call.method.as_str(), sign::hash(&call.body));
+            let request =
+                sign::Request { method, path: url.path(), query: &query, headers, body_hash: &body_hash };
+            let now = SystemClock.now();
+            let now = now.checked_add(route.skew).unwrap_or(now);
+            headers = sign::sign(request, &self.location.credentials, &route.region, now);
+        }
+        let mut builder = self.http.request(call.method.clone(), url.clone());
+        for (name, value) in headers {
+            builder = builder.header(name, value);
+        }
+        if needs_length(&call.method) {
+            builder = builder.header(CONTENT_LENGTH, call.body.len());
+        }
+        if call.from > 0 {
+            builder = builder.header(RANGE, format!("bytes={}-", call.from));
+        }
+        // The URL of a redirect may have a signature.
+        builder
+            .body(call.body.clone())
+            .send()
+            .await
+            .map_err(|e| if route.is_some() { e } else { e.without_url() })
+    }
+}
+
+async fn read(answer: &mut Response) -> Result<String, Error> {
+    let mut text = Vec::new();
+    while let Some(piece) = answer.chunk().await? {
+        if text.len() + piece.len() > ANSWER_BYTES_MAX {
+            return Err(Error::InvalidResponse("the response is too large"));
+        }
+        text.extend_from_slice(&piece);
+    }
+    let text = decoded(answer.headers(), text.into(), ANSWER_BYTES_MAX)
+        .map_err(|_| Error::InvalidResponse("the response cannot be decompressed"))?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
