@@ -39,6 +39,8 @@ pub enum Error {
 }
 
 const ALL: &str = "api/all";
+/// A key that upstream accepts and ignores.
+const LEGACY: &str = "api/legacy";
 /// The levels, each of which wins over those before it.
 const LEVELS: [&str; 4] = [ALL, "api/ga", "api/beta", "api/alpha"];
 /// Groups that upstream serves through separate programs; this setting does not affect them.
@@ -61,8 +63,11 @@ impl RuntimeConfig {
             let (key, value) = entry.split_once('=').unwrap_or((entry, ""));
             (key.trim().to_owned(), value.trim().to_owned())
         };
-        let entries: BTreeMap<String, String> =
-            entries.iter().filter(|entry| !entry.is_empty()).map(split).collect();
+        let entries = entries.iter().filter(|entry| !entry.is_empty()).map(split);
+        let entries: BTreeMap<String, String> = entries
+            .filter(|(key, _)| key != LEGACY)
+            .map(|(key, value)| (spell_core(key, &value), value))
+            .collect();
         if entries.len() == 1 && entries.get(ALL).is_some_and(|value| value == "false") {
             return Err(Error::Nothing);
         }
@@ -121,6 +126,19 @@ impl fmt::Display for RuntimeConfig {
         self.levels.iter().try_for_each(|(level, on)| write!(f, "{}={on},", LEVELS[*level]))?;
         self.versions.iter().try_for_each(|(version, on)| write!(f, "{version}={on},"))?;
         self.resources.iter().try_for_each(|((version, name), on)| write!(f, "{version}/{name}={on},"))
+    }
+}
+
+/// Rewrites `v1` and `api/v1` to the core group's own key. Upstream takes a resource below them for the whole version.
+/// Here that holds only when it is enabled, so that disabling one resource does not disable all.
+fn spell_core(key: String, value: &str) -> String {
+    let rest = key.strip_prefix("api/").unwrap_or(&key).strip_prefix("v1");
+    match rest {
+        Some(resource) if resource.starts_with('/') && parse_bool(value) == Some(false) => {
+            format!("/v1{resource}")
+        }
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => "/v1".to_owned(),
+        _ => key,
     }
 }
 
@@ -197,12 +215,23 @@ mod tests {
     }
 
     #[test]
+    fn the_core_group_has_three_spellings() {
+        for core in ["v1", "api/v1", "/v1"] {
+            assert!(serves(&format!("api/all=false,api/legacy=false,{core}"), "/v1/pods"), "{core}");
+            assert!(!serves(&format!("{core}=false"), "/v1/pods"), "{core}");
+            let one = format!("{core}/podtemplates=false");
+            assert!(serves(&one, "/v1/pods") && !serves(&one, "/v1/podtemplates"), "{core}");
+        }
+        assert!(serves("api/all=false,api/v1/secrets=true", "/v1/pods"));
+    }
+
+    #[test]
     fn runtime_config_errors_match_upstream() {
         for (config, fault) in [
             ("api/all=false", "invalid runtime-config with only api/all=false"),
-            ("v1=true", "runtime-config invalid key v1"),
+            ("apps=true", "runtime-config invalid key apps"),
             ("a/b/c/d=true", "runtime-config invalid key a/b/c/d"),
-            ("x/v1=true,api/legacy=true,apps/v1=true", "unknown api groups api/legacy,x/v1"),
+            ("x/v1=true,api/v2=true,apps/v1=true", "unknown api groups api/v2,x/v1"),
             ("api/beta=yes", "invalid value api/beta=yes"),
             ("apps/v3=true", "group version apps/v3 that has not been registered"),
             (

@@ -126,7 +126,12 @@ pub(crate) fn check_embedded(
 
 /// Accepts, warns about or rejects a flag or field that isopod does not declare.
 fn check_undeclared(flag: &Flag<'_>, named: &str, value: &str, notes: &mut Vec<String>) -> Result<()> {
-    if flag.handling == Handling::Same || flag.harmless.iter().any(|same| same.eq_ignore_ascii_case(value)) {
+    // An empty value sets nothing, as in a template with an unset variable.
+    let is_unset = value.is_empty() && !flag.switch;
+    if is_unset
+        || flag.handling == Handling::Same
+        || flag.harmless.iter().any(|same| same.eq_ignore_ascii_case(value))
+    {
         return Ok(());
     }
     if flag.name == "feature-gates" {

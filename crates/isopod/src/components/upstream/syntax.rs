@@ -8,7 +8,7 @@ use clap::{Arg, Command};
 use isopod_api::boolean::parse_bool;
 use isopod_cli::flags::has_type;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::time::Duration;
 
 /// Flags for which an empty value differs from the default: it means none at all.
 const EMPTY_MEANS_NONE: [&str; 3] = ["enforce-node-allocatable", "eviction-hard", "resolv-conf"];
@@ -47,14 +47,14 @@ pub(super) fn without_empty_values(command: &Command, arguments: &[OsString]) ->
     let mut rest = arguments;
     while let [word, following @ ..] = rest {
         let parsed = word.to_str().and_then(flag);
-        let optional = parsed.and_then(|(name, _)| own(command, name)).filter(|flag| is_optional_text(flag));
+        let optional = parsed.and_then(|(name, _)| own(command, name)).filter(|flag| takes_text(flag));
         let (length, is_empty) = match (optional, parsed, following.first()) {
             (Some(_), Some((_, Some(value))), _) => (1, value.is_empty()),
             (Some(_), _, Some(value)) => (2, value.is_empty()),
             _ => (1, false),
         };
         let name = optional.and_then(Arg::get_long);
-        if !is_empty {
+        if !is_empty || !optional.is_some_and(|flag| is_unset_when_empty(command, flag)) {
             kept.push((name, &rest[..length]));
         } else if optional.is_some_and(|flag| flag.get_value_delimiter().is_none()) {
             kept.retain(|(earlier, _)| *earlier != name);
@@ -64,12 +64,30 @@ pub(super) fn without_empty_values(command: &Command, arguments: &[OsString]) ->
     kept.into_iter().flat_map(|(_, words)| words).cloned().collect()
 }
 
-/// Whether the flag is a string, path or list without a default value.
-fn is_optional_text(flag: &Arg) -> bool {
-    let is_text =
-        flag.get_value_delimiter().is_some() || has_type::<String>(flag) || has_type::<PathBuf>(flag);
-    let means_none = flag.get_long().is_some_and(|name| EMPTY_MEANS_NONE.contains(&name));
-    is_text && flag.get_default_values().is_empty() && !means_none
+/// Whether the flag takes a value that is text to Go, and so may be empty: anything but a boolean, number or duration.
+fn takes_text(flag: &Arg) -> bool {
+    let parsed: [fn(&Arg) -> bool; 10] = [
+        has_type::<bool>,
+        has_type::<Duration>,
+        has_type::<f64>,
+        has_type::<i32>,
+        has_type::<i64>,
+        has_type::<u8>,
+        has_type::<u16>,
+        has_type::<u32>,
+        has_type::<u64>,
+        has_type::<usize>,
+    ];
+    let is_list = flag.get_value_delimiter().is_some();
+    flag.get_action().takes_values() && (is_list || !parsed.iter().any(|has_type| has_type(flag)))
+}
+
+/// Whether an empty value is none: if it overrides no default, or means nothing to the flag's parser.
+fn is_unset_when_empty(command: &Command, flag: &Arg) -> bool {
+    let name = flag.get_long().unwrap_or_default();
+    !EMPTY_MEANS_NONE.contains(&name)
+        && (flag.get_default_values().is_empty()
+            || super::check(command, name, &format!("--{name}=")).is_err())
 }
 
 #[cfg(test)]
@@ -120,7 +138,15 @@ mod tests {
                 "--runtime-config=api/beta=true",
             ),
             ("kube-apiserver", "--token-auth-file= --etcd-servers-overrides=", ""),
-            ("kube-controller-manager", "--cluster-cidr= --master=", ""),
+            ("kube-apiserver", "--storage-media-type= --admission-control '' --audit-log-mode=", ""),
+            ("kube-apiserver", "--advertise-address= --bind-address '' --service-cluster-ip-range=", ""),
+            ("kube-apiserver", "--service-node-port-range=1-2 --service-node-port-range=", ""),
+            (
+                "kube-apiserver",
+                "--secure-port= --event-ttl= --anonymous-auth=",
+                "--secure-port= --event-ttl= --anonymous-auth=",
+            ),
+            ("kube-controller-manager", "--cluster-cidr= --master= --kube-api-content-type=", ""),
             ("kubelet", "--node-ip= --eviction-hard=", "--eviction-hard="),
             // The default would trust a header that the front proxy does not remove.
             ("kube-apiserver", "--requestheader-uid-headers=", "--requestheader-uid-headers="),
