@@ -2,7 +2,7 @@
 
 use isopod_api::Value;
 use isopod_api::codec::{self, MediaType};
-use isopod_api::object::child_mut;
+use isopod_api::object::{child_mut, split_api_version};
 use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
@@ -12,6 +12,7 @@ use isopod_apiserver_core::managedfields::{
 
 use crate::context::timestamp;
 use crate::registry::decode::{check_depth, decode_form};
+use crate::registry::patch::whole_numbers;
 use crate::registry::update::Updated;
 use crate::registry::write::{Part, Write, name_of};
 
@@ -43,16 +44,26 @@ fn parse(write: &Write<'_>, document: &[u8]) -> Result<Value, Status> {
     check_depth(document)?;
     let types = isopod_api::facts::builtin().types().clone();
     let any = Schema::new(types, Ty::Any);
-    let raw = codec::decode(document, MediaType::Yaml, &any, codec::FieldValidation::Ignore)
-        .map_err(|e| Status::bad_request(format!("error decoding YAML: {e}")))?;
+    let raw =
+        codec::decode(document, MediaType::Yaml, &any, write.options.field_validation).map_err(|error| {
+            Status::bad_request(match error {
+                codec::DecodeError::Strict(duplicates) => {
+                    format!(
+                        "error strict decoding YAML: error converting YAML to JSON: {}",
+                        duplicates.join(", ")
+                    )
+                }
+                error => format!("error decoding YAML: {error}"),
+            })
+        })?;
     write.ctx.suspect(raw.lookalike);
-    let config = raw.value;
+    let mut config = raw.value;
+    whole_numbers(&mut config);
     let wanted = write.resource.api_version();
     if config["apiVersion"] != wanted.as_str() || config["kind"] != *form.kind {
-        return Err(Status::bad_request(format!(
-            "invalid object type: the configuration must say apiVersion: {wanted} and kind: {}",
-            form.kind
-        )));
+        let (group, version) = split_api_version(config["apiVersion"].as_str().unwrap_or_default());
+        let kind = config["kind"].as_str().unwrap_or_default();
+        return Err(Status::bad_request(format!("invalid object type: {group}/{version}, Kind={kind}")));
     }
     // An existing object would fail this check later, but a new one would be created under the wrong name.
     write.check_named(name_of(&config))?;

@@ -81,13 +81,13 @@ impl Ctx {
         self.parts.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default()
     }
 
-    /// The default field manager: the user agent up to its first slash or space. In-process callers send no user agent
+    /// The default field manager: the user agent up to its first slash. In-process callers send no user agent
     /// and get the name of their component.
     pub fn default_manager(&self) -> String {
         let agent = self.header(http::header::USER_AGENT);
         let name = match self.parts.extensions.get::<InProcessIdentity>() {
             Some(caller) if agent.is_empty() => part_of(&caller.user().name),
-            _ => agent.split(['/', ' ']).next().unwrap_or_default(),
+            _ => agent.split('/').next().unwrap_or_default(),
         };
         if name.is_empty() { "unknown".to_owned() } else { name.chars().take(128).collect() }
     }

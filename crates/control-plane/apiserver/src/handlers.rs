@@ -145,6 +145,11 @@ impl ApiServer {
     }
 
     async fn get(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> HandlerResult {
+        if ctx.query.flag("export") {
+            return Err(Status::bad_request(
+                "the export parameter, deprecated since v1.14, is no longer supported",
+            ));
+        }
         let entry = self
             .registry
             .entry(resource, &ctx.info.namespace, &ctx.info.name, ctx.query.get("resourceVersion"))
@@ -176,7 +181,7 @@ impl ApiServer {
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
         let manager = Manager::of(ctx, &options);
-        let wanted = respond::response_format(ctx, resource);
+        let wanted = respond::response_format(ctx, resource)?;
         let write = Write { name: "", wanted, ..self.write(ctx, resource, &options, &manager) };
         let created = write.create(object).await?;
         respond::object(ctx, resource, 201, ResponseObject::Written(created))
@@ -201,7 +206,7 @@ impl ApiServer {
             )));
         }
         let manager = Manager::of(ctx, &options);
-        let wanted = respond::response_format(ctx, resource);
+        let wanted = respond::response_format(ctx, resource)?;
         let write = Write { wanted, ..self.write(ctx, resource, &options, &manager) };
         write.check_named(name_of(&object))?;
         let mut change = |current: &Value| {
@@ -234,20 +239,20 @@ impl ApiServer {
         body: RequestBody,
     ) -> HandlerResult {
         let bytes = read_body(body).await?;
-        let patch = Patch::parse(ctx.header(http::header::CONTENT_TYPE), &bytes)?;
+        let (patch, problems) = Patch::parse(ctx, &resource.form, &bytes)?;
         let apply = matches!(patch, Patch::Apply(_));
         if let Some(record) = &ctx.audit {
             record.request_patch(&bytes);
         }
         let options = WriteOptions::parse(&ctx.query, "PatchOptions", apply)?;
         let manager = Manager { recorded: apply, ..Manager::of(ctx, &options) };
-        let wanted = respond::response_format(ctx, resource);
+        let wanted = respond::response_format(ctx, resource)?;
         let write = Write { wanted, ..self.write(ctx, resource, &options, &manager) };
         let updated = match &patch {
             Patch::Apply(document) => crate::apply::serve(&write, part, document).await?,
             ordinary => {
                 let mut change = |current: &Value| {
-                    let sent = write.patched(ordinary, current, options.field_validation)?;
+                    let sent = write.patched(ordinary, &problems, current)?;
                     projected(project, sent, current, ctx)
                 };
                 write.update(part, &mut change, None).await?
@@ -263,6 +268,7 @@ impl ApiServer {
         resource: &Arc<Resource>,
         body: RequestBody,
     ) -> HandlerResult {
+        respond::response_format(ctx, resource)?;
         let options = delete_options(ctx, body, false).await?;
         let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::none() };
         let manager = Manager::nobody();
@@ -297,6 +303,7 @@ impl ApiServer {
         resource: &Arc<Resource>,
         body: RequestBody,
     ) -> HandlerResult {
+        respond::response_format(ctx, resource)?;
         let options = delete_options(ctx, body, true).await?;
         let list_options = ListOptions::parse(&ctx.query, false)?;
         let filter = filter(ctx, resource, &list_options)?;
@@ -408,7 +415,7 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
         let known = resource.form.selectable_label(&resource.facts.group, label).map(Cow::into_owned);
         let has_no_namespace = !resource.facts.namespaced && resource.form.definition().is_some();
         let known = known.filter(|label| !(has_no_namespace && label == "metadata.namespace"));
-        *label = known.ok_or_else(|| Status::bad_request(format!("field label not supported: {label}")))?;
+        *label = known.ok_or_else(|| unknown_field_label(&resource.form, label))?;
     }
     // The request was authorized for this name, so it must select no other object.
     if !ctx.info.name.is_empty() {
@@ -423,6 +430,14 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
     Ok(Filter { namespace, labels: options.labels.clone(), fields })
 }
 
+fn unknown_field_label(form: &Form, label: &str) -> Status {
+    Status::bad_request(if form.definition().is_none() && form.strategy.selectable.is_empty() {
+        format!(r#"{label:?} is not a known field selector: only "metadata.name", "metadata.namespace""#)
+    } else {
+        format!("field label not supported: {label}")
+    })
+}
+
 /// Rejects paths whose scope does not match the resource, and invalid names before they become store keys.
 fn check_scope(ctx: &Ctx, resource: &Resource) -> Result<(), Status> {
     let info = &ctx.info;
@@ -434,16 +449,25 @@ fn check_scope(ctx: &Ctx, resource: &Resource) -> Result<(), Status> {
     if !namespaced && !info.namespace.is_empty() && !own {
         return Err(Status::no_such_resource());
     }
-    let needs_namespace = !matches!(info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection);
-    if namespaced && info.namespace.is_empty() && needs_namespace {
+    let reads_collection = matches!(info.verb, Verb::List | Verb::Watch);
+    if namespaced && info.namespace.is_empty() && !reads_collection {
+        return Err(if info.named_by_path {
+            Status::no_such_resource()
+        } else {
+            Status::method_not_allowed()
+        });
+    }
+    if !info.rest.is_empty() && info.subresource != "proxy" {
         return Err(Status::no_such_resource());
     }
-    if namespaced && info.verb == Verb::DeleteCollection && info.namespace.is_empty() {
-        return Err(Status::method_not_allowed());
-    }
     if !info.namespace.is_empty() && !isopod_api::names::is_dns1123_label(&info.namespace).is_empty() {
-        // No object can have this name, so respond as for any missing object.
-        return Err(resource.not_found(&info.name));
+        // No namespace can have this name, so it is empty. The name still must not reach into the keys of another.
+        let selects = reads_collection || info.verb == Verb::DeleteCollection;
+        if info.verb == Verb::Create && !info.named_by_path {
+            return Err(Status::not_found("", "namespaces", &info.namespace));
+        } else if !selects || !isopod_api::names::is_path_segment_name(&info.namespace).is_empty() {
+            return Err(resource.not_found(&info.name));
+        }
     }
     if info.named_by_path && !isopod_api::names::is_path_segment_name(&info.name).is_empty() {
         return Err(resource.not_found(&info.name));

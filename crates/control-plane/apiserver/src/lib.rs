@@ -60,6 +60,7 @@ mod usage;
 mod version;
 mod warnings;
 mod webhook;
+mod websocket;
 mod zpages;
 
 pub use authz::attributes::forbidden;

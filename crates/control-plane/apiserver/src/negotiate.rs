@@ -27,6 +27,8 @@ pub fn of_body(content_type: Option<&str>) -> Result<Media, Status> {
 
 const SUPPORTED: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
 const SUPPORTED_CUSTOM: &str = "application/json, application/yaml";
+const SUPPORTED_WATCH: &str =
+    "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// What objects are turned into before they are sent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -76,16 +78,17 @@ impl<'h> Range<'h> {
     }
 }
 
-/// The ranges of an `Accept` header, best first.
+/// The ranges of an `Accept` header, best first. As in upstream, `q=0` puts a range last and does not exclude it.
 pub fn ranges(header: &str) -> Vec<Range<'_>> {
     let mut ranges: Vec<Range<'_>> = header
         .split(',')
         .map(|part| {
             let mut pieces = part.split(';').map(str::trim);
-            let media = pieces.next().unwrap_or_default();
+            // Java's default header has a bare `*`.
+            let media = pieces.next().map_or("", |media| if media == "*" { "*/*" } else { media });
             let mut range = Range { media, params: Vec::new(), quality: 1.0 };
             for (key, value) in pieces.filter_map(|p| p.split_once('=')) {
-                let value = value.trim_matches('"');
+                let (key, value) = (key.trim_end(), value.trim_start().trim_matches('"'));
                 if key == "q" {
                     range.quality = value.parse().unwrap_or(0.0);
                 } else {
@@ -94,13 +97,15 @@ pub fn ranges(header: &str) -> Vec<Range<'_>> {
             }
             range
         })
-        .filter(|r| !r.media.is_empty() && r.quality > 0.0)
+        .filter(|r| !r.media.is_empty())
         .collect();
-    ranges.sort_by(|a, b| b.quality.total_cmp(&a.quality));
+    let wildcards = |range: &Range<'_>| range.media.matches('*').count();
+    ranges.sort_by(|a, b| b.quality.total_cmp(&a.quality).then_with(|| wildcards(a).cmp(&wildcards(b))));
     ranges
 }
 
-fn media_of(range: &str) -> Option<Media> {
+/// The media type that a range selects.
+pub(crate) fn media_of(range: &str) -> Option<Media> {
     match range {
         "application/json" | "*/*" | "application/*" => Some(Media::Json),
         "application/yaml" => Some(Media::Yaml),
@@ -109,44 +114,79 @@ fn media_of(range: &str) -> Option<Media> {
     }
 }
 
+/// What an endpoint can produce.
+#[derive(Clone, Copy)]
+struct Offer {
+    tables: bool,
+    metadata: bool,
+    /// Whether whole objects have a protobuf form.
+    protobuf: bool,
+    yaml: bool,
+    /// The media types that a 406 lists.
+    supported: &'static str,
+}
+
+const EVERYTHING: Offer =
+    Offer { tables: true, metadata: true, protobuf: true, yaml: true, supported: SUPPORTED };
+
 /// Negotiates the response format for objects.
 pub fn objects(headers: &http::HeaderMap) -> Result<Accept, Status> {
-    pick(headers, true, true)
+    pick(headers, EVERYTHING)
 }
 
 /// The same for custom resources, which have no protobuf form.
 pub fn custom_objects(headers: &http::HeaderMap) -> Result<Accept, Status> {
-    pick(headers, true, false)
+    pick(headers, Offer { protobuf: false, supported: SUPPORTED_CUSTOM, ..EVERYTHING })
 }
 
 /// Negotiates the response format where no Table exists, such as for a review.
 pub fn without_tables(headers: &http::HeaderMap) -> Result<Accept, Status> {
-    pick(headers, false, true)
+    pick(headers, Offer { tables: false, ..EVERYTHING })
 }
 
-fn pick(headers: &http::HeaderMap, tables: bool, protobuf: bool) -> Result<Accept, Status> {
-    let text = |name| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let gzip = text(http::header::ACCEPT_ENCODING).split(',').any(|e| e.trim().starts_with("gzip"));
-    let header = text(http::header::ACCEPT);
-    if header.is_empty() {
+/// Negotiates the format of a document that is no object, such as a `Status` or a list of API groups.
+pub fn document(headers: &http::HeaderMap) -> Result<Accept, Status> {
+    pick(headers, Offer { tables: false, metadata: false, ..EVERYTHING })
+}
+
+/// Negotiates the format of a watch, which is never YAML.
+pub fn watch(headers: &http::HeaderMap, is_custom: bool) -> Result<Accept, Status> {
+    pick(headers, Offer { protobuf: !is_custom, yaml: false, supported: SUPPORTED_WATCH, ..EVERYTHING })
+}
+
+/// Whether the client takes a response compressed with gzip.
+pub fn accepts_gzip(headers: &http::HeaderMap) -> bool {
+    let encodings = headers.get(http::header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    encodings.is_some_and(|text| text.split(',').any(|encoding| encoding.trim().starts_with("gzip")))
+}
+
+fn pick(headers: &http::HeaderMap, offer: Offer) -> Result<Accept, Status> {
+    let gzip = accepts_gzip(headers);
+    let header = headers.get(http::header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    if matches!(header, "" | "application/json") {
         return Ok(Accept { gzip, ..Accept::default() });
     }
     for range in ranges(header) {
-        let Some(media) = media_of(range.media) else { continue };
-        let version = range.param("v");
-        let meta = range.param("g") == "meta.k8s.io" && matches!(version, "v1" | "v1beta1");
+        let Some(media) = media_of(range.media).filter(|media| offer.yaml || *media != Media::Yaml) else {
+            continue;
+        };
+        if !matches!(range.param("stream"), "" | "watch") || !range.param("sv").is_empty() {
+            continue;
+        }
+        let (group, version) = (range.param("g"), range.param("v"));
+        let meta = group == "meta.k8s.io" && matches!(version, "v1" | "v1beta1");
         let target = match range.param("as") {
-            "" if media == Media::Protobuf && !protobuf => continue,
-            "" => Target::Object,
-            "Table" if tables && meta && media != Media::Protobuf => Target::Table(version.to_owned()),
-            "PartialObjectMetadata" | "PartialObjectMetadataList" if meta => {
+            "" if media == Media::Protobuf && !offer.protobuf => continue,
+            "" if group.is_empty() && version.is_empty() => Target::Object,
+            "Table" if offer.tables && meta && media != Media::Protobuf => Target::Table(version.to_owned()),
+            "PartialObjectMetadata" | "PartialObjectMetadataList" if offer.metadata && meta => {
                 Target::Metadata(version.to_owned())
             }
             _ => continue,
         };
-        return Ok(Accept { media, target, pretty: false, gzip });
+        return Ok(Accept { media, target, pretty: range.param("pretty") == "1", gzip });
     }
-    Err(Status::not_acceptable(if protobuf { SUPPORTED } else { SUPPORTED_CUSTOM }))
+    Err(Status::not_acceptable(offer.supported))
 }
 
 #[cfg(test)]
@@ -177,6 +217,15 @@ mod tests {
                 Some((Media::Protobuf, Target::Metadata("v1".into()))),
             ),
             ("text/html", None),
+            ("*/*, application/yaml", Some((Media::Yaml, Target::Object))),
+            ("text/html, *; q=.2", Some((Media::Json, Target::Object))),
+            ("application/json;q=0", Some((Media::Json, Target::Object))),
+            (
+                "application/json; as = Table; g=meta.k8s.io; v=v1",
+                Some((Media::Json, Target::Table("v1".into()))),
+            ),
+            ("application/json;g=meta.k8s.io;v=v1", None),
+            ("application/json;stream=other", None),
         ] {
             assert_eq!(pick(accept), want, "{accept}");
         }

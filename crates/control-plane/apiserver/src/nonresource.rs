@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_api::codec::ordered;
 use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
@@ -13,6 +14,39 @@ use crate::server::ApiServer;
 use crate::version::GIT_VERSION;
 use crate::{console, discovery, health, metrics, openapi, tunnel, zpages};
 
+/// Upstream's order of the keys of `/version`.
+const VERSION_KEYS: [&str; 13] = [
+    "major",
+    "minor",
+    "emulationMajor",
+    "emulationMinor",
+    "minCompatibilityMajor",
+    "minCompatibilityMinor",
+    "gitVersion",
+    "gitCommit",
+    "gitTreeState",
+    "buildDate",
+    "goVersion",
+    "compiler",
+    "platform",
+];
+
+/// The same for the OIDC discovery document and the JSON web keys.
+const ISSUER_KEYS: [&str; 12] = [
+    "issuer",
+    "jwks_uri",
+    "response_types_supported",
+    "subject_types_supported",
+    "id_token_signing_alg_values_supported",
+    "use",
+    "kty",
+    "kid",
+    "crv",
+    "alg",
+    "n",
+    "e",
+];
+
 /// Serves a non-resource request.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
     if console::is_token_request(&ctx.info) && server.config.console {
@@ -21,13 +55,18 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
     if ctx.info.path == tunnel::reverse::PATH && ctx.info.verb == Verb::Post {
         return tunnel::nodes::open(server, ctx).await;
     }
-    if !matches!(ctx.parts.method, http::Method::GET | http::Method::HEAD) {
-        return Err(Status::method_not_allowed());
-    }
     let path = ctx.info.path.trim_end_matches('/');
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     match segments[..] {
-        ["version"] => Ok(respond::json_value(200, &version())),
+        // Load balancers probe with any method; HAProxy's default is OPTIONS.
+        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, ctx, &segments).await),
+        _ if !matches!(ctx.parts.method, http::Method::GET | http::Method::HEAD) => {
+            Err(Status::method_not_allowed())
+        }
+        ["version"] => {
+            let json = respond::json_in_order(&version(), &VERSION_KEYS);
+            Ok(respond::with_body(200, "application/json", Body::full(ordered::indent(json.as_bytes(), 0))))
+        }
         ["metrics"] => Ok(exposition(metrics::endpoint::render(server).await)),
         ["metrics", "slis"] => Ok(exposition(isopod_metrics::Target::ApiServer.render_slis())),
         ["isopod", "upgrade", name, part] => crate::upgrade_files::serve(server, name, part).await,
@@ -40,7 +79,6 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
         }
         ["flagz"] => zpages::flagz(server, ctx),
         ["statusz"] => zpages::statusz(server, ctx),
-        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, ctx, &segments).await),
         ["openapi", ..] => openapi::remote::serve(server, ctx, &segments).await,
         [] | ["" | "api" | "apis", ..] => discovery::serve(server, ctx, &segments),
         [".well-known", "openid-configuration"] | ["openid", "v1", "jwks"] => {
@@ -51,7 +89,8 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
                 "openid" => ("application/jwk-set+json", tokens.key_set()),
                 _ => ("application/json", tokens.discovery_document()),
             };
-            let mut response = respond::with_body(200, kind, Body::full(document.to_json()));
+            let mut response =
+                respond::with_body(200, kind, Body::full(respond::json_in_order(&document, &ISSUER_KEYS)));
             let cached = http::HeaderValue::from_static("public, max-age=3600");
             response.headers_mut().insert(http::header::CACHE_CONTROL, cached);
             Ok(response)

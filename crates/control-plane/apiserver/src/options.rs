@@ -1,5 +1,7 @@
 //! Query parameters: the options of list, watch and write requests.
 
+use std::num::{IntErrorKind, ParseIntError};
+
 use isopod_api::codec::FieldValidation;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::selector::{FieldSelector, LabelSelector};
@@ -42,8 +44,10 @@ impl Query {
     pub fn number(&self, name: &str) -> Result<Option<i64>, Status> {
         match self.get(name) {
             "" => Ok(None),
-            text => text.parse().map(Some).map_err(|_| {
-                Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: invalid syntax"))
+            text => text.parse().map(Some).map_err(|error: ParseIntError| {
+                let overflows = matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow);
+                let why = if overflows { "value out of range" } else { "invalid syntax" };
+                Status::bad_request(format!("strconv.ParseInt: parsing {text:?}: {why}"))
             }),
         }
     }
@@ -116,7 +120,8 @@ impl ListOptions {
             version_match,
             timeout_seconds: query
                 .number("timeoutSeconds")?
-                .and_then(|s| u64::try_from(s).ok())
+                // More would overflow the clock.
+                .and_then(|s| u64::try_from(s.min(i32::MAX.into())).ok())
                 .filter(|s| *s > 0),
             bookmarks: query.flag("allowWatchBookmarks"),
             send_initial_events: query.has("sendInitialEvents").then(|| query.flag("sendInitialEvents")),
@@ -194,7 +199,8 @@ fn invalid_list_options(errors: ErrorList) -> Status {
 pub fn parse_resource_version(text: &str) -> Result<i64, Status> {
     text.parse::<i64>().ok().filter(|v| *v >= 0).ok_or_else(|| {
         Status::bad_request(format!(
-            "Invalid value: {text:?}: strconv.ParseUint: parsing {text:?}: invalid syntax"
+            "invalid resource version: resourceVersion: Invalid value: {text:?}: \
+             strconv.ParseUint: parsing {text:?}: invalid syntax"
         ))
     })
 }
@@ -229,10 +235,9 @@ impl WriteOptions {
     /// Reads and checks the options. `kind` names the options object in errors (`CreateOptions`, …).
     pub fn parse(query: &Query, kind: &str, apply: bool) -> Result<WriteOptions, Status> {
         let mut errors = ErrorList::new();
-        for value in query.all("dryRun") {
-            if value != "All" {
-                errors.push(Error::not_supported(&Path::new("dryRun"), value, &["All"]));
-            }
+        if query.all("dryRun").any(|value| value != "All") {
+            let values: Vec<&str> = query.all("dryRun").collect();
+            errors.push(Error::not_supported(&Path::new("dryRun"), isopod_api::json!(values), &["All"]));
         }
         let text = query.get("fieldValidation");
         let field_validation = FieldValidation::parse(text).unwrap_or_else(|| {
@@ -245,8 +250,9 @@ impl WriteOptions {
         if manager.len() > FIELD_MANAGER_MAX {
             errors.push(Error::too_long(&at, FIELD_MANAGER_MAX));
         }
-        if let Some(c) = manager.chars().find(|c| c.is_control()) {
-            errors.push(Error::invalid(&at, manager, format!("invalid character {c:?}")));
+        if let Some((position, c)) = manager.char_indices().find(|(_, c)| c.is_control()) {
+            let why = format!("invalid character U+{:04X} (at position {position})", u32::from(c));
+            errors.push(Error::invalid(&at, manager, why));
         }
         if apply && manager.is_empty() {
             errors.push(Error::required(&at, "is required for apply patch"));

@@ -29,7 +29,7 @@ use crate::metrics::observation::Observation;
 use crate::request_info::RequestInfo;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::{aggregator, impersonation, traces};
+use crate::{aggregator, impersonation, traces, websocket};
 
 /// Paths that need no credentials: health, version and issuer discovery. Authorization still applies.
 const ANONYMOUS: &[&str] = &[
@@ -117,7 +117,7 @@ impl ApiServer {
             return file;
         }
         let started = Instant::now();
-        let headers = parts.headers.clone();
+        let (headers, uri) = (parts.headers.clone(), parts.uri.clone());
         let audit_id = crate::audit::id_of(&headers);
         let observation = Observation::begin(&parts, &info, started);
         let mut noted =
@@ -154,7 +154,7 @@ impl ApiServer {
                 if let Some(record) = &noted.record {
                     record.failure(&status);
                 }
-                respond::status(&headers, &status)
+                respond::status_for(&headers, uri.query(), &status)
             }
             Err(panic) => {
                 tracing::error!(panic = panic_text(&*panic), "a request handler panicked");
@@ -181,7 +181,7 @@ impl ApiServer {
         if let Ok(id) = HeaderValue::from_str(&audit_id) {
             response.headers_mut().insert("audit-id", id);
         }
-        traces::finish(noted.span, noted.observation.respond(response))
+        websocket::start(traces::finish(noted.span, noted.observation.respond(response)), self.shutdown())
     }
 
     async fn serve_layers(
@@ -260,7 +260,7 @@ impl ApiServer {
                 if let Some(record) = &noted.record {
                     record.failure(&status);
                 }
-                respond::status(&ctx.parts.headers, &status)
+                respond::status_for(&ctx.parts.headers, ctx.parts.uri.query(), &status)
             }
         };
         for warning in ctx.take_warnings() {

@@ -64,7 +64,16 @@ impl RequestInfo {
             watch_path = true;
             rest = &rest[1..];
         }
-        info.verb = verb_of(method);
+        // The old prefix has nothing but watches.
+        info.verb =
+            if watch_path && verb_of(method) != Verb::Get { Verb::default() } else { verb_of(method) };
+        // An empty namespace stands for all. Skipping the segment would make the resource the name of a Namespace.
+        if rest[0] == "namespaces" && rest.len() > 1 && has_empty_namespace(path) {
+            rest = &rest[1..];
+            if info.verb != Verb::Get {
+                info.verb = Verb::default();
+            }
+        }
         if rest[0] == "namespaces" && rest.len() > 1 {
             info.namespace = rest[1].clone();
             if rest.len() > 2 && rest[2] != "status" && rest[2] != "finalize" {
@@ -129,6 +138,11 @@ impl RequestInfo {
     pub fn is_stream(&self) -> bool {
         matches!(self.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
     }
+}
+
+/// Whether an empty segment follows the first `namespaces` of a path.
+fn has_empty_namespace(path: &str) -> bool {
+    path.split('/').skip_while(|segment| *segment != "namespaces").nth(1) == Some("")
 }
 
 fn verb_of(method: &http::Method) -> Verb {
@@ -204,6 +218,10 @@ mod tests {
                 "/apis/apps/v1/namespaces/x/deployments/d/scale",
                 "patch apps/v1 ns=x deployments/d sub=scale rest=",
             ),
+            ("GET", "/api/v1/namespaces//pods", "list /v1 ns= pods/ sub= rest="),
+            ("DELETE", "/api/v1/namespaces//pods", " /v1 ns= pods/ sub= rest="),
+            ("GET", "/api/v1/namespaces/", "list /v1 ns= namespaces/ sub= rest="),
+            ("DELETE", "/api/v1/watch/namespaces/x/pods/p", " /v1 ns=x pods/p sub= rest="),
             ("GET", "/api/v1/watch/namespaces/x/pods/p", "watch /v1 ns=x pods/p sub= rest="),
         ] {
             assert_eq!(parse(method, uri), want, "{method} {uri}");

@@ -1,10 +1,12 @@
 //! Server-side tables: what `kubectl get` shows.
 
 use isopod_api::object::api_version;
+use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::kinds::{AGE, Column, age};
 
 use crate::context::Ctx;
+use crate::negotiate::Target;
 use crate::registry::Resource;
 use crate::registry::form::column_definition;
 use crate::respond::partial_metadata;
@@ -18,11 +20,16 @@ pub(crate) enum RowObject {
 }
 
 impl RowObject {
-    pub(crate) fn of(ctx: &Ctx) -> RowObject {
-        match ctx.query.get("includeObject") {
-            "None" => RowObject::None,
-            "Object" => RowObject::Whole,
-            _ => RowObject::Metadata,
+    /// Reads the parameter, which is checked only if the response is a table.
+    pub(crate) fn of(ctx: &Ctx, target: &Target) -> Result<RowObject, Status> {
+        match (ctx.query.get("includeObject"), target) {
+            ("None", _) => Ok(RowObject::None),
+            ("Object", _) => Ok(RowObject::Whole),
+            ("" | "Metadata", _) | (_, Target::Object | Target::Metadata(_)) => Ok(RowObject::Metadata),
+            (other, Target::Table(_)) => Err(Status::bad_request(format!(
+                "Unable to convert to Table as requested: includeObject: Invalid value: {other:?}: must be \
+                 'Metadata', 'Object', 'None', or empty"
+            ))),
         }
     }
 }
@@ -41,7 +48,7 @@ pub(crate) fn row(
         row["conditions"] = json!([condition]);
     }
     match object {
-        RowObject::None => {}
+        RowObject::None => row["object"] = Value::Null,
         RowObject::Whole => row["object"] = resource.to_version(stored),
         RowObject::Metadata => row["object"] = partial_metadata(&stored, version),
     }
@@ -62,11 +69,21 @@ pub(crate) fn without_rows(resource: &Resource, metadata: Value, version: &str) 
 }
 
 /// A table of one object, given in the requested version.
-pub(crate) fn single(ctx: &Ctx, resource: &Resource, object: Value, version: &str) -> Value {
-    let revision = object["metadata"]["resourceVersion"].clone();
+pub(crate) fn single(
+    included: RowObject,
+    resource: &Resource,
+    object: Value,
+    version: &str,
+    now: jiff::Timestamp,
+) -> Value {
+    // A dry run of a create has none.
+    let metadata = match object["metadata"].get("resourceVersion") {
+        Some(revision) => json!({"resourceVersion": revision}),
+        None => json!({}),
+    };
     let stored = resource.to_storage(object.clone()).unwrap_or(object);
-    let row = row(RowObject::of(ctx), resource, stored, version, ctx.now);
-    table(resource, vec![row], json!({"resourceVersion": revision}), version)
+    let row = row(included, resource, stored, version, now);
+    table(resource, vec![row], metadata, version)
 }
 
 /// What tables of a Scale show.
@@ -84,12 +101,12 @@ fn scale_cells(scale: &Value, now: jiff::Timestamp) -> Vec<Value> {
 }
 
 /// A table of one Scale.
-pub(crate) fn scale(ctx: &Ctx, scale: Value, version: &str) -> Value {
+pub(crate) fn scale(included: RowObject, scale: Value, version: &str, now: jiff::Timestamp) -> Value {
     let columns: Vec<Value> = SCALE.iter().map(column_definition).collect();
     let revision = scale["metadata"]["resourceVersion"].clone();
-    let mut row = json!({"cells": scale_cells(&scale, ctx.now)});
-    match RowObject::of(ctx) {
-        RowObject::None => {}
+    let mut row = json!({"cells": scale_cells(&scale, now)});
+    match included {
+        RowObject::None => row["object"] = Value::Null,
         RowObject::Whole => row["object"] = scale,
         RowObject::Metadata => row["object"] = partial_metadata(&scale, version),
     }

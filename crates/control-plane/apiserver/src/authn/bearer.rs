@@ -11,9 +11,7 @@ use super::service_account::{Accepted, TokenSecret};
 use super::webhook::TokenWebhook;
 use super::{Config, ServiceAccountTokens, bootstrap_token, console_token, extended};
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, Objects, PeerCertificates};
-
-/// How a WebSocket client that cannot set headers sends its token (a subprotocol).
-const PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
+use crate::websocket::{TOKEN_PROTOCOL, offered_protocols};
 
 /// All bearer token authenticators.
 pub struct BearerTokens {
@@ -136,8 +134,8 @@ fn token_of(parts: &http::request::Parts) -> Option<String> {
     {
         return Some(first_word(rest).to_owned());
     }
-    let protocols = parts.headers.get("sec-websocket-protocol")?.to_str().ok()?;
-    let encoded = protocols.split(',').find_map(|protocol| protocol.trim().strip_prefix(PROTOCOL_PREFIX))?;
+    let encoded =
+        offered_protocols(&parts.headers).find_map(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL))?;
     use base64::Engine;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(encoded).ok()?;
     String::from_utf8(bytes).ok()

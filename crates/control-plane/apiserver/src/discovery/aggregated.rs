@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use bytes::Bytes;
-use http::{HeaderValue, Response, header};
+use http::{HeaderValue, header};
 use isopod_api::facts::Name;
+use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use sha2::Digest as _;
 
@@ -12,20 +12,20 @@ use super::published::Document;
 use crate::aggregator::Aggregator;
 use crate::body::Body;
 use crate::context::Ctx;
+use crate::negotiate::{self, Accept, Media};
 use crate::registry::served::Group;
 use crate::registry::{Resource, Served};
-use crate::respond;
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
-/// The version of `apidiscovery.k8s.io` that a client prefers to plain JSON.
-pub(super) fn accepted_version(accept: &str) -> Option<&'static str> {
-    for range in crate::negotiate::ranges(accept) {
-        let aggregated =
-            range.param("g") == "apidiscovery.k8s.io" && range.param("as") == "APIGroupDiscoveryList";
-        match (range.media, aggregated, range.param("v")) {
-            ("application/json", true, "v2") => return Some("v2"),
-            ("application/json", true, "v2beta1") => return Some("v2beta1"),
-            ("application/json" | "*/*", false, _) if range.params.is_empty() => return None,
+/// The media type and version of `apidiscovery.k8s.io` that a client prefers to an unaggregated document.
+pub(super) fn accepted_form(accept: &str) -> Option<(Media, &'static str)> {
+    for range in negotiate::ranges(accept) {
+        let Some(media) = negotiate::media_of(range.media) else { continue };
+        match (range.param("g"), range.param("as"), range.param("v")) {
+            ("apidiscovery.k8s.io", "APIGroupDiscoveryList", "v2") => return Some((media, "v2")),
+            ("apidiscovery.k8s.io", "APIGroupDiscoveryList", "v2beta1") => return Some((media, "v2beta1")),
+            ("", "", "") => return None,
             _ => {}
         }
     }
@@ -33,7 +33,13 @@ pub(super) fn accepted_version(accept: &str) -> Option<&'static str> {
 }
 
 /// Serves the document, or 304 if the client's ETag matches.
-pub(super) fn serve(server: &ApiServer, ctx: &Ctx, prefix: &str, version: &'static str) -> Response<Body> {
+pub(super) fn serve(
+    server: &ApiServer,
+    ctx: &Ctx,
+    prefix: &str,
+    media: Media,
+    version: &'static str,
+) -> HandlerResult {
     let key = match (prefix, version) {
         ("api", "v2") => "api v2",
         ("api", _) => "api v2beta1",
@@ -49,22 +55,28 @@ pub(super) fn serve(server: &ApiServer, ctx: &Ctx, prefix: &str, version: &'stat
         }
         made.1.entry(key).or_insert_with(|| make(&server.aggregator, &served, prefix, version)).clone()
     };
-    let content_type = match version {
-        "v2" => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
-        _ => "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList",
-    };
     let unchanged = ctx.header(header::IF_NONE_MATCH).trim_matches('"') == document.etag;
-    let mut response = if unchanged {
-        respond::with_body(304, content_type, Body::empty())
-    } else {
-        let gzip = respond::accept(ctx).is_ok_and(|a| a.gzip);
-        respond::compressed(respond::with_body(200, content_type, Body::empty()), document.body, gzip)
-    };
+    let mut response = respond::with_body(if unchanged { 304 } else { 200 }, media.as_str(), Body::empty());
+    if !unchanged {
+        let accept = respond::indented(ctx, Accept { media, ..Accept::default() });
+        let body = if accept == Accept::default() {
+            document.body
+        } else {
+            let value = Value::from_json(&document.body).map_err(Status::internal)?;
+            respond::encode_built_in(&value, &accept)
+        };
+        response = respond::compressed(response, body, negotiate::accepts_gzip(&ctx.parts.headers));
+    }
+    let content_type =
+        format!("{};g=apidiscovery.k8s.io;v={version};as=APIGroupDiscoveryList", media.as_str());
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::try_from(content_type).map_err(Status::internal)?);
     if let Ok(etag) = HeaderValue::from_str(&format!("\"{}\"", document.etag)) {
         response.headers_mut().insert(header::ETAG, etag);
     }
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
-    response
+    response.headers_mut().append(header::VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
 }
 
 fn make(aggregator: &Aggregator, served: &Served, prefix: &str, version: &str) -> Document {
@@ -80,7 +92,7 @@ fn make(aggregator: &Aggregator, served: &Served, prefix: &str, version: &str) -
         chosen.iter().map(|group| group_item(aggregator, group, &mut resources)).collect();
     let value = json!({"kind": "APIGroupDiscoveryList",
         "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {}, "items": items});
-    let body = Bytes::from(value.to_string());
+    let body = respond::encode_built_in(&value, &Accept::default());
     let etag = format!("{:X}", sha2::Sha512::digest(&body));
     Document { body, etag }
 }

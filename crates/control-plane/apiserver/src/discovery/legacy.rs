@@ -10,7 +10,6 @@ use sha2::Digest as _;
 
 use crate::registry::Resource;
 use crate::registry::served::Group;
-use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
 /// All groups except the core group, in order.
@@ -67,14 +66,12 @@ pub(super) fn apis(server: &ApiServer) -> Value {
 }
 
 /// `/apis/GROUP`.
-pub(super) fn group(server: &ApiServer, group: &str) -> HandlerResult {
-    let Some(group) = groups(server).into_iter().find(|known| known.name == group) else {
-        return Ok(respond::text(404, "404 page not found\n"));
-    };
+pub(super) fn group(server: &ApiServer, group: &str) -> Option<Value> {
+    let group = groups(server).into_iter().find(|known| known.name == group)?;
     let mut value = api_group(&group);
     value["kind"] = "APIGroup".into();
     value["apiVersion"] = "v1".into();
-    Ok(respond::json_value(200, &value))
+    Some(value)
 }
 
 /// Upstream's hash of a kind in storage, by which clients see that a storage version changed.
@@ -85,7 +82,7 @@ fn storage_hash(resource: &Resource) -> String {
 }
 
 /// `/api/VERSION` and `/apis/GROUP/VERSION`.
-pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> HandlerResult {
+pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> Result<Value, Status> {
     let mut list = Vec::new();
     for resource in server.registry().served().resources() {
         let facts = &resource.facts;
@@ -120,7 +117,11 @@ pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> Handl
     }
     list.sort_by(|a, b| a.0.cmp(&b.0));
     let list: Vec<Value> = list.into_iter().map(|(_, v)| v).collect();
-    let value = json!({"kind": "APIResourceList", "apiVersion": "v1",
-        "groupVersion": api_version(group, version), "resources": list});
-    Ok(respond::json_value(200, &value))
+    let mut value =
+        json!({"kind": "APIResourceList", "groupVersion": api_version(group, version), "resources": list});
+    // Upstream's documents of the core group have none.
+    if !group.is_empty() {
+        value["apiVersion"] = "v1".into();
+    }
+    Ok(value)
 }

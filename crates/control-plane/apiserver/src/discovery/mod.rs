@@ -19,15 +19,18 @@ pub(crate) fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> Ha
     match segments {
         [] | [""] => Ok(respond::json_value(200, &legacy::root(server))),
         [prefix @ ("api" | "apis")] => {
-            if let Some(wanted) = aggregated::accepted_version(ctx.header(http::header::ACCEPT)) {
-                return Ok(aggregated::serve(server, ctx, prefix, wanted));
+            if let Some((media, version)) = aggregated::accepted_form(ctx.header(http::header::ACCEPT)) {
+                return aggregated::serve(server, ctx, prefix, media, version);
             }
             let value = if *prefix == "api" { legacy::api(server) } else { legacy::apis(server) };
-            Ok(respond::json_value(200, &value))
+            respond::document(ctx, &value)
         }
-        ["api", version] => legacy::resources(server, "", version),
-        ["apis", group] => legacy::group(server, group),
-        ["apis", group, version] => legacy::resources(server, group, version),
+        ["api", version] => respond::document(ctx, &legacy::resources(server, "", version)?),
+        ["apis", group] => match legacy::group(server, group) {
+            Some(value) => respond::document(ctx, &value),
+            None => Ok(respond::text(404, "404 page not found\n")),
+        },
+        ["apis", group, version] => respond::document(ctx, &legacy::resources(server, group, version)?),
         _ => Err(Status::no_such_resource()),
     }
 }

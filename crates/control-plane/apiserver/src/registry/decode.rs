@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use isopod_api::Value;
 use isopod_api::codec::{self, DecodeError, Decoded, FieldValidation};
-use isopod_api::object::api_version;
+use isopod_api::object::{api_version, split_api_version};
 use isopod_api::schema::Schema;
 use isopod_api::status::Status;
 use isopod_traces::Span;
@@ -112,19 +112,27 @@ fn decode_by(
     (group, version, kind): (&str, &str, &str),
     decode: &dyn Fn() -> Result<Decoded, DecodeError>,
 ) -> Result<Value, Status> {
-    if bytes.is_empty() {
-        return Err(Status::bad_request("EOF"));
-    }
     if media == Media::Json {
         check_depth(bytes)?;
     }
     let wanted = api_version(group, version);
-    let (sent_version, sent_kind) =
-        codec::peek(bytes, media).map_err(|e| Status::bad_request(e.to_string()))?;
-    if !sent_kind.is_empty() && sent_kind != kind || !sent_version.is_empty() && sent_version != wanted {
+    // Upstream also quotes the start of the body, which may be a Secret.
+    let unrecognized = |why: &dyn std::fmt::Display| {
+        Status::bad_request(format!("the object provided is unrecognized (must be of type {kind}): {why}"))
+    };
+    if bytes.is_empty() {
+        return Err(unrecognized(&"the body is empty"));
+    }
+    let (sent_version, sent_kind) = codec::peek(bytes, media).map_err(|error| unrecognized(&error))?;
+    if !sent_kind.is_empty() && sent_kind != kind {
+        let version = if sent_version.is_empty() { version } else { split_api_version(&sent_version).1 };
         return Err(Status::bad_request(format!(
-            "{sent_kind} in version {:?} cannot be handled as a {kind}: no kind {sent_kind:?} is registered for this request; expected {wanted}, Kind={kind}",
-            sent_version
+            "{sent_kind} in version {version:?} cannot be handled as a {kind}: expected {wanted}, Kind={kind}"
+        )));
+    }
+    if !sent_version.is_empty() && split_api_version(&sent_version) != split_api_version(&wanted) {
+        return Err(Status::bad_request(format!(
+            "the API version in the data ({sent_version}) does not match the expected API version ({wanted})"
         )));
     }
     let decoded = decode().map_err(|e| Status::bad_request(e.bad_request(kind, version)))?;

@@ -41,7 +41,9 @@ impl Token {
     }
 
     fn decode(text: &str, prefix: &str) -> Result<Token, Status> {
-        let bad = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
+        let bad = |why: &str| {
+            Status::bad_request(format!("invalid continue token: continue key is not valid: {why}"))
+        };
         let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| bad(&e.to_string()))?;
         let token: isopod_api::Value = serde_json::from_slice(&bytes).map_err(|e| bad(&e.to_string()))?;
         if token["v"] != "meta.k8s.io/v1" {

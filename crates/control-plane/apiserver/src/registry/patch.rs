@@ -1,14 +1,15 @@
 //! Patch: JSON, merge, strategic merge; server-side apply is in [`crate::apply`].
 
-use isopod_api::codec::{self, FieldValidation};
-use isopod_api::field;
-use isopod_api::patch;
+use isopod_api::codec::{self, DecodeError, Decoded, FieldValidation, MediaType};
+use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
-use isopod_api::{Map, Value};
+use isopod_api::{Map, Value, facts, field, patch};
 
+use super::Form;
 use super::decode::check_depth;
 use super::write::Write;
+use crate::context::Ctx;
 use crate::limits;
 
 /// A patch as sent.
@@ -28,16 +29,19 @@ pub enum Patch {
 const SUPPORTED: &str = "application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json, application/apply-patch+yaml";
 
 impl Patch {
-    /// Parses a body by its media type.
-    pub fn parse(content_type: &str, body: &[u8]) -> Result<Patch, Status> {
+    /// Parses a body by its media type. Also describes the unknown and duplicate fields of the patch itself.
+    pub fn parse(ctx: &Ctx, form: &Form, body: &[u8]) -> Result<(Patch, Vec<String>), Status> {
         let json = || {
             check_depth(body)?;
-            serde_json::from_slice::<Value>(body)
+            let any = Schema::new(facts::builtin().types().clone(), Ty::Any);
+            codec::decode(body, MediaType::Json, &any, FieldValidation::Warn)
+                .map(|decoded| (decoded.value, decoded.warnings))
                 .map_err(|e| Status::bad_request(format!("error decoding patch: {e}")))
         };
-        match content_type.split(';').next().unwrap_or_default().trim() {
+        let is_custom = form.definition().is_some();
+        match ctx.header(http::header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
             "application/json-patch+json" => {
-                let patch = json()?;
+                let (patch, duplicates) = json()?;
                 let operations = patch::json_patch_operations(&patch).map_err(|e| patch_error(&e))?.len();
                 if operations > limits::JSON_PATCH_OPERATIONS_MAX {
                     return Err(Status::too_large(&format!(
@@ -45,16 +49,59 @@ impl Patch {
                         limits::JSON_PATCH_OPERATIONS_MAX
                     )));
                 }
-                Ok(Patch::Json(patch))
+                let is_ignored = ctx.query.get("fieldValidation") == "Ignore";
+                let mut problems = if is_ignored { Vec::new() } else { unknown_fields(&patch)? };
+                problems.extend(duplicates.iter().map(|duplicate| format!("json patch {duplicate}")));
+                Ok((Patch::Json(patch), problems))
             }
-            "application/merge-patch+json" => Ok(Patch::Merge(object(json()?)?)),
-            "application/strategic-merge-patch+json" => match json()? {
-                Value::Null => Ok(Patch::Strategic(Value::Object(Map::new()))),
-                patch => Ok(Patch::Strategic(object(patch)?)),
-            },
-            "application/apply-patch+yaml" => Ok(Patch::Apply(body.to_vec())),
-            _ => Err(Status::unsupported_media_type(SUPPORTED)),
+            "application/merge-patch+json" => {
+                let (patch, duplicates) = json()?;
+                Ok((Patch::Merge(object(patch)?), duplicates))
+            }
+            "application/strategic-merge-patch+json" if !is_custom => {
+                let (patch, duplicates) = json()?;
+                let mut patch = if patch.is_null() { Value::Object(Map::new()) } else { object(patch)? };
+                // Upstream converts the result to the type of the resource, whatever these say.
+                if let Some(map) = patch.as_object_mut() {
+                    map.remove("apiVersion");
+                    map.remove("kind");
+                }
+                whole_numbers(&mut patch);
+                Ok((Patch::Strategic(patch), duplicates))
+            }
+            "application/apply-patch+yaml" => Ok((Patch::Apply(body.to_vec()), Vec::new())),
+            _ => Err(Status::unsupported_media_type(if is_custom { SUPPORTED_CUSTOM } else { SUPPORTED })),
         }
+    }
+
+    /// Applies a patch other than an apply patch to a document of the given schema.
+    pub(crate) fn change(&self, schema: &Schema, document: &mut Value) -> Result<(), Status> {
+        match self {
+            Patch::Json(operations) => patch::json_patch(document, operations).map_err(|e| patch_error(&e)),
+            Patch::Merge(patch) => {
+                patch::merge_patch(document, patch);
+                Ok(())
+            }
+            Patch::Strategic(patch) => {
+                patch::strategic_merge_patch(schema, document, patch).map_err(|e| patch_error(&e))
+            }
+            Patch::Apply(_) => Err(Status::internal("an apply patch is no ordinary patch")),
+        }
+    }
+}
+
+/// Turns numbers such as `2.0` into integers, for the patches that upstream converts and does not decode.
+pub(crate) fn whole_numbers(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            let whole = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < i64::MAX as f64);
+            if let Some(whole) = whole {
+                *number = (whole as i64).into();
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(whole_numbers),
+        Value::Object(map) => map.values_mut().for_each(whole_numbers),
+        _ => {}
     }
 }
 
@@ -73,68 +120,53 @@ fn object(value: Value) -> Result<Value, Status> {
 }
 
 impl Write<'_> {
-    /// Applies a client's JSON patch. `fieldValidation` covers the fields of its operations too.
-    pub(crate) fn json_patch(&self, document: &mut Value, operations: &Value) -> Result<(), Status> {
+    /// Applies `fieldValidation` to the `problems` of a patch and to those of its result, which `normalize` finds.
+    pub(crate) fn validate_patched(
+        &self,
+        patch: &Patch,
+        problems: &[String],
+        normalize: impl FnOnce(FieldValidation) -> Result<Decoded, DecodeError>,
+    ) -> Result<Value, Status> {
         let validation = self.options.field_validation;
-        let unknown = match validation {
-            FieldValidation::Ignore => Vec::new(),
-            _ => unknown_fields(operations)?,
-        };
-        patch::json_patch(document, operations).map_err(|e| patch_error(&e))?;
-        if validation == FieldValidation::Strict && !unknown.is_empty() {
-            return Err(invalid_patch(&format!("strict decoding error: {}", unknown.join(", "))));
+        let is_ignored = validation == FieldValidation::Ignore;
+        let Decoded { value, warnings, .. } =
+            normalize(if is_ignored { validation } else { FieldValidation::Warn }).map_err(
+                |error| match (patch, error.to_string()) {
+                    (Patch::Strategic(_), text) => invalid_patch(&conversion_error(&text).unwrap_or(text)),
+                    (_, text) => invalid_patch(&text),
+                },
+            )?;
+        let found = problems.iter().filter(|_| !is_ignored).cloned().chain(warnings);
+        if validation != FieldValidation::Strict {
+            found.for_each(|warning| self.ctx.warn(warning));
+            return Ok(value);
         }
-        unknown.into_iter().for_each(|warning| self.ctx.warn(warning));
-        Ok(())
+        let found: Vec<String> = found.collect();
+        if found.is_empty() { Ok(value) } else { Err(invalid_patch(&DecodeError::Strict(found))) }
     }
 
     /// Applies a patch to the current object; input and result are in the storage version.
-    pub fn patched(
-        &self,
-        patch: &Patch,
-        current: &Value,
-        validation: FieldValidation,
-    ) -> Result<Value, Status> {
+    pub fn patched(&self, patch: &Patch, problems: &[String], current: &Value) -> Result<Value, Status> {
         let form = &self.resource.form;
-        let shown = self.resource.to_version(current.clone());
-        let mut object = match patch {
-            Patch::Json(operations) => {
-                let mut object = shown;
-                self.json_patch(&mut object, operations)?;
-                object
-            }
-            Patch::Merge(patch) => {
-                let mut object = shown;
-                patch::merge_patch(&mut object, patch);
-                object
-            }
-            Patch::Strategic(_) if form.definition().is_some() => {
-                return Err(Status::unsupported_media_type(SUPPORTED_CUSTOM));
-            }
-            Patch::Strategic(patch) => {
-                let mut object = shown;
-                patch::strategic_merge_patch(&form.schema, &mut object, patch)
-                    .map_err(|e| patch_error(&e))?;
-                object
-            }
-            Patch::Apply(_) => return Err(Status::internal("an apply patch is no ordinary patch")),
-        };
+        let mut object = self.resource.to_version(current.clone());
+        patch.change(&form.schema, &mut object)?;
         let wanted = (form.api_version(), form.kind.to_string());
         let text = |key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let sent = (text("apiVersion"), text("kind"));
-        if sent != wanted {
-            return Err(Status::bad_request(format!(
+        // A strategic merge patch loses both if it replaces the whole object.
+        if sent != wanted && !matches!(patch, Patch::Strategic(_)) {
+            let why = format!(
                 "the patched object is {}, Kind={}, and not {}, Kind={}",
                 sent.0, sent.1, wanted.0, wanted.1
-            )));
+            );
+            return Err(if sent.1.is_empty() { Status::bad_request(why) } else { invalid_patch(&why) });
         }
         if let Some(map) = object.as_object_mut() {
             map.remove("apiVersion");
             map.remove("kind");
         }
-        let decoded = form.normalize(object, validation).map_err(|e| invalid_patch(&e))?;
-        decoded.warnings.into_iter().for_each(|w| self.ctx.warn(w));
-        let mut object = decoded.value;
+        let mut object =
+            self.validate_patched(patch, problems, |validation| form.normalize(object, validation))?;
         if let Some(map) = object.as_object_mut() {
             map.insert("apiVersion", wanted.0.into());
             map.insert("kind", wanted.1.into());
@@ -142,6 +174,14 @@ impl Write<'_> {
         form.default(&mut object);
         self.resource.to_storage(object)
     }
+}
+
+/// Puts the words of upstream's converter before a decoding error, if a string stands in place of a map or a list.
+fn conversion_error(error: &str) -> Option<String> {
+    let (_, wanted) = error.strip_prefix("json: cannot unmarshal string ")?.rsplit_once(" of type ")?;
+    let (_, name) =
+        [("map[", "map"), ("[]", "slice")].into_iter().find(|(start, _)| wanted.starts_with(start))?;
+    Some(format!("cannot restore {name} from string: {error}"))
 }
 
 /// Describes the fields of a JSON patch's operations that RFC 6902 does not define, and refuses those of a wrong type.
@@ -167,7 +207,7 @@ fn unknown_fields(operations: &Value) -> Result<Vec<String>, Status> {
 }
 
 /// The failure of a patch as clients see it.
-pub(crate) fn patch_error(error: &patch::PatchError) -> Status {
+fn patch_error(error: &patch::PatchError) -> Status {
     match error {
         patch::PatchError::Malformed(text) => Status::bad_request(text),
         other => Status::failure(422, Reason::Invalid, other.to_string()),

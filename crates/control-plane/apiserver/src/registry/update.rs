@@ -224,7 +224,7 @@ impl Write<'_> {
             "" | "0" if !stored.form.strategy.unconditional_update => {
                 let at = Path::new("metadata").child("resourceVersion");
                 let error = Error::invalid(&at, 0, "must be specified for an update");
-                Err(Status::invalid(stored.group(), stored.kind(), self.name, &[error]))
+                Err(Status::invalid(&facts.group, &facts.plural, self.name, &[error]))
             }
             "" | "0" => {
                 meta.insert("resourceVersion", current.to_string().into());

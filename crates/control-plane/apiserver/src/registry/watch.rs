@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use isopod_api::codec::ordered;
 use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
@@ -29,6 +30,7 @@ use crate::negotiate::{self, Accept, Media, Target};
 use crate::options::ListOptions;
 use crate::respond::{self, HandlerResult};
 use crate::table::{self, RowObject};
+use crate::websocket::{self, Source};
 
 /// Annotation of the bookmark that ends the initial events of a streamed list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
@@ -51,20 +53,18 @@ impl Registry {
         timeout_min: Duration,
         shutdown: CancellationToken,
     ) -> HandlerResult {
-        let mut accept = respond::accept_of(&ctx, resource)?;
-        if accept.media == Media::Yaml {
-            accept.media = Media::Json;
-        }
+        let accept = negotiate::watch(&ctx.parts.headers, resource.form.definition().is_some())?;
+        let source = Source::Watch(accept.media);
         let cache = &resource.stored.cache;
         let encoder = Encoder {
             resource: Arc::clone(resource),
-            accept,
             envelope: respond::envelope(resource),
-            row_object: RowObject::of(&ctx),
+            row_object: RowObject::of(&ctx, &accept.target)?,
+            accept,
             has_sent_columns: Cell::new(false),
             started: (ctx.now, Instant::now()),
         };
-        let mut response = encoder.response();
+        let mut response = websocket::accept(&ctx, source, encoder.response())?;
         let _span = Span::nested(Kind::Internal, "cacher.Watch");
         let from_scratch =
             options.send_initial_events.unwrap_or(options.resource_version.is_none_or(|v| v == 0));
@@ -352,14 +352,14 @@ impl Encoder {
 
     fn frame(&self, out: &mut Vec<u8>, name: &str, object: &Value) {
         if self.accept.media == Media::Protobuf {
-            frame::event(out, name, &respond::encode_proto(object, &self.resource));
+            frame::event(out, name, &respond::encode_proto(object, &self.resource.form.schema));
         } else {
-            self.raw(out, name, &respond::encode_json(object, &self.resource));
+            self.raw(out, name, &ordered::to_json(object));
         }
     }
 
     fn bookmark(&self, out: &mut Vec<u8>, revision: i64, initial_end: bool) {
-        let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+        let mut metadata = json!({"resourceVersion": revision.to_string()});
         if initial_end {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
         }

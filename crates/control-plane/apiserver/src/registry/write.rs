@@ -81,7 +81,11 @@ impl Write<'_> {
     pub fn clean_metadata(&self, object: &mut Value) -> Result<(), Status> {
         let meta = child_mut(object, "metadata");
         // Any other resourceVersion is refused only after admission, as in upstream.
-        if meta.get("resourceVersion").and_then(Value::as_str).is_none_or(|v| v.is_empty() || v == "0") {
+        if meta
+            .get("resourceVersion")
+            .and_then(Value::as_str)
+            .is_none_or(|v| v.parse::<u64>().unwrap_or(0) == 0)
+        {
             meta.remove("resourceVersion");
         }
         for key in ["selfLink", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"]

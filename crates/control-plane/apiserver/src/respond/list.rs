@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::Response;
+use isopod_api::codec::ordered;
 use isopod_api::codec::proto::encode_message;
 use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::object::{api_version, split_api_version};
@@ -15,8 +16,7 @@ use isopod_api::{Value, facts, json, yaml};
 use isopod_http_connection::SKEW_BYTES;
 
 use super::{
-    HandlerResult, accept_of, encode_json, gzip, is_stored, partial_metadata, producer, value_response,
-    with_body,
+    HandlerResult, accept_of, gzip, is_stored, partial_metadata, producer, value_response, with_body,
 };
 use crate::body::Body;
 use crate::cache::Entry;
@@ -35,7 +35,8 @@ const MEASURED_PER_STEP: usize = 128;
 /// A list in the form the client accepts.
 pub(crate) fn list(ctx: &Ctx, resource: &Resource, mut page: Page) -> HandlerResult {
     let accept = accept_of(ctx, resource)?;
-    let view = |target: &Target| View { target: target.clone(), object: RowObject::of(ctx), now: ctx.now };
+    let object = RowObject::of(ctx, &accept.target)?;
+    let view = |target: &Target| View { target: target.clone(), object, now: ctx.now };
     if let Some(record) = ctx.audit.as_ref().filter(|record| record.wants_response()) {
         record.response_object(&view(&Target::Object).whole(resource, &page));
     }
@@ -125,7 +126,7 @@ impl View {
     fn writer(
         &self,
         resource: &Resource,
-        encode: impl Fn(&mut Vec<u8>, Value, &Resource) + Send + 'static,
+        encode: impl Fn(&mut Vec<u8>, Value) + Send + 'static,
     ) -> ItemWriter {
         let view = self.clone();
         let resource = Resource {
@@ -134,7 +135,7 @@ impl View {
             stored: Arc::clone(&resource.stored),
             requests: Arc::clone(&resource.requests),
         };
-        Box::new(move |out, entry| encode(out, view.item(&resource, entry), &resource))
+        Box::new(move |out, entry| encode(out, view.item(&resource, entry)))
     }
 }
 
@@ -160,10 +161,18 @@ fn append(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
 
 impl Layout {
     fn stored_json(resource: &Resource, page: &Page) -> Layout {
-        let (kind, api_version, metadata) =
-            (&resource.form.list_kind, resource.api_version(), metadata(page));
-        let head =
-            format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{metadata},"items":["#);
+        let (kind, api_version, revision) = (&resource.form.list_kind, resource.api_version(), page.revision);
+        let mut head = format!(
+            r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{"resourceVersion":"{revision}""#
+        );
+        // A token is in base64, and so needs no escapes.
+        if !page.continue_token.is_empty() {
+            head += &format!(r#","continue":"{}""#, page.continue_token);
+        }
+        if let Some(remaining) = page.remaining {
+            head += &format!(r#","remainingItemCount":{remaining}"#);
+        }
+        head += r#"},"items":["#;
         let write: ItemWriter = if has_typed_items(resource) {
             Box::new(|out, entry| append(out, entry.json.bytes()))
         } else {
@@ -178,27 +187,35 @@ impl Layout {
     /// JSON or YAML of decoded objects, with the items as the last field.
     fn text(accept: &Accept, resource: &Resource, view: &View, page: &Page) -> Layout {
         let (list, field) = view.frame(resource, page);
-        let pretty = |value: &Value| serde_json::to_string_pretty(value).expect("values serialise");
-        let (head, write, separator, end): (_, _, &[u8], &[u8]) = if accept.media == Media::Yaml {
-            let write =
-                view.writer(resource, |out, item, _| append(out, yaml::to_string(&vec![item].into())));
-            (format!("{}{field}:\n", yaml::to_string(&list)), write, b"", b"")
-        } else if accept.pretty {
-            let write = view.writer(resource, move |out, item, _| {
-                for line in pretty(&item).split('\n') {
-                    append(out, "\n    ");
-                    append(out, line);
-                }
-            });
-            let list = pretty(&list);
-            (format!("{},\n  \"{field}\": [", &list[..list.len() - "\n}".len()]), write, b",", b"\n  ]\n}")
-        } else {
-            let write =
-                view.writer(resource, |out, item, resource| append(out, encode_json(&item, resource)));
-            let list = list.to_string();
-            (format!("{},\"{field}\":[", &list[..list.len() - "}".len()]), write, b",", b"]}")
+        let schema = match view.target {
+            Target::Object => Some(resource.form.schema.clone()),
+            Target::Metadata(_) => facts::builtin().schema("meta/v1", "PartialObjectMetadata"),
+            Target::Table(_) => facts::builtin().schema("meta/v1", "TableRow"),
         };
-        Layout { head: head.into(), envelope: None, write, decodes: true, separator, end }
+        let compact = move |item: &Value| match &schema {
+            Some(schema) => ordered::item_to_json(item, schema),
+            None => item.to_json(),
+        };
+        let (head, write, separator, end): (_, _, &[u8], &[u8]) = if accept.media == Media::Yaml {
+            let write = view.writer(resource, |out, item| append(out, yaml::to_string(&vec![item].into())));
+            (format!("{}{field}:\n", yaml::to_string(&list)).into_bytes(), write, b"", b"")
+        } else if accept.pretty {
+            let write = view.writer(resource, move |out, item| {
+                append(out, "\n    ");
+                append(out, ordered::indent(&compact(&item), 2));
+            });
+            let mut head = ordered::indent(&ordered::to_json(&list), 0);
+            head.truncate(head.len() - "\n}".len());
+            append(&mut head, format!(",\n  \"{field}\": ["));
+            (head, write, b",", b"\n  ]\n}")
+        } else {
+            let write = view.writer(resource, move |out, item| append(out, compact(&item)));
+            let mut head = ordered::to_json(&list);
+            head.pop();
+            append(&mut head, format!(",\"{field}\":["));
+            (head, write, b",", b"]}\n")
+        };
+        Layout { head, envelope: None, write, decodes: true, separator, end }
     }
 
     /// `None` unless the list and its items are built-in kinds.
@@ -213,7 +230,7 @@ impl Layout {
         let decodes = !is_stored(accept, resource, Media::Protobuf);
         let write: ItemWriter = if decodes {
             let schema = schema(kind.strip_suffix("List")?)?;
-            view.writer(resource, move |out, item, _| frame::item(out, &encode_message(&schema, &item)))
+            view.writer(resource, move |out, item| frame::item(out, &encode_message(&schema, &item)))
         } else {
             let schema = resource.stored.form.schema.clone();
             Box::new(move |out, entry| frame::item(out, &entry.proto(&schema)))

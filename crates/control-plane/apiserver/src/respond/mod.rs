@@ -9,10 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use isopod_api::codec::proto::frame::Envelope;
-use isopod_api::codec::{self, proto};
+use isopod_api::codec::{ordered, proto};
 use isopod_api::object::api_version;
+use isopod_api::schema::Schema;
 use isopod_api::status::Status;
-use isopod_api::{Value, json};
+use isopod_api::{Value, json, yaml};
+use isopod_component_server::query::query_pairs;
 use isopod_traces::{Kind, Span};
 
 use crate::body::Body;
@@ -21,7 +23,7 @@ use crate::context::Ctx;
 use crate::negotiate::{self, Accept, Media, Target};
 use crate::registry::Resource;
 use crate::registry::storage::{ResponseFormat, WrittenObject};
-use crate::table;
+use crate::table::{self, RowObject};
 
 pub(crate) use gzip::compressed;
 pub(crate) use list::list;
@@ -50,9 +52,42 @@ pub(crate) fn json_value(code: u16, value: &Value) -> Response<Body> {
     with_body(code, "application/json", Body::full(value.to_json()))
 }
 
-/// A `Status` response in the accepted format, falling back to JSON.
+/// Compact JSON of a document that has no schema, with the keys of its objects in the given order.
+pub(crate) fn json_in_order(value: &Value, keys: &[&str]) -> String {
+    match value {
+        Value::Array(items) => {
+            let items: Vec<String> = items.iter().map(|item| json_in_order(item, keys)).collect();
+            format!("[{}]", items.join(","))
+        }
+        Value::Object(map) => {
+            let mut members: Vec<_> = map.iter().collect();
+            members.sort_by_key(|(key, _)| {
+                keys.iter().position(|known| *known == key.as_str()).unwrap_or(keys.len())
+            });
+            let member = |(key, value): (&isopod_api::Text, &Value)| {
+                format!("{}:{}", Value::String(key.clone()), json_in_order(value, keys))
+            };
+            format!("{{{}}}", members.into_iter().map(member).collect::<Vec<_>>().join(","))
+        }
+        scalar => scalar.to_string(),
+    }
+}
+
+/// A built-in kind that is no object, such as a discovery document, in the format that the client accepts.
+pub(crate) fn document(ctx: &Ctx, value: &Value) -> HandlerResult {
+    let accept = indented(ctx, negotiate::document(&ctx.parts.headers)?);
+    let response = with_body(200, accept.media.as_str(), Body::empty());
+    Ok(compressed(response, encode_built_in(value, &accept), accept.gzip))
+}
+
+/// A `Status` response in the accepted format, falling back to indented JSON as upstream does.
 pub(crate) fn status(headers: &http::HeaderMap, status: &Status) -> Response<Body> {
-    status_value(headers, status, status.to_value())
+    status_for(headers, None, status)
+}
+
+/// The same for a request whose query may ask for indentation.
+pub(crate) fn status_for(headers: &http::HeaderMap, query: Option<&str>, status: &Status) -> Response<Body> {
+    status_value(headers, query, status, &status.to_value())
 }
 
 /// The error for an expired continue token, with a new token that lists the rest at the latest revision.
@@ -65,17 +100,21 @@ pub(crate) fn expired_page(headers: &http::HeaderMap, token: &str) -> Response<B
     );
     let mut value = failure.to_value();
     value["metadata"]["continue"] = token.into();
-    status_value(headers, &failure, value)
+    status_value(headers, None, &failure, &value)
 }
 
-fn status_value(headers: &http::HeaderMap, status: &Status, value: Value) -> Response<Body> {
-    let media = negotiate::objects(headers).map_or(Media::Json, |a| a.media);
-    let body = match media {
-        Media::Json => value.to_json(),
-        Media::Yaml => codec::encode(&value, media, meta_schema("Status")),
-        Media::Protobuf => proto::encode_as(meta_schema("Status"), "v1", "Status", &value),
-    };
-    let mut response = with_body(status.code, media.as_str(), Body::full(body));
+fn status_value(
+    headers: &http::HeaderMap,
+    query: Option<&str>,
+    status: &Status,
+    value: &Value,
+) -> Response<Body> {
+    let mut accept = negotiate::document(headers).unwrap_or(Accept { pretty: true, ..Accept::default() });
+    let mut parameters = query_pairs(query.filter(|query| query.contains("pretty")).unwrap_or_default());
+    let pretty = parameters.find(|(key, _)| key == "pretty").map(|(_, text)| text).unwrap_or_default();
+    accept.pretty |= wants_indentation(headers, &pretty);
+    let body = encode_built_in(value, &accept);
+    let mut response = with_body(status.code, accept.media.as_str(), Body::full(body));
     if status.retry_after_seconds > 0 {
         response.headers_mut().insert(header::RETRY_AFTER, status.retry_after_seconds.into());
     }
@@ -83,7 +122,7 @@ fn status_value(headers: &http::HeaderMap, status: &Status, value: Value) -> Res
 }
 
 /// Schema of a type of `meta/v1`.
-pub(crate) fn meta_schema(kind: &str) -> &'static isopod_api::schema::Schema {
+pub(crate) fn meta_schema(kind: &str) -> &'static Schema {
     let facts = isopod_api::facts::builtin();
     &facts.kind("meta.k8s.io", "v1", kind).expect("the kinds of meta/v1 are built in").schema
 }
@@ -136,13 +175,19 @@ pub(crate) fn accept_without_tables(ctx: &Ctx) -> Result<Accept, Status> {
     Ok(indented(ctx, negotiate::without_tables(&ctx.parts.headers)?))
 }
 
-fn indented(ctx: &Ctx, mut accept: Accept) -> Accept {
-    let agent = ctx.header(header::USER_AGENT);
-    accept.pretty = match ctx.query.get("pretty") {
-        "" => ["curl/", "Wget/", "Mozilla/"].iter().any(|a| agent.starts_with(a)),
-        text => isopod_api::boolean::parse_bool(text) == Some(true),
-    };
+/// Adds the indentation that the query or the user agent asks for.
+pub(crate) fn indented(ctx: &Ctx, mut accept: Accept) -> Accept {
+    accept.pretty |= wants_indentation(&ctx.parts.headers, ctx.query.get("pretty"));
     accept
+}
+
+/// `pretty` is the value of that query parameter; without one, programs whose output people read get indentation.
+fn wants_indentation(headers: &http::HeaderMap, pretty: &str) -> bool {
+    if !pretty.is_empty() {
+        return isopod_api::boolean::parse_bool(pretty) == Some(true);
+    }
+    let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
+    ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name.as_bytes()))
 }
 
 /// Whether the client wants whole objects in the storage version and this media type, so that cached bytes can be
@@ -159,11 +204,6 @@ fn is_compared_as_bytes(resource: &Resource) -> bool {
     &*resource.form.kind == "ControllerRevision"
 }
 
-/// Compact JSON.
-pub(crate) fn encode_json(value: &Value, resource: &Resource) -> Vec<u8> {
-    if is_compared_as_bytes(resource) { value.to_go_json() } else { value.to_json() }
-}
-
 /// The protobuf envelope to put around a cached object.
 pub(crate) fn envelope(resource: &Resource) -> Envelope {
     Envelope::new(&resource.api_version(), &resource.form.kind)
@@ -175,10 +215,16 @@ fn is_copied(ctx: &Ctx, accept: &Accept, resource: &Resource, media: Media) -> b
     is_stored(accept, resource, media) && !audited && !(media == Media::Json && accept.pretty)
 }
 
-/// The form in which [`object`] will need an object that is written.
-pub(crate) fn response_format(ctx: &Ctx, resource: &Resource) -> ResponseFormat {
-    let copied = accept_of(ctx, resource).is_ok_and(|accept| is_copied(ctx, &accept, resource, Media::Json));
-    if copied { ResponseFormat::Json } else { ResponseFormat::Value }
+/// The form in which [`object`] will need an object that is written. Fails if no response is acceptable, which must be
+/// known before the write.
+pub(crate) fn response_format(ctx: &Ctx, resource: &Resource) -> Result<ResponseFormat, Status> {
+    let accept = accept_of(ctx, resource)?;
+    RowObject::of(ctx, &accept.target)?;
+    Ok(if is_copied(ctx, &accept, resource, Media::Json) {
+        ResponseFormat::Json
+    } else {
+        ResponseFormat::Value
+    })
 }
 
 /// An object in the form the client accepts.
@@ -203,7 +249,9 @@ pub(crate) fn object(ctx: &Ctx, resource: &Resource, code: u16, shown: ResponseO
     ctx.audit_response(&value);
     let value = match &accept.target {
         Target::Object => value,
-        Target::Table(version) => table::single(ctx, resource, value, version),
+        Target::Table(version) => {
+            table::single(RowObject::of(ctx, &accept.target)?, resource, value, version, ctx.now)
+        }
         Target::Metadata(version) => partial_metadata(&value, version),
     };
     Ok(value_response(code, &value, &accept, resource))
@@ -216,29 +264,39 @@ pub(crate) fn value_response(
     accept: &Accept,
     resource: &Resource,
 ) -> Response<Body> {
-    let bytes = encode(value, accept, resource);
+    let bytes = encode(value, accept, &resource.form.schema);
     compressed(with_body(code, accept.media.as_str(), Body::Full(None)), bytes, accept.gzip)
 }
 
-/// Serializes a value; its schema is found by its own kind.
-pub(crate) fn encode(value: &Value, accept: &Accept, resource: &Resource) -> Bytes {
+/// Serializes a value of a built-in kind.
+pub(crate) fn encode_built_in(value: &Value, accept: &Accept) -> Bytes {
+    encode(value, accept, meta_schema("PartialObjectMetadata"))
+}
+
+/// Serializes a value by the schema of its kind, or by `fallback` if that is not built in.
+fn encode(value: &Value, accept: &Accept, fallback: &Schema) -> Bytes {
     match accept.media {
-        Media::Json if accept.pretty => serde_json::to_vec_pretty(value).expect("values serialise").into(),
-        Media::Json => encode_json(value, resource).into(),
-        Media::Yaml => codec::encode(value, Media::Yaml, &resource.form.schema).into(),
-        Media::Protobuf => encode_proto(value, resource).into(),
+        Media::Json if accept.pretty => ordered::indent(&ordered::to_json(value), 0).into(),
+        Media::Json => {
+            let mut line = ordered::to_json(value);
+            line.push(b'\n');
+            line.into()
+        }
+        Media::Yaml => yaml::to_string(value).into(),
+        Media::Protobuf => encode_proto(value, fallback).into(),
     }
 }
 
 /// Protobuf with its envelope, whatever kind of the API the value is.
-pub(crate) fn encode_proto(value: &Value, resource: &Resource) -> Vec<u8> {
+pub(crate) fn encode_proto(value: &Value, fallback: &Schema) -> Vec<u8> {
+    proto::encode_object(schema_of(value).unwrap_or(fallback), value)
+}
+
+/// The schema of a value's kind, if that is built in.
+fn schema_of(value: &Value) -> Option<&'static Schema> {
     let text = |key: &str| value.get(key).and_then(Value::as_str).unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
-    let (group, version) = isopod_api::object::split_api_version(api_version);
-    match isopod_api::facts::builtin().kind(group, version, kind) {
-        Some(facts) => proto::encode_as(&facts.schema, api_version, kind, value),
-        None => proto::encode_object(&resource.form.schema, value),
-    }
+    let (group, version) = isopod_api::object::split_api_version(text("apiVersion"));
+    Some(&isopod_api::facts::builtin().kind(group, version, text("kind"))?.schema)
 }
 
 /// Metadata alone.

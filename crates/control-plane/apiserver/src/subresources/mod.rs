@@ -50,8 +50,11 @@ pub(crate) async fn serve(
         ("proxy", Verb::Watch) => Err(Status::no_such_resource()),
         ("proxy", _) => tunnel::proxy::serve(server, ctx, resource, body).await,
         ("scale", _) => scale::serve(server, ctx, resource, body).await,
-        ("binding", Verb::Create) => binding::serve(server, ctx, resource, body).await,
-        ("eviction", Verb::Create) => eviction::serve(server, ctx, resource, body).await,
+        ("binding", Verb::Create) => create_binding(server, ctx, resource, body).await,
+        ("eviction", Verb::Create) => {
+            respond::accept(ctx)?;
+            eviction::serve(server, ctx, resource, body).await
+        }
         _ if part == Part::Status && sub.name != "status" => Err(Status::method_not_allowed()),
         (_, Verb::Get) => {
             let entry = server.registry.entry(resource, &info.namespace, &info.name, "").await?;
@@ -63,13 +66,15 @@ pub(crate) async fn serve(
     }
 }
 
-/// The resource whose POST binds a pod, beside `pods/binding`.
+/// Binds a pod, for a POST to `bindings` or `pods/binding`.
 pub(crate) async fn create_binding(
     server: &Arc<ApiServer>,
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
 ) -> HandlerResult {
+    // An unacceptable response must be known before the write.
+    respond::accept(ctx)?;
     binding::serve(server, ctx, resource, body).await
 }
 

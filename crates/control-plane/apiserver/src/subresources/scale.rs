@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Status;
-use isopod_api::{Value, codec, json, patch};
+use isopod_api::{Value, codec, json};
 use isopod_apiserver_core::verb::Verb;
 
 use crate::body::RequestBody;
@@ -13,18 +13,18 @@ use crate::negotiate::{Accept, Target};
 use crate::options::WriteOptions;
 use crate::registry::Resource;
 use crate::registry::decode::{decode_kind, media, read_body};
-use crate::registry::patch::{Patch, patch_error};
+use crate::registry::patch::Patch;
 use crate::registry::scale::{rescaled, rescaled_by_apply, scale_of, scale_to_patch};
 use crate::registry::write::{Manager, Part};
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::table;
+use crate::table::{self, RowObject};
 
 /// A Scale in the form the client accepts.
-fn in_accepted_form(ctx: &Ctx, scale: Value, accept: &Accept) -> Value {
+fn in_accepted_form(ctx: &Ctx, scale: Value, accept: &Accept, included: RowObject) -> Value {
     match &accept.target {
         Target::Object => scale,
-        Target::Table(version) => table::scale(ctx, scale, version),
+        Target::Table(version) => table::scale(included, scale, version, ctx.now),
         Target::Metadata(version) => respond::partial_metadata(&scale, version),
     }
 }
@@ -53,11 +53,12 @@ pub(super) async fn serve(
 ) -> HandlerResult {
     let info = &ctx.info;
     let accept = respond::accept(ctx)?;
+    let included = RowObject::of(ctx, &accept.target)?;
     if info.verb == Verb::Get {
         let entry = server.registry.entry(resource, &info.namespace, &info.name, "").await?;
         let scale = scale_of(resource, &entry.object())?;
         ctx.audit_response(&scale);
-        let scale = in_accepted_form(ctx, scale, &accept);
+        let scale = in_accepted_form(ctx, scale, &accept, included);
         return Ok(respond::value_response(200, &scale, &accept, resource));
     }
     let facts = isopod_api::facts::builtin().kind("autoscaling", "v1", "Scale");
@@ -70,34 +71,28 @@ pub(super) async fn serve(
         _ => return Err(Status::method_not_allowed()),
     };
     let sent = match is_patch {
-        true => Some(Patch::parse(ctx.header(http::header::CONTENT_TYPE), &bytes)?),
+        true => Some(Patch::parse(ctx, &resource.form, &bytes)?),
         false => None,
     };
-    let apply = matches!(sent, Some(Patch::Apply(_)));
+    let apply = matches!(sent, Some((Patch::Apply(_), _)));
     let options = WriteOptions::parse(&ctx.query, kind, apply)?;
     let manager = Manager { recorded: apply, ..Manager::of(ctx, &options) };
     let write = server.write(ctx, resource, &options, &manager);
-    let updated = if let Some(sent) = &sent {
+    let updated = if let Some((sent, problems)) = &sent {
         let mut change = |current: &Value| {
-            let mut scale = scale_to_patch(resource, current);
-            match sent {
-                Patch::Json(operations) => write.json_patch(&mut scale, operations)?,
-                Patch::Merge(patch) => patch::merge_patch(&mut scale, patch),
-                Patch::Strategic(patch) => {
-                    patch::strategic_merge_patch(schema, &mut scale, patch).map_err(|e| patch_error(&e))?
-                }
-                Patch::Apply(document) => {
-                    let applied =
-                        codec::decode(document, codec::MediaType::Yaml, schema, options.field_validation)
-                            .map_err(|e| Status::bad_request(e.bad_request("Scale", "v1")))?;
-                    let config = configuration(resource, &applied.value, document, &info.name)?;
-                    let merged = crate::apply::merged(&write, current, &config)?;
-                    return rescaled_by_apply(resource, current, &merged, &info.name);
-                }
+            if let Patch::Apply(document) = sent {
+                let applied =
+                    codec::decode(document, codec::MediaType::Yaml, schema, options.field_validation)
+                        .map_err(|e| Status::bad_request(e.bad_request("Scale", "v1")))?;
+                let config = configuration(resource, &applied.value, document, &info.name)?;
+                let merged = crate::apply::merged(&write, current, &config)?;
+                return rescaled_by_apply(resource, current, &merged, &info.name);
             }
-            let scale = codec::normalize(scale, schema, options.field_validation)
-                .map_err(|e| Status::bad_request(e.bad_request("Scale", "v1")))?;
-            rescaled(resource, current, &scale.value, &info.name)
+            let mut scale = scale_to_patch(resource, current);
+            sent.change(schema, &mut scale)?;
+            let scale = write
+                .validate_patched(sent, problems, |validation| codec::normalize(scale, schema, validation))?;
+            rescaled(resource, current, &scale, &info.name)
         };
         write.update(Part::Subresource, &mut change, None).await?
     } else {
@@ -110,6 +105,6 @@ pub(super) async fn serve(
     };
     let scale = scale_of(resource, &updated.now.into_value())?;
     ctx.audit_response(&scale);
-    let scale = in_accepted_form(ctx, scale, &accept);
+    let scale = in_accepted_form(ctx, scale, &accept, included);
     Ok(respond::value_response(200, &scale, &accept, resource))
 }

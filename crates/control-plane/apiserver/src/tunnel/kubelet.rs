@@ -14,14 +14,14 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 
 use super::{
-    Backend, connect, dial_error, error_text, forwarded_headers, no_body, stream_body, upgrade,
-    wants_upgrade, websocket_log,
+    Backend, connect, dial_error, error_text, forwarded_headers, no_body, stream_body, upgrade, wants_upgrade,
 };
 use crate::context::Ctx;
 use crate::layers::Objects as _;
 use crate::registry::Resource;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
+use crate::websocket::{self, Source};
 
 /// The default kubelet port.
 const KUBELET_PORT: u16 = 10_250;
@@ -161,11 +161,7 @@ pub(crate) async fn serve(
     let query = query(ctx, sub, &options);
     let uri = if query.is_empty() { path } else { format!("{path}?{query}") };
     let backend = server.kubelet(node).await?;
-    if sub == "log" {
-        log(server, ctx, &backend, &uri).await
-    } else {
-        stream(server, ctx, &backend, &uri).await
-    }
+    if sub == "log" { log(ctx, &backend, &uri).await } else { stream(server, ctx, &backend, &uri).await }
 }
 
 /// The kubelet's query: its own names for the streams. `options` are those that admission returned.
@@ -233,7 +229,7 @@ fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
     }
 }
 
-async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> HandlerResult {
+async fn log(ctx: &Ctx, backend: &Backend, uri: &str) -> HandlerResult {
     let request = Request::get(uri).header(header::HOST, backend.address.to_string()).body(no_body());
     let request = request.map_err(Status::internal)?;
     let answer = backend.send(request).await.map_err(|e| {
@@ -241,14 +237,8 @@ async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Han
     })?;
     let status = answer.status();
     let body = answer.into_body();
-    if status == StatusCode::OK && websocket_log::is_requested(&ctx.parts.headers) {
-        let client = ctx.parts.extensions.get::<OnUpgrade>().cloned();
-        let client = client.ok_or_else(|| Status::bad_request("this connection cannot be upgraded"))?;
-        let shutdown = server.shutdown().clone();
-        return websocket_log::serve(&ctx.parts.headers, client, body, shutdown, ctx.stream_guard());
-    }
     if status == StatusCode::OK {
-        return Ok(respond::with_body(200, "text/plain", stream_body(body)));
+        return websocket::accept(ctx, Source::Log, respond::with_body(200, "text/plain", stream_body(body)));
     }
     let text = error_text(body).await;
     Err(match status {

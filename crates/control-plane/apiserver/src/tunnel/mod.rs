@@ -13,7 +13,6 @@ mod proxy_tls;
 pub(crate) mod reverse;
 mod rewrite;
 pub(crate) mod scrape;
-mod websocket_log;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -151,11 +150,8 @@ pub(crate) fn forwarded_headers(headers: &HeaderMap, identity: &IdentityHeaders,
 /// backend must not see.
 fn without_token(value: &header::HeaderValue) -> Option<header::HeaderValue> {
     let text = value.to_str().ok()?;
-    let kept: Vec<&str> = text
-        .split(',')
-        .map(str::trim)
-        .filter(|p| !p.starts_with("base64url.bearer.authorization.k8s.io."))
-        .collect();
+    let kept: Vec<&str> =
+        text.split(',').map(str::trim).filter(|p| !p.starts_with(crate::websocket::TOKEN_PROTOCOL)).collect();
     (!kept.is_empty()).then(|| header::HeaderValue::from_str(&kept.join(", ")).ok())?
 }
 
