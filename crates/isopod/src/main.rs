@@ -257,7 +257,7 @@ fn main() -> ExitCode {
     }
     let (cli, mut translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
     // TLS clients use the process's default crypto provider.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    isopod_pki::tls::install_provider();
     isopod_http_connection::client::Proxies::read(|name| std::env::var(name).ok()).install();
     let started = with_config_file(cli.command, &mut translated.notes).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;

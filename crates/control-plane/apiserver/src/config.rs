@@ -82,6 +82,8 @@ pub struct Config {
     pub goaway_chance: f64,
     /// Open connections, of which one address gets half.
     pub connections_max: usize,
+    /// Serving certificates for certain names, which take precedence over that of the listener.
+    pub named_certificates: Vec<isopod_pki::tls::NamedCertificate>,
     /// Concurrent exec, attach, port-forward, log and proxy requests of one user.
     pub streams_per_user_max: usize,
     /// The `Strict-Transport-Security` header of all responses, if any.
@@ -162,6 +164,7 @@ impl Config {
             cors: None,
             goaway_chance: 0.0,
             connections_max: crate::limits::CONNECTIONS_MAX,
+            named_certificates: Vec::new(),
             streams_per_user_max: crate::limits::STREAMS_PER_USER_MAX,
             strict_transport_security: None,
             flags: BTreeMap::new(),

@@ -1,7 +1,5 @@
 //! Verifies the signature of a new CertificateSigningRequest, which proves that the requester has the private key.
 //! Signers outside the cluster rely on this, as upstream does it in validation.
-//!
-//! A signature that `ring` cannot check, with P-521 or with RSA below 2048 bits, is left to the signer.
 
 use async_trait::async_trait;
 use base64::Engine as _;
@@ -9,17 +7,13 @@ use base64::engine::general_purpose::STANDARD;
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::status::Status;
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::error::X509Error;
-use x509_parser::prelude::FromDer as _;
-use x509_parser::public_key::PublicKey;
+use isopod_pki::pem;
+use isopod_pki::x509::{X509Error, check_request_signature};
 
 use crate::layers::Rollbacks;
 use crate::registry::hooks::Hook;
 
 const GROUP: &str = "certificates.k8s.io";
-/// The length of a signature with the shortest RSA key that can be verified.
-const RSA_BYTES_MIN: usize = 256;
 
 /// The hook that verifies CSRs.
 pub(crate) struct SignatureCheck;
@@ -41,8 +35,8 @@ impl Hook for SignatureCheck {
         if old.is_some() {
             return Ok(());
         }
-        let pem = STANDARD.decode(new["spec"]["request"].as_str().unwrap_or_default()).unwrap_or_default();
-        let block = x509_parser::pem::parse_x509_pem(&pem).map(|(_, block)| block.contents);
+        let text = STANDARD.decode(new["spec"]["request"].as_str().unwrap_or_default()).unwrap_or_default();
+        let block = pem::blocks(&text).into_iter().next().map(|block| block.der);
         let Some(detail) = fault(&block.unwrap_or_default()) else { return Ok(()) };
         let error = Error::invalid(&Path::new("spec.request"), new["spec"]["request"].clone(), detail);
         let name = new["metadata"]["name"].as_str().unwrap_or_default();
@@ -51,12 +45,9 @@ impl Hook for SignatureCheck {
 }
 
 /// Why a request in DER is invalid, if it is.
-fn fault(der: &[u8]) -> Option<&'static str> {
-    let Ok((_, request)) = X509CertificationRequest::from_der(der) else {
-        return Some("x509: malformed certificate request");
-    };
-    let is_rsa = matches!(request.certification_request_info.subject_pki.parsed(), Ok(PublicKey::RSA(_)));
-    let is_short = is_rsa && request.signature_value.data.len() < RSA_BYTES_MIN;
-    let is_wrong = matches!(request.verify_signature(), Err(X509Error::SignatureVerificationError));
-    (is_wrong && !is_short).then_some("x509: the signature of the certificate request is invalid")
+fn fault(der: &[u8]) -> Option<String> {
+    Some(match check_request_signature(der).err()? {
+        X509Error::BadSignature => "x509: the signature of the certificate request is invalid".to_owned(),
+        other => other.to_string(),
+    })
 }

@@ -1,29 +1,15 @@
-//! TLS for user-supplied servers, such as extension API servers, each with its own CA bundle.
-//!
-//! Bundles are parsed in the same way as those of webhooks.
+//! TLS for user-supplied servers, such as webhooks and extension API servers, each with its own CA bundle.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use isopod_api::yaml;
 use isopod_pki::reload::Files;
-use isopod_pki::tls::ServingCertificate;
+use isopod_pki::tls::{ServerTrust, ServingCertificate, certificates};
+use isopod_pki::x509::Roots;
 use isopod_pki::{CaBundle, Error};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::ClientConfig;
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-
-use crate::webhook::trust::verifier;
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
-
-fn unusable(what: &'static str) -> impl Fn(&dyn std::fmt::Display) -> Error {
-    move |reason| Error::Tls { what, reason: reason.to_string() }
-}
 
 /// Why a certificate, key or CA that a configuration file names cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -67,10 +53,6 @@ pub enum Trust<'a> {
 /// A client certificate that can be rotated; new connections present the new one.
 pub type ShownCertificate = ServingCertificate;
 
-fn bundle_verifier(pem: &str) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-    verifier(Some(pem.as_bytes())).map_err(|error| unusable("authority")(&error))
-}
-
 /// A client's configuration. `protocols` are ALPN names in order of preference.
 ///
 /// # Errors
@@ -80,66 +62,26 @@ pub fn client_config(
     shown: Option<&Arc<ShownCertificate>>,
     protocols: &[&str],
 ) -> Result<Arc<ClientConfig>, Error> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| unusable("provider")(&error))?;
-    let verifier: Result<Arc<dyn ServerCertVerifier>, _> = match trust {
-        Trust::Bundle(pem) => verifier(Some(pem.as_bytes())),
-        Trust::Current(bundle) => Ok(bundle.verifier(bundle_verifier)),
-        Trust::Machine => verifier(None),
-        Trust::Anyone => Ok(Arc::new(AnyServer(provider()))),
+    let servers = match trust {
+        Trust::Bundle(pem) => {
+            let roots = Roots::from_pem(pem.as_bytes());
+            if roots.is_empty() {
+                // With only malformed certificates, it is the calls that fail.
+                certificates(pem)?;
+            }
+            ServerTrust::new(roots)
+        }
+        Trust::Current(bundle) => ServerTrust::new(bundle.clone()),
+        Trust::Machine => ServerTrust::new(Roots::system()),
+        Trust::Anyone => ServerTrust::unverified(),
     };
-    let verifier = verifier.map_err(|error| unusable("authority")(&error))?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-    let mut config = match shown {
-        Some(shown) => builder.with_client_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesClientCert>),
-        None => builder.with_no_client_auth(),
-    };
-    if shown.is_some() || matches!(trust, Trust::Current(_)) {
-        // A resumed session would keep a replaced certificate or CA in effect.
+    let shown = shown.map(|shown| Arc::clone(shown) as Arc<dyn ResolvesClientCert>);
+    let mut config = servers.client_config(shown, protocols);
+    if matches!(trust, Trust::Current(_)) {
+        // A resumed session would keep a replaced CA in effect.
         config.resumption = Resumption::disabled();
     }
-    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     Ok(Arc::new(config))
-}
-
-/// Accepts any certificate whose key the server holds.
-#[derive(Debug)]
-struct AnyServer(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
 }
 
 #[cfg(test)]
@@ -151,7 +93,8 @@ mod tests {
     use super::*;
     use crate::authn::tests_support::pki;
     use isopod_pki::Identity;
-    use isopod_pki::tls::certificates;
+    use rustls::client::danger::ServerCertVerifier;
+    use rustls::pki_types::{ServerName, UnixTime};
 
     #[test]
     fn ca_bundle_trusts_a_signing_ca_or_the_server_certificate_itself() {
@@ -169,7 +112,7 @@ mod tests {
         let authority = alone(IsCa::Ca(BasicConstraints::Unconstrained));
         let at = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().unsigned_abs()));
         let fits = |bundle: &str, shown: &str, name: &'static str| {
-            let bundle = verifier(Some(bundle.as_bytes())).expect("a bundle");
+            let bundle = ServerTrust::new(Roots::from_pem(bundle.as_bytes()));
             let chain = certificates(shown).expect("a chain");
             let name = ServerName::try_from(name).expect("a name");
             bundle.verify_server_cert(&chain[0], &[], &name, &[], at).is_ok()

@@ -7,6 +7,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use isopod_liveness::MonitoredStream;
+use isopod_pki::tls::HandshakeLog;
+use isopod_pki::x509::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
@@ -20,6 +22,8 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What an HTTP/2 connection begins with.
 pub(crate) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+static HANDSHAKES: HandshakeLog = HandshakeLog::new("etcd");
 
 /// A TCP, Unix or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -47,7 +51,7 @@ pub(crate) async fn handshake(
             Some((Box::new(PrefaceDeadline::new(stream)), common_name))
         }
         Ok(Err(error)) => {
-            tracing::warn!(%peer, %error, "rejected connection: TLS handshake failed");
+            HANDSHAKES.failed(peer, &error);
             None
         }
         Err(_) => None,
@@ -117,8 +121,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceDeadline<S> {
 
 /// The common name (CN) of a certificate's subject: the last of several, as in Go.
 fn common_name(certificate: &[u8]) -> Option<String> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = certificate.subject().iter_common_name().last()?.as_str().ok()?.to_owned();
+    let name = Certificate::parse(certificate).ok()?.subject.common_name().to_owned();
     (!name.is_empty()).then_some(name)
 }
 

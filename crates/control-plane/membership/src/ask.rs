@@ -8,13 +8,12 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use isopod_pki::shared::Bundle;
+use isopod_pki::tls::{PresentedChain, ServerCheck, ServerTrust};
+use isopod_pki::x509::Roots;
 use isopod_pki::{Leaf, Pki};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::ClientConfig;
+use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -48,7 +47,7 @@ impl Join {
         };
         let key = ProofKey::new(secret.as_bytes());
         let protocols = vec![key.protocol(), b"http/1.1".to_vec()];
-        let mut tls = pinned_config(Pin::Proof(key, joiner))?;
+        let mut tls = pinned_config(Pin::Proof(key, joiner));
         tls.alpn_protocols = protocols;
         let connected = tokio::time::timeout(TIME_MAX, connect(&self.server, Arc::new(tls))).await;
         let (_, stream) = connected.context("no response within 30 s")??;
@@ -88,53 +87,11 @@ impl Pin {
 }
 
 /// Trusts a server whose chain includes the cluster's CA, and whose certificate that CA signed.
-#[derive(Debug)]
-struct PinnedCaVerifier {
-    pin: Pin,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for PinnedCaVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let refused = |text: String| rustls::Error::General(text);
-        let authority = self.pin.find(intermediates, ocsp_response).map_err(|why| refused(why.into()))?;
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.clone().into_owned())?;
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider))
-            .build()
-            .map_err(|error| refused(error.to_string()))?
-            .verify_server_cert(end_entity, &[], server_name, &[], now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, cert, dss, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+impl ServerCheck for Pin {
+    fn check(&self, server: &PresentedChain<'_>) -> Result<(), rustls::Error> {
+        let ca: &[u8] =
+            self.find(server.others, server.stapled).map_err(|why| rustls::Error::General(why.into()))?;
+        Roots::from_der([ca]).check(&PresentedChain { others: &[], ..*server })
     }
 }
 
@@ -153,19 +110,13 @@ pub(crate) fn open_bundle(token: &Token, secret: &isopod_api::Value) -> Result<B
     serde_json::from_slice(&token.open(&sealed)?).context("the join bundle has an unsupported format")
 }
 
-fn pinned_config(pin: Pin) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(PinnedCaVerifier { pin, provider: Arc::clone(&provider) });
-    Ok(ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth())
+fn pinned_config(pin: Pin) -> ClientConfig {
+    ServerTrust::new(pin).client_config(None, &[])
 }
 
 /// Fetches an object, authenticating with the token.
 pub(crate) async fn get(server: &str, token: &Token, path: &str) -> Result<isopod_api::Value, Error> {
-    let asked = ask(server, path, Arc::new(pinned_config(Pin::Hash(token.clone()))?), Some(token));
+    let asked = ask(server, path, Arc::new(pinned_config(Pin::Hash(token.clone()))), Some(token));
     tokio::time::timeout(TIME_MAX, asked).await.context("no response within 30 s")?
 }
 

@@ -25,9 +25,6 @@ pub enum Error {
     /// A server is unreachable or does not belong to the cluster.
     #[error(transparent)]
     Reach(#[from] std::io::Error),
-    /// A TLS error.
-    #[error(transparent)]
-    Tls(#[from] rustls::Error),
     /// An HTTP error.
     #[error(transparent)]
     Http(#[from] hyper::Error),

@@ -97,7 +97,10 @@ impl Api {
 }
 
 fn read_credentials(pki: &Path) -> Result<ClientConfig> {
-    let roots = isopod_pki::tls::roots(&fs::read_to_string(pki.join("serving-ca.crt"))?)?;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(isopod_pki::tls::certificates(&fs::read_to_string(
+        pki.join("serving-ca.crt"),
+    )?)?);
     let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(pki.join("admin.crt"))?.collect();
     Ok(ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()?

@@ -111,7 +111,7 @@ impl Problem {
             Self::CertificateMissing(secret) => (
                 "CertificateMissing",
                 format!(
-                    "Secret {secret} of type kubernetes.io/tls with a certificate and its key is missing; \
+                    "Secret {secret} with a certificate and its key is missing; \
                      clients get a self-signed certificate"
                 ),
             ),

@@ -6,18 +6,12 @@ use isopod_ingress_core::Secret as SecretName;
 use isopod_pki::{Identity, Leaf};
 use k8s_openapi::api::core::v1::Secret;
 use parking_lot::Mutex;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
-
-/// The type of the Secrets that hold certificates.
+/// The usual type of Secrets that hold certificates. As in ingress-nginx, any other with the same keys is used too.
 pub(crate) const SECRET_TYPE: &str = "kubernetes.io/tls";
 /// Validity of the default certificate, which is regenerated at every start.
 const DEFAULT_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -30,25 +24,20 @@ pub(crate) static DEFAULT: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|
 });
 
 fn certified(certificate: &[u8], key: &[u8]) -> Option<Arc<CertifiedKey>> {
-    let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>().ok()?;
-    let key = PrivateKeyDer::from_pem_slice(key).ok()?;
-    if chain.is_empty() {
-        return None;
-    }
-    CertifiedKey::from_der(chain, key, &PROVIDER).ok().map(Arc::new)
+    isopod_pki::tls::key_pair(certificate, key).ok().map(Arc::new)
 }
 
 fn of_secret(secret: &Secret) -> Option<Arc<CertifiedKey>> {
-    let data = secret.data.as_ref().filter(|_| secret.type_.as_deref() == Some(SECRET_TYPE))?;
+    let data = secret.data.as_ref()?;
     certified(&data.get("tls.crt")?.0, &data.get("tls.key")?.0)
 }
 
 /// Where TLS Secrets come from.
-pub(crate) enum TlsSecrets {
-    /// One watch of all of them, on servers.
-    All(Store<Secret>),
-    /// One watch each, on agents, which may read only those that are in use.
-    Named(Arc<NamedWatches<Secret>>),
+pub(crate) struct TlsSecrets {
+    /// One watch of all that have the [usual type](SECRET_TYPE). Agents have none: they may read only those in use.
+    pub(crate) typed: Option<Store<Secret>>,
+    /// One watch for each of the others.
+    pub(crate) named: Arc<NamedWatches<Secret>>,
 }
 
 /// The resourceVersion of a Secret and the certificate parsed from it.
@@ -67,8 +56,8 @@ impl Keys {
 
     /// Like [`get`](Self::get), but also keeps the Secret watched.
     pub(crate) fn request(&self, namespace: &str, name: &str) -> Option<Arc<CertifiedKey>> {
-        if let TlsSecrets::Named(watches) = &self.secrets {
-            watches.request(namespace, name);
+        if self.typed(namespace, name).is_none() {
+            self.secrets.named.request(namespace, name);
         }
         self.get(namespace, name)
     }
@@ -94,9 +83,10 @@ impl Keys {
     }
 
     fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>> {
-        match &self.secrets {
-            TlsSecrets::All(store) => store.find(namespace, name),
-            TlsSecrets::Named(watches) => watches.get(namespace, name),
-        }
+        self.typed(namespace, name).or_else(|| self.secrets.named.get(namespace, name))
+    }
+
+    fn typed(&self, namespace: &str, name: &str) -> Option<Arc<Secret>> {
+        self.secrets.typed.as_ref()?.find(namespace, name)
     }
 }

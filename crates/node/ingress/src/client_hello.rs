@@ -76,13 +76,12 @@ fn name_in(mut hello: Reader<'_>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::PROVIDER;
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use std::sync::Arc;
 
     /// What rustls sends first, in records of at most `record_bytes`.
     fn hello(name: &'static str, record_bytes: Option<usize>) -> Vec<u8> {
-        let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
+        let builder = ClientConfig::builder_with_provider(isopod_pki::tls::provider());
         let builder = builder.with_safe_default_protocol_versions().unwrap();
         let mut config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         config.max_fragment_size = record_bytes;

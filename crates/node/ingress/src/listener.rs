@@ -17,6 +17,7 @@ use crate::trusted_proxies::{Origin, TrustedProxies};
 use isopod_handover::{Registration, Stage};
 use isopod_ingress_core::forwarding::Client;
 use isopod_ingress_core::{Owner, Port, Split, TlsMode, TlsStream, Transport, Verdict};
+use isopod_pki::tls::HandshakeLog;
 use nix::sys::socket::{setsockopt, sockopt};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -179,6 +180,8 @@ impl Listener {
             let service = Service::Http(self.client(origin, None), self.stop.clone());
             return Ok((Stream::new(Socket::Plain(stream)), service));
         };
+        let peer = origin.address;
+        let log = move |error: &io::Error| HANDSHAKES.failed(peer, error);
         if secure.has_streams() {
             let name = peek(&stream, client_hello::BYTES_MAX, client_hello::server_name).await?;
             if let Some(TlsStream { mode, split, access }) = secure.stream(&name) {
@@ -191,7 +194,9 @@ impl Listener {
                 let service = forward(&stream, split);
                 let socket = match mode {
                     TlsMode::Passthrough => Socket::Plain(stream),
-                    TlsMode::Terminate => Socket::Secure(Box::new(self.tls.streams.accept(stream).await?)),
+                    TlsMode::Terminate => {
+                        Socket::Secure(Box::new(self.tls.streams.accept(stream).await.inspect_err(log)?))
+                    }
                 };
                 return Ok((Stream::new(socket), service));
             }
@@ -202,7 +207,7 @@ impl Listener {
         let https = self.tls.https();
         let acceptor =
             https.acceptor.as_ref().ok_or_else(|| refused("the CA for client certificates is unusable"))?;
-        let stream = Box::new(acceptor.accept(stream).await?);
+        let stream = Box::new(acceptor.accept(stream).await.inspect_err(log)?);
         let client = self.client(origin, Some(stream.get_ref().1.server_name().unwrap_or_default()));
         Ok((Stream::new(Socket::Secure(stream)), Service::Http(client, https.stop.clone())))
     }
@@ -216,6 +221,8 @@ impl Listener {
         client
     }
 }
+
+static HANDSHAKES: HandshakeLog = HandshakeLog::new("ingress");
 
 fn refused(reason: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionRefused, reason)

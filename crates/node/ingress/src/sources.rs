@@ -208,10 +208,8 @@ impl Sources {
                 _ => true,
             })
         });
-        let keys = Arc::new(Keys::new(match &secrets {
-            Some(all) => TlsSecrets::All(all.store()),
-            None => TlsSecrets::Named(self.secrets.clone()),
-        }));
+        let typed = secrets.as_ref().map(|all| all.store());
+        let keys = Arc::new(Keys::new(TlsSecrets { typed, named: self.secrets.clone() }));
         let stores = (services.store(), slices.store());
         let inputs = reach::Inputs {
             node_name: config.node_name.clone(),
@@ -401,7 +399,7 @@ impl Lookup for Sources {
         };
         // Editors on Windows add a byte order mark, which would hide the first certificate.
         let pem = pem.trim_start_matches('\u{feff}');
-        isopod_pki::tls::roots(pem).is_ok_and(|roots| !roots.is_empty()).then(|| CaBundle(pem.into()))
+        isopod_pki::CaBundle::check(pem).is_ok().then(|| CaBundle(pem.into()))
     }
 
     fn password_problem(&self, auth: &BasicAuth) -> Option<PasswordProblem> {

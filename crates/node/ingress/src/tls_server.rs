@@ -3,20 +3,17 @@
 //! Certificates are looked up per handshake, so a new one applies to the next connection and interrupts none. A change
 //! of the client validation closes the port's HTTPS connections gracefully, since their clients may not pass it.
 
-use crate::certificates::{DEFAULT, PROVIDER};
+use crate::certificates::DEFAULT;
 use crate::proxy::Proxy;
 use isopod_ingress_core::{ClientValidation, Port};
 use isopod_pki::TlsOptions;
+use isopod_pki::tls::Clients;
 use parking_lot::Mutex;
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{
-    DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme, SupportedProtocolVersion,
-};
+use rustls::{ServerConfig, SupportedProtocolVersion};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -43,7 +40,7 @@ impl TlsServer {
     pub(crate) fn new(proxy: Arc<Proxy>, port: Port, options: &TlsOptions, stop: CancellationToken) -> Self {
         let (provider, versions) = (Arc::new(options.provider()), options.versions());
         let resolver = Arc::new(Resolver { proxy, port, provider, versions });
-        let streams = Arc::new(config(resolver.clone(), WebPkiClientVerifier::no_client_auth())).into();
+        let streams = Arc::new(config(resolver.clone(), Arc::new(NoClientAuth))).into();
         Self { resolver, stop, https: Mutex::default(), streams }
     }
 
@@ -66,7 +63,7 @@ impl TlsServer {
     }
 
     fn acceptor(&self, validation: Option<&ClientValidation>) -> Option<TlsAcceptor> {
-        let clients = validation.map_or_else(|| Some(WebPkiClientVerifier::no_client_auth()), verifier)?;
+        let clients = validation.map_or(Clients::Anonymous, clients).verifier().ok()?;
         let mut config = config(self.resolver.clone(), clients);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         if validation.is_some() {
@@ -86,10 +83,10 @@ fn config(resolver: Arc<Resolver>, clients: Arc<dyn ClientCertVerifier>) -> Serv
     builder.with_client_cert_verifier(clients).with_cert_resolver(resolver)
 }
 
-fn verifier(validation: &ClientValidation) -> Option<Arc<dyn ClientCertVerifier>> {
-    let roots = Arc::new(isopod_pki::tls::roots(&validation.ca.0).ok()?);
-    let strict = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone()).build().ok()?;
-    Some(if validation.required { strict } else { Arc::new(InsecureFallback(strict)) })
+/// The Gateway API's `AllowInsecureFallback` asks for a client certificate, but accepts any or none.
+fn clients(validation: &ClientValidation) -> Clients {
+    let pem = validation.ca.0.to_string();
+    if validation.required { Clients::Required { ca_pem: pem } } else { Clients::Optional { hint_pem: pem } }
 }
 
 /// Selects the certificate for one port.
@@ -125,50 +122,5 @@ impl ResolvesServerCert for Resolver {
                 && common.any(|suite| suite.usable_for_signature_algorithm(key.key.algorithm()))
         };
         keys.find(fits).or_else(|| DEFAULT.clone())
-    }
-}
-
-/// The Gateway API's `AllowInsecureFallback`: asks for a client certificate, but accepts any or none.
-#[derive(Debug)]
-struct InsecureFallback(Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for InsecureFallback {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
     }
 }

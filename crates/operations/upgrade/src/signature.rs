@@ -7,9 +7,8 @@ use crate::order::{Order, OrderId};
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use rustls::crypto::ring::default_provider;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject as _;
+use isopod_pki::key::PrivateKey;
+use isopod_pki::x509::Certificate;
 
 /// What is signed. Its first line keeps it apart from certificates, which the key also signs.
 fn message(id: &OrderId, json: &str) -> String {
@@ -18,12 +17,9 @@ fn message(id: &OrderId, json: &str) -> String {
 
 /// The content of an order's file.
 pub(super) fn sign(id: &OrderId, order: &Order, key_pem: &str) -> Result<String> {
-    let provider = default_provider();
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).ok().context("invalid private key")?;
-    let key = provider.key_provider.load_private_key(key)?;
-    let signer = key.choose_scheme(&provider.signature_verification_algorithms.supported_schemes());
+    let key = PrivateKey::from_pem(key_pem.as_bytes()).context("invalid private key")?;
     let json = serde_json::to_string(order)?;
-    let signature = signer.context("unsupported type of key")?.sign(message(id, &json).as_bytes())?;
+    let signature = key.sign(key.default_scheme(), message(id, &json).as_bytes())?;
     Ok(format!("{}\n{json}", STANDARD.encode(signature)))
 }
 
@@ -31,14 +27,9 @@ pub(super) fn sign(id: &OrderId, order: &Order, key_pem: &str) -> Result<String>
 pub(super) fn verify(id: &OrderId, file: &[u8], ca_bundle_pem: &str) -> Result<Order> {
     let (signature, json) = std::str::from_utf8(file)?.split_once('\n').context("the order is not signed")?;
     let (signature, message) = (STANDARD.decode(signature)?, message(id, json));
-    let algorithms = default_provider().signature_verification_algorithms.all;
     let is_signed = isopod_pki::tls::certificates(ca_bundle_pem)?.iter().any(|der| {
-        x509_parser::parse_x509_certificate(der).is_ok_and(|(_, ca)| {
-            let key: &[u8] = &ca.public_key().subject_public_key.data;
-            algorithms
-                .iter()
-                .any(|algorithm| algorithm.verify_signature(key, message.as_bytes(), &signature).is_ok())
-        })
+        let key = Certificate::parse(der).ok().and_then(|ca| ca.public_key);
+        key.is_some_and(|key| key.has_signed(message.as_bytes(), &signature))
     });
     ensure!(is_signed, "the order is not signed by the cluster's serving CA");
     serde_json::from_str(json).context("invalid order")

@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::{AuthInfo, KubeConfigOptions};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 
 use crate::kubeconfig::read_kubeconfig;
 use crate::kubeconfig_tls::KubeconfigTls;
@@ -124,14 +122,7 @@ pub fn from_tls(
 ) -> Result<kube::Client, ConnectError> {
     let bad_url = || ConnectError::Url { url: url.to_owned() };
     let mut config = kube::Config::new(url.parse().map_err(|_| bad_url())?);
-    let roots: Vec<Vec<u8>> = CertificateDer::pem_slice_iter(ca_pem.as_bytes())
-        .map(|der| der.map(|der| der.as_ref().to_vec()))
-        .collect::<Result<_, _>>()
-        .map_err(|_| ConnectError::CaBundle)?;
-    if roots.is_empty() {
-        return Err(ConnectError::CaBundle);
-    }
-    config.root_cert = Some(roots);
+    config.root_cert = Some(ca_certificates(ca_pem)?);
     Component::Command.identify(&mut config);
     config.auth_info = certificate_auth(cert_pem, key_pem);
     unmeasured(&config).map_err(|source| ConnectError::Client { url: url.to_owned(), source })
@@ -154,6 +145,12 @@ pub fn with_pool(
     pool: &hyper_util::client::legacy::Builder,
 ) -> Result<kube::Client, Box<kube::Error>> {
     Ok(transport::builder_with(config, pool)?.build())
+}
+
+/// The certificates of a bundle, in DER.
+pub(crate) fn ca_certificates(pem: &str) -> Result<Vec<Vec<u8>>, ConnectError> {
+    let certificates = isopod_pki::tls::certificates(pem).map_err(|_| ConnectError::CaBundle)?;
+    Ok(certificates.iter().map(|der| der.to_vec()).collect())
 }
 
 fn certificate_auth(cert_pem: &str, key_pem: &str) -> AuthInfo {

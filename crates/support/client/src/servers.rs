@@ -20,8 +20,6 @@ use isopod_metrics::Target;
 use kube::client::Body;
 use parking_lot::RwLock;
 use rand::seq::SliceRandom;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -174,12 +172,7 @@ impl Servers {
     /// # Errors
     /// When it holds no readable certificate; the old ones then stay.
     pub fn set_authorities(&self, ca_pem: &str) -> Result<(), ConnectError> {
-        let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(ca_pem.as_bytes()).collect();
-        let roots: Vec<Vec<u8>> =
-            found.map_err(|_| ConnectError::CaBundle)?.iter().map(|der| der.to_vec()).collect();
-        if roots.is_empty() {
-            return Err(ConnectError::CaBundle);
-        }
+        let roots = crate::connect::ca_certificates(ca_pem)?;
         self.change(|config| config.root_cert = Some(roots))
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
 use isopod_pki::tls::ClientTrust;
+use isopod_pki::x509::{Certificate, X509Error};
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use k8s_openapi::api::authorization::v1::{
@@ -17,7 +18,6 @@ use kube::Api;
 use kube::api::PostParams;
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::recent::Recent;
 
@@ -74,7 +74,7 @@ pub enum AuthenticationError {
     Nobody,
     /// The client certificate is not trusted.
     #[error(transparent)]
-    Certificate(#[from] rustls::Error),
+    Certificate(#[from] X509Error),
     /// The client certificate has no user name.
     #[error("client certificate has no common name")]
     Nameless,
@@ -225,10 +225,9 @@ impl Delegated {
 
 /// The user and groups of a client certificate; `None` if it has no user name.
 fn subject(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
-    let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
-    let subject = parsed.subject();
-    let name = subject.iter_common_name().last()?.as_str().ok().filter(|name| !name.is_empty())?;
-    let organisations = subject.iter_organization().filter_map(|organisation| organisation.as_str().ok());
-    let groups = organisations.chain([GROUP_AUTHENTICATED]).map(str::to_owned).collect();
+    let subject = Certificate::parse(certificate).ok()?.subject;
+    let name = Some(subject.common_name()).filter(|name| !name.is_empty())?;
+    let groups =
+        subject.organizations().into_iter().chain([GROUP_AUTHENTICATED]).map(str::to_owned).collect();
     Some(UserInfo { name: name.to_owned(), groups, ..UserInfo::default() })
 }

@@ -17,6 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_client::Clock;
 use isopod_connection_limits::{ConnectionLimit, Permit};
 use isopod_metrics::Target;
+use isopod_pki::tls::HandshakeLog;
 use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -73,13 +74,13 @@ pub fn serve(
 
 async fn accept(listener: TcpListener, server: Arc<Endpoint>, shutdown: CancellationToken) {
     let limit = ConnectionLimit::new("health and metrics", CONNECTIONS_MAX);
-    while let Some((stream, _, permit)) = shutdown.run_until_cancelled(limit.accept(&listener)).await {
+    while let Some((stream, peer, permit)) = shutdown.run_until_cancelled(limit.accept(&listener)).await {
         let (server, shutdown) = (Arc::clone(&server), shutdown.clone());
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = permit.evicted() => {}
-                () = server.connection(stream, permit.clone()) => {}
+                () = server.connection(stream, peer, permit.clone()) => {}
             }
         });
     }
@@ -94,17 +95,20 @@ fn text(code: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
     response
 }
 
+static HANDSHAKES: HandshakeLog = HandshakeLog::new("health and metrics");
+
 /// A connection with or without TLS.
 trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 
 impl Endpoint {
-    async fn connection(self: Arc<Self>, stream: TcpStream, permit: Permit) {
+    async fn connection(self: Arc<Self>, stream: TcpStream, peer: std::net::SocketAddr, permit: Permit) {
         let stream = isopod_liveness::MonitoredStream::new(stream);
         let (stream, chain): (Box<dyn Transport>, Arc<[CertificateDer<'static>]>) = match &self.tls {
             Some(tls) => {
                 let handshake = TlsAcceptor::from(tls.clone()).accept(stream);
-                let Ok(Ok(stream)) = tokio::time::timeout(CLIENT_TIMEOUT, handshake).await else { return };
+                let Ok(accepted) = tokio::time::timeout(CLIENT_TIMEOUT, handshake).await else { return };
+                let Ok(stream) = accepted.inspect_err(|error| HANDSHAKES.failed(peer, error)) else { return };
                 let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                 let chain = chain.iter().map(|c| c.clone().into_owned()).collect();
                 (Box::new(stream), chain)

@@ -1,8 +1,9 @@
-//! Signature algorithms (RFC 7518, RFC 8037) and their implementations in `ring`.
+//! Signature algorithms (RFC 7518, RFC 8037) and the keys that they need.
 
 use std::fmt;
 
-use ring::{hmac, signature};
+use isopod_pki::key::{Curve, Hash, Scheme};
+use ring::hmac;
 
 /// A JWS signature algorithm. `none` is deliberately not one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub enum Algorithm {
     Es256,
     /// ECDSA with P-384 and SHA-384.
     Es384,
+    /// ECDSA with P-521 and SHA-512.
+    Es512,
     /// Ed25519.
     EdDsa,
     /// HMAC with SHA-256.
@@ -33,24 +36,18 @@ pub enum Algorithm {
     Hs512,
 }
 
-/// The type of key that an algorithm needs, with the parameters for `ring`.
-pub(crate) enum Scheme {
-    Rsa(&'static signature::RsaParameters, &'static dyn signature::RsaEncoding),
+/// The type of key that an algorithm needs.
+pub(crate) enum Family {
+    Rsa(Scheme),
+    /// JWS pairs each curve with one hash function.
     Ecdsa(Curve),
     Ed25519,
     Hmac(hmac::Algorithm),
 }
 
-/// An ECDSA curve. JWS pairs each curve with one hash function.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Curve {
-    P256,
-    P384,
-}
-
 impl Algorithm {
     /// Every supported algorithm.
-    pub const ALL: [Algorithm; 12] = [
+    pub const ALL: [Algorithm; 13] = [
         Algorithm::Rs256,
         Algorithm::Rs384,
         Algorithm::Rs512,
@@ -59,6 +56,7 @@ impl Algorithm {
         Algorithm::Ps512,
         Algorithm::Es256,
         Algorithm::Es384,
+        Algorithm::Es512,
         Algorithm::EdDsa,
         Algorithm::Hs256,
         Algorithm::Hs384,
@@ -81,6 +79,7 @@ impl Algorithm {
             Algorithm::Ps512 => "PS512",
             Algorithm::Es256 => "ES256",
             Algorithm::Es384 => "ES384",
+            Algorithm::Es512 => "ES512",
             Algorithm::EdDsa => "EdDSA",
             Algorithm::Hs256 => "HS256",
             Algorithm::Hs384 => "HS384",
@@ -88,65 +87,42 @@ impl Algorithm {
         }
     }
 
-    pub(crate) fn scheme(self) -> Scheme {
-        use signature as s;
+    pub(crate) fn family(self) -> Family {
         match self {
-            Algorithm::Rs256 => Scheme::Rsa(&s::RSA_PKCS1_2048_8192_SHA256, &s::RSA_PKCS1_SHA256),
-            Algorithm::Rs384 => Scheme::Rsa(&s::RSA_PKCS1_2048_8192_SHA384, &s::RSA_PKCS1_SHA384),
-            Algorithm::Rs512 => Scheme::Rsa(&s::RSA_PKCS1_2048_8192_SHA512, &s::RSA_PKCS1_SHA512),
-            Algorithm::Ps256 => Scheme::Rsa(&s::RSA_PSS_2048_8192_SHA256, &s::RSA_PSS_SHA256),
-            Algorithm::Ps384 => Scheme::Rsa(&s::RSA_PSS_2048_8192_SHA384, &s::RSA_PSS_SHA384),
-            Algorithm::Ps512 => Scheme::Rsa(&s::RSA_PSS_2048_8192_SHA512, &s::RSA_PSS_SHA512),
-            Algorithm::Es256 => Scheme::Ecdsa(Curve::P256),
-            Algorithm::Es384 => Scheme::Ecdsa(Curve::P384),
-            Algorithm::EdDsa => Scheme::Ed25519,
-            Algorithm::Hs256 => Scheme::Hmac(hmac::HMAC_SHA256),
-            Algorithm::Hs384 => Scheme::Hmac(hmac::HMAC_SHA384),
-            Algorithm::Hs512 => Scheme::Hmac(hmac::HMAC_SHA512),
+            Algorithm::Rs256 => Family::Rsa(Scheme::RsaPkcs1(Hash::Sha256)),
+            Algorithm::Rs384 => Family::Rsa(Scheme::RsaPkcs1(Hash::Sha384)),
+            Algorithm::Rs512 => Family::Rsa(Scheme::RsaPkcs1(Hash::Sha512)),
+            Algorithm::Ps256 => Family::Rsa(Scheme::RsaPss(Hash::Sha256)),
+            Algorithm::Ps384 => Family::Rsa(Scheme::RsaPss(Hash::Sha384)),
+            Algorithm::Ps512 => Family::Rsa(Scheme::RsaPss(Hash::Sha512)),
+            Algorithm::Es256 => Family::Ecdsa(Curve::P256),
+            Algorithm::Es384 => Family::Ecdsa(Curve::P384),
+            Algorithm::Es512 => Family::Ecdsa(Curve::P521),
+            Algorithm::EdDsa => Family::Ed25519,
+            Algorithm::Hs256 => Family::Hmac(hmac::HMAC_SHA256),
+            Algorithm::Hs384 => Family::Hmac(hmac::HMAC_SHA384),
+            Algorithm::Hs512 => Family::Hmac(hmac::HMAC_SHA512),
+        }
+    }
+
+    /// How a key pair signs; `None` for an HMAC.
+    pub(crate) fn scheme(self) -> Option<Scheme> {
+        match self.family() {
+            Family::Rsa(scheme) => Some(scheme),
+            Family::Ecdsa(curve) => Some(Scheme::EcdsaFixed(curve.paired_hash())),
+            Family::Ed25519 => Some(Scheme::Ed25519),
+            Family::Hmac(_) => None,
         }
     }
 
     /// Whether the key is a shared secret rather than a key pair.
     pub fn is_hmac(self) -> bool {
-        matches!(self.scheme(), Scheme::Hmac(_))
+        matches!(self.family(), Family::Hmac(_))
     }
 }
 
 impl fmt::Display for Algorithm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
-    }
-}
-
-impl Curve {
-    pub(crate) const ALL: [Curve; 2] = [Curve::P256, Curve::P384];
-
-    /// The value of a JWK's `crv` member.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Curve::P256 => "P-256",
-            Curve::P384 => "P-384",
-        }
-    }
-
-    pub(crate) fn coordinate_bytes(self) -> usize {
-        match self {
-            Curve::P256 => 32,
-            Curve::P384 => 48,
-        }
-    }
-
-    pub(crate) fn verification(self) -> &'static signature::EcdsaVerificationAlgorithm {
-        match self {
-            Curve::P256 => &signature::ECDSA_P256_SHA256_FIXED,
-            Curve::P384 => &signature::ECDSA_P384_SHA384_FIXED,
-        }
-    }
-
-    pub(crate) fn signing(self) -> &'static signature::EcdsaSigningAlgorithm {
-        match self {
-            Curve::P256 => &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
-            Curve::P384 => &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Errors from parsing tokens, loading keys and signing.
 
-use rustls_pki_types::pem;
-use x509_parser::error::X509Error;
+use isopod_pki::key;
+use isopod_pki::x509::X509Error;
 
 use crate::algorithm::Algorithm;
 
@@ -25,30 +25,30 @@ pub enum ParseError {
 /// A key that cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The PEM text is malformed or has no suitable section.
-    #[error(transparent)]
-    Pem(#[from] pem::Error),
+    /// The text has no PEM section.
+    #[error("no PEM data found")]
+    Pem,
     /// The first PEM section is of another type.
     #[error("neither a public key nor a certificate")]
     PemSection,
     /// A certificate or SubjectPublicKeyInfo is malformed.
     #[error(transparent)]
     Der(#[from] X509Error),
-    /// An EC public key is not an uncompressed P-256 or P-384 point.
+    /// An EC public key is not on P-256, P-384 or P-521.
     #[error("unsupported elliptic curve")]
     UnsupportedCurve,
     /// A public key is not an RSA, EC or Ed25519 key.
     #[error("unsupported key type")]
     UnsupportedType,
-    /// The private key's format cannot hold a key for the algorithm.
+    /// The private key is of another type than the algorithm needs.
     #[error("not a private key for {0}")]
     WrongAlgorithm(Algorithm),
-    /// The private key is malformed, too small, or of another type.
+    /// The private key is missing, malformed or too small.
     #[error("{0}")]
-    Rejected(ring::error::KeyRejected),
+    Rejected(key::KeyError),
 }
 
-/// Signing failed. `ring` gives no reason; the usual one is a failure of the random number generator.
+/// Signing failed. The usual reason is a failure of the random number generator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("signing failed")]
 pub struct SignError;

@@ -1,10 +1,10 @@
 //! Fuzz target for tokens and the public keys that verify them. See docs/fuzzing.md.
 
 use isopod_fuzzing::{Input, Target, piece};
+use isopod_pki::key::{Curve, PublicKey};
 use serde_json::{Value, json};
 
-use crate::algorithm::Curve;
-use crate::{Algorithm, Jws, SigningKey, VerifyingKey, der, parse_key_set, sign, unverified_payload};
+use crate::{Algorithm, Jws, SigningKey, VerifyingKey, parse_key_set, sign, unverified_payload};
 
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[("tokens", tokens, seeds)];
@@ -64,9 +64,9 @@ fn seeds() -> Vec<Vec<u8>> {
         (r#"{"alg":"HS256","kid":"a"}"#, vec![]),
         (r#"{"alg":"HS256"}"#, vec![3, 70, 0, 2]),
         (r#"{"alg":"HS256","crit":["b64"]}"#, [&[0], set.to_string().as_bytes()].concat()),
-        (r#"{"alg":"RS256"}"#, [vec![0], der::rsa_spki(&[0x81; 256], &[1, 0, 1])].concat()),
-        (r#"{"alg":"ES256"}"#, [vec![0], der::ec_spki(Curve::P256, &[4; 65])].concat()),
-        (r#"{"alg":"none"}"#, [vec![0], der::ed25519_spki(&[1; 32])].concat()),
+        (r#"{"alg":"RS256"}"#, [vec![0], PublicKey::rsa(&[0x81; 256], &[1, 0, 1]).to_spki()].concat()),
+        (r#"{"alg":"ES256"}"#, [vec![0], PublicKey::Ecdsa(Curve::P256, vec![4; 65]).to_spki()].concat()),
+        (r#"{"alg":"none"}"#, [vec![0], PublicKey::Ed25519(vec![1; 32]).to_spki()].concat()),
     ];
     seeds.map(|(header, rest)| [piece(header.as_bytes()), piece(br#"{"sub":"ann"}"#), rest].concat()).into()
 }

@@ -4,9 +4,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use isopod_pki::key::{Curve, PublicKey};
 use serde_json::Value;
 
-use crate::algorithm::Curve;
 use crate::verifying::{KeyMaterial, VerifyingKey};
 
 /// A signature key from a JWK set.
@@ -28,35 +28,35 @@ fn parse_key(jwk: &Value) -> Option<Jwk> {
     }
     // Padding is not allowed, but is tolerated.
     let member = |name: &str| URL_SAFE_NO_PAD.decode(jwk[name].as_str()?.trim_end_matches('=')).ok();
-    let material = match (jwk["kty"].as_str()?, jwk["crv"].as_str()) {
-        ("RSA", _) => KeyMaterial::Rsa { modulus: member("n")?, exponent: member("e")? },
+    let key = match (jwk["kty"].as_str()?, jwk["crv"].as_str()) {
+        ("RSA", _) => PublicKey::rsa(&member("n")?, &member("e")?),
         ("EC", Some(name)) => {
             let curve = Curve::ALL.into_iter().find(|curve| curve.name() == name)?;
             let coordinate = |name| member(name).filter(|bytes| bytes.len() == curve.coordinate_bytes());
-            KeyMaterial::Ecdsa(curve, [vec![4], coordinate("x")?, coordinate("y")?].concat())
+            PublicKey::Ecdsa(curve, [vec![4], coordinate("x")?, coordinate("y")?].concat())
         }
-        ("OKP", Some("Ed25519")) => KeyMaterial::Ed25519(member("x")?),
+        ("OKP", Some("Ed25519")) => PublicKey::Ed25519(member("x")?),
         _ => return None,
     };
-    Some(Jwk { id: jwk["kid"].as_str().unwrap_or_default().to_owned(), key: VerifyingKey(material) })
+    Some(Jwk { id: jwk["kid"].as_str().unwrap_or_default().to_owned(), key: VerifyingKey::from(key) })
 }
 
 impl VerifyingKey {
     /// The JWK members that describe the key, starting with `kty`. Empty for an HMAC secret.
     pub fn jwk_members(&self) -> Vec<(&'static str, String)> {
         let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
-        match &self.0 {
-            KeyMaterial::Rsa { modulus, exponent } => {
+        let KeyMaterial::Public(key) = &self.0 else { return Vec::new() };
+        match key {
+            PublicKey::Rsa { modulus, exponent } => {
                 vec![("kty", "RSA".into()), ("n", encode(modulus)), ("e", encode(exponent))]
             }
-            KeyMaterial::Ecdsa(curve, point) => {
+            PublicKey::Ecdsa(curve, point) => {
                 let (x, y) = point[1..].split_at(curve.coordinate_bytes());
                 vec![("kty", "EC".into()), ("crv", curve.name().into()), ("x", encode(x)), ("y", encode(y))]
             }
-            KeyMaterial::Ed25519(key) => {
+            PublicKey::Ed25519(key) => {
                 vec![("kty", "OKP".into()), ("crv", "Ed25519".into()), ("x", encode(key))]
             }
-            KeyMaterial::Hmac(_) => Vec::new(),
         }
     }
 }

@@ -14,13 +14,10 @@
 //! The caller chooses the algorithm, and the key must be of that algorithm's type. A token's header can therefore make
 //! verification fail, but cannot select `none` or turn a public key into an HMAC secret. Claims are not interpreted
 //! here, because etcd, service accounts and OIDC each have their own rules.
-//!
-//! ES512 is not supported, since `ring` has no P-521.
 
 #![warn(missing_docs)]
 
 mod algorithm;
-mod der;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -4,13 +4,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::rand::SystemRandom;
-use ring::signature::EcdsaKeyPair;
-use rustls_pki_types::PrivateKeyDer;
+use isopod_pki::key::PrivateKey;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::algorithm::Curve;
 
 const CLAIMS: &str = "{\"iss\":\"joe\",\r\n \"exp\":1300819380,\r\n \"http://example.com/is_root\":true}";
 const PAYLOAD: &str =
@@ -147,7 +144,7 @@ fn public_keys_round_trip_through_spki_and_jwk() {
     let pem = "-----BEGIN PUBLIC KEY-----\nMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEf83OJ3D2xF1Bg8vub9tLe1gHMzV7\n\
         6e8Tus9uPHvRVEXH8UTNG72bfocs3+257rn0s2ldbqkLJK2KRiMohYjlrQ==\n-----END PUBLIC KEY-----\n";
     assert_eq!(export(&VerifyingKey::from_pem(pem.as_bytes()).unwrap()), p256_jwk());
-    assert!(matches!(VerifyingKey::from_pem(b"text"), Err(KeyError::Pem(_))));
+    assert!(matches!(VerifyingKey::from_pem(b"text"), Err(KeyError::Pem)));
     assert!(matches!(VerifyingKey::from_spki(b"text"), Err(KeyError::Der(_))));
 }
 
@@ -172,13 +169,21 @@ fn unusable_members_of_a_key_set_are_skipped() {
 
 #[test]
 fn ec_private_keys_load_only_for_their_curve() {
-    for (curve, algorithm) in [(Curve::P256, Algorithm::Es256), (Curve::P384, Algorithm::Es384)] {
-        let pkcs8 = EcdsaKeyPair::generate_pkcs8(curve.signing(), &SystemRandom::new()).unwrap();
-        let der = PrivateKeyDer::Pkcs8(pkcs8.as_ref().into());
+    let curves: [(&[u8], _); 3] = [
+        (&[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7], Algorithm::Es256),
+        (&[0x2b, 0x81, 4, 0, 0x22], Algorithm::Es384),
+        (&[0x2b, 0x81, 4, 0, 0x23], Algorithm::Es512),
+    ];
+    for (oid, algorithm) in curves {
+        // SEC1 with the private key 0x0707.
+        let length = oid.len() as u8;
+        let mut der = vec![0x30, length + 11, 2, 1, 1, 4, 2, 7, 7, 0xa0, length + 2, 6, length];
+        der.extend_from_slice(oid);
+        let load = |algorithm| SigningKey::from_key(algorithm, PrivateKey::from_der(&der).unwrap());
         for other in Algorithm::ALL {
-            assert_eq!(SigningKey::from_der(other, &der).is_ok(), other == algorithm, "{other}");
+            assert_eq!(load(other).is_ok(), other == algorithm, "{other}");
         }
-        let key = SigningKey::from_der(algorithm, &der).unwrap();
+        let key = load(algorithm).unwrap();
         let token = sign(&key, &json!({"alg": algorithm.name()}).to_string(), CLAIMS).unwrap();
         assert_eq!(accepted(&token, &import(&export(key.verifying_key()))), [algorithm]);
     }

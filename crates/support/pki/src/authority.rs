@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyUsagePurpose,
+    SerialNumber, SigningKey,
 };
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 
 use crate::error::Error;
 use crate::files::{read_text, write_private};
-use crate::key;
+use crate::key::{Curve, PrivateKey, PublicKey};
 use crate::leaf::{Identity, Leaf, Validity};
+use crate::tls::certificates;
 
 /// Validity period of a CA.
 pub(crate) const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -28,7 +27,7 @@ pub struct Authority {
     bundle_pem: String,
     /// Its subject key identifier, which the certificates it signs refer to.
     key_id: Vec<u8>,
-    pub(crate) issuer: Issuer<'static, KeyPair>,
+    pub(crate) issuer: Issuer<'static, PrivateKey>,
 }
 
 impl Authority {
@@ -60,9 +59,13 @@ impl Authority {
             }
             (others, life) = (rest, validity.life_of_replacement(CA_LIFE, now));
         }
+        if matches!(key.public(), PublicKey::Ecdsa(Curve::P521, _)) {
+            let source = rcgen::Error::UnsupportedSignatureAlgorithm;
+            return Err(Error::Make { subject: common_name.to_owned(), source });
+        }
         let own = self_sign(common_name, &key, life, now)?;
         if fresh_key {
-            write_private(&key_path, key.serialize_pem().as_bytes())?;
+            write_private(&key_path, key.to_pem().as_bytes())?;
         }
         write_private(&cert_path, format!("{own}{others}").as_bytes())?;
         Ok((Self::load(&cert_path, common_name, &own, &others, key)?, true))
@@ -90,10 +93,9 @@ impl Authority {
         Self::load(cert_path, &cert_path.display().to_string(), &own, &others, key)
     }
 
-    fn load(path: &Path, name: &str, own: &str, others: &str, key: KeyPair) -> Result<Self, Error> {
+    fn load(path: &Path, name: &str, own: &str, others: &str, key: PrivateKey) -> Result<Self, Error> {
         let corrupt = |reason: String| Error::Corrupt { path: path.to_owned(), reason };
-        let der = CertificateDer::from_pem_slice(own.as_bytes())
-            .map_err(|_| corrupt("no certificate found".into()))?;
+        let der = certificates(own).map_err(|_| corrupt("no certificate found".into()))?.remove(0);
         let key_id = Validity::of(path, own)?.key_id;
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(|error| corrupt(error.to_string()))?;
         Ok(Self { name: name.to_owned(), bundle_pem: format!("{own}{others}"), key_id, issuer })
@@ -115,11 +117,21 @@ impl Authority {
     /// A name is not valid in a certificate.
     pub fn issue(&self, identity: &Identity, life: Duration, now: Timestamp) -> Result<Leaf, Error> {
         let key = generate(&identity.common_name)?;
+        Ok(Leaf { certificate_pem: self.certify(identity, &key, life, now)?, key_pem: key.to_pem() })
+    }
+
+    /// Issues a certificate for a key, in PEM.
+    pub(crate) fn certify(
+        &self,
+        identity: &Identity,
+        key: &PrivateKey,
+        life: Duration,
+        now: Timestamp,
+    ) -> Result<String, Error> {
         let failed = |source| Error::Make { subject: identity.common_name.clone(), source };
         let mut params = identity.params().map_err(failed)?;
         self.set_common(&mut params, life, now);
-        let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
-        Ok(Leaf { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
+        Ok(params.signed_by(key, &self.issuer).map_err(failed)?.pem())
     }
 
     fn set_common(&self, params: &mut CertificateParams, life: Duration, now: Timestamp) {
@@ -162,11 +174,11 @@ pub(crate) fn split(
     cert_path: &Path,
     key_path: &Path,
     bundle: &str,
-    key: &KeyPair,
+    key: &PrivateKey,
 ) -> Result<(String, String), Error> {
     let (mut own, mut others) = (None, String::new());
     for block in blocks(bundle) {
-        let belongs = Validity::of(cert_path, &block)?.public_key == key.subject_public_key_info();
+        let belongs = Validity::of(cert_path, &block)?.public_key == key.public().to_spki();
         if belongs && own.is_none() {
             own = Some(block);
         } else {
@@ -184,17 +196,19 @@ pub(crate) fn pair_paths(directory: &Path, stem: &str) -> (PathBuf, PathBuf) {
     (directory.join(format!("{stem}.crt")), directory.join(format!("{stem}.key")))
 }
 
-pub(crate) fn parse_key(path: &Path, pem: &str) -> Result<KeyPair, Error> {
-    key::parse(pem).map_err(|error| Error::Corrupt { path: path.to_owned(), reason: error.to_string() })
+pub(crate) fn parse_key(path: &Path, pem: &str) -> Result<PrivateKey, Error> {
+    PrivateKey::from_pem(pem.as_bytes())
+        .map_err(|error| Error::Corrupt { path: path.to_owned(), reason: error.to_string() })
 }
 
-pub(crate) fn generate(subject: &str) -> Result<KeyPair, Error> {
-    KeyPair::generate().map_err(|source| Error::Make { subject: subject.to_owned(), source })
+pub(crate) fn generate(subject: &str) -> Result<PrivateKey, Error> {
+    PrivateKey::generate()
+        .map_err(|_| Error::Make { subject: subject.to_owned(), source: rcgen::Error::RingUnspecified })
 }
 
 pub(crate) fn self_sign(
     common_name: &str,
-    key: &KeyPair,
+    key: &impl SigningKey,
     life: Duration,
     now: Timestamp,
 ) -> Result<String, Error> {

@@ -4,31 +4,30 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use crate::error::Error;
+use crate::provider::{schemes, verify_handshake};
 use crate::reload::{Files, Reloading};
-use crate::tls::{provider, roots, unusable};
+use crate::tls::complete_roots;
+use crate::x509::{Purpose, Roots, X509Error};
 
 /// Verifies client certificates.
 #[derive(Debug)]
 pub struct ClientTrust(pub(crate) Reloading<Trusted>);
 
-/// A bundle and its verifier.
+/// A bundle and its certificates.
 #[derive(Clone)]
 pub(crate) struct Trusted {
     pem: Arc<str>,
-    verifier: Arc<dyn ClientCertVerifier>,
+    roots: Arc<Roots>,
 }
 
 impl Trusted {
     fn new(pem: &str) -> Result<Self, Error> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(pem)?), provider()).build();
-        Ok(Self { pem: pem.into(), verifier: verifier.map_err(|error| unusable("authority")(&error))? })
+        Ok(Self { pem: pem.into(), roots: Arc::new(complete_roots(pem)?) })
     }
 }
 
@@ -70,10 +69,18 @@ impl ClientTrust {
     ///
     /// # Errors
     /// The chain is not trusted.
-    pub fn verify(&self, chain: &[CertificateDer<'_>], now: u64) -> Result<(), rustls::Error> {
-        let (own, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now));
-        self.0.current().verifier.verify_client_cert(own, intermediates, now).map(|_| ())
+    pub fn verify(&self, chain: &[CertificateDer<'_>], now: u64) -> Result<(), X509Error> {
+        let (own, others) = chain.split_first().ok_or(X509Error::Malformed("chain: it is empty"))?;
+        self.verify_leaf(own, others, now)
+    }
+
+    fn verify_leaf(&self, own: &[u8], others: &[CertificateDer<'_>], now: u64) -> Result<(), X509Error> {
+        self.0.current().roots.verify(own, others, Purpose::Client, now).map(drop)
+    }
+
+    fn subjects(&self) -> Vec<DistinguishedName> {
+        let roots = self.0.current().roots;
+        roots.subjects().into_iter().map(|subject| DistinguishedName::from(subject.to_vec())).collect()
     }
 }
 
@@ -109,17 +116,16 @@ pub(crate) struct Handshake {
     /// Without it, a certificate is optional, and any is accepted whose key the client holds.
     required: Option<Arc<ClientTrust>>,
     hints: Hints,
-    provider: Arc<CryptoProvider>,
 }
 
 impl Handshake {
     pub(crate) fn optional(advertised: Vec<Arc<ClientTrust>>) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(Self { advertised, required: None, hints: Hints::default(), provider: provider() })
+        Arc::new(Self { advertised, required: None, hints: Hints::default() })
     }
 
     pub(crate) fn required(trust: Arc<ClientTrust>) -> Arc<dyn ClientCertVerifier> {
         let advertised = vec![trust.clone()];
-        Arc::new(Self { advertised, required: Some(trust), hints: Hints::default(), provider: provider() })
+        Arc::new(Self { advertised, required: Some(trust), hints: Hints::default() })
     }
 }
 
@@ -129,8 +135,7 @@ impl ClientCertVerifier for Handshake {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        let subjects = |trust: &Arc<ClientTrust>| trust.0.current().verifier.root_hint_subjects().to_vec();
-        self.hints.borrow_as(&self.advertised.iter().flat_map(subjects).collect::<Vec<_>>())
+        self.hints.borrow_as(&self.advertised.iter().flat_map(|trust| trust.subjects()).collect::<Vec<_>>())
     }
 
     fn verify_client_cert(
@@ -139,10 +144,10 @@ impl ClientCertVerifier for Handshake {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        match &self.required {
-            Some(trust) => trust.0.current().verifier.verify_client_cert(own, intermediates, now),
-            None => Ok(ClientCertVerified::assertion()),
+        if let Some(trust) = &self.required {
+            trust.verify_leaf(own, intermediates, now.as_secs())?;
         }
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -151,7 +156,7 @@ impl ClientCertVerifier for Handshake {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_handshake(message, cert, dss, false)
     }
 
     fn verify_tls13_signature(
@@ -160,10 +165,10 @@ impl ClientCertVerifier for Handshake {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        verify_handshake(message, cert, dss, true)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        schemes()
     }
 }

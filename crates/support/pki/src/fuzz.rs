@@ -14,7 +14,7 @@ use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use x509_parser::extensions::GeneralName;
 
 use crate::authority::{Authority, CA_LIFE, key_fingerprints, self_sign};
-use crate::key::{OCTET_STRING, SEQUENCE, element};
+use crate::der::{OCTET_STRING, SEQUENCE, element, sequence};
 use crate::leaf::{Leaf, Validity, address};
 use crate::request::{RequestedNames, requested_names};
 use crate::signing::{RequestedUsage, not_after};
@@ -34,14 +34,10 @@ const ED25519: &[u8] = &[0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70];
 static CA_KEY: LazyLock<KeyPair> = LazyLock::new(|| key(1));
 static CLIENT_KEY: LazyLock<KeyPair> = LazyLock::new(|| key(2));
 static CA: LazyLock<Authority> = LazyLock::new(|| {
-    let certificate = self_sign("ca", &CA_KEY, CA_LIFE, NOW).expect("a certificate");
+    let certificate = self_sign("ca", &*CA_KEY, CA_LIFE, NOW).expect("a certificate");
     let path = Path::new("ca");
     Authority::from_pem((path, &certificate), (path, &CA_KEY.serialize_pem())).expect("a CA")
 });
-
-fn sequence(parts: &[&[u8]]) -> Vec<u8> {
-    element(SEQUENCE, &parts.concat())
-}
 
 fn key(seed: u8) -> KeyPair {
     let private = element(OCTET_STRING, &element(OCTET_STRING, &[seed; 32]));
@@ -118,7 +114,9 @@ fn is_trusted(data: &[u8]) -> bool {
     }
     not_after(text.as_bytes());
     let _ = Authority::from_pem((Path::new("input"), text), (Path::new("key"), &leaf.key_pem));
-    let _ = tls::roots(text);
+    let _ = crate::x509::Roots::from_pem(text.as_bytes());
+    let _ = tls::key_pair(text.as_bytes(), leaf.key_pem.as_bytes());
+    let _ = crate::key::PrivateKey::from_der(data);
 
     let chain = [der.clone().into(), der.into()];
     let trust = tls::ClientTrust::new(CA.certificate_pem()).expect("a CA");
@@ -143,7 +141,7 @@ fn request_seeds() -> Vec<Vec<u8>> {
 
 /// A client's certificate and a CA's, each signed by the CA and by the client.
 fn certificate_seeds() -> Vec<Vec<u8>> {
-    let own_ca = self_sign("ca", &CLIENT_KEY, CA_LIFE, NOW).expect("a certificate");
+    let own_ca = self_sign("ca", &*CLIENT_KEY, CA_LIFE, NOW).expect("a certificate");
     let own_ca = tls::certificates(&own_ca).expect("PEM")[0].to_vec();
     let mut seeds = Vec::new();
     for der in [issue(&request_seeds()[0]).expect("a valid request"), own_ca] {

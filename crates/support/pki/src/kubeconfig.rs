@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::key::PrivateKey;
 use crate::leaf::Leaf;
 
 /// The client credentials in a kubeconfig.
@@ -25,7 +26,7 @@ pub fn kubeconfig(
         Credentials::Certificate(leaf) => format!(
             "    client-certificate-data: {}\n    client-key-data: {}\n",
             STANDARD.encode(&leaf.certificate_pem),
-            STANDARD.encode(&leaf.key_pem)
+            STANDARD.encode(labelled(&leaf.key_pem))
         ),
         Credentials::Token(token) => format!("    token: {}\n", quoted(token)),
     };
@@ -36,6 +37,18 @@ pub fn kubeconfig(
          certificate-authority-data: {authority}\nusers:\n- name: {user}\n  user:\n{credentials}contexts:\n- name: \
          {name}\n  context:\n    cluster: {name}\n    user: {user}\ncurrent-context: {name}\n"
     )
+}
+
+/// Whether a text that [`kubeconfig`] returned has a client key on an elliptic curve.
+pub fn embeds_ec_key(text: &str) -> bool {
+    let encoded = text.lines().find_map(|line| line.trim_start().strip_prefix("client-key-data: "));
+    let key = encoded.and_then(|encoded| STANDARD.decode(encoded).ok());
+    key.is_some_and(|key| key.starts_with(b"-----BEGIN EC "))
+}
+
+/// Java clients take a key for RSA unless its label names its type.
+fn labelled(key_pem: &str) -> String {
+    PrivateKey::from_pem(key_pem.as_bytes()).map_or_else(|_| key_pem.to_owned(), |key| key.to_labelled_pem())
 }
 
 /// A JSON string is a YAML string.

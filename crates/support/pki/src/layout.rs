@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use jiff::Timestamp;
-use rcgen::KeyPair;
 
+use crate::admin_key;
 use crate::authority::{Authority, generate, parse_key};
 use crate::error::Error;
 use crate::files::{io, make_directory, read, read_text, write_private};
+use crate::key::PrivateKey;
 use crate::leaf::{Identity, Leaf};
 
 /// File stems and common names of the CAs.
@@ -42,6 +43,7 @@ pub struct Config {
 }
 
 /// The cluster's keys and certificates.
+#[derive(Clone)]
 pub struct Pki {
     /// Signs client certificates for the API server and the kubelet.
     pub client_ca: Arc<Authority>,
@@ -149,7 +151,7 @@ pub fn ensure(config: &Config, now: Timestamp) -> Result<Pki, Error> {
         dns,
         kubelet_client,
         kubelet_serving,
-        service_account_key_pem: service_account_key.serialize_pem(),
+        service_account_key_pem: service_account_key.to_pem(),
         service_account_public_key_pem: service_account_key.public_key_pem(),
         encryption_config,
         changed,
@@ -182,7 +184,7 @@ fn leaves<'a>(
         ("front-proxy-client", Identity::client("front-proxy-client", None), front_proxy),
         ("etcd/server", both(Identity::server(node, local_names(), here())), etcd),
         ("etcd/peer", both(Identity::server(node, local_names(), here())), etcd),
-        ("admin", Identity::client("kubernetes-admin", Some("system:masters")), client),
+        (admin_key::STEM, admin_key::identity(), client),
         ("controller-manager", Identity::client("system:kube-controller-manager", None), client),
         ("scheduler", Identity::client("system:kube-scheduler", None), client),
         ("kube-proxy", Identity::client("system:kube-proxy", None), client),
@@ -230,7 +232,7 @@ pub fn apiserver_identity(config: &Config) -> Identity {
     Identity::server("kube-apiserver", names, addresses)
 }
 
-fn service_account_key(config: &Config) -> Result<(KeyPair, bool), Error> {
+fn service_account_key(config: &Config) -> Result<(PrivateKey, bool), Error> {
     let path = config.directory.join("sa.key");
     let (key, made) = match read_text(&path)? {
         Some(pem) => (parse_key(&path, &pem)?, false),
@@ -238,7 +240,7 @@ fn service_account_key(config: &Config) -> Result<(KeyPair, bool), Error> {
     };
     let public = config.directory.join("sa.pub");
     if made {
-        write_private(&path, key.serialize_pem().as_bytes())?;
+        write_private(&path, key.to_pem().as_bytes())?;
     }
     if made || read(&public)?.is_none() {
         write_private(&public, key.public_key_pem().as_bytes())?;
@@ -396,7 +398,7 @@ mod tests {
 
     #[test]
     fn signed_csr_keeps_its_names_but_cannot_become_a_ca() {
-        use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa};
+        use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
         let directory = tempfile::tempdir().expect("temporary directory");
         let pki = ensure(&config(directory.path()), now()).expect("first start");
         let key = KeyPair::generate().expect("key");

@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use rcgen::{
-    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose,
-    PublicKeyData, SanType,
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType,
 };
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -19,9 +16,10 @@ use crate::authority::{Authority, generate, pair_paths, parse_key, set_life};
 use crate::clock;
 use crate::error::Error;
 use crate::files::{read_text, write_private};
+use crate::pem;
 
 /// Validity period of a leaf certificate: one year, as upstream.
-const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The subject, alternative names and usages of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +92,7 @@ impl Identity {
 pub struct Leaf {
     /// The certificate.
     pub certificate_pem: String,
-    /// The key (PKCS#8).
+    /// The key.
     pub key_pem: String,
 }
 
@@ -115,7 +113,7 @@ impl Leaf {
         let mut params = identity.params().map_err(failed)?;
         set_life(&mut params, life, now);
         let certificate = params.self_signed(&key).map_err(failed)?;
-        Ok(Leaf { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
+        Ok(Leaf { certificate_pem: certificate.pem(), key_pem: key.to_pem() })
     }
 
     /// Whether this certificate was signed by the first CA of the bundle.
@@ -147,7 +145,7 @@ impl Leaf {
             let good = !validity.wants_renewal(now)
                 && validity.issuer_key_id == authority.key_id()
                 && validity.names(identity)
-                && validity.public_key == key.subject_public_key_info();
+                && validity.public_key == key.public().to_spki();
             if good {
                 return Ok((Self { certificate_pem, key_pem }, false));
             }
@@ -176,8 +174,8 @@ pub(crate) struct Validity {
 impl Validity {
     pub(crate) fn of(path: &Path, pem: &str) -> Result<Self, Error> {
         let corrupt = |reason: &str| Error::Corrupt { path: path.to_owned(), reason: reason.to_owned() };
-        let der =
-            CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|_| corrupt("no certificate found"))?;
+        let block = pem::blocks(pem.as_bytes()).into_iter().find(|block| block.label == pem::CERTIFICATE);
+        let der = block.ok_or_else(|| corrupt("no certificate found"))?.der;
         let (_, certificate) =
             X509Certificate::from_der(&der).map_err(|_| corrupt("its certificate cannot be parsed"))?;
         let subject = certificate.subject();

@@ -8,34 +8,50 @@
 //! - Directories are 0700 and files 0600. Files are written atomically: to a temporary file, fsynced and renamed. An
 //!   existing but unusable file is reported as an error and never replaced, since it may be the only copy of a trusted
 //!   key.
-//! - Keys are ECDSA P-256, which is strong and takes microseconds to generate.
+//! - Keys are ECDSA P-256, which is strong and takes microseconds to generate. The administrator's is then
+//!   [replaced](Pki::replace_admin_key) by an RSA key.
+//!
+//! Every TLS client and server loads its [keys](key) and verifies [certificates](x509) here, by the rules of Go.
 
+mod admin_key;
 mod authority;
 mod bundle;
 mod client_trust;
 pub mod clock;
+#[cfg(test)]
+mod compat;
+mod der;
 mod error;
 mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-mod key;
+mod handshake_log;
+pub mod key;
+mod key_pair;
 mod kubeconfig;
 mod layout;
 mod leaf;
+pub mod pem;
 pub mod possession;
+mod provider;
 pub mod reload;
 mod request;
 pub mod rotation;
+mod server_trust;
 pub mod shared;
 mod signing;
+mod sni;
+#[cfg(test)]
+mod tests;
 pub mod tls;
 mod tls_options;
+pub mod x509;
 
 pub use authority::{Authority, key_fingerprints};
-pub use bundle::{CaBundle, MakeVerifier};
+pub use bundle::CaBundle;
 pub use error::Error;
 pub use files::{make_directory, write_private};
-pub use kubeconfig::{Credentials, kubeconfig};
+pub use kubeconfig::{Credentials, embeds_ec_key, kubeconfig};
 pub use layout::{Config, Pki, apiserver_identity, ensure, leaf_stems};
 pub use leaf::{Identity, Leaf};
 pub use request::{RequestedNames, certificate_request, requested_names};

@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::leaf::Leaf;
 use crate::request::requested_names;
 use crate::tls::certificates;
+use crate::x509::{Certificate, Purpose};
 
 /// What is signed. Its first line keeps it apart from TLS handshakes, which the key also signs.
 fn message(request_pem: &[u8]) -> Vec<u8> {
@@ -30,7 +31,7 @@ fn message(request_pem: &[u8]) -> Vec<u8> {
 pub fn prove(previous: &Leaf, request_pem: &[u8]) -> Result<String, Error> {
     let subject = "the previous certificate";
     let key = parse_key(Path::new(subject), &previous.key_pem)?;
-    let signature = key.sign(&message(request_pem));
+    let signature = SigningKey::sign(&key, &message(request_pem));
     let signature = signature.map_err(|source| Error::Make { subject: subject.to_owned(), source })?;
     let chain = certificates(&previous.certificate_pem)?;
     Ok(format!("{}.{}", STANDARD.encode(&chain[0]), STANDARD.encode(signature)))
@@ -41,21 +42,18 @@ pub fn verify(proof: &str, request_pem: &[u8], ca_bundle_pem: &str) -> bool {
     let verified = || {
         let (certificate, signature) = proof.split_once('.')?;
         let (der, signature) = (STANDARD.decode(certificate).ok()?, STANDARD.decode(signature).ok()?);
-        let (_, previous) = x509_parser::parse_x509_certificate(&der).ok()?;
-        let name = previous.subject().iter_common_name().last()?.as_str().ok()?;
-        let is_issued = certificates(ca_bundle_pem).ok()?.iter().any(|ca| {
-            x509_parser::parse_x509_certificate(ca)
-                .is_ok_and(|(_, ca)| previous.verify_signature(Some(ca.public_key())).is_ok())
-        });
-        let key: &[u8] = &previous.public_key().subject_public_key.data;
-        let message = message(request_pem);
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-        let is_signed = algorithms.iter().any(|it| it.verify_signature(key, &message, &signature).is_ok());
+        let previous = Certificate::parse(&der).ok()?;
+        let has_issued =
+            |ca: &[u8]| Certificate::parse(ca).is_ok_and(|ca| previous.check_signature_by(&ca).is_ok());
+        let is_issued = certificates(ca_bundle_pem).ok()?.iter().any(|ca| has_issued(ca));
+        let is_signed =
+            is_issued && previous.public_key.as_ref()?.has_signed(&message(request_pem), &signature);
         let requested = requested_names(request_pem).ok()?;
-        let groups = previous.subject().iter_organization().map(|group| group.as_str().ok());
-        let has_groups = groups.eq(requested.organizations.iter().map(|group| Some(group.as_str())));
-        let is_client = previous.extended_key_usage().ok()?.is_some_and(|usage| usage.value.client_auth);
-        Some(is_issued && is_signed && is_client && has_groups && name == requested.common_name)
+        let name = previous.subject.common_name();
+        let has_names = !name.is_empty()
+            && name == requested.common_name
+            && previous.subject.organizations() == requested.organizations;
+        Some(is_signed && has_names && previous.lists(Purpose::Client))
     };
     verified() == Some(true)
 }
@@ -63,8 +61,8 @@ pub fn verify(proof: &str, request_pem: &[u8], ca_bundle_pem: &str) -> bool {
 /// When the certificate in a proof expires. It means nothing unless the proof is [verified](verify).
 pub fn expiry(proof: &str) -> Option<Timestamp> {
     let der = STANDARD.decode(proof.split_once('.')?.0).ok()?;
-    let (_, previous) = x509_parser::parse_x509_certificate(&der).ok()?;
-    Timestamp::from_second(previous.validity().not_after.timestamp()).ok()
+    let not_after = Certificate::parse(&der).ok()?.not_after;
+    Timestamp::from_second(not_after).ok()
 }
 
 #[cfg(test)]

@@ -39,9 +39,9 @@ pub fn requested_names(pem: &[u8]) -> Result<RequestedNames, Error> {
 /// The DER and the names of a CSR. Approval and signing both read it here, so that what is signed is what was checked.
 pub(crate) fn parse(pem: &[u8]) -> Result<(Vec<u8>, RequestedNames), Error> {
     let wrong = |what: &str| Error::Request(what.to_owned());
-    let (_, pem) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| wrong("not PEM-encoded"))?;
+    let der = crate::pem::blocks(pem).into_iter().next().ok_or_else(|| wrong("not PEM-encoded"))?.der;
     let (_, request) =
-        X509CertificationRequest::from_der(&pem.contents).map_err(|_| wrong("not a PKCS#10 request"))?;
+        X509CertificationRequest::from_der(&der).map_err(|_| wrong("not a PKCS#10 request"))?;
     let name = &request.certification_request_info.subject;
     // Parsers disagree about which of several common names counts, and a name that cannot be read cannot be checked.
     if name.iter_common_name().count() > 1 {
@@ -70,7 +70,7 @@ pub(crate) fn parse(pem: &[u8]) -> Result<(Vec<u8>, RequestedNames), Error> {
             }
         }
     }
-    Ok((pem.contents.clone(), names))
+    Ok((der.clone(), names))
 }
 
 /// Generates a key and a CSR for an identity. Returns the CSR and the key, both in PEM.
@@ -86,7 +86,7 @@ pub fn certificate_request(identity: &Identity) -> Result<(String, String), Erro
     params.key_usages.clear();
     params.extended_key_usages.clear();
     let request = params.serialize_request(&key).and_then(|request| request.pem()).map_err(failed)?;
-    Ok((request, key.serialize_pem()))
+    Ok((request, key.to_pem()))
 }
 
 #[cfg(test)]

@@ -13,11 +13,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use rcgen::KeyPair;
 
 use crate::authority::{CA_LIFE, blocks, generate, pair_paths, parse_key, self_sign, split};
 use crate::error::Error;
 use crate::files::{io, read_text, write_private};
+use crate::key::PrivateKey;
 use crate::layout::{CA_NAMES, leaf_stems};
 use crate::leaf::Validity;
 
@@ -41,7 +41,7 @@ fn bundle(path: &Path) -> Result<Vec<String>, Error> {
     Ok(blocks(&read_text(path)?.ok_or_else(missing)?))
 }
 
-fn key(path: &Path) -> Result<KeyPair, Error> {
+fn key(path: &Path) -> Result<PrivateKey, Error> {
     let missing = || Error::Corrupt { path: path.to_owned(), reason: "it does not exist".into() };
     parse_key(path, &read_text(path)?.ok_or_else(missing)?)
 }
@@ -75,7 +75,7 @@ pub fn add(directory: &Path, now: Timestamp) -> Result<(), Error> {
         let (cert, _) = pair_paths(directory, stem);
         let path = next_key(directory, stem);
         if !path.exists() {
-            write_private(&path, generate(common_name)?.serialize_pem().as_bytes())?;
+            write_private(&path, generate(common_name)?.to_pem().as_bytes())?;
         }
         let key = key(&path)?;
         let trusted = bundle(&cert)?.concat();

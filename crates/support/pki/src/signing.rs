@@ -7,28 +7,24 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use rcgen::{KeyPair, SigningKey};
+use rcgen::{PublicKeyData as _, SigningKey};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
 use crate::authority::{Authority, BACKDATE, random_serial};
+use crate::der::{
+    BIT_STRING, GENERALIZED_TIME, INTEGER, NULL, OCTET_STRING, OID, PRINTABLE_STRING, SEQUENCE, SET,
+    UTC_TIME, UTF8_STRING, element, sequence,
+};
 use crate::error::Error;
-use crate::key::{OCTET_STRING, SEQUENCE, element};
+use crate::key::PrivateKey;
+use crate::pem;
 use crate::request::{self, RequestedNames};
+use crate::x509::check_request_signature;
 
-const INTEGER: u8 = 0x02;
-const BIT_STRING: u8 = 0x03;
-const OID: u8 = 0x06;
-const UTF8_STRING: u8 = 0x0c;
-const PRINTABLE_STRING: u8 = 0x13;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SET: u8 = 0x31;
 const TRUE: &[u8] = &[0x01, 0x01, 0xff];
 /// `[0] INTEGER 2`: X.509 version 3.
 const VERSION: &[u8] = &[0xa0, 0x03, 0x02, 0x01, 0x02];
@@ -74,7 +70,7 @@ impl Authority {
         let (der, names) = request::parse(request_pem.as_bytes())?;
         let (_, request) =
             X509CertificationRequest::from_der(&der).map_err(|_| invalid("not a PKCS#10 request"))?;
-        request.verify_signature().map_err(|_| invalid("its signature cannot be verified"))?;
+        check_request_signature(&der).map_err(|_| invalid("its signature cannot be verified"))?;
         let info = &request.certification_request_info;
 
         let corrupt =
@@ -105,18 +101,13 @@ impl Authority {
             info.subject_pki.raw,
             &element(0xa3, &extensions(&names, usages, self.key_id(), subject.is_empty())),
         ]);
-        let signature = [vec![0], key.sign(&body).map_err(failed)?].concat();
+        let signature = [vec![0], SigningKey::sign(key, &body).map_err(failed)?].concat();
         Ok(certificate_pem(&sequence(&[&body, &algorithm, &element(BIT_STRING, &signature)])))
     }
 }
 
-fn sequence(parts: &[&[u8]]) -> Vec<u8> {
-    element(SEQUENCE, &parts.concat())
-}
-
 /// The AlgorithmIdentifier of the signatures that a key makes.
-fn signature_algorithm(key: &KeyPair) -> Option<Vec<u8>> {
-    const NULL: &[u8] = &[0x05, 0x00];
+fn signature_algorithm(key: &PrivateKey) -> Option<Vec<u8>> {
     let known: [(_, &[u8], &[u8]); 4] = [
         (&rcgen::PKCS_ECDSA_P256_SHA256, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02], &[]),
         (&rcgen::PKCS_ECDSA_P384_SHA384, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03], &[]),
@@ -210,15 +201,14 @@ fn alternative_names(names: &RequestedNames) -> Vec<u8> {
 
 /// A DER certificate in PEM.
 pub fn certificate_pem(der: &[u8]) -> String {
-    // 48 bytes are one line of 64 characters.
-    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
-    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+    pem::encode(pem::CERTIFICATE, der)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::authority::self_sign;
+    use rcgen::KeyPair;
     use rustls::client::danger::ServerCertVerifier;
     use rustls_pki_types::pem::PemObject;
     use rustls_pki_types::{CertificateDer, UnixTime};
@@ -267,7 +257,7 @@ mod tests {
     fn certificates_verify_with_every_type_of_ca_key() {
         let algorithms =
             [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519];
-        let rsa = crate::key::parse(include_str!("../testdata/rsa-own.pem")).unwrap();
+        let rsa = KeyPair::from_pem(include_str!("../testdata/rsa-pkcs8.pem")).unwrap();
         for key in
             algorithms.map(|algorithm| KeyPair::generate_for(algorithm).unwrap()).into_iter().chain([rsa])
         {

@@ -5,62 +5,66 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::CryptoProvider;
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+use rustls_pki_types::CertificateDer;
 
 pub use crate::client_trust::ClientTrust;
 use crate::client_trust::Handshake;
 use crate::error::Error;
+pub use crate::handshake_log::HandshakeLog;
+pub use crate::key_pair::{KeyPairError, key_pair};
 use crate::leaf::Leaf;
+use crate::pem;
+pub use crate::provider::{install_provider, provider};
 use crate::reload::{Files, Reloading};
+pub use crate::server_trust::{PresentedChain, ServerCheck, ServerTrust};
+pub use crate::sni::{NamedCertificate, with_sni};
 use crate::tls_options::TlsOptions;
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
+use crate::x509::Roots;
 
 pub(crate) fn unusable(what: &'static str) -> impl Fn(&dyn Display) -> Error {
     move |reason| Error::Tls { what, reason: reason.to_string() }
 }
 
+/// A file that is being written must not replace its complete predecessor.
+fn require_complete(what: &'static str, text: &str) -> Result<(), Error> {
+    if pem::is_cut_off(text.as_bytes()) { Err(unusable(what)(&"the PEM data is cut off")) } else { Ok(()) }
+}
+
 /// The certificates of a PEM bundle.
 ///
 /// # Errors
-/// When there is none, or one cannot be parsed.
-pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let fail = unusable("certificate");
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(fail(&"none found in the PEM data")),
-        Ok(found) => Ok(found),
-        Err(error) => Err(fail(&error)),
-    }
+/// When there is none, or the bundle is cut off.
+pub fn certificates(bundle: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    require_complete("certificate", bundle)?;
+    let blocks = pem::blocks(bundle.as_bytes()).into_iter().filter(|block| block.label == pem::CERTIFICATE);
+    let found: Vec<CertificateDer<'static>> = blocks.map(|block| block.der.into()).collect();
+    if found.is_empty() { Err(unusable("certificate")(&"none found in the PEM data")) } else { Ok(found) }
 }
 
-/// The trust anchors of a PEM bundle.
+/// The trusted certificates of a PEM bundle.
 ///
 /// # Errors
-/// When there is none, or one cannot be used.
-pub fn roots(pem: &str) -> Result<RootCertStore, Error> {
-    let mut store = RootCertStore::empty();
-    for certificate in certificates(pem)? {
-        store.add(certificate).map_err(|error| unusable("authority")(&error))?;
-    }
-    Ok(store)
+/// When none can be parsed, or the bundle is cut off.
+pub fn complete_roots(bundle: &str) -> Result<Roots, Error> {
+    certificates(bundle)?;
+    let roots = Roots::from_pem(bundle.as_bytes());
+    if roots.is_empty() { Err(unusable("authority")(&"no certificate can be parsed")) } else { Ok(roots) }
 }
 
 fn certified_key(leaf: &Leaf) -> Result<CertifiedKey, Error> {
-    let key = PrivateKeyDer::from_pem_slice(leaf.key_pem.as_bytes())
-        .map_err(|error| unusable("private key")(&error))?;
-    let key =
-        provider().key_provider.load_private_key(key).map_err(|error| unusable("private key")(&error))?;
-    let certified = CertifiedKey::new(certificates(&leaf.certificate_pem)?, key);
-    certified.keys_match().map_err(|error| unusable("certificate with key")(&error))?;
-    Ok(certified)
+    require_complete("certificate", &leaf.certificate_pem)?;
+    key_pair(leaf.certificate_pem.as_bytes(), leaf.key_pem.as_bytes()).map_err(|error| {
+        let what = match error {
+            KeyPairError::Key(_) => "private key",
+            KeyPairError::OtherKey | KeyPairError::OtherType => "certificate with key",
+            _ => "certificate",
+        };
+        unusable(what)(&error)
+    })
 }
 
 /// A certificate with its key that can be replaced; new connections get the new one.
@@ -148,6 +152,26 @@ pub enum Clients {
     },
 }
 
+impl Clients {
+    /// The verifier that applies this policy in handshakes.
+    ///
+    /// # Errors
+    /// When a bundle cannot be used.
+    pub fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+        let fixed = |pem: &str| ClientTrust::new(pem).map(Arc::new);
+        let verifier: Arc<dyn ClientCertVerifier> = match self {
+            Self::Anonymous => Arc::new(NoClientAuth),
+            Self::Optional { hint_pem } if hint_pem.is_empty() => Handshake::optional(Vec::new()),
+            Self::Optional { hint_pem } => Handshake::optional(vec![fixed(hint_pem)?]),
+            Self::Judged(trust) => Handshake::optional(vec![trust.clone()]),
+            Self::JudgedByAny(trusts) => Handshake::optional(trusts.clone()),
+            Self::Verified(trust) => Handshake::required(trust.clone()),
+            Self::Required { ca_pem } => Handshake::required(fixed(ca_pem)?),
+        };
+        Ok(verifier)
+    }
+}
+
 /// A server's configuration; `protocols` are ALPN names in order of preference.
 ///
 /// # Errors
@@ -173,17 +197,7 @@ pub fn server_config_with(
     let builder = ServerConfig::builder_with_provider(Arc::new(options.provider()))
         .with_protocol_versions(options.versions())
         .map_err(|error| unusable("provider")(&error))?;
-    let fixed = |pem: &str| ClientTrust::new(pem).map(Arc::new);
-    let verifier = match clients {
-        Clients::Anonymous => rustls::server::WebPkiClientVerifier::no_client_auth(),
-        Clients::Optional { hint_pem } if hint_pem.is_empty() => Handshake::optional(Vec::new()),
-        Clients::Optional { hint_pem } => Handshake::optional(vec![fixed(hint_pem)?]),
-        Clients::Judged(trust) => Handshake::optional(vec![trust.clone()]),
-        Clients::JudgedByAny(trusts) => Handshake::optional(trusts.clone()),
-        Clients::Verified(trust) => Handshake::required(trust.clone()),
-        Clients::Required { ca_pem } => Handshake::required(fixed(ca_pem)?),
-    };
-    let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
+    let mut config = builder.with_client_cert_verifier(clients.verifier()?).with_cert_resolver(certificate);
     config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
     // Resumption would skip the client's certificate; sessions are long and few, so nothing is lost.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -200,22 +214,9 @@ pub fn client_config(
     certificate: Option<&Leaf>,
     protocols: &[&str],
 ) -> Result<Arc<ClientConfig>, Error> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|error| unusable("provider")(&error))?
-        .with_root_certificates(roots(ca_pem)?);
-    let mut config = match certificate {
-        None => builder.with_no_client_auth(),
-        Some(leaf) => {
-            let key = PrivateKeyDer::from_pem_slice(leaf.key_pem.as_bytes())
-                .map_err(|error| unusable("private key")(&error))?;
-            builder
-                .with_client_auth_cert(certificates(&leaf.certificate_pem)?, key)
-                .map_err(|error| unusable("client certificate")(&error))?
-        }
-    };
-    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-    Ok(Arc::new(config))
+    let trust = ServerTrust::new(complete_roots(ca_pem)?);
+    let certificate = certificate.map(ServingCertificate::new).transpose()?;
+    Ok(Arc::new(trust.client_config(certificate.map(|own| own as Arc<dyn ResolvesClientCert>), protocols)))
 }
 
 /// A client's configuration that can be replaced; new connections are made with the new one.
@@ -250,7 +251,7 @@ impl ClientTls {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::path::Path;
     use std::time::Duration;
 
@@ -290,7 +291,7 @@ mod tests {
         std::fs::read_to_string(files.add(path)).map_err(crate::files::io("read", path))
     }
 
-    fn connects(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>) -> bool {
+    pub(crate) fn connects(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>) -> bool {
         let client = rustls::ClientConnection::new(client.clone(), "web".try_into().unwrap()).unwrap();
         let server = rustls::ServerConnection::new(server.clone()).unwrap();
         let (mut from, mut to) = (rustls::Connection::from(client), rustls::Connection::from(server));
@@ -355,7 +356,11 @@ mod tests {
                 .map(|leaf| connects(&client_config(&old.0, leaf, &[]).unwrap(), &server))
         };
         let advertised = || format!("{:?}", optional.root_hint_subjects());
-        let subjects = |pem: &str| format!("{:?}", roots(pem).unwrap().subjects());
+        let subjects = |pem: &str| {
+            let mut roots = rustls::RootCertStore::empty();
+            roots.add_parsable_certificates(certificates(pem).unwrap());
+            format!("{:?}", roots.subjects())
+        };
         assert_eq!(accepted(&format!("{}{}", new.0, &old.0[..200])), [true, false, false], "cut off");
         assert_eq!(advertised(), subjects(&old.0));
         assert_eq!(accepted(&format!("{}{}", new.0, old.0)), [true, true, false]);

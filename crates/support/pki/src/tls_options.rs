@@ -105,7 +105,7 @@ impl TlsOptions {
 
     /// A provider with the permitted suites, which include some for each of the [versions](Self::versions).
     pub fn provider(&self) -> CryptoProvider {
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = CryptoProvider::clone(&crate::provider::provider());
         if let Some(permitted) = &self.tls12_suites {
             provider.cipher_suites.retain(|suite| {
                 matches!(suite, SupportedCipherSuite::Tls13(_)) || permitted.contains(&suite.suite())

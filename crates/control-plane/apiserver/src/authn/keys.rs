@@ -1,34 +1,28 @@
-//! Keys that sign and verify service account tokens: ECDSA P-256 (ES256) and P-384 (ES384), and RSA (RS256).
+//! Keys that sign and verify service account tokens: ECDSA P-256 (ES256), P-384 (ES384) and P-521 (ES512), and RSA (RS256).
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_api::{Value, json};
 use isopod_jwt::Algorithm;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
+use isopod_pki::key::{self, PrivateKey};
+use isopod_pki::pem;
 use sha2::{Digest, Sha256};
 
 /// Each type of key has one of these.
-const ALGORITHMS: [Algorithm; 3] = [Algorithm::Es256, Algorithm::Es384, Algorithm::Rs256];
+const ALGORITHMS: [Algorithm; 4] = [Algorithm::Es256, Algorithm::Es384, Algorithm::Es512, Algorithm::Rs256];
 
 /// A service account key that cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The PEM text has no `PUBLIC KEY` section.
-    #[error("service account key: no public key in the PEM text: {0}")]
-    NoPublicKey(pem::Error),
-    /// The PEM text has no private key section.
-    #[error("service account key: no private key in the PEM text: {0}")]
-    NoPrivateKey(pem::Error),
-    /// The public key is malformed.
+    /// The PEM text has no section.
+    #[error("service account key: no public key in the PEM text")]
+    NoPublicKey,
+    /// The public key is malformed or on an unsupported curve.
     #[error("service account key: public key cannot be parsed")]
     InvalidPublicKey(#[source] isopod_jwt::KeyError),
-    /// The private key is not a valid P-256, P-384 or RSA key.
+    /// The private key is missing or invalid.
     #[error("service account key: private key cannot be used: {0}")]
-    InvalidPrivateKey(isopod_jwt::KeyError),
-    /// The public key is on another curve.
-    #[error("service account key: of the elliptic curves only P-256 and P-384 are supported")]
-    UnsupportedCurve,
+    InvalidPrivateKey(key::KeyError),
     /// The public key is of another type.
     #[error("service account key: neither an elliptic curve nor an RSA key")]
     UnsupportedType,
@@ -52,44 +46,31 @@ pub(super) struct SigningKey {
 }
 
 impl VerifyingKey {
-    /// Loads a PEM public key (`PUBLIC KEY`).
-    pub(super) fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        let spki = SubjectPublicKeyInfoDer::from_pem_slice(pem.as_bytes()).map_err(KeyError::NoPublicKey)?;
-        Self::from_spki(spki.as_ref())
-    }
-
-    fn from_certificate(pem: &str) -> Result<Self, KeyError> {
-        let key = isopod_jwt::VerifyingKey::from_pem(pem.as_bytes()).map_err(KeyError::InvalidPublicKey)?;
-        Self::from_spki(&key.to_spki().ok_or(KeyError::UnsupportedType)?)
-    }
-
     /// Loads the keys and certificates of a PEM text. It must have one that can be used; others are skipped.
-    pub(super) fn all_from_pem(pem: &str) -> Result<Vec<Self>, KeyError> {
-        const BEGIN: &str = "-----BEGIN ";
-        let mut keys = Vec::new();
-        for section in pem.split(BEGIN).skip(1) {
-            let section = format!("{BEGIN}{section}");
-            let key = match Self::from_pem(&section) {
-                Err(_) if section.starts_with("-----BEGIN CERTIFICATE-") => Self::from_certificate(&section),
-                Err(KeyError::NoPublicKey(_)) => SigningKey::from_pem(&section).map(|key| key.public),
-                other => other,
-            };
-            match key {
+    pub(super) fn all_from_pem(text: &str) -> Result<Vec<Self>, KeyError> {
+        let (mut keys, mut failure) = (Vec::new(), KeyError::NoPublicKey);
+        for block in pem::blocks(text.as_bytes()).iter().filter(|block| block.label != "EC PARAMETERS") {
+            match Self::from_block(block) {
                 Ok(key) => keys.push(key),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to load a section of a service account key file")
+                    tracing::warn!(%error, "failed to load a section of a service account key file");
+                    failure = error;
                 }
             }
         }
-        if keys.is_empty() { Self::from_pem(pem).map(|key| vec![key]) } else { Ok(keys) }
+        if keys.is_empty() { Err(failure) } else { Ok(keys) }
     }
 
-    fn from_spki(spki: &[u8]) -> Result<Self, KeyError> {
-        let key = isopod_jwt::VerifyingKey::from_spki(spki).map_err(|error| match error {
-            isopod_jwt::KeyError::UnsupportedCurve => KeyError::UnsupportedCurve,
-            isopod_jwt::KeyError::UnsupportedType => KeyError::UnsupportedType,
-            error => KeyError::InvalidPublicKey(error),
-        })?;
+    fn from_block(block: &pem::Block) -> Result<Self, KeyError> {
+        if block.label.ends_with("PRIVATE KEY") {
+            let private = PrivateKey::from_der(&block.der).map_err(KeyError::InvalidPrivateKey)?;
+            return Self::new(private.public().clone().into());
+        }
+        Self::new(isopod_jwt::VerifyingKey::from_block(block).map_err(KeyError::InvalidPublicKey)?)
+    }
+
+    fn new(key: isopod_jwt::VerifyingKey) -> Result<Self, KeyError> {
+        let spki = key.to_spki().ok_or(KeyError::UnsupportedType)?;
         let algorithm = ALGORITHMS.into_iter().find(|a| key.supports(*a)).ok_or(KeyError::UnsupportedType)?;
         // As upstream, the key ID is the digest of the SubjectPublicKeyInfo.
         let id = URL_SAFE_NO_PAD.encode(Sha256::digest(spki));
@@ -115,14 +96,10 @@ impl VerifyingKey {
 impl SigningKey {
     /// Loads a PEM private key: PKCS#8, SEC1 or PKCS#1.
     pub(super) fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(KeyError::NoPrivateKey)?;
-        let load = |algorithm| isopod_jwt::SigningKey::from_der(algorithm, &der);
-        let private = load(Algorithm::Es256)
-            .or_else(|_| load(Algorithm::Es384))
-            .or_else(|_| load(Algorithm::Rs256))
-            .map_err(KeyError::InvalidPrivateKey)?;
-        let spki = private.verifying_key().to_spki().ok_or(KeyError::UnsupportedType)?;
-        Ok(Self { public: VerifyingKey::from_spki(&spki)?, private })
+        let key = PrivateKey::from_pem(pem.as_bytes()).map_err(KeyError::InvalidPrivateKey)?;
+        let public = VerifyingKey::new(key.public().clone().into())?;
+        let private = isopod_jwt::SigningKey::from_key(public.algorithm, key);
+        Ok(Self { public, private: private.map_err(|_| KeyError::UnsupportedType)? })
     }
 
     pub(super) fn sign(&self, header: &str, claims: &str) -> Result<String, KeyError> {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use isopod_api::identity::UserInfo;
 use isopod_client::Clock;
-use isopod_pki::tls::ClientTrust;
+use isopod_pki::tls::{ClientTrust, HandshakeLog};
+use isopod_pki::x509::Certificate;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::foreign_page;
 use super::groups::with_authenticated_group;
@@ -49,8 +49,13 @@ pub(super) struct Subject {
 pub(super) const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
 const FINGERPRINT: &str = "X509SHA256=";
 
-/// Upstream's OID for the user's UID in a certificate.
-const UID_OID: &str = "1.3.6.1.4.1.57683.2";
+/// Upstream's OID for the user's UID in a certificate: 1.3.6.1.4.1.57683.2.
+const UID_OID: &[u8] = &[0x2b, 6, 1, 4, 1, 0x83, 0xc2, 0x53, 2];
+
+/// A stranger chooses the name.
+const NAME_CHARS_LOGGED_MAX: usize = 100;
+/// Bounds the log of refused client certificates, which pass the handshake and get a 401.
+static REFUSALS: HandshakeLog = HandshakeLog::new("API server");
 
 impl Verifier {
     pub(super) fn new(trust: Arc<ClientTrust>, clock: Arc<dyn Clock>) -> Self {
@@ -74,9 +79,7 @@ impl Verifier {
             return Ok(subject.clone());
         }
         let seconds = u64::try_from(now).unwrap_or(0);
-        self.trust
-            .verify(chain, seconds)
-            .map_err(|error| AuthenticationError::new(format!("x509: {error}")))?;
+        self.trust.verify(chain, seconds).map_err(|error| AuthenticationError::new(error.to_string()))?;
         let subject = Arc::new(subject_of(chain)?);
         let mut verified = self.verified.lock();
         if verified.len() >= CACHE_ENTRIES_MAX {
@@ -90,33 +93,29 @@ impl Verifier {
 fn subject_of(chain: &[CertificateDer<'static>]) -> Result<Subject, AuthenticationError> {
     let unreadable = || AuthenticationError::new("x509: certificate cannot be parsed".into());
     let leaf = chain.first().ok_or_else(unreadable)?;
-    let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| unreadable())?;
-    let name = certificate.subject();
-    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().ok().map(str::to_owned);
-    let uids = name.iter_attributes().filter(|attribute| attribute.attr_type().to_id_string() == UID_OID);
-    let uid = match uids.map(text).collect::<Vec<_>>().as_slice() {
+    let certificate = Certificate::parse(leaf).map_err(|_| unreadable())?;
+    let name = &certificate.subject;
+    let uid = match name.values(UID_OID)[..] {
         [] => String::new(),
-        [Some(uid)] if !uid.is_empty() => uid.clone(),
+        [uid] if !uid.is_empty() => uid.to_owned(),
         _ => {
             return Err(AuthenticationError::new("x509: expected one UID that is a non-empty string".into()));
         }
     };
     let hex = format!("{:x}", Sha256::digest(leaf));
     let subject = Subject {
-        // Go keeps the last of several, so that is the one that approvers and signers have checked.
-        common_name: name.iter_common_name().last().and_then(text).unwrap_or_default(),
-        organizations: name.iter_organization().filter_map(text).collect(),
+        common_name: name.common_name().to_owned(),
+        organizations: name.organizations().into_iter().map(str::to_owned).collect(),
         uid,
         fingerprint: hex,
-        expiry: certificate.validity().not_after.timestamp(),
+        expiry: certificate.not_after,
     };
     Ok(subject)
 }
 
 /// The expiry of the client certificate, in Unix seconds.
 pub(crate) fn end(peer: &PeerCertificates) -> Option<i64> {
-    let (_, certificate) = X509Certificate::from_der(peer.0.first()?).ok()?;
-    Some(certificate.validity().not_after.timestamp())
+    Some(Certificate::parse(peer.0.first()?).ok()?.not_after)
 }
 
 /// Whether the user was authenticated by a certificate, and not by a token derived from one.
@@ -151,7 +150,13 @@ impl Authenticator for ClientCertificate {
         if foreign_page::is_cross_origin(parts) {
             return Err(AuthenticationError::new("x509: a browser asks for a page of another origin".into()));
         }
-        let subject = self.0.verify(&peer.0)?;
+        let subject = self.0.verify(&peer.0).inspect_err(|error| {
+            if let Some(suppressed) = REFUSALS.admit(std::time::Instant::now()) {
+                let name = subject_of(&peer.0).map(|subject| subject.common_name).unwrap_or_default();
+                let name: String = name.chars().take(NAME_CHARS_LOGGED_MAX).collect();
+                tracing::info!(?name, %error, suppressed, "refused a client certificate");
+            }
+        })?;
         CERTIFICATE_EXPIRATION.observe((subject.expiry - self.0.clock.now().as_second()) as f64);
         if subject.common_name.is_empty() {
             return Ok(None);

@@ -17,6 +17,7 @@ use hyper_util::server::conn::auto;
 use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, Permit};
 use isopod_handover::{InFlight, Stage};
 use isopod_http_connection::{BufferedStream, Connection, Requests};
+use isopod_pki::tls::{HandshakeLog, with_sni};
 use nix::sys::socket::{Backlog, listen};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -49,6 +50,8 @@ const FIRST_REQUEST_WAIT: std::time::Duration = std::time::Duration::from_secs(2
 /// How long a restart waits for response bodies. New clients wait meanwhile, and a followed log never ends.
 const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(2);
 
+static HANDSHAKES: HandshakeLog = HandshakeLog::new("API server");
+
 impl ApiServer {
     /// Serves connections until `shutdown`, then lets open requests finish for a while. `tls` should offer
     /// `h2` and `http/1.1` by ALPN and ask for (not require) client certificates.
@@ -64,7 +67,6 @@ impl ApiServer {
                 tracing::warn!(%error, "failed to enlarge the listen backlog");
             }
             shutdown.run_until_cancelled(self.warm_up()).await;
-            let acceptor = TlsAcceptor::from(tls);
             let connections = TaskTracker::new();
             let limit = ConnectionLimit::new("API server", self.config.connections_max);
             loop {
@@ -83,13 +85,15 @@ impl ApiServer {
                 };
                 let Some(permit) = limit.admit(from.ip()) else { continue };
                 let _ = stream.set_nodelay(true);
+                let Ok(local) = stream.local_addr() else { continue };
+                let acceptor = TlsAcceptor::from(with_sni(&tls, &self.config.named_certificates, local.ip()));
                 let stream = isopod_liveness::MonitoredStream::new(stream);
-                let (server, acceptor, shutdown) = (Arc::clone(&self), acceptor.clone(), shutdown.clone());
+                let (server, shutdown) = (Arc::clone(&self), shutdown.clone());
                 connections.spawn(async move {
                     let mut in_flight = Some(in_flight);
                     let opened = tokio::select! {
                         // Boxed, or the task would keep the memory of the handshake.
-                        opened = Box::pin(open(&acceptor, stream, &mut in_flight)) => opened,
+                        opened = Box::pin(open(&acceptor, stream, from, &mut in_flight)) => opened,
                         () = permit.evicted() => return,
                         () = shutdown.cancelled() => return,
                     };
@@ -235,7 +239,12 @@ fn without_body(mut response: http::Response<Body>) -> http::Response<Body> {
 }
 
 /// Waits for the TLS handshake and the first byte, since hyper's header timeout only starts with that byte.
-async fn open<S>(acceptor: &TlsAcceptor, stream: S, in_flight: &mut Option<InFlight>) -> Option<TlsStream<S>>
+async fn open<S>(
+    acceptor: &TlsAcceptor,
+    stream: S,
+    peer: std::net::SocketAddr,
+    in_flight: &mut Option<InFlight>,
+) -> Option<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -243,7 +252,7 @@ where
     {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            tracing::debug!(%error, "TLS handshake failed");
+            HANDSHAKES.failed(peer, &error);
             return None;
         }
         Err(_) => return None,
@@ -313,7 +322,7 @@ mod tests {
         let acceptor = TlsAcceptor::from(Arc::new(server));
         let mut in_flight = Some(Stage::Api.begin());
         let is_open = tokio::select! {
-            opened = open(&acceptor, far, &mut in_flight) => opened.is_some(),
+            opened = open(&acceptor, far, ([127, 0, 0, 1], 1).into(), &mut in_flight) => opened.is_some(),
             () = speak => unreachable!("the client stays"),
         };
         assert_eq!(in_flight.is_some(), is_open, "a restart waits only for a client that speaks");

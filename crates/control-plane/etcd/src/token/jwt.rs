@@ -106,6 +106,8 @@ mod tests {
         openssl ec -in p256.pem -pubout -out p256-public.pem
         openssl ecparam -name secp384r1 -genkey -noout | openssl pkcs8 -topk8 -nocrypt -out p384.pem
         openssl ec -in p384.pem -pubout -out p384-public.pem
+        openssl ecparam -name secp521r1 -genkey -out p521.pem
+        openssl ec -in p521.pem -pubout -out p521-public.pem
         openssl genpkey -algorithm ed25519 -out ed25519.pem
         openssl pkey -in ed25519.pem -pubout -out ed25519-public.pem
     "#;
@@ -145,7 +147,13 @@ mod tests {
     fn every_algorithm_signs_and_verifies_with_only_the_public_key() {
         use Algorithm as M;
         let rsa = [M::Rs256, M::Rs384, M::Rs512, M::Ps256, M::Ps384, M::Ps512].map(|m| (m, "rsa"));
-        let others = [(M::Es256, "p256"), (M::Es256, "p256-sec1"), (M::Es384, "p384"), (M::EdDsa, "ed25519")];
+        let others = [
+            (M::Es256, "p256"),
+            (M::Es256, "p256-sec1"),
+            (M::Es384, "p384"),
+            (M::Es512, "p521"),
+            (M::EdDsa, "ed25519"),
+        ];
         for (method, key) in rsa.into_iter().chain(others) {
             let public = format!("{}-public", key.trim_end_matches("-sec1"));
             let both = jwt(method, Some(&public), Some(key)).expect(key);
@@ -164,7 +172,7 @@ mod tests {
             assert!(jwt(method, None, Some("rsa-public")).expect("any file").verify(&token).is_none());
         }
         // Service account key IDs are digests of this encoding, so it must equal OpenSSL's.
-        for name in ["rsa-public", "p256-public", "p384-public", "ed25519-public"] {
+        for name in ["rsa-public", "p256-public", "p384-public", "p521-public", "ed25519-public"] {
             use rustls::pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
             let expected = SubjectPublicKeyInfoDer::from_pem_slice(&pem(name)).expect(name);
             let key = isopod_jwt::VerifyingKey::from_pem(&pem(name)).expect(name);

@@ -49,9 +49,6 @@ pub enum TokenError {
     /// A member that only verifies was asked for a token.
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
-    /// An algorithm that etcd supports and isopod does not.
-    #[error("signing with {0} is not supported")]
-    Unsupported(&'static str),
     /// A duration does not parse.
     #[error("ttl {0:?} is not a duration")]
     Ttl(String),
@@ -97,7 +94,7 @@ impl TokenOptions {
     /// Parses the flag: a token type, then comma-separated `name=value` options.
     ///
     /// # Errors
-    /// [`TokenError::Options`], [`TokenError::Method`], [`TokenError::Unsupported`].
+    /// [`TokenError::Options`], [`TokenError::Method`].
     pub fn parse(text: &str) -> Result<TokenOptions, TokenError> {
         let mut parts = text.split(',');
         let kind = parts.next().unwrap_or_default();
@@ -114,10 +111,8 @@ impl TokenOptions {
                 let mut take = |name| pairs.remove(name).filter(|value: &String| !value.is_empty());
                 let (public_key, private_key) = (take("pub-key"), take("priv-key"));
                 let (ttl, method) = (take("ttl"), take("sign-method"));
-                let method = match method.as_deref().unwrap_or_default() {
-                    "ES512" => return Err(TokenError::Unsupported("ES512")),
-                    name => Algorithm::from_name(name).ok_or(TokenError::Method)?,
-                };
+                let method =
+                    Algorithm::from_name(method.as_deref().unwrap_or_default()).ok_or(TokenError::Method)?;
                 if let Some(name) = pairs.keys().next() {
                     tracing::warn!(name, "ignoring unknown --auth-token option");
                 }
@@ -167,7 +162,7 @@ mod tests {
         assert_eq!(refused("jwt,pub-key=a=b,sign-method=RS256"), "auth: invalid auth options");
         assert_eq!(refused("jwt,pub-key=a"), "auth: invalid auth signature method");
         assert_eq!(refused("jwt,sign-method=none"), "auth: invalid auth signature method");
-        assert_eq!(refused("jwt,sign-method=ES512"), "signing with ES512 is not supported");
+        assert!(TokenOptions::parse("jwt,sign-method=ES512").is_ok());
         let options =
             TokenOptions::parse("jwt,pub-key=a,sign-method=EdDSA,ttl=10m,other=x").expect("options");
         let expected = TokenOptions::Jwt {

@@ -9,8 +9,6 @@ use isopod_api::{Value, json};
 use isopod_http_connection::client;
 use isopod_pki::CaBundle;
 use isopod_pki::reload::{Files, Reloading};
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -150,8 +148,9 @@ impl Connection {
             if !to.accept_invalid_certs && url.starts_with("https") {
                 CaBundle::check(&String::from_utf8_lossy(&ca))?;
             }
-            let roots = CertificateDer::pem_slice_iter(&ca).map(|der| der.map(|der| der.as_ref().to_vec()));
-            to.root_cert = Some(roots.collect::<Result<_, _>>()?);
+            let blocks = isopod_pki::pem::blocks(&ca).into_iter();
+            let certificates = blocks.filter(|block| block.label == isopod_pki::pem::CERTIFICATE);
+            to.root_cert = Some(certificates.map(|block| block.der).collect());
         }
         let certificate = pem(&tls.cert_data, tls.cert_file.as_ref(), files)?;
         let key = pem(&tls.key_data, tls.key_file.as_ref(), files)?;

@@ -67,8 +67,6 @@ pub(super) enum ClientError {
     #[error("{}: {source}", path.display())]
     Read { path: std::path::PathBuf, source: std::io::Error },
     #[error(transparent)]
-    Pem(#[from] rustls_pki_types::pem::Error),
-    #[error(transparent)]
     Ca(#[from] isopod_pki::Error),
     #[error(transparent)]
     Credentials(#[from] serde_json::Error),

@@ -7,6 +7,8 @@ use crate::error::Error as Failure;
 use crate::place::ListedFile;
 use bytes::Bytes;
 use isopod_http_connection::client::{self, Proxies};
+use isopod_pki::tls::{ServerTrust, complete_roots};
+use isopod_pki::x509::Roots;
 use parking_lot::Mutex;
 use reqwest::{Method, StatusCode};
 use std::io::SeekFrom;
@@ -34,26 +36,20 @@ impl<'a> Client<'a> {
     }
 
     fn of(location: &'a Location) -> Result<Self, Error> {
-        // A provider that is already installed is kept.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let builder = || {
-            client::builder(Proxies::of_process())
-                .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
-                .http1_only()
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(SILENCE_MAX)
-                // A signature is for one host and path.
-                .redirect(reqwest::redirect::Policy::none())
+        let roots = match &location.endpoint_ca {
+            Some(bundle) => complete_roots(&bundle.pem())
+                .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?,
+            None => Roots::system(),
         };
-        let http = match &location.endpoint_ca {
-            Some(bundle) => {
-                let ca_certs = reqwest::Certificate::from_pem_bundle(bundle.pem().as_bytes())
-                    .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?;
-                builder().tls_certs_only(ca_certs).build()?
-            }
-            // reqwest fails on a host without CA certificates, even if it is to speak plain HTTP.
-            None => builder().build().or_else(|_| builder().tls_certs_only([]).build())?,
-        };
+        let http = client::builder(Proxies::of_process())
+            .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
+            .http1_only()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(SILENCE_MAX)
+            // A signature is for one host and path.
+            .redirect(reqwest::redirect::Policy::none())
+            .tls_backend_preconfigured(ServerTrust::new(roots).client_config(None, &["http/1.1"]))
+            .build()?;
         Ok(Client { location, http, route: Mutex::new(Route::new(location)?) })
     }
 

@@ -122,6 +122,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-jwt"
         | "isopod-liveness"
         | "isopod-metrics"
+        | "isopod-pki"
         | "isopod-cron"
         | "isopod-csi-translation"
         | "isopod-rules"
@@ -145,7 +146,6 @@ fn layer(name: &str) -> u8 {
         // What every shell may use.
         "isopod-handover"
         | "isopod-http-connection"
-        | "isopod-pki"
         | "isopod-streaming"
         | "isopod-netfilter"
         | "isopod-mount-table"

@@ -4,7 +4,6 @@
 
 use anyhow::{Context, Result};
 use isopod_controller_manager::{HostLookup, SignerError};
-use kube::client::ConfigExt;
 use kube::config::KubeConfigOptions;
 use rustls::pki_types::ServerName;
 use std::net::IpAddr;
@@ -37,7 +36,8 @@ async fn names(kubeconfig: &Path) -> Result<Vec<String>> {
     let stream = TcpStream::connect((host, url.port_u16().unwrap_or(443))).await;
     let stream = stream.with_context(|| format!("failed to connect to {url}"))?;
     let name = ServerName::try_from(config.tls_server_name.as_deref().unwrap_or(host).to_owned())?;
-    let connector = TlsConnector::from(Arc::new(config.rustls_client_config()?));
+    let connector =
+        TlsConnector::from(Arc::new(isopod_client::tls_config(&config).map_err(anyhow::Error::from_boxed)?));
     let stream = connector.connect(name, stream).await.context("the TLS handshake failed")?;
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).context("no certificate")?;
     let (_, certificate) = x509_parser::parse_x509_certificate(leaf)?;

@@ -1,33 +1,21 @@
 //! TLS to backends: SNI, verification and client certificates.
-//!
-//! As in Go, and unlike plain rustls, a server certificate that is itself in the CA bundle is trusted even if it is a CA
-//! certificate, as self-signed certificates often are.
 
 use super::cluster::SharedCluster;
 use super::stream::BackendStream;
 use isopod_ingress_core::{BackendTls, Secret, SubjectAltName, Trust};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{
-    ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
-};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use isopod_pki::tls::{PresentedChain, ServerCheck, ServerTrust};
+use isopod_pki::x509::{Purpose, Roots};
+use rustls::client::ResolvesClientCert;
+use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, Error, SignatureScheme};
 use std::io;
 use std::sync::{Arc, LazyLock};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
-use x509_parser::time::ASN1Time;
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 /// Read once, when the first backend needs them.
-static SYSTEM_ROOTS: LazyLock<Arc<Roots>> =
-    LazyLock::new(|| Roots::new(rustls_native_certs::load_native_certs().certs));
+static SYSTEM_ROOTS: LazyLock<Arc<Roots>> = LazyLock::new(|| Arc::new(Roots::system()));
 
 /// The TLS client of one backend.
 #[derive(Clone)]
@@ -38,24 +26,16 @@ pub(super) struct TlsClient {
 
 impl TlsClient {
     pub(super) fn new(tls: &BackendTls, cluster: &SharedCluster) -> Self {
-        let roots = match &tls.trust {
-            Trust::Unverified => None,
-            Trust::System => Some(SYSTEM_ROOTS.clone()),
-            Trust::Bundle(pem) => {
-                Some(Roots::new(CertificateDer::pem_slice_iter(pem.0.as_bytes()).flatten().collect()))
-            }
+        let verified =
+            |roots: Arc<Roots>| ServerTrust::new(Verifier { roots, names: tls.subject_alt_names.clone() });
+        let trust = match &tls.trust {
+            Trust::Unverified => ServerTrust::unverified(),
+            Trust::System => verified(SYSTEM_ROOTS.clone()),
+            Trust::Bundle(pem) => verified(Arc::new(Roots::from_pem(pem.0.as_bytes()))),
         };
-        let verifier = Arc::new(Verifier { roots, names: tls.subject_alt_names.clone() });
         let certificate =
             ClientCertificate { secret: tls.client_certificate.clone(), cluster: cluster.clone() };
-        let mut config = ClientConfig::builder_with_provider(PROVIDER.clone())
-            .with_safe_default_protocol_versions()
-            .expect("the provider has what the default versions need")
-            .dangerous()
-            .with_custom_certificate_verifier(verifier)
-            .with_client_cert_resolver(Arc::new(certificate));
-        // A resumed session would keep a client certificate that has been replaced.
-        config.resumption = Resumption::disabled();
+        let config = trust.client_config(Some(Arc::new(certificate)), &[]);
         Self { config: Arc::new(config), server_name: tls.server_name.clone() }
     }
 
@@ -101,91 +81,24 @@ impl ResolvesClientCert for ClientCertificate {
 }
 
 #[derive(Debug)]
-struct Roots {
-    certificates: Vec<CertificateDer<'static>>,
-    store: RootCertStore,
-}
-
-impl Roots {
-    fn new(certificates: Vec<CertificateDer<'static>>) -> Arc<Self> {
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(certificates.iter().cloned());
-        Arc::new(Self { certificates, store })
-    }
-}
-
-#[derive(Debug)]
 struct Verifier {
-    /// `None` checks nothing, not even the handshake's signature, for which rustls would reject X.509 v1 certificates.
-    roots: Option<Arc<Roots>>,
+    roots: Arc<Roots>,
     /// If there are any, they replace the server name.
     names: Vec<SubjectAltName>,
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
-        let parsed = ParsedCertificate::try_from(own)?;
-        let (_, fields) = X509Certificate::from_der(own).map_err(|_| CertificateError::BadEncoding)?;
-        if roots.certificates.contains(own) {
-            let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
-            now.filter(|now| fields.validity().is_valid_at(*now)).ok_or(CertificateError::Expired)?;
-        } else {
-            let algorithms = PROVIDER.signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &roots.store, intermediates, now, algorithms)?;
-        }
-        let extension = fields.subject_alternative_name().ok().flatten();
-        let lists =
-            |name: GeneralName<'_>| extension.iter().any(|all| all.value.general_names.contains(&name));
-        let has = |wanted: &SubjectAltName| match wanted {
-            SubjectAltName::Uri(uri) => lists(GeneralName::URI(uri)),
-            SubjectAltName::Dns(name) => match ServerName::try_from(name.as_str()) {
-                Ok(name) => verify_server_name(&parsed, &name).is_ok(),
-                // A wildcard.
-                Err(_) => lists(GeneralName::DNSName(name)),
-            },
-        };
+impl ServerCheck for Verifier {
+    fn check(&self, server: &PresentedChain<'_>) -> Result<(), Error> {
         if self.names.is_empty() {
-            verify_server_name(&parsed, server_name)?;
-        } else if !self.names.iter().any(has) {
-            return Err(CertificateError::NotValidForName.into());
+            return self.roots.check(server);
         }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        if self.roots.is_none() {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        if self.roots.is_none() {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        let leaf = self.roots.verify(server.leaf, server.others, Purpose::Server, server.now)?;
+        let has = |wanted: &SubjectAltName| match wanted {
+            SubjectAltName::Uri(uri) => leaf.names().uris.contains(&uri.as_str()),
+            // A wildcard is covered only by the same wildcard.
+            SubjectAltName::Dns(name) => leaf.names().covers(name),
+        };
+        if self.names.iter().any(has) { Ok(()) } else { Err(CertificateError::NotValidForName.into()) }
     }
 }
 
@@ -194,10 +107,10 @@ mod tests {
     use super::*;
     use crate::upstream::cluster::Cluster;
     use isopod_ingress_core::CaBundle;
+    use isopod_pki::tls::{Clients, provider};
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
     use rustls::ServerConfig;
     use rustls::pki_types::PrivateKeyDer;
-    use rustls::server::WebPkiClientVerifier;
     use rustls::sign::SingleCertAndKey;
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
@@ -216,18 +129,16 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let chain = vec![params.signed_by(&key, ca).unwrap().der().clone()];
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        Arc::new(CertifiedKey::from_der(chain, key, &PROVIDER).unwrap())
+        Arc::new(CertifiedKey::from_der(chain, key, &provider()).unwrap())
     }
 
     /// The SNI that a server with a certificate of `ca` sees, and whether it gets a client certificate.
     async fn handshake(ca: &Ca, tls: &BackendTls) -> Option<(Option<String>, bool)> {
-        let roots = Arc::new(Roots::new(vec![ca.der().clone()]).store.clone());
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone()).allow_unauthenticated();
-        let config = ServerConfig::builder_with_provider(PROVIDER.clone())
+        let clients = Clients::Optional { hint_pem: ca.pem() };
+        let config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_client_cert_verifier(clients.build().unwrap())
+            .with_client_cert_verifier(clients.verifier().unwrap())
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(leaf(ca))));
         let own = leaf(ca);
         let cluster = SharedCluster::default();

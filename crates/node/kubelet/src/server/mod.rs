@@ -35,6 +35,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, KeyedLimit};
 use isopod_metrics::Target;
+use isopod_pki::tls::HandshakeLog;
 use isopod_pki::tls::{self, Clients};
 use rustls_pki_types::CertificateDer;
 use tokio::io::AsyncBufReadExt as _;
@@ -98,6 +99,8 @@ struct Client {
     streams: KeyedLimit<String>,
 }
 
+static HANDSHAKES: HandshakeLog = HandshakeLog::new("kubelet");
+
 async fn connection(
     kubelet: Arc<Kubelet>,
     auth: Arc<Authenticator>,
@@ -109,7 +112,8 @@ async fn connection(
     let peer = client.peer;
     let _ = stream.set_nodelay(true);
     let stream = isopod_liveness::MonitoredStream::new(stream);
-    let Ok(Ok(mut stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
+    let Ok(accepted) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
+    let Ok(mut stream) = accepted.inspect_err(|error| HANDSHAKES.failed(peer, error)) else { return };
     // hyper's header timeout starts only with the first byte.
     let Ok(Ok([_, ..])) = tokio::time::timeout(HEAD, stream.fill_buf()).await else { return };
     let chain: Arc<Vec<CertificateDer<'static>>> = Arc::new(

@@ -11,7 +11,10 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use isopod_pki::key::PrivateKey;
+use isopod_pki::tls::{KeyPairError, ServerTrust, install_provider, key_pair};
+use isopod_pki::x509::Roots;
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 pub use rpc::{method, unary};
 
@@ -93,20 +96,27 @@ fn channel(endpoint: &str, tls: Option<&TlsConfig>) -> Result<Channel, Error> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if secure {
         let tls = tls.ok_or_else(|| bad(&"https requires a CA certificate"))?;
-        builder = builder.tls_config(client_tls(tls)).map_err(|error| bad(&error))?;
+        let trust = Arc::new(ServerTrust::new(Roots::from_pem(&tls.ca_pem)));
+        let config = client_tls(tls).map_err(|error| bad(&error))?;
+        builder = builder.tls_config_with_verifier(config, trust).map_err(|error| bad(&error))?;
     }
     Ok(builder.connect_lazy())
 }
 
-fn client_tls(tls: &TlsConfig) -> ClientTlsConfig {
-    let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca_pem));
+fn client_tls(tls: &TlsConfig) -> Result<ClientTlsConfig, KeyPairError> {
+    // tonic takes the default provider, and reads PEM with a stricter parser.
+    install_provider();
+    let mut config = ClientTlsConfig::new();
     if let Some((certificate, key)) = &tls.identity {
-        config = config.identity(Identity::from_pem(certificate, key));
+        let chain: String =
+            key_pair(certificate, key)?.cert.iter().map(|der| isopod_pki::certificate_pem(der)).collect();
+        let key = PrivateKey::from_pem(key).map_err(KeyPairError::Key)?;
+        config = config.identity(Identity::from_pem(chain, key.to_pem()));
     }
     if let Some(name) = &tls.server_name {
         config = config.domain_name(name);
     }
-    config
+    Ok(config)
 }
 
 fn invalid(message: &str) -> Error {

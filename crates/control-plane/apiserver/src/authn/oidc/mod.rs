@@ -29,8 +29,8 @@ use identity::{ClaimError, Mapping, Source};
 use provider::{Provider, SignatureError};
 
 /// The algorithms that an issuer may sign with. HMAC is excluded, since an issuer's keys are public.
-pub const ALGORITHMS: [&str; 9] =
-    ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
+pub const ALGORITHMS: [&str; 10] =
+    ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"];
 
 /// The clock skew allowed for the `nbf` claim.
 const NOT_BEFORE_LEEWAY_SECONDS: i64 = 5 * 60;

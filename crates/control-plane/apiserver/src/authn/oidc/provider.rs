@@ -88,8 +88,6 @@ impl Provider {
         trust: &Arc<ClientConfig>,
         algorithms: Vec<String>,
     ) -> Result<Provider, reqwest::Error> {
-        // reqwest is built without a crypto provider. One that is already installed is kept.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let builder =
             client::builder(Proxies::of_process()).tls_backend_preconfigured(ClientConfig::clone(trust));
         let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();

@@ -1,16 +1,21 @@
 //! Requests to one registry host, with authentication and retries.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::error_chain::with_causes;
 use isopod_http_connection::client::decoded;
+use isopod_pki::tls::{KeyPairError, ServerTrust, key_pair};
+use isopod_pki::x509::Roots;
 use jiff::Timestamp;
 use reqwest::header::{
     ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName, InvalidHeaderValue, RANGE,
     RETRY_AFTER,
 };
-use reqwest::{Certificate, Identity, Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+use rustls::client::ResolvesClientCert;
+use rustls::sign::SingleCertAndKey;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
@@ -50,7 +55,11 @@ pub(super) enum ClientError {
     #[error(transparent)]
     HeaderValue(#[from] InvalidHeaderValue),
     #[error(transparent)]
-    Tls(#[from] reqwest::Error),
+    Build(#[from] reqwest::Error),
+    #[error("the CA file contains no valid certificate")]
+    CaFile,
+    #[error(transparent)]
+    Certificate(#[from] KeyPairError),
 }
 
 /// The `Authorization` headers that were obtained after 401 responses, by [`Host::key`].
@@ -300,23 +309,26 @@ fn headers(endpoint: &Endpoint) -> Result<HeaderMap, ClientError> {
 }
 
 pub(super) fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
-    // reqwest is built without a crypto provider. One that the process has installed already is kept.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut ca_certs = Vec::new();
-    for pem in &endpoint.ca_certs {
-        ca_certs.extend(Certificate::from_pem_bundle(pem)?);
-    }
-    let identity = endpoint.identity.as_ref().map(|pem| Identity::from_pem(pem)).transpose()?;
-    let builder = || {
-        let builder = isopod_http_connection::client::builder(proxies)
-            .read_timeout(READ_TIMEOUT)
-            .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
-            .user_agent(USER_AGENT)
-            .redirect(reqwest::redirect::Policy::none())
-            .tls_danger_accept_invalid_certs(endpoint.skip_verify);
-        identity.iter().cloned().fold(builder, reqwest::ClientBuilder::identity)
+    let builder = isopod_http_connection::client::builder(proxies)
+        .read_timeout(READ_TIMEOUT)
+        .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
+        .user_agent(USER_AGENT)
+        .redirect(reqwest::redirect::Policy::none())
+        .tls_backend_preconfigured(tls_config(endpoint)?);
+    Ok(builder.build()?)
+}
+
+/// As in containerd, an endpoint's CAs are trusted beside the machine's.
+fn tls_config(endpoint: &Endpoint) -> Result<rustls::ClientConfig, ClientError> {
+    let roots = Roots::from_pem(&endpoint.ca_certs.join(&b'\n'));
+    let trust = if endpoint.skip_verify {
+        ServerTrust::unverified()
+    } else if roots.is_empty() && endpoint.ca_certs.iter().any(|pem| !pem.is_empty()) {
+        return Err(ClientError::CaFile);
+    } else {
+        ServerTrust::new(roots.with_system())
     };
-    // reqwest fails on a host without CA certificates, even if it is to speak plain HTTP.
-    let with_system_cas = builder().tls_certs_merge(ca_certs.clone()).build();
-    Ok(with_system_cas.or_else(|_| builder().tls_certs_only(ca_certs).build())?)
+    let pair = endpoint.identity.as_ref().map(|pem| key_pair(pem, pem)).transpose()?;
+    let certificate = pair.map(|pair| Arc::new(SingleCertAndKey::from(pair)) as Arc<dyn ResolvesClientCert>);
+    Ok(trust.client_config(certificate, &["http/1.1"]))
 }
