@@ -63,14 +63,10 @@ fn validate(new: &Value, old: Option<&Value>) -> ErrorList {
 /// Why the `caBundle` of a CRD's conversion webhook is unusable. `None` if it has a certificate, or is not set.
 pub fn ca_bundle_fault(definition: &Value) -> Option<&'static str> {
     let bundle = definition.pointer("/spec/conversion/webhook/clientConfig/caBundle")?.as_str()?;
-    let text = pem::text_of(bundle);
-    let blocks = pem::blocks(&text);
-    let is_certificate = |(kind, body): &pem::PemBlock<'_>| {
-        pem::chain_fault(&format!("-----BEGIN {kind}-----{body}-----END {kind}-----")).is_none()
-    };
-    if bundle.is_empty() || blocks.iter().any(is_certificate) {
+    let text = pem::bytes_of(bundle);
+    if bundle.is_empty() || !isopod_pki::x509::Roots::from_pem(&text).is_empty() {
         None
-    } else if blocks.is_empty() {
+    } else if isopod_pki::pem::blocks(&text).is_empty() {
         Some("unable to parse bytes as PEM block")
     } else {
         Some("no valid certificate authority data seen")

@@ -88,21 +88,14 @@ fn validate(secret: &Value, _: &Context<'_>) -> ErrorList {
     errors
 }
 
-/// Warns about a TLS Secret without a certificate or a private key in PEM.
+/// Warns about a TLS Secret whose certificate and private key cannot be used together.
 fn tls_warning(secret: &Value) -> Option<String> {
     if secret["type"] != "kubernetes.io/tls" {
         return None;
     }
-    let inputs = [("tls.crt", "certificate", "CERTIFICATE"), ("tls.key", "key", "PRIVATE KEY")];
-    inputs.into_iter().find_map(|(key, input, wanted)| {
-        let text = pem::text_of(secret["data"][key].as_str().unwrap_or_default());
-        let blocks = pem::blocks(&text);
-        if blocks.is_empty() {
-            return Some(format!("tls: failed to find any PEM data in {input} input"));
-        }
-        let is_missing = !blocks.iter().any(|(kind, _)| kind.ends_with(wanted));
-        is_missing.then(|| format!("tls: failed to find {wanted:?} PEM block in {input} input"))
-    })
+    let [certificate, key] =
+        ["tls.crt", "tls.key"].map(|key| pem::bytes_of(secret["data"][key].as_str().unwrap_or_default()));
+    isopod_pki::tls::key_pair(&certificate, &key).err().map(|error| error.to_string())
 }
 
 /// Replaces secret data in errors.
@@ -182,5 +175,21 @@ mod tests {
             let texts: Vec<String> = validate(&secret, &context).iter().map(ToString::to_string).collect();
             assert_eq!(texts, want);
         }
+    }
+
+    #[test]
+    fn a_tls_secret_with_the_key_of_another_certificate_gets_a_warning() {
+        let (identity, life) = (isopod_pki::Identity::client("a", None), std::time::Duration::from_secs(60));
+        let [own, other] = [(); 2]
+            .map(|()| isopod_pki::Leaf::self_signed(&identity, life, jiff::Timestamp::UNIX_EPOCH).unwrap());
+        let warning = |key_pem: &str| {
+            let [certificate, key] =
+                [own.certificate_pem.as_str(), key_pem].map(|text| base64::encode(text.as_bytes()));
+            tls_warning(
+                &json!({"type": "kubernetes.io/tls", "data": {"tls.crt": certificate, "tls.key": key}}),
+            )
+        };
+        assert_eq!(warning(&own.key_pem), None);
+        assert_eq!(warning(&other.key_pem).as_deref(), Some("tls: private key does not match public key"));
     }
 }

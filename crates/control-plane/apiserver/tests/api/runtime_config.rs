@@ -34,7 +34,7 @@ struct Sample {
 
 fn samples() -> Vec<Sample> {
     let sample = |group, versions, plural, stored, object| Sample { group, versions, plural, stored, object };
-    let pem = "-----BEGIN CERTIFICATE-----\nx\n-----END CERTIFICATE-----\n";
+    let pem = include_str!("../../../apiserver-core/src/kinds/testdata/ca.pem");
     let request = json!({"signerName": "a.b/c", "podName": "p", "podUID": "1", "serviceAccountName": "s",
         "serviceAccountUID": "2", "nodeName": "n", "nodeUID": "3", "stubPKCS10Request": ""});
     let gang = json!({"gang": {"minCount": 2}});
@@ -351,7 +351,7 @@ async fn publishing_a_trust_bundle_needs_attest_on_its_signer() {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "publisher"}});
     assert_eq!(admin.post(&format!("{rbac}/clusterrolebindings"), &binding).await.code, 201);
     let eve = Caller::of(&server, "eve", &["system:authenticated"]);
-    let pem = "-----BEGIN CERTIFICATE-----\nx\n-----END CERTIFICATE-----\n";
+    let pem = include_str!("../../../apiserver-core/src/kinds/testdata/ca.pem");
     let bundle = |signer: &str| {
         let name = format!("{}:x", signer.replace('/', ":"));
         json!({"metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": pem}})

@@ -9,7 +9,7 @@ use isopod_api::{Value, names};
 
 use super::signers::{pod_certificate_seconds, signer_name, user_annotations};
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::pem::{chain_fault, text_of};
+use crate::kinds::pem::{bytes_of, chain_fault, trust_anchor_faults};
 use crate::kinds::{Context, base64};
 
 /// Minimum `expirationSeconds` of a CSR.
@@ -123,7 +123,7 @@ pub(super) fn request_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
             certificate.forbidden("updates may not modify existing certificate content");
         } else if before.is_empty()
             && !certificate.is_empty()
-            && let Some(fault) = chain_fault(&text_of(certificate.str()))
+            && let Some(fault) = chain_fault(&bytes_of(certificate.str()))
         {
             certificate.invalid_as("<certificate data>", fault);
         }
@@ -144,7 +144,10 @@ fn decisions_unchanged(new: &Cursor<'_>, old: &Cursor<'_>, only_approval_may_add
 }
 
 pub(super) fn trust_bundle(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |bundle| bundle_rules(&bundle))
+    check(object, |bundle| {
+        bundle_rules(&bundle);
+        trust_anchors(&bundle.field("spec.trustBundle"));
+    })
 }
 
 fn bundle_rules(bundle: &Cursor<'_>) {
@@ -163,15 +166,26 @@ fn bundle_rules(bundle: &Cursor<'_>) {
             ));
         }
     }
-    let bundle = bundle.field("spec.trustBundle");
-    if !bundle.str().contains("-----BEGIN CERTIFICATE-----") {
-        bundle.invalid_as("<value omitted>", "at least one trust anchor must be provided");
+}
+
+fn trust_anchors(text: &Cursor<'_>) {
+    const BYTES_MAX: usize = 1 << 20;
+    if text.str().len() > BYTES_MAX {
+        text.report(Error::too_long(&text.path(), BYTES_MAX));
+        return;
+    }
+    for fault in trust_anchor_faults(text.str().as_bytes()) {
+        text.invalid_as("<value omitted>", fault);
     }
 }
 
 pub(super) fn trust_bundle_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
         bundle_rules(&new);
+        let text = new.field("spec.trustBundle");
+        if text.str() != old.field("spec.trustBundle").str() {
+            trust_anchors(&text);
+        }
         new.field("spec.signerName").unchanged(&old.field("spec.signerName"));
     })
 }
