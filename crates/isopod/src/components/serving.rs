@@ -7,7 +7,7 @@ use isopod_cli::tls_files::TlsFile;
 use isopod_client::SystemClock;
 use isopod_component_server::{Delegated, Endpoint, ExtraPage, Memory};
 use isopod_metrics::Target;
-use isopod_pki::tls::{Clients, server_config_with};
+use isopod_pki::tls::{Clients, server_config_with, with_sni};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,6 +40,8 @@ pub(crate) struct ServingFlags {
     client_ca_file: Option<PathBuf>,
     #[command(flatten)]
     tls: crate::flags::TlsFlags,
+    #[command(flatten)]
+    sni: crate::flags::SniFlags,
 }
 
 /// A component that has these flags.
@@ -91,6 +93,7 @@ impl ServingFlags {
         let delegated = Delegated::new(client, trust, Memory::default());
         let clients = Clients::Optional { hint_pem: String::new() };
         let tls = server_config_with(shown, &clients, &["http/1.1"], &self.tls.options()?)?;
+        let tls = with_sni(&tls, &self.sni.certificates()?, self.bind_address);
         let listener = TcpListener::bind(address)
             .await
             .with_context(|| format!("cannot listen on {address} (--bind-address, --secure-port)"))?;

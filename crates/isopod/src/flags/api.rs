@@ -106,6 +106,8 @@ pub(crate) struct ApiFlags {
     pub(crate) service_accounts: ServiceAccountFlags,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
+    #[command(flatten)]
+    sni: super::SniFlags,
 }
 
 impl ApiFlags {
@@ -122,6 +124,7 @@ impl ApiFlags {
         self.requests.apply(config)?;
         self.service_accounts.check()?;
         self.tls.parse()?;
+        config.named_certificates = self.sni.certificates()?;
         if let Some(path) = &self.encryption_provider_config {
             let parsed = encryption::parse(&flag_file::text("encryption-provider-config", path)?);
             let parsed =

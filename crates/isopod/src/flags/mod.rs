@@ -43,6 +43,7 @@ mod requests;
 mod rootless;
 mod server;
 mod service_accounts;
+mod sni;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tls;
@@ -58,6 +59,7 @@ pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
 pub(crate) use proxy::ProxyFlags;
 pub(crate) use rootless::RootlessFlags;
 pub(crate) use server::ServerArgs;
+pub(crate) use sni::SniFlags;
 pub(crate) use tls::TlsFlags;
 
 /// Logging flags.
