@@ -291,7 +291,7 @@ impl ControlPlane {
         );
         let own = config.clone();
         let on_renewal = Box::new(move |pki: &Pki| write_kubeconfig(&own, pki));
-        plane.parts.spawn(served.keep(pki_config(config), on_renewal, shutdown.clone()));
+        plane.parts.spawn(served.keep(plane.pki.clone(), pki_config(config), on_renewal, shutdown.clone()));
         let told = node_settings(config, &plane.pki).publish(plane.admin_client(), shutdown.clone());
         plane.parts.spawn(async move { Ok(told.await?) });
         let address = flags.api_vip.or(flags.advertise_address).unwrap_or(config.node_ip());

@@ -122,6 +122,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
         }
         outcome.with_context(|| format!("see {}", server.log.display()))?;
     }
+    isopod_installation::admin::wait_for_rsa_key(&config.data_dir).await;
     if !args.no_context {
         let ours = LocalCluster::of_server(config.kubeconfig.clone(), &config.data_dir);
         if let Some(file) = user_files(&config.kubeconfig).add(&ours)? {

@@ -45,6 +45,7 @@ pub fn run(args: KubeconfigArgs) -> LocalBoxFuture<'static, Result<()>> {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        admin::wait_for_rsa_key(data_dir).await;
         let path = admin::kubeconfig(data_dir);
         let text =
             std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;

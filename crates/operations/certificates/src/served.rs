@@ -7,9 +7,11 @@ use futures::future::BoxFuture;
 use isopod_apiserver::trust::ShownCertificate;
 use isopod_client::{Clock, SystemClock};
 use isopod_membership::Member;
+use isopod_pki::key::PrivateKey;
 use isopod_pki::tls::{ClientTls, ServingCertificate};
 use isopod_pki::{Leaf, Pki};
 use rustls::ClientConfig;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -18,6 +20,9 @@ use tracing::info;
 
 /// How often expiry is checked; certificates are renewed long before they expire.
 const CHECK: Duration = Duration::from_secs(12 * 60 * 60);
+
+/// How long the generation of an RSA key waits, so that it does not compete with the start of the node.
+const RSA_KEY_DELAY: Duration = Duration::from_millis(100);
 
 /// Called once renewed certificates are in use, to write the admin kubeconfig.
 pub type OnRenewal = Box<dyn Fn(&Pki) -> Result<()> + Send>;
@@ -58,6 +63,17 @@ fn to_kubelets(pki: &Pki) -> Result<Arc<ClientConfig>> {
     Ok(isopod_pki::tls::client_config(pki.serving_ca.certificate_pem(), Some(own), &["http/1.1"])?)
 }
 
+async fn generate_rsa_key() -> Result<PrivateKey> {
+    tokio::time::sleep(RSA_KEY_DELAY).await;
+    Ok(tokio::task::spawn_blocking(PrivateKey::generate_rsa).await??)
+}
+
+/// Issues the admin certificate for `key`, and writes the kubeconfig again.
+fn use_admin_key(pki: &Pki, directory: &Path, key: &PrivateKey, on_renewal: &OnRenewal) -> Result<()> {
+    let mut pki = pki.clone();
+    if pki.replace_admin_key(directory, key, SystemClock.now())? { on_renewal(&pki) } else { Ok(()) }
+}
+
 impl ServedCertificates {
     /// Starts with the certificates in `pki`, and listens for SIGHUP from now on.
     pub fn new(pki: &Pki, member: Option<Member>) -> Result<Self> {
@@ -82,15 +98,25 @@ impl ServedCertificates {
         Ok(())
     }
 
-    /// Renews certificates before they expire, until `stop`.
+    /// Renews certificates before they expire, until `stop`. Each new admin certificate is issued again for an RSA key.
     pub fn keep(
         mut self,
+        loaded: Arc<Pki>,
         pki_config: isopod_pki::Config,
         on_renewal: OnRenewal,
         stop: CancellationToken,
     ) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
+            let mut issued = Some(loaded);
             loop {
+                if let Some(pki) = issued.take().filter(|pki| !pki.admin.has_rsa_key()) {
+                    let Some(key) = stop.run_until_cancelled(generate_rsa_key()).await else { return Ok(()) };
+                    if let Err(error) =
+                        key.and_then(|key| use_admin_key(&pki, &pki_config.directory, &key, &on_renewal))
+                    {
+                        tracing::warn!(error = format!("{error:#}"), "failed to give the admin an RSA key");
+                    }
+                }
                 let is_asked = tokio::select! {
                     () = stop.cancelled() => return Ok(()),
                     () = tokio::time::sleep(CHECK) => false,
@@ -112,7 +138,7 @@ impl ServedCertificates {
                     }
                     info!(renewed = ?pki.changed, "certificates renewed");
                     self.replace(&pki)?;
-                    on_renewal(&pki)
+                    on_renewal(issued.insert(Arc::new(pki)))
                 });
                 // The old certificates are valid for weeks, so a full disk must not stop the server.
                 if let Err(error) = used {

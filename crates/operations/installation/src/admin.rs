@@ -5,6 +5,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// File in the data directory that holds the admin kubeconfig's path, if it is not the default.
 const KUBECONFIG_AT: &str = "kubeconfig.path";
@@ -21,6 +22,21 @@ pub fn kubeconfig(data_dir: &Path) -> PathBuf {
     match std::fs::read_to_string(data_dir.join(KUBECONFIG_AT)) {
         Ok(path) => PathBuf::from(path),
         Err(_) => data_dir.join("admin.kubeconfig"),
+    }
+}
+
+/// Waits until the server has written the admin kubeconfig with an RSA key, which it does just after its first start. Call this
+/// before copying the credentials, so that the copy suits all Java clients. The earlier key works too, so it gives up
+/// after a while.
+pub async fn wait_for_rsa_key(data_dir: &Path) {
+    const PAUSE: Duration = Duration::from_millis(10);
+    const TRIES: u32 = 300;
+    let path = kubeconfig(data_dir);
+    for _ in 0..TRIES {
+        if !std::fs::read_to_string(&path).is_ok_and(|text| isopod_pki::embeds_ec_key(&text)) {
+            return;
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 

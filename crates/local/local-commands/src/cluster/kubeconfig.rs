@@ -5,11 +5,13 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use isopod_client::{Clock, SystemClock};
 use isopod_installation::access;
 use isopod_installation::directories::DATA_DIR;
 use isopod_local_cluster::{ClusterDir, Name, NodeDir, StateDir};
 use isopod_membership::user_kubeconfig::{Files, LocalCluster};
-use isopod_pki::Leaf;
+use isopod_pki::key::PrivateKey;
+use isopod_pki::{Authority, Leaf};
 use std::path::{Path, PathBuf};
 
 /// Flags of `isopod cluster kubeconfig`.
@@ -77,6 +79,18 @@ impl Credentials {
         };
         let admin = Leaf { certificate_pem: read("admin.crt")?, key_pem: read("admin.key")? };
         Ok(Self { ca_pem: read("serving-ca.crt")?, admin })
+    }
+
+    /// Whether all Java clients can load them. Those of a new server get an RSA key only after its start.
+    pub(super) fn have_rsa_key(&self) -> bool {
+        self.admin.has_rsa_key()
+    }
+
+    /// The same rights for another key.
+    pub(super) fn with_key(self, server: &NodeDir, key: &PrivateKey) -> Result<Self> {
+        let pki = data_dir(server)?.join("pki");
+        let ca = Authority::from_files(&pki.join("client-ca.crt"), &pki.join("client-ca.key"))?;
+        Ok(Self { admin: ca.issue_admin(key, SystemClock.now())?, ..self })
     }
 
     /// A client for the API server that is published on this port.

@@ -126,6 +126,10 @@ impl<'a> Running<'a> {
         };
         let (cluster, port) = (self.cluster, self.supervisor.status()?.api_port);
         let (begin, server) = (Instant::now(), cluster.node(&server.name));
+        // Generated while the nodes start, so that the kubeconfig need not wait for the server's.
+        let has_rsa_key = Credentials::read(&server).is_ok_and(|known| known.have_rsa_key());
+        let rsa_key =
+            (!has_rsa_key).then(|| tokio::task::spawn_blocking(isopod_pki::key::PrivateKey::generate_rsa));
         let mut wait = Wait { running: self, nodes: &nodes, begin, reported: begin, flags, progress };
         let connect = async |_: &ClusterStatus| {
             let credentials = Credentials::read(&server)?;
@@ -137,6 +141,10 @@ impl<'a> Running<'a> {
         credentials.write(cluster, port)?;
         progress.step(&format!("API server is ready at {}", kubeconfig::server_url(port)));
         wait.for_nodes(&client).await?;
+        if let Some(key) = rsa_key {
+            let key = key.await??;
+            credentials.with_key(&server, &key)?.write(cluster, port)?;
+        }
         for node in nodes.iter().filter(|node| node.is_joining) {
             self.finish_join(&node.spec)?;
         }
