@@ -1,6 +1,9 @@
 //! Saves snapshots of an in-process store to a directory and a bucket, and restores them.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod compat;
+mod odd_servers;
+
 use isopod_client::{Clock, SystemClock};
 use isopod_etcd::Engine;
 use isopod_kv::{PutRequest, RangeRequest};
@@ -11,7 +14,7 @@ use isopod_snapshot::{
     SnapshotLocation, Source, ask, finish, prune, restore, socket,
 };
 use isopod_testkit::bucket::{self, Bucket};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
@@ -83,10 +86,15 @@ fn open(directory: &Path) -> Arc<Engine> {
 /// A bucket of this process, and how to reach it.
 fn bucket() -> (Bucket, SnapshotLocation) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let place = location(listener.local_addr().unwrap(), "clusters/number one");
+    (Bucket::on(listener), place)
+}
+
+fn location(address: SocketAddr, folder: &str) -> SnapshotLocation {
     let location = Location {
-        endpoint: format!("http://{}", listener.local_addr().unwrap()),
+        endpoint: format!("http://{address}"),
         bucket: bucket::BUCKET.into(),
-        folder: "clusters/number one".into(),
+        folder: folder.into(),
         region: bucket::REGION.into(),
         lookup: Lookup::Path,
         credentials: Credentials {
@@ -96,7 +104,7 @@ fn bucket() -> (Bucket, SnapshotLocation) {
         },
         endpoint_ca: None,
     };
-    (Bucket::on(listener), SnapshotLocation::S3(location.checked(true).unwrap()))
+    SnapshotLocation::S3(location.checked(true).unwrap())
 }
 
 async fn files(place: &SnapshotLocation) -> Vec<String> {

@@ -5,6 +5,7 @@ mod container_view;
 mod gateway_api;
 mod gateway_streams;
 mod helm;
+mod images;
 mod import_kubeadm;
 mod k3s;
 mod kubeadm;

@@ -14,7 +14,7 @@ use super::programs::{MINUTE, Program, shell, tool};
 use crate::{BUSYBOX, sandbox};
 
 /// A containerd without its CRI plugin.
-pub(super) struct Containerd {
+pub(crate) struct Containerd {
     _program: Program,
     ctr: PathBuf,
     socket: PathBuf,
@@ -22,7 +22,7 @@ pub(super) struct Containerd {
 
 impl Containerd {
     /// Starts `version` with its images below `root`, and its other files in `scratch`.
-    pub(super) fn start(version: &str, root: &Path, scratch: &Path) -> Result<Self> {
+    pub(crate) fn start(version: &str, root: &Path, scratch: &Path) -> Result<Self> {
         let (config, socket) = (scratch.join("containerd.toml"), scratch.join("containerd.sock"));
         let disabled =
             r#"["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]"#;
@@ -36,12 +36,12 @@ impl Containerd {
         Ok(containerd)
     }
 
-    pub(super) fn ctr(&self, arguments: &[&str]) -> Result<String> {
+    pub(crate) fn ctr(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.ctr);
         run_ok(command.arg("--address").arg(&self.socket).args(["--namespace", "k8s.io"]).args(arguments))
     }
 
-    pub(super) fn import(&self, archive: &Path) -> Result<()> {
+    pub(crate) fn import(&self, archive: &Path) -> Result<()> {
         self.ctr(&["images", "import", &archive.to_string_lossy()]).map(drop)
     }
 }

@@ -1,7 +1,7 @@
 //! `isopod import k3s`, from files that are laid out as k3s' source defines them. See [`source`] for what wrote them.
 
-mod containerd;
-mod programs;
+pub(super) mod containerd;
+pub(super) mod programs;
 mod source;
 
 use std::collections::BTreeMap;

@@ -8,23 +8,23 @@ use std::time::Duration;
 use anyhow::Result;
 use isopod_testkit::run_ok;
 
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 /// A path below the directory in which the tests' dependencies are unpacked.
-pub(super) fn tool(path: &str) -> PathBuf {
+pub(crate) fn tool(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools").join(path)
 }
 
 /// Runs a script, which must succeed, in a directory.
-pub(super) fn shell(directory: &Path, script: &str) -> Result<String> {
+pub(crate) fn shell(directory: &Path, script: &str) -> Result<String> {
     run_ok(Command::new("sh").args(["-euc", script]).current_dir(directory))
 }
 
 /// A server, which is killed when this is dropped.
-pub(super) struct Program(Child);
+pub(crate) struct Program(Child);
 
 impl Program {
-    pub(super) fn start(command: &mut Command, log: &Path) -> Result<Self> {
+    pub(crate) fn start(command: &mut Command, log: &Path) -> Result<Self> {
         let log = File::create(log)?;
         Ok(Self(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?))
     }
