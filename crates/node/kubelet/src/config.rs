@@ -123,6 +123,8 @@ pub struct Config {
     pub streams_per_user_max: usize,
     /// Address of the plain HTTP `/healthz` endpoint for tools on the node; `None` disables it.
     pub healthz: Option<SocketAddr>,
+    /// Where the kubelet records its health, which its owner may check too.
+    pub health: crate::health::Health,
     /// Serving certificate and client CAs.
     pub tls: Tls,
     /// Manifests of static pods.
@@ -260,6 +262,7 @@ impl Config {
             port: 10250,
             connections_max: 8192,
             streams_per_user_max: 1000,
+            health: crate::health::Health::default(),
             healthz: None,
             tls,
             static_pod_dir: None,

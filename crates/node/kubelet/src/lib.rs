@@ -25,6 +25,7 @@ mod fs_error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod grpc_health;
+mod health;
 mod hooks;
 mod host;
 mod http_call;
@@ -62,6 +63,7 @@ pub use config::{
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;
+pub use health::{Health, HealthError};
 pub use host::{HostCleanupError, remove_host_paths, require_own_pods, stop_pod_slices};
 pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use isopod_kubelet_core::LaunchFault;
 use isopod_kubelet_core::spec::Role;
-use isopod_metrics::{Histogram, IntCounter, Target, exponential};
+use isopod_metrics::{Histogram, IntCounter, exponential};
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
 
 const POD_START_BUCKETS: [f64; 25] = [
@@ -108,19 +108,6 @@ isopod_metrics::metrics! {
         "Runs of a credential provider that failed.",
         ["plugin_name"],
     );
-}
-
-/// The health checks of `/healthz`. They pass as long as the kubelet responds.
-const HEALTH_CHECKS: [&str; 2] = ["ping", "syncloop"];
-
-/// Counts a request for one health check, or for all, in `/metrics/slis`. Returns false if there is no such check.
-pub(crate) fn health_check(wanted: Option<&str>) -> bool {
-    let mut found = false;
-    for name in HEALTH_CHECKS.into_iter().filter(|name| wanted.is_none_or(|wanted| wanted == *name)) {
-        Target::Kubelet.observe_check(name, "healthz", true);
-        found = true;
-    }
-    found
 }
 
 /// The series of one CRI method, which appear with its first call.
@@ -256,7 +243,7 @@ mod tests {
     fn runtime_operations_have_upstreams_names() {
         RuntimeOperation::new("update_pod_sandbox_resources").observe(Instant::now(), true);
         RuntimeOperation::new("update_container_resources").observe(Instant::now(), false);
-        let text = Target::Kubelet.render();
+        let text = isopod_metrics::Target::Kubelet.render();
         for (name, errors) in [("update_podsandbox_resources", 0), ("update_container", 1)] {
             let line =
                 format!("kubelet_runtime_operations_errors_total{{operation_type=\"{name}\"}} {errors}\n");

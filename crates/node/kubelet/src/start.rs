@@ -23,6 +23,7 @@ use crate::config::{CgroupDriver, Config};
 use crate::credentials::Providers;
 use crate::csi::{self, Csi};
 use crate::events::Events;
+use crate::health::Health;
 use crate::images::{ImageAccess, Puller};
 use crate::kubelet::Kubelet;
 use crate::node::devices::{DevicePlugins, DraDrivers};
@@ -61,8 +62,8 @@ pub struct Dependencies {
 
 /// The retry delay while waiting for the runtime at startup.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
-/// How often the files of cgroups that are no longer scraped are closed.
-const CLOSE_IDLE: Duration = Duration::from_secs(30);
+/// How often the pods' state is checked, and the files of cgroups that are no longer scraped are closed.
+const HOUSEKEEPING: Duration = Duration::from_secs(30);
 
 /// Runs the kubelet until `shutdown`. Containers keep running afterwards.
 ///
@@ -226,7 +227,9 @@ pub fn run(
         }
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
-            tasks.spawn(plain::serve(at, Arc::new(health), Box::new(drop), kubelet.shutdown.clone()));
+            let checks = kubelet.config.health.clone();
+            let handler: plain::Handler = Arc::new(move |path| health(&checks, path));
+            tasks.spawn(plain::serve(at, handler, Box::new(drop), kubelet.shutdown.clone()));
         }
         shutdown.cancelled().await;
         tasks.0.shutdown().await;
@@ -249,11 +252,14 @@ async fn listen(config: &mut Config) -> Result<Option<TcpListener>, Error> {
 }
 
 /// Serves the unauthenticated health endpoints for tools on the node.
-fn health(path: &str) -> plain::PlainResponse {
-    let check = path.strip_prefix("/healthz/");
-    let known = (path == "/healthz" || check.is_some()) && metrics::health_check(check);
-    let (status, text) = if known { (200, "ok") } else { (404, "404 page not found\n") };
-    plain::answer(status, "text/plain; charset=utf-8", text)
+fn health(checks: &Health, path: &str) -> plain::PlainResponse {
+    // Any other path is the name of no check.
+    let wanted = (path != "/healthz").then(|| path.strip_prefix("/healthz/").unwrap_or_default());
+    let (status, mut text) = checks.respond(wanted);
+    if !status.is_success() {
+        text.push('\n');
+    }
+    plain::answer(status.as_u16(), "text/plain; charset=utf-8", text)
 }
 
 /// A changed object wakes the pods that refer to it.
@@ -376,7 +382,9 @@ fn background(
     tasks.spawn(async move {
         loop {
             k.gauges.rest();
-            tokio::time::sleep(CLOSE_IDLE).await;
+            k.pods.read_all();
+            k.config.health.record_pods_read();
+            tokio::time::sleep(HOUSEKEEPING).await;
         }
     });
 }

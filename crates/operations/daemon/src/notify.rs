@@ -13,14 +13,25 @@ pub fn say_ready() {
     }
 }
 
-/// Sends keep-alive notifications to systemd if the unit has `WatchdogSec`. Never returns in that case.
-pub async fn feed_watchdog() {
+/// Sends keep-alive notifications to systemd while `check` passes, if the unit has `WatchdogSec`. Never returns in that
+/// case.
+pub async fn feed_watchdog(check: impl Fn() -> anyhow::Result<()>) {
     let variable = |name| std::env::var(name).ok();
     let interval =
         watchdog_interval(variable("WATCHDOG_USEC").as_deref(), variable("WATCHDOG_PID").as_deref());
     let (Some(name), Some(interval)) = (std::env::var_os("NOTIFY_SOCKET"), interval) else { return };
+    feed(&name, interval, check).await;
+}
+
+async fn feed(
+    socket: &std::ffi::OsStr,
+    interval: std::time::Duration,
+    check: impl Fn() -> anyhow::Result<()>,
+) {
     loop {
-        if let Err(error) = Notifier::new(&name).and_then(|notifier| notifier.send("WATCHDOG=1")) {
+        if let Err(error) = check() {
+            warn!("health check failed, not notifying the service manager's watchdog: {error}");
+        } else if let Err(error) = Notifier::new(socket).and_then(|notifier| notifier.send("WATCHDOG=1")) {
             warn!("failed to notify the service manager's watchdog: {error}");
         }
         tokio::time::sleep(interval).await;
@@ -46,5 +57,22 @@ mod tests {
             [seconds(None, None), seconds(Some("0"), None), seconds(Some("30000000"), Some("0"))],
             [None; 3]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_watchdog_is_fed_only_while_the_check_passes() {
+        use std::os::linux::net::SocketAddrExt as _;
+        use std::os::unix::net::{SocketAddr, UnixDatagram};
+        use std::time::Duration;
+        let name = format!("isopod-test-watchdog-{}", std::process::id());
+        let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        manager.set_nonblocking(true).unwrap();
+        for (is_healthy, notifications) in [(true, 3), (false, 0)] {
+            let check = || if is_healthy { Ok(()) } else { Err(anyhow::anyhow!("blocked")) };
+            let socket = std::ffi::OsString::from(format!("@{name}"));
+            let fed = feed(&socket, Duration::from_secs(10), check);
+            assert!(tokio::time::timeout(Duration::from_secs(25), fed).await.is_err());
+            assert_eq!(std::iter::from_fn(|| manager.recv(&mut [0; 64]).ok()).count(), notifications);
+        }
     }
 }

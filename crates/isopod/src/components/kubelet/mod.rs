@@ -22,7 +22,7 @@ use isopod_daemon::shutdown::{until_one_ends, until_signal};
 use isopod_installation::directories::RUN_DIR;
 use isopod_installation::node::{hostname, node_name};
 use isopod_kubelet::certificates::{self, Kubeconfigs};
-use isopod_kubelet::{Standalone, Tls};
+use isopod_kubelet::{Health, Standalone, Tls};
 use isopod_pki::Leaf;
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
 use root::Root;
@@ -238,9 +238,11 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     flags.kubelet_config(&node, &root)?;
     let certificate_dir = root.prepare()?;
     until_signal(async |shutdown| {
-        tokio::spawn(feed_watchdog());
+        let health = Health::default();
+        let watched = health.clone();
+        tokio::spawn(feed_watchdog(move || Ok(watched.check()?)));
         let client = flags.connect(&node, given, &certificate_dir, &shutdown).await?;
-        let config = flags.kubelet_config(&node, &root)?;
+        let config = isopod_kubelet::Config { health, ..flags.kubelet_config(&node, &root)? };
         let informers = Informers::new(client.clone(), shutdown.clone());
         let mut parts = JoinSet::new();
         if let Some(endpoints) = endpoints {

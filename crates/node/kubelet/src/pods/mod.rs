@@ -221,6 +221,15 @@ impl Pods {
         self.by_uid.read().values().cloned().collect()
     }
 
+    /// Takes each lock that the workers share, and so returns only if none of them is held for good.
+    pub(crate) fn read_all(&self) {
+        drop(self.admission.lock());
+        for pod in self.list() {
+            drop(pod.desired.lock());
+            drop(pod.view.read());
+        }
+    }
+
     /// Finds a pod by name, preferring one that is not terminating. A static pod also matches the UID of its mirror
     /// pod.
     pub(crate) fn find(&self, namespace: &str, name: &str, uid: Option<&str>) -> Option<Arc<PodShared>> {

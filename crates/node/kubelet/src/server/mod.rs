@@ -46,7 +46,6 @@ use tokio_util::sync::CancellationToken;
 use crate::Error;
 use crate::config::SystemLogs;
 use crate::kubelet::Kubelet;
-use crate::metrics::health_check;
 use auth::Authenticator;
 use query::Query;
 use response::{Body, plain};
@@ -227,8 +226,9 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET || request.method() == Method::HEAD;
     match parts[..] {
-        ["healthz"] | ["healthz", _] if get && health_check(parts.get(1).copied()) => {
-            plain(StatusCode::OK, "ok")
+        ["healthz"] | ["healthz", _] if get => {
+            let (status, text) = kubelet.config.health.respond(parts.get(1).copied());
+            plain(status, &text)
         }
         ["metrics", "slis"] | ["statusz" | "flagz"] if get => introspect(kubelet, path, &request),
         ["pods"] if get => pods::all(kubelet),

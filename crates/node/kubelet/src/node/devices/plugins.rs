@@ -87,7 +87,8 @@ pub(super) async fn serve(cx: &Arc<Context>) {
             Ok(Vec::new())
         })
     });
-    offer(&directory.join("kubelet.sock"), &answer).await;
+    offer(&directory.join("kubelet.sock"), &answer, |error| cx.config.health.set_registration_error(error))
+        .await;
 }
 
 /// Many plugins notice a restart of the kubelet only by the loss of their own socket.

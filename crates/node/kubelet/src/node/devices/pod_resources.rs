@@ -27,7 +27,7 @@ pub(super) async fn serve(cx: &Arc<Context>) {
         let answer = weak.upgrade().ok_or_else(|| Status::unavailable("the kubelet ends"));
         Box::pin(std::future::ready(answer.and_then(|cx| handle_call(&cx, &call, &message))))
     });
-    offer(&path, &answer).await;
+    offer(&path, &answer, drop).await;
 }
 
 fn handle_call(cx: &Context, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
