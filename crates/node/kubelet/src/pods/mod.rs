@@ -316,6 +316,23 @@ impl Pods {
         false
     }
 
+    /// Waits until force-deleted pods have stopped, however long that takes. Returns false as soon as `own`, which
+    /// needs their resources, is deleted too.
+    async fn wait_for_force_deleted(&self, leaving: &[Arc<PodShared>], own: &PodShared) -> bool {
+        let mut changed = self.subscribe();
+        let is_removed = |p: &PodShared| p.desired.lock().removed;
+        while !is_removed(own) && own.pod().metadata.deletion_timestamp.is_none() {
+            if !leaving.iter().any(|p| is_removed(p) && p.holds_resources() && self.get(&p.uid).is_some()) {
+                return true;
+            }
+            tokio::select! {
+                _ = changed.changed() => {}
+                () = own.wake.notified() => {}
+            }
+        }
+        false
+    }
+
     /// Records that all pods that were bound to the node at the kubelet's start are known.
     pub(crate) fn set_listed(&self) {
         self.listed.store(true, Ordering::SeqCst);
@@ -485,5 +502,24 @@ mod tests {
         assert_eq!(last.as_mut().now_or_never(), None);
         pods.forget("a");
         assert_eq!(last.now_or_never(), Some(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_waits_for_a_force_deleted_one_until_that_stops_or_it_is_deleted_itself() {
+        let pods = Pods::new();
+        let add = |uid: &str| {
+            let text = format!("metadata: {{uid: {uid}}}");
+            pods.upsert(Arc::new(isopod_api::yaml::from_slice(text.as_bytes()).unwrap()), false).unwrap()
+        };
+        let (leaving, patient, deleted) = ([add("a")], add("b"), add("c"));
+        leaving[0].view.write().admitted = true;
+        pods.remove("a", None);
+        let mut patient = Box::pin(pods.wait_for_force_deleted(&leaving, &patient));
+        assert!(tokio::time::timeout(Duration::from_secs(3600), &mut patient).await.is_err());
+        pods.remove("c", None);
+        assert!(!pods.wait_for_force_deleted(&leaving, &deleted).await);
+        *leaving[0].view.write() = View { admitted: true, over: true, stopped: true, ..View::default() };
+        pods.touch();
+        assert!(patient.await);
     }
 }

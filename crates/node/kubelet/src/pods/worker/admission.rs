@@ -10,10 +10,10 @@ use isopod_rules::pod::is_terminal;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Worker;
-use crate::pods::{PodShared, has_started};
+use crate::pods::{PodShared, has_started, name_of};
 use crate::{metrics, security};
 
-/// How long admission waits for the API server or for a pod that is being killed.
+/// How long admission waits for the API server, or for the volumes and devices of a pod that has been killed.
 const WAIT: Duration = Duration::from_secs(10);
 
 impl Worker {
@@ -60,12 +60,22 @@ impl Worker {
         let mut changed = pods.subscribe();
         while !self.shared.is_static && !pods.may_admit_now(&self.shared) && changed.changed().await.is_ok() {
         }
-        // A force-deleted pod is gone for the scheduler, but runs for its minimum grace period.
-        let mut leaving = pods.holders(&self.shared.uid);
-        leaving.retain(|p| p.desired.lock().removed);
-        let refusal = match self.try_admit(&self.kubelet.node(), leaving.is_empty()) {
-            Err(refusal) => refusal,
-            admitted => return admitted,
+        let (refusal, leaving) = loop {
+            // A force-deleted pod is gone for the scheduler, but runs until the runtime has stopped it.
+            let (leaving, staying): (Vec<_>, Vec<_>) =
+                pods.holders(&self.shared.uid).into_iter().partition(|p| p.desired.lock().removed);
+            let refusal = match self.try_admit(&self.kubelet.node(), leaving.is_empty()) {
+                Err(refusal) => refusal,
+                admitted => return admitted,
+            };
+            if leaving.is_empty() || !self.fits_beside(&staying) {
+                break (refusal, leaving);
+            }
+            tracing::info!(pod = name_of(&self.pod), "waiting for force-deleted pods to stop");
+            if !pods.wait_for_force_deleted(&leaving, &self.shared).await {
+                return Ok(Vec::new());
+            }
+            pods.wait_released(&leaving, WAIT).await;
         };
         pods.wait_released(&leaving, WAIT).await;
         let mut node = self.kubelet.node();
@@ -77,6 +87,20 @@ impl Worker {
             }
         }
         self.try_admit(&node, true)
+    }
+
+    /// Whether the node would have room for the pod if it had only these others.
+    fn fits_beside(&self, others: &[Arc<PodShared>]) -> bool {
+        let allocated: Vec<Arc<Pod>> = others.iter().map(|p| p.allocated()).collect();
+        let (node, pressure) = (self.kubelet.node(), *self.kubelet.pressure.read());
+        admit::admit(
+            &self.pod,
+            self.shared.is_static,
+            &node,
+            allocated.iter().map(|other| &**other),
+            pressure,
+        )
+        .is_ok()
     }
 
     fn try_admit(&self, node: &Node, may_preempt: bool) -> Result<Vec<Arc<PodShared>>, Refusal> {
