@@ -50,6 +50,8 @@ pub(crate) enum Error {
     ApplyFsGroup { handle: String, source: io::Error },
     #[error("Expander.NodeExpand failed to expand the volume : {0}")]
     Expand(#[source] isopod_plugin_api::Error),
+    #[error("NodeExpand is not supported by the CSI driver {0}")]
+    ExpandUnsupported(String),
     #[error("patchPVCStatus failed to patch PVC {name:?}: {source}")]
     PatchClaimStatus { name: String, source: Box<kube::Error> },
     #[error("UnmountVolume.TearDown failed for volume {volume:?} : {source}")]

@@ -37,8 +37,13 @@ pub(super) async fn grow(
     if state.size_bytes == 0 {
         state.size_bytes = csi::size_known(claim);
     }
-    let growth = csi::growth(claim, volume, state.size_bytes);
-    let Some(growth) = growth.filter(|_| place.can.has(Capability::ExpandVolume)) else { return Ok(()) };
+    let Some(growth) = csi::growth(claim, volume, state.size_bytes) else { return Ok(()) };
+    let is_supported = place.can.has(Capability::ExpandVolume);
+    // Unless the resizer has left the expansion to the node, a driver without it has nothing to do.
+    let statuses = claim.status.as_ref().and_then(|status| status.allocated_resource_statuses.as_ref());
+    if !is_supported && statuses.is_none_or(|statuses| !statuses.contains_key("storage")) {
+        return Ok(());
+    }
     let mut report = ExpansionReport::new(cx, wanted.pod, claim, volume, growth);
     if wanted.read_only {
         if !in_use {
@@ -47,6 +52,12 @@ pub(super) async fn grow(
         return Ok(());
     }
     report.started().await?;
+    if !is_supported {
+        let error = Error::ExpandUnsupported(place.driver.name.clone());
+        let failed_before = std::mem::replace(&mut state.expansion_failed, true);
+        report.failed(error.to_string(), failed_before && csi::is_superseded(claim, growth)).await?;
+        return Err(error);
+    }
     let request = expand_request(cx, wanted, place, state, volume, growth).await?;
     let answer: Result<NodeExpandVolumeResponse, _> = place.driver.call(NODE_EXPAND_VOLUME, &request).await;
     match answer {

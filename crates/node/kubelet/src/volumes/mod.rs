@@ -23,6 +23,7 @@ pub(crate) mod operations;
 pub(crate) mod ownership;
 mod payload;
 pub(crate) mod recursive_read_only;
+mod retry;
 pub(crate) mod stats;
 pub(crate) mod subpath;
 
@@ -32,7 +33,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::future::join_all;
 use isopod_client::Clock;
 use isopod_kubelet_core::spec;
 use isopod_rules::volumes::ephemeral_claim_name;
@@ -90,10 +90,15 @@ pub(crate) async fn set_up(
     let list = spec::of(pod).volumes.as_deref().unwrap_or_default();
     let is_wanted = |v: &&Source| v.image.is_none() && (!again || can_change(v)) && is_used(pod, &v.name);
     let used: Vec<&Source> = list.iter().filter(is_wanted).collect();
-    let results = join_all(used.iter().map(|v| counted(cx, pod, &dir, v, ending, again))).await;
-    for error in results.iter().filter_map(|r| r.as_ref().err()).skip(1).filter(|_| !ending.is_cancelled()) {
-        cx.csi.events.pod(pod, None, true, error.reason(), error.to_string());
-    }
+    let report = |error: &SetupError| cx.csi.events.pod(pod, None, true, error.reason(), error.to_string());
+    let attempt = |index: usize| counted(cx, pod, &dir, used[index], ending, again);
+    let results = retry::each(used.len(), ending, attempt, report).await;
+    results
+        .iter()
+        .filter_map(|r| r.as_ref().err())
+        .skip(1)
+        .filter(|_| !ending.is_cancelled())
+        .for_each(report);
     let mut out = MountedVolumes::default();
     for (v, result) in used.iter().zip(results) {
         let volume = result?;

@@ -62,6 +62,13 @@ pub async fn csi_volumes_recover_from_failures(c: &mut Cluster) {
     c.pod("heir", pod_with_claims(&["left"])).await;
     wait_for_claim_status(c, "left", "/capacity/storage", "7Gi").await;
     c.delete("heir", 1).await;
+
+    // The resizer waits for a node whose driver has no EXPAND_VOLUME.
+    std::fs::write(driver.state.join("unable"), "3").unwrap();
+    claim_status(c, "left", allocate("8Gi")).await;
+    touch(c, "twins", "8").await;
+    let message = format!("failed to expand pvc with NodeExpand is not supported by the CSI driver {NAME}");
+    wait_for_claim_status(c, "left", "/conditions/0/message", &message).await;
     c.delete("twins", 1).await;
     wait_for_calls(c, &driver, "NodeUnstageVolume", "shared", 1).await;
 
