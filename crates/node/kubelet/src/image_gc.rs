@@ -47,6 +47,13 @@ pub(crate) async fn run(cx: Arc<Context>, tracer: Tracer) {
         let collected = span.scope(collect(&cx, &mut seen, None)).await;
         if let Err(error) = span.end(collected) {
             tracing::warn!(%error, "image garbage collection failed");
+            match error {
+                Error::ZeroCapacity => cx.events.node(true, "InvalidDiskCapacity", error.to_string()),
+                Error::NotEnoughFreed { .. } => {
+                    cx.events.node(true, "FreeDiskSpaceFailed", error.to_string())
+                }
+                Error::Runtime(_) => {}
+            }
             cx.events.node(true, "ImageGCFailed", error.to_string());
         }
     }

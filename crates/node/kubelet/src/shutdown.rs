@@ -86,7 +86,7 @@ async fn follow(
             lock = None;
         } else {
             let text = "Shutdown manager detected shutdown cancellation";
-            kubelet.node_event(false, "NodeShutdown", text.to_owned());
+            kubelet.node_event(false, "Shutdown", text.to_owned());
             kubelet.stops.store(false, Ordering::Relaxed);
             changed.notify_one();
             if lock.is_none() {
@@ -98,7 +98,7 @@ async fn follow(
 
 /// Terminates all pods, lowest priority first.
 async fn end_pods(kubelet: &Kubelet, changed: &Notify) {
-    kubelet.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event".to_owned());
+    kubelet.node_event(false, "Shutdown", "Shutdown manager detected shutdown event".to_owned());
     kubelet.stops.store(true, Ordering::Relaxed);
     changed.notify_one();
     let mut state = State { start_time: Some(kubelet.now()), end_time: None };

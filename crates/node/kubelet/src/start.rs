@@ -394,6 +394,7 @@ async fn join_cluster(kubelet: Arc<Kubelet>, pods: Informer<Pod>, node_changed: 
     // Registered first: admission and mirrors need the node.
     node::register::register(&kubelet).await;
     kubelet.node_event(false, "Starting", "Starting kubelet.".to_owned());
+    warn_about_host(&kubelet);
     crate::sandbox_config::check_resolv_conf(&kubelet);
     source::follow(&kubelet, &pods);
     let status = node::report::run(kubelet.clone(), node_changed);
@@ -404,6 +405,20 @@ async fn join_cluster(kubelet: Arc<Kubelet>, pods: Informer<Pod>, node_changed: 
         csi::release_unused(&kubelet.csi);
     };
     tokio::join!(status, clean, csi::ensure_node_info(&kubelet.csi));
+}
+
+/// Records the node events with which upstream warns about the machine's setup.
+fn warn_about_host(kubelet: &Kubelet) {
+    if kubelet.cgroups.version() == Some(1) {
+        let text = "cgroup v1 detected. Kubernetes has deprecated it; migrate the node to cgroup v2.";
+        kubelet.node_event(true, "CgroupV1", text.to_owned());
+    }
+    if node::facts::meminfo("SwapTotal").is_some_and(|bytes| bytes > 0)
+        && !volumes::mounts::supports_noswap(&kubelet.config.run_dir.join("noswap-test"))
+    {
+        let text = "The tmpfs noswap option is not supported, so Secrets and other volumes in memory may be swapped to disk.";
+        kubelet.node_event(true, "PossibleMemoryBackedVolumesOnDisk", text.to_owned());
+    }
 }
 
 /// Caches the Node, and passes its pod CIDRs to the network and the runtime.

@@ -78,7 +78,7 @@ function starting(pod, containers, events) {
   if (running && !pod.spec.containers.includes(running.spec)) return wait(`${running.title} has not finished`);
   const mount = reported(events, pod, ({ reason }) => /^Failed(Mount|AttachVolume|MapVolume)$/.test(reason));
   if (mount) return bad(`a volume cannot be mounted${quote(mount.replace(/^MountVolume\.\w+ failed for volume ".*?" ?: /, ''))}`);
-  const sandbox = reported(events, pod, ({ reason }) => /^(FailedCreatePodSandBox|NetworkNotReady)$/.test(reason));
+  const sandbox = reported(events, pod, ({ reason }) => /^(FailedCreatePod(SandBox|Container)|NetworkNotReady)$/.test(reason));
   if (sandbox) return bad(`its sandbox cannot be created${quote(sandbox)}`);
   return wait(`node ${pod.spec.nodeName} is still pulling its images or creating its containers`);
 }

@@ -38,6 +38,8 @@ struct Manifests {
     pods: BTreeMap<PathBuf, (Arc<Pod>, Vec<String>)>,
     /// Errors of the invalid manifests, so that each is reported once.
     faults: BTreeMap<PathBuf, String>,
+    /// The pods that do not run because another manifest has their name.
+    duplicates: BTreeMap<PathBuf, Arc<Pod>>,
 }
 
 /// The source of static pods.
@@ -123,6 +125,11 @@ fn sync(kubelet: &Arc<Kubelet>, found: Manifests, known: &Manifests) -> Manifest
             tracing::warn!(path = %path.display(), %error, "failed to load static pod manifest");
             let text = format!("static pod manifest {}: {error}", path.display());
             kubelet.node_event(true, "InvalidManifest", text);
+            if let Some(pod) = found.duplicates.get(path) {
+                let text =
+                    format!("Error validating pod from file due to duplicate pod name, ignoring: {error}");
+                kubelet.event(pod, None, true, "FailedValidation", text);
+            }
         }
     }
     // Removals come first, because a new pod waits only for namesakes that are marked as removed.
@@ -176,7 +183,8 @@ fn scan(
         let name = name_of(&entry.0);
         if let Some((other, _)) = found.pods.iter().find(|(_, (pod, _))| name_of(pod) == name) {
             let error = ManifestError::DuplicatePod { name, other: other.display().to_string() };
-            found.faults.insert(path, error.to_string());
+            found.faults.insert(path.clone(), error.to_string());
+            found.duplicates.insert(path, entry.0);
         } else {
             found.pods.insert(path, entry);
         }

@@ -42,6 +42,9 @@ pub(crate) enum SandboxFailure {
     /// The pod's ResourceClaims are not prepared.
     #[error("Failed to prepare dynamic resources: {0}")]
     Devices(#[source] devices::Error),
+    /// The pod's cgroup could not be created.
+    #[error("unable to ensure pod container exists: {0}")]
+    Cgroup(#[source] std::io::Error),
     /// Creating it failed.
     #[error("Failed to create pod sandbox: {0}")]
     Create(#[from] CreateSandboxError),
@@ -58,8 +61,6 @@ pub(crate) enum CreateSandboxError {
     UserNamespace(#[from] userns::Error),
     #[error(transparent)]
     LogDirectory(#[from] FsError),
-    #[error(transparent)]
-    Cgroup(std::io::Error),
     #[error(transparent)]
     Config(#[from] sandbox_config::Error),
     #[error(transparent)]
@@ -206,10 +207,18 @@ async fn make_sandbox(
             () = ending.cancelled() => return Err(SandboxFailure::Ending),
         }
     }
+    create_cgroup(kubelet, pod).await.map_err(SandboxFailure::Cgroup)?;
     Ok(run_sandbox(kubelet, pod, attempt, runtime_handler).await?)
 }
 
-/// Creates the pod's log directory and cgroup, then calls `RunPodSandbox`.
+async fn create_cgroup(kubelet: &Kubelet, pod: &Pod) -> std::io::Result<()> {
+    let own_cpus = kubelet.placement.has_own_cpus(pod.metadata.uid.as_deref().unwrap_or_default());
+    kubelet.cgroups.create(pod, own_cpus).await?;
+    let huge_pages = huge_pages::of_pod(pod, &kubelet.node());
+    kubelet.cgroups.limit_huge_pages(pod, &huge_pages)
+}
+
+/// Creates the pod's log directory, then calls `RunPodSandbox`.
 async fn run_sandbox(
     kubelet: &Kubelet,
     pod: &Pod,
@@ -218,10 +227,6 @@ async fn run_sandbox(
 ) -> Result<(), CreateSandboxError> {
     let logs = PodName::of(pod).directory();
     PodLogs::of(&kubelet.config).create(&logs).map_err(FsError::create(logs.as_ref()))?;
-    let own_cpus = kubelet.placement.has_own_cpus(pod.metadata.uid.as_deref().unwrap_or_default());
-    kubelet.cgroups.create(pod, own_cpus).await.map_err(CreateSandboxError::Cgroup)?;
-    let huge_pages = huge_pages::of_pod(pod, &kubelet.node());
-    kubelet.cgroups.limit_huge_pages(pod, &huge_pages).map_err(CreateSandboxError::Cgroup)?;
     sandbox_config::prepare_dns(kubelet, pod).await?;
     let config = Some(sandbox_config::make(kubelet, pod, attempt)?);
     let request = v1::RunPodSandboxRequest { config, runtime_handler };

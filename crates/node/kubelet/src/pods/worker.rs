@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use isopod_cri::Code;
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
 use isopod_kubelet_core::{
-    Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, conditions, plan, status,
+    Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, conditions, plan, spec, status,
 };
 use isopod_traces::Span;
 use jiff::Timestamp;
@@ -35,6 +36,8 @@ use crate::{metrics, security};
 
 /// The delay after a failed runtime query.
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
+/// The least time that the runtime gets to kill a pod.
+const KILL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// Passes a pod from its source to its worker, which is started if the pod is new.
 pub(super) fn apply(kubelet: &Arc<Kubelet>, pod: Arc<Pod>, is_static: bool) {
@@ -64,6 +67,8 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         renew_volumes_at: None,
         refresh: false,
         setup_failures: (0, 0),
+        is_unobserved: false,
+        kill_deadline: None,
         status: PodStatus::default(),
         reports,
         ending: CancellationToken::new(),
@@ -115,6 +120,10 @@ struct Worker {
     refresh: bool,
     /// Consecutive failures of volume setup and of sandbox creation.
     setup_failures: (u32, u32),
+    /// The failure to get the pod's status from the runtime has been reported.
+    is_unobserved: bool,
+    /// When a pod that the kubelet is killing should have stopped.
+    kill_deadline: Option<Timestamp>,
     status: PodStatus,
     reports: watch::Sender<Option<Report>>,
     /// Cancelled once the pod is terminating.
@@ -224,6 +233,10 @@ impl Worker {
         self.memory.reclaim |= desired.reclaim;
         self.memory.grace_seconds_max = desired.grace_seconds_max;
         if let Some(ending) = desired.ending.take() {
+            if !ending.rejected && self.memory.ending.is_none() {
+                let grace = ending.grace_seconds.unwrap_or_else(|| spec::grace_seconds(&self.pod));
+                self.kill_deadline = self.kubelet.now().checked_add(kill_timeout(grace)).ok();
+            }
             self.memory.terminate(ending);
         }
         if std::mem::take(&mut desired.refresh) {
@@ -242,10 +255,16 @@ impl Worker {
             Ok(mut observed) => {
                 self.memory.amend(&mut observed);
                 self.observed = observed;
+                self.is_unobserved = false;
                 true
             }
             Err(error) => {
                 tracing::warn!(pod = name_of(&self.pod), %error, "failed to get pod status from the container runtime");
+                // A runtime that is down shows in the node's status.
+                if error.code != Code::Unavailable && !std::mem::replace(&mut self.is_unobserved, true) {
+                    let text = format!("error determining status: {error}");
+                    self.kubelet.event(&self.pod, None, true, "FailedSync", text);
+                }
                 false
             }
         }
@@ -261,6 +280,10 @@ impl Worker {
         }
         for n in std::mem::take(&mut plan.notices) {
             self.kubelet.event(&pod, n.container.as_deref(), n.warning, n.reason, n.message);
+        }
+        if self.kill_deadline.take_if(|at| plan.stopped || *at <= now).is_some() && !plan.stopped {
+            let text = "Container runtime did not kill the pod within specified grace period.";
+            self.kubelet.event(&pod, None, true, "ExceededGracePeriod", text.to_owned());
         }
         self.publish(&pod, now, &plan);
         for action in std::mem::take(&mut plan.actions) {
@@ -482,7 +505,7 @@ impl Worker {
         let busy = self.aborts.contains_key(&Op::Prepare);
         let renew = self.renew_volumes_at.filter(|_| !plan.over && !busy);
         let resize = self.resources.retry_at.filter(|_| !plan.over);
-        [plan.wake_at, renew, resize].into_iter().flatten().min()
+        [plan.wake_at, renew, resize, self.kill_deadline].into_iter().flatten().min()
     }
 
     /// Removes the pod's remaining files from the node.
@@ -506,6 +529,12 @@ impl Worker {
         self.kubelet.cgroups.weigh(active.iter().map(AsRef::as_ref));
         tracing::debug!(pod = name_of(&self.pod), "pod removed");
     }
+}
+
+/// How long killing a pod may take before that is reported: as upstream, half as long again as its grace period.
+fn kill_timeout(grace_seconds: i64) -> Duration {
+    let grace = grace_seconds.unsigned_abs();
+    Duration::from_secs(grace.saturating_add(grace / 2)).max(KILL_TIMEOUT_MIN)
 }
 
 async fn sleep_until(at: Option<Timestamp>, now: Timestamp) {

@@ -80,9 +80,11 @@ async fn probe(device: &str) -> Result<Option<String>, Error> {
     }
 }
 
-/// Formats a blank device, or repairs its file system.
-async fn prepare(device: &str, fs_type: &str, read_only: bool) -> Result<(), Error> {
-    match (probe(device).await?, read_only) {
+/// Formats a blank device, or repairs its file system. Returns whether it holds anything but `fs_type`.
+async fn prepare(device: &str, fs_type: &str, read_only: bool) -> Result<bool, Error> {
+    let found = probe(device).await?;
+    let is_other = found.as_ref().is_some_and(|found| found != fs_type);
+    let prepared = match (found, read_only) {
         (None, true) => Err(Error::UnformattedReadOnly(device.to_owned())),
         (None, false) => {
             let flags: &[&str] = match fs_type {
@@ -101,7 +103,8 @@ async fn prepare(device: &str, fs_type: &str, read_only: bool) -> Result<(), Err
             _ => Ok(()),
         },
         (Some(_), _) => Ok(()),
-    }
+    };
+    prepared.map(|()| is_other)
 }
 
 /// Mounts a device at `at`, unless it is mounted there already. A blank device is formatted first.
@@ -115,11 +118,14 @@ pub(super) async fn format_and_mount(
     if mounts::is_mount_point(at) {
         return Ok(());
     }
-    prepare(device, fs_type, options.iter().any(|option| option == "ro")).await?;
+    let is_other = prepare(device, fs_type, options.iter().any(|option| option == "ro")).await?;
     let options: Vec<&str> = ["defaults"].into_iter().chain(options.iter().map(String::as_str)).collect();
     let arguments =
         ["-t", fs_type, "-o", &options.join(","), "--", device, &at.to_string_lossy()].map(str::to_owned);
-    nfs::mount_by(nfs::MOUNT, &arguments, at, ending).await
+    nfs::mount_by(nfs::MOUNT, &arguments, at, ending).await.map_err(|error| match error {
+        Error::MountExited { .. } if is_other => Error::FileSystemMismatch(Box::new(error)),
+        other => other,
+    })
 }
 
 /// Grows the file system that is mounted at `at` to the size of its device.

@@ -106,6 +106,9 @@ pub(crate) enum Error {
     LocalPathType,
     #[error("cannot mount unformatted disk {0} as we are manipulating it in read-only mode")]
     UnformattedReadOnly(String),
+    /// A device could not be mounted, and has another file system than its volume says.
+    #[error(transparent)]
+    FileSystemMismatch(Box<Self>),
     #[error("resize of format {format} is not supported for device {device}")]
     ResizeUnsupported { format: String, device: String },
     #[error("failed to run {program}: {source}")]

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use isopod_api::keys::IGNORE_FS_GROUP;
+use isopod_client::{EventType, object_reference};
 use isopod_kubelet_core::csi::{growth, size_known};
 use isopod_kubelet_core::{resources, volumes};
 use jiff::Timestamp;
@@ -152,6 +153,15 @@ impl LocalMount<'_> {
         .await
     }
 
+    /// Records an event on the PV if its `fsType` may be why it cannot be mounted.
+    fn report_mismatch(&self, error: &Error) {
+        if matches!(error, Error::FileSystemMismatch(_)) {
+            let text = format!("MountVolume failed for volume {:?} {error}", self.name());
+            let (recorder, about) = (&self.cx.csi.events.recorder, object_reference(self.volume));
+            recorder.event(about, EventType::Warning, "FailedMountOnFilesystemMismatch", text);
+        }
+    }
+
     async fn mount(&self, is_device: bool, ending: &CancellationToken) -> Result<PathBuf, SetupError> {
         let failed = |error| SetupError::of(self.name(), error);
         let dir = self.cx.config.pod_dir(self.pod.metadata.uid.as_deref().unwrap_or_default());
@@ -170,7 +180,8 @@ impl LocalMount<'_> {
                     self.source.fs_type.as_deref().filter(|name| !name.is_empty()).unwrap_or("ext4");
                 let mounted =
                     block_device::format_and_mount(&self.source.path, fs_type, &options, path, ending);
-                mounted.await.map_err(|e| SetupError::step("MountVolume.MountDevice", self.name(), e))?;
+                let mounted = mounted.await.inspect_err(|error| self.report_mismatch(error));
+                mounted.map_err(|e| SetupError::step("MountVolume.MountDevice", self.name(), e))?;
             }
             // This comes first, so that a mounted volume has its owner even after a crash.
             if let Some(gid) = self.fs_group().filter(|_| !options.iter().any(|o| o == "ro")) {

@@ -52,6 +52,15 @@ pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountErr
     .map_err(fail("mount tmpfs on", path))
 }
 
+/// Whether a tmpfs can be kept from being swapped. It is tried at `path`, which exists only meanwhile.
+pub(crate) fn supports_noswap(path: &Path) -> bool {
+    let _ = std::fs::create_dir(path);
+    let mounted = mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some("noswap"));
+    let _ = umount2(path, MntFlags::MNT_DETACH);
+    let _ = std::fs::remove_dir(path);
+    mounted != Err(nix::Error::EINVAL)
+}
+
 /// Mounts a hugetlbfs with that page size, unless something is mounted already.
 pub(crate) fn huge_pages(path: &Path, page_bytes: i64) -> Result<(), MountError> {
     if is_mount_point(path) {
@@ -294,6 +303,7 @@ mod tests {
         let volume = resolve(&dir.at("real/pod/volume"));
         let can = mount(Some("tmpfs"), &volume, Some("tmpfs"), MsFlags::empty(), Some("noswap")).is_ok();
         unmount_below(&volume).unwrap();
+        assert_eq!((supports_noswap(&volume.join("test")), volume.join("test").exists()), (can, false));
         tmpfs(&volume, None).unwrap();
         let table = fs::read_to_string("/proc/self/mounts").unwrap();
         let line = table.lines().find(|line| line.contains(volume.to_str().unwrap())).unwrap();

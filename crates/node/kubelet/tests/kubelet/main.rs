@@ -8,6 +8,7 @@ mod confinement;
 mod connections;
 mod credentials;
 mod devices;
+mod events;
 mod health;
 mod logind;
 mod probes;

@@ -20,6 +20,8 @@ pub struct State {
     pub calls: Vec<String>,
     /// The mount point of the image file system, if one is reported.
     pub image_fs: Option<String>,
+    /// The status of containers cannot be read.
+    pub hides_containers: bool,
     serial: u32,
 }
 
@@ -214,6 +216,9 @@ impl RuntimeService for Fake {
 
     async fn container_status(&self, r: ContainerStatusRequest) -> Result<ContainerStatusResponse, Error> {
         let state = self.0.lock().unwrap();
+        if state.hides_containers {
+            return Err(Error::internal("the record is damaged"));
+        }
         let c = state.containers.get(&r.container_id).ok_or_else(|| Error::not_found("no such container"))?;
         Ok(ContainerStatusResponse { status: Some(c.2.clone()), ..ContainerStatusResponse::default() })
     }

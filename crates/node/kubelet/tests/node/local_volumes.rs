@@ -156,6 +156,19 @@ pub async fn local_block_device_is_formatted_shared_and_resized(c: &mut Cluster)
     c.pod("later", pod_with_claims(&["disk"])).await;
     assert_eq!(output(c, "later", "cat /disk/f").await, "row");
     c.delete("later", 1).await;
+
+    let mut spec = local(Path::new(&device.0), NODE);
+    spec["local"]["fsType"] = json!("xfs");
+    bound_claim(c, "mistyped", json!({}), spec).await;
+    c.pod("mistaken", pod_with_claims(&["mistyped"])).await;
+    let events: kube::Api<k8s_openapi::api::core::v1::Event> = kube::Api::all(c.client.clone());
+    let selector = "reason=FailedMountOnFilesystemMismatch,involvedObject.name=pv-mistyped";
+    c.eventually("the PV has an event", || async {
+        let found = events.list(&kube::api::ListParams::default().fields(selector)).await.unwrap();
+        if found.items.is_empty() { Err("none".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    c.delete("mistaken", 1).await;
 }
 
 pub async fn volume_is_mounted_for_an_ephemeral_container(c: &mut Cluster) {

@@ -106,6 +106,7 @@ impl Worker {
             SandboxFailure::Ending => return,
             SandboxFailure::Network => "NetworkNotReady",
             SandboxFailure::Devices(_) => "FailedPrepareDynamicResources",
+            SandboxFailure::Cgroup(_) => "FailedCreatePodContainer",
             SandboxFailure::Create(_) => "FailedCreatePodSandBox",
         };
         self.memory.sandbox_retry_at = Some(retry_at(&mut self.setup_failures.1, now));
