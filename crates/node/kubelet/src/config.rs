@@ -184,6 +184,8 @@ pub struct Config {
     pub fail_swap_on: bool,
     /// Cgroup below which `kubepods` is made; empty is the root.
     pub cgroup_root: String,
+    /// The absolute name of the container runtime's cgroup, whose usage is reported.
+    pub runtime_cgroup: Option<String>,
     /// The cgroup driver, if the container runtime does not report its own.
     pub cgroup_driver: CgroupDriver,
     /// The CFS period with which CPU limits are enforced, from 1 ms to 1 s; `None` if they are not enforced.
@@ -293,6 +295,7 @@ impl Config {
             limited_swap: false,
             fail_swap_on: false,
             cgroup_root: String::new(),
+            runtime_cgroup: None,
             cgroup_driver: CgroupDriver::default(),
             cpu_quota_period: Some(Duration::from_millis(100)),
             pods_per_core: 0,

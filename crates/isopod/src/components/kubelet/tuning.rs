@@ -19,6 +19,10 @@ pub(crate) struct Tuning {
     /// Parent cgroup of the pod cgroups [default: the root cgroup]
     #[arg(long, value_name = "CGROUP", help_heading = "Container runtime")]
     cgroup_root: Option<String>,
+    /// Absolute name of the container runtime's cgroup, e.g. /system.slice/containerd.service; its usage is reported as
+    /// the system container `runtime`
+    #[arg(long, value_name = "CGROUP", help_heading = "Container runtime")]
+    runtime_cgroups: Option<String>,
     /// Timeout of container runtime calls, except pulls, streams and container creation [default: 2m]
     #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
     runtime_request_timeout: Option<Duration>,
@@ -129,6 +133,9 @@ impl Tuning {
             }
         }
         set(&mut config.cgroup_root, &self.cgroup_root);
+        if let Some(group) = self.runtime_cgroups.as_deref().filter(|group| !group.is_empty()) {
+            config.runtime_cgroup = Some(format!("/{}", group.trim_matches('/')));
+        }
         set(&mut config.container_log_max_files, &self.container_log_max_files);
         set(&mut config.container_log_max_bytes, &self.container_log_max_size);
         set(&mut config.eviction.pressure_transition, &self.eviction_pressure_transition_period);

@@ -14,7 +14,7 @@ use super::usage::{Detail, Files, Usage};
 use super::{Cgroups, Layout};
 
 /// The most files that stay open. Each holds a page of kernel memory, and this many cover 250 pods.
-const OPEN_MAX: usize = 4096;
+const OPEN_MAX: usize = 5120;
 /// The part of `RLIMIT_NOFILE` that they may take.
 const LIMIT_DIVISOR: usize = 4;
 /// Calls of [`Gauges::rest`] that an unread cgroup's files outlast, so that they survive the usual scrape intervals.
@@ -125,9 +125,13 @@ impl Files for Reader<'_> {
 impl Cgroups {
     /// A process in a cgroup.
     pub(crate) fn first_process(&self, path: &str) -> Option<u32> {
+        self.process_ids(path)?.into_iter().find(|pid| *pid > 0)
+    }
+
+    /// The processes in a cgroup; `None` if it does not exist. Those of other PID namespaces are listed as 0.
+    pub(crate) fn process_ids(&self, path: &str) -> Option<Vec<u32>> {
         let listed = fs::read_to_string(self.dir("memory", path)?.join("cgroup.procs")).ok()?;
-        // Processes of other PID namespaces are listed as 0.
-        listed.lines().filter_map(|pid| pid.parse().ok()).find(|pid| *pid > 0)
+        Some(listed.lines().filter_map(|pid| pid.parse().ok()).collect())
     }
 
     /// The directory with a cgroup's files of any controller, also one in which the kubelet creates nothing.

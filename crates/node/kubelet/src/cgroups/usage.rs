@@ -9,6 +9,8 @@ pub(crate) enum Stat {
     Periods,
     ThrottledPeriods,
     Throttled,
+    BurstPeriods,
+    Burst,
     /// Memory in use, with page cache.
     Memory,
     /// That without inactive page cache.
@@ -19,6 +21,7 @@ pub(crate) enum Stat {
     ActiveFile,
     InactiveFile,
     Swap,
+    KernelMemory,
     MemoryPeak,
     /// How often memory usage reached the limit.
     LimitHits,
@@ -26,6 +29,11 @@ pub(crate) enum Stat {
     MajorPageFaults,
     OomKills,
     Threads,
+    /// This and the next two are 0 if there is no limit.
+    ThreadsMax,
+    /// On cgroup v1, of memory and swap together.
+    SwapLimit,
+    MemoryReservation,
     CpuWaiting,
     CpuStalled,
     MemoryWaiting,
@@ -82,6 +90,9 @@ const MICROSECOND: u64 = 1000;
 /// A unit of `USER_HZ`.
 const TICK: u64 = 10_000_000;
 
+/// cgroup v1 shows no limit as a number above this.
+const LIMIT_MAX: u64 = 1 << 62;
+
 const V1: &[Source] = &[
     ("memory.usage_in_bytes", Detail::Basic, &[("", Stat::Memory, 1)]),
     ("cpuacct.usage", Detail::Basic, &[("", Stat::Cpu, 1)]),
@@ -107,12 +118,18 @@ const V1: &[Source] = &[
             ("nr_periods", Stat::Periods, 1),
             ("nr_throttled", Stat::ThrottledPeriods, 1),
             ("throttled_time", Stat::Throttled, 1),
+            ("nr_bursts", Stat::BurstPeriods, 1),
+            ("burst_time", Stat::Burst, 1),
         ],
     ),
     ("memory.max_usage_in_bytes", Detail::Full, &[("", Stat::MemoryPeak, 1)]),
     ("memory.failcnt", Detail::Full, &[("", Stat::LimitHits, 1)]),
     ("memory.oom_control", Detail::Full, &[("oom_kill", Stat::OomKills, 1)]),
+    ("memory.kmem.usage_in_bytes", Detail::Full, &[("", Stat::KernelMemory, 1)]),
+    ("memory.memsw.limit_in_bytes", Detail::Full, &[("", Stat::SwapLimit, 1)]),
+    ("memory.soft_limit_in_bytes", Detail::Full, &[("", Stat::MemoryReservation, 1)]),
     ("pids.current", Detail::Full, &[("", Stat::Threads, 1)]),
+    ("pids.max", Detail::Full, &[("", Stat::ThreadsMax, 1)]),
 ];
 
 const V2: &[Source] = &[
@@ -127,6 +144,8 @@ const V2: &[Source] = &[
             ("nr_periods", Stat::Periods, 1),
             ("nr_throttled", Stat::ThrottledPeriods, 1),
             ("throttled_usec", Stat::Throttled, MICROSECOND),
+            ("nr_bursts", Stat::BurstPeriods, 1),
+            ("burst_usec", Stat::Burst, MICROSECOND),
         ],
     ),
     (
@@ -135,6 +154,7 @@ const V2: &[Source] = &[
         &[
             ("anon", Stat::Rss, 1),
             ("file", Stat::Cache, 1),
+            ("kernel", Stat::KernelMemory, 1),
             ("file_mapped", Stat::MappedFile, 1),
             ("inactive_file", Stat::InactiveFile, 1),
             ("active_file", Stat::ActiveFile, 1),
@@ -146,6 +166,9 @@ const V2: &[Source] = &[
     ("memory.peak", Detail::Full, &[("", Stat::MemoryPeak, 1)]),
     ("memory.events", Detail::Full, &[("max", Stat::LimitHits, 1), ("oom_kill", Stat::OomKills, 1)]),
     ("pids.current", Detail::Full, &[("", Stat::Threads, 1)]),
+    ("pids.max", Detail::Full, &[("", Stat::ThreadsMax, 1)]),
+    ("memory.swap.max", Detail::Full, &[("", Stat::SwapLimit, 1)]),
+    ("memory.min", Detail::Full, &[("", Stat::MemoryReservation, 1)]),
     (
         "cpu.pressure",
         Detail::Full,
@@ -198,7 +221,10 @@ impl Usage {
             let Some((_, stat, factor)) = wanted.iter().find(|(name, ..)| *name == key) else { continue };
             // A pressure line ends with `total=N`.
             let number = rest.rsplit_once('=').map_or(rest, |(_, total)| total);
-            self.set(*stat, number.parse::<u64>().ok().map(|number| number.saturating_mul(*factor)));
+            let value = number.parse::<u64>().ok().map(|number| number.saturating_mul(*factor));
+            let is_limit = matches!(stat, Stat::ThreadsMax | Stat::SwapLimit | Stat::MemoryReservation);
+            let is_unlimited = is_limit && (number == "max" || value > Some(LIMIT_MAX));
+            self.set(*stat, if is_unlimited { Some(0) } else { value });
         }
     }
 }
@@ -264,7 +290,10 @@ mod tests {
     }
 
     const OF_V1: Contents = Contents(&[
-        ("cpu.stat", "nr_periods 9\nnr_throttled 4\nthrottled_time 2500000000\n"),
+        (
+            "cpu.stat",
+            "nr_periods 9\nnr_throttled 4\nthrottled_time 2500000000\nnr_bursts 2\nburst_time 3000\n",
+        ),
         ("cpuacct.stat", "user 510\nsystem 320\n"),
         ("cpuacct.usage", "8300000000\n"),
         ("memory.usage_in_bytes", "8000\n"),
@@ -274,6 +303,10 @@ mod tests {
              total_swap 300\ntotal_pgfault 60\ntotal_pgmajfault 5\ntotal_inactive_file 1000\ntotal_active_file 4000\n",
         ),
         ("memory.failcnt", "7\n"),
+        ("memory.kmem.usage_in_bytes", "70\n"),
+        ("memory.memsw.limit_in_bytes", "9223372036854771712\n"),
+        ("memory.soft_limit_in_bytes", "4096\n"),
+        ("pids.max", "max\n"),
         ("memory.max_usage_in_bytes", "9000\n"),
         ("memory.oom_control", "oom_kill_disable 0\nunder_oom 0\noom_kill 1\n"),
         ("pids.current", "6\n"),
@@ -285,15 +318,18 @@ mod tests {
         (
             "cpu.stat",
             "usage_usec 8300000\nuser_usec 5100000\nsystem_usec 3200000\n\
-             nr_periods 9\nnr_throttled 4\nthrottled_usec 2500000\n",
+             nr_periods 9\nnr_throttled 4\nthrottled_usec 2500000\nnr_bursts 2\nburst_usec 3\n",
         ),
         ("memory.current", "8000\n"),
         (
             "memory.stat",
             "anon 2000\nfile 5000\nfile_mapped 400\nanon_thp 1\ninactive_file 1000\nactive_file 4000\n\
-             pgfault 60\npgmajfault 5\n",
+             pgfault 60\npgmajfault 5\nkernel 70\nkernel_stack 1\n",
         ),
         ("memory.swap.current", "300\n"),
+        ("memory.swap.max", "max\n"),
+        ("memory.min", "4096\n"),
+        ("pids.max", "max\n"),
         ("memory.events", "max 7\noom 2\noom_kill 1\n"),
         ("memory.peak", "9000\n"),
         ("pids.current", "6\n"),

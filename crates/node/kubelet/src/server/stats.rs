@@ -225,10 +225,16 @@ fn system_containers(kubelet: &Kubelet, now: Timestamp) -> Vec<Value> {
         add_pressure(kubelet, &group, now, &mut stats);
         without_nulls(stats)
     };
-    system_containers::all(&kubelet.cgroups, &kubelet.gauges, &boot_time(now), now)
-        .into_iter()
-        .map(finish)
-        .collect()
+    system_containers::all(
+        &kubelet.cgroups,
+        &kubelet.gauges,
+        kubelet.config.runtime_cgroup.as_deref(),
+        &boot_time(now),
+        now,
+    )
+    .into_iter()
+    .map(finish)
+    .collect()
 }
 
 /// Drops what `only_cpu_and_memory` leaves out.

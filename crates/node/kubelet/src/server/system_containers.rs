@@ -1,6 +1,6 @@
 //! The system containers of `/stats/summary`, and CPU usage rates of what the runtime does not measure.
 //!
-//! `kubelet` is the cgroup of this process. There is no `runtime` container, as upstream without `--runtime-cgroups`.
+//! `kubelet` is the cgroup of this process. As upstream, `runtime` exists only with `--runtime-cgroups`.
 
 use std::collections::BTreeMap;
 
@@ -37,12 +37,21 @@ fn memory_cgroup(table: &str, is_v2: bool) -> Option<&str> {
 }
 
 /// The cgroup and the stats of each system container.
-pub(super) fn all(cgroups: &Cgroups, gauges: &Gauges, started: &str, now: Timestamp) -> Vec<(String, Value)> {
+pub(super) fn all(
+    cgroups: &Cgroups,
+    gauges: &Gauges,
+    runtime: Option<&str>,
+    started: &str,
+    now: Timestamp,
+) -> Vec<(String, Value)> {
     let table = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own = memory_cgroup(&table, cgroups.is_v2()).map(|path| ("kubelet", path.to_owned(), None));
     let available = cgroups.memory_of_pods().map(|(limit, used)| limit.saturating_sub(used));
+    let runtime = runtime.map(|group| ("runtime", group.to_owned(), None));
     let mut out = Vec::new();
-    for (name, group, available) in own.into_iter().chain([("pods", cgroups.of_pods(), available)]) {
+    for (name, group, available) in
+        own.into_iter().chain(runtime).chain([("pods", cgroups.of_pods(), available)])
+    {
         let Some(used) = gauges.round(cgroups).used(&group, Detail::Swap) else { continue };
         let (time, nanos) = (now.to_string(), used.get(Stat::Cpu));
         let rate = nanos.map(|nanos| cpu_rate(name, now, nanos));

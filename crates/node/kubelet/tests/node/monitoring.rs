@@ -37,6 +37,8 @@ pub async fn summary_and_metrics_report_usage_and_probes(c: &mut Cluster) {
     ] {
         assert!(stats.pointer(pointer).is_some_and(Value::is_u64), "{pointer}: {stats}");
     }
+    let runtime = node["systemContainers"].as_array().unwrap().iter().find(|one| one["name"] == "runtime");
+    assert!(runtime.is_some_and(|runtime| runtime["memory"]["rssBytes"].is_u64()), "{node}");
     let images = &node["runtime"]["imageFs"]["usedBytes"];
     assert!(images.as_u64() < node["fs"]["usedBytes"].as_u64(), "images are a part of the disk: {node}");
     assert!(!pod.to_string().contains(":null"), "{pod}");
@@ -76,6 +78,19 @@ async fn containers_are_measured(c: &Cluster) {
     for family in ["container_cpu_usage_seconds_total", "container_memory_rss", "container_threads"] {
         assert!(of_container(family) > 0.0, "{family}: {text}");
     }
+    // A scrape does not wait long for these.
+    c.eventually("processes are counted", || async {
+        let text = read(c, "metrics/cadvisor").await;
+        let has =
+            |family: &str| text.lines().any(|line| line.starts_with(family) && line.contains("watched"));
+        let families = ["container_processes", "container_file_descriptors", "container_ulimits_soft"];
+        if !families.into_iter().all(has) {
+            return Err(text);
+        }
+        assert!(families.into_iter().all(|family| value(&text, family, &container) >= 1.0), "{text}");
+        Ok(())
+    })
+    .await;
     assert!(
         of_container("container_cpu_cfs_periods_total")
             >= of_container("container_cpu_cfs_throttled_periods_total")

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::super::traffic::{Column, Interface};
 use crate::cgroups::{BlockIo, Stat, Usage};
-use crate::pods::scraped::WritableLayer;
+use crate::pods::scraped::{Processes, WritableLayer};
 
 /// What one set of labels describes: the node, a pod, its network, or a container.
 #[derive(Default)]
@@ -18,6 +18,7 @@ pub(super) struct Subject {
     pub(super) started_at: Option<Timestamp>,
     pub(super) limits: Option<Limits>,
     pub(super) layer: Option<WritableLayer>,
+    pub(super) processes: Option<Processes>,
     pub(super) interfaces: Vec<Interface>,
 }
 
@@ -29,6 +30,7 @@ const OF_CGROUP: &[Family<Stat>] = &[
     ("cpu_user_seconds_total", Stat::CpuUser, "CPU time in user mode."),
     ("memory_cache", Stat::Cache, "Page cache, in bytes."),
     ("memory_failcnt", Stat::LimitHits, "Times that memory usage reached the limit."),
+    ("memory_kernel_usage", Stat::KernelMemory, "Memory that the kernel has allocated, in bytes."),
     ("memory_mapped_file", Stat::MappedFile, "Mapped files, in bytes."),
     ("memory_max_usage_bytes", Stat::MemoryPeak, "Peak memory usage."),
     ("memory_rss", Stat::Rss, "Anonymous memory, in bytes."),
@@ -48,11 +50,16 @@ const OF_CGROUP: &[Family<Stat>] = &[
         "Time in which all tasks waited for memory.",
     ),
     ("pressure_memory_waiting_seconds_total", Stat::MemoryWaiting, "Time in which a task waited for memory."),
+    ("spec_memory_reservation_limit_bytes", Stat::MemoryReservation, "Reserved memory; 0 if there is none."),
+    ("spec_memory_swap_limit_bytes", Stat::SwapLimit, "Swap limit; 0 if there is none."),
     ("threads", Stat::Threads, "Threads."),
+    ("threads_max", Stat::ThreadsMax, "Limit of threads; 0 if there is none."),
 ];
 
 /// As in cAdvisor, only cgroups with a CPU quota have these.
 const OF_QUOTA: &[Family<Stat>] = &[
+    ("cpu_cfs_burst_periods_total", Stat::BurstPeriods, "CPU quota periods with a burst."),
+    ("cpu_cfs_burst_seconds_total", Stat::Burst, "CPU time above the quota."),
     ("cpu_cfs_periods_total", Stat::Periods, "CPU quota periods in which the cgroup ran."),
     ("cpu_cfs_throttled_periods_total", Stat::ThrottledPeriods, "CPU quota periods with throttling."),
     ("cpu_cfs_throttled_seconds_total", Stat::Throttled, "Time for which the cgroup was throttled."),
@@ -60,6 +67,8 @@ const OF_QUOTA: &[Family<Stat>] = &[
 
 /// Selects a value of a `T`.
 type Field<T> = fn(&T) -> u64;
+/// The same for one that may be unknown.
+type OptionalField<T> = fn(&T) -> Option<u64>;
 
 const OF_BLOCK_IO: &[Family<Field<BlockIo>>] = &[
     ("fs_reads_bytes_total", |io| io.read_bytes, "Bytes read from a block device."),
@@ -71,6 +80,12 @@ const OF_BLOCK_IO: &[Family<Field<BlockIo>>] = &[
 const OF_LAYER: &[Family<Field<WritableLayer>>] = &[
     ("fs_limit_bytes", |layer| layer.capacity_bytes, "Size of the file system of the writable layer."),
     ("fs_usage_bytes", |layer| layer.used_bytes, "Size of the writable layer."),
+];
+
+const OF_PROCESSES: &[Family<OptionalField<Processes>>] = &[
+    ("file_descriptors", |processes| processes.descriptors.map(|open| open.all), "Open file descriptors."),
+    ("processes", |processes| Some(processes.count), "Processes."),
+    ("sockets", |processes| processes.descriptors.map(|open| open.sockets), "Open sockets."),
 ];
 
 const OF_INTERFACE: &[Family<Column>] = &[
@@ -127,6 +142,7 @@ pub(super) fn write(
     let mut w = Writer { out, millis: now.as_millisecond(), divisor: 1.0 };
     write_cgroups(&mut w, subjects);
     write_devices(&mut w, subjects, device_name);
+    write_processes(&mut w, subjects);
     write_specs(&mut w, subjects, now);
 }
 
@@ -166,6 +182,17 @@ fn write_devices(w: &mut Writer<'_>, subjects: &[Subject], device_name: fn(&str)
             }
         }
     }
+    w.family("blkio_device_usage_total", "Bytes read from or written to a block device.");
+    for s in subjects {
+        for io in &s.used.block_io {
+            let (major, minor) = io.device.split_once(':').unwrap_or_default();
+            for (operation, bytes) in [("Read", io.read_bytes), ("Write", io.written_bytes)] {
+                let device = names[&io.device].as_str();
+                let own = [("device", device), ("major", major), ("minor", minor), ("operation", operation)];
+                w.sample(s, &own, Some(bytes));
+            }
+        }
+    }
     for (name, value, help) in OF_LAYER {
         w.family(name, help);
         for (s, layer) in subjects.iter().filter_map(|s| Some((s, s.layer.as_ref()?))) {
@@ -177,6 +204,17 @@ fn write_devices(w: &mut Writer<'_>, subjects: &[Subject], device_name: fn(&str)
         for s in subjects {
             s.interfaces.iter().for_each(|i| w.sample(s, &[("interface", &i.name)], Some(i.get(*column))));
         }
+    }
+}
+
+fn write_processes(w: &mut Writer<'_>, subjects: &[Subject]) {
+    for (name, value, help) in OF_PROCESSES {
+        w.family(name, help);
+        subjects.iter().for_each(|s| w.sample(s, &[], s.processes.as_ref().and_then(value)));
+    }
+    w.family("ulimits_soft", "Soft limit of the container's first process; -1 if there is none.");
+    for (s, limit) in subjects.iter().filter_map(|s| Some((s, s.processes?.open_files_max?))) {
+        w.out.sample_of(&s.labels, &[("ulimit", "max_open_files")], limit as f64, w.millis);
     }
 }
 
@@ -226,6 +264,8 @@ mod tests {
             "fs_reads_total{id=/c,device=/dev/8:0} 1 0",
             "fs_writes_bytes_total{id=/c,device=/dev/8:0} 4 0",
             "fs_writes_total{id=/c,device=/dev/8:0} 3 0",
+            "blkio_device_usage_total{id=/c,device=/dev/8:0,major=8,minor=0,operation=Read} 2 0",
+            "blkio_device_usage_total{id=/c,device=/dev/8:0,major=8,minor=0,operation=Write} 4 0",
         ];
         assert_eq!(samples(Subject { used, ..Subject::default() }), expected);
     }

@@ -7,6 +7,7 @@
 //! network have no traffic of their own.
 
 mod families;
+mod processes;
 mod refresh;
 
 use std::path::Path;
@@ -45,7 +46,7 @@ pub(super) async fn serve(kubelet: &Arc<Kubelet>) -> Response<Body> {
 }
 
 fn render(kubelet: &Kubelet, pods: Vec<PodUse>, now: Timestamp) -> Exposition {
-    let mut subjects = Vec::from(of_node(kubelet, now));
+    let mut subjects = of_node(kubelet, now);
     pods.into_iter().for_each(|pod| add_pod(kubelet, pod, &mut subjects));
     let mut out = Exposition::default();
     families::write(&mut out, &subjects, now, device_name);
@@ -64,8 +65,8 @@ fn labels([container, id, image, name, namespace, pod]: [&str; 6]) -> Labels {
     ])
 }
 
-/// The whole node, and the parent cgroup of all pods.
-fn of_node(kubelet: &Kubelet, now: Timestamp) -> [Subject; 2] {
+/// The whole node, the parent cgroup of all pods, and the runtime's cgroup if that is known.
+fn of_node(kubelet: &Kubelet, now: Timestamp) -> Vec<Subject> {
     let subject =
         |id: &str, used| Subject { labels: labels(["", id, "", "", "", ""]), used, ..Subject::default() };
     // The root cgroup lacks most files on cgroup v2.
@@ -74,9 +75,15 @@ fn of_node(kubelet: &Kubelet, now: Timestamp) -> [Subject; 2] {
     used.set(Stat::Memory, Some(node.memory_usage));
     used.set(Stat::WorkingSet, Some(node.working_set));
     used.set(Stat::Rss, Some(node.rss));
+    let mut subjects = vec![Subject { interfaces: traffic::of_node(), ..subject("/", used) }];
     let pods = kubelet.cgroups.of_pods();
-    let of_pods = kubelet.gauges.round(&kubelet.cgroups).used(&pods, Detail::Full).unwrap_or_default();
-    [Subject { interfaces: traffic::of_node(), ..subject("/", used) }, subject(&pods, of_pods)]
+    // A second set of series with the same `id` would fail the scrape.
+    let runtime = kubelet.config.runtime_cgroup.as_ref().filter(|group| *group != "/" && **group != pods);
+    let mut round = kubelet.gauges.round(&kubelet.cgroups);
+    for group in std::iter::once(&pods).chain(runtime) {
+        subjects.push(subject(group, round.used(group, Detail::Full).unwrap_or_default()));
+    }
+    subjects
 }
 
 fn add_pod(kubelet: &Kubelet, mut pod: PodUse, subjects: &mut Vec<Subject>) {
@@ -98,7 +105,15 @@ fn add_pod(kubelet: &Kubelet, mut pod: PodUse, subjects: &mut Vec<Subject>) {
         let Some(used) = c.used else { continue };
         let layer = scraped.layers.get(&c.id).and_then(|(_, layer)| layer.clone());
         let named = of(&c.name, &c.group, &c.image, &c.id);
-        subjects.push(Subject { used, started_at: c.started_at, limits: c.limits, layer, ..named });
+        let processes = scraped.processes.get(&c.id).copied();
+        subjects.push(Subject {
+            used,
+            started_at: c.started_at,
+            limits: c.limits,
+            layer,
+            processes,
+            ..named
+        });
     }
 }
 

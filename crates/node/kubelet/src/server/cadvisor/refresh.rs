@@ -2,7 +2,7 @@
 //! writable layers.
 //!
 //! The runtime walks a layer to measure it. Each scrape therefore measures only a few, the longest unmeasured first,
-//! and reports the others' last sizes.
+//! and reports the others' last sizes. File descriptors are counted here too, since a container can make that slow.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -16,6 +16,7 @@ use nix::sys::stat::{major, minor};
 use serde::Deserialize;
 
 use super::super::measure::PodUse;
+use super::processes;
 use crate::kubelet::Kubelet;
 use crate::node::facts;
 use crate::pods::PodShared;
@@ -38,7 +39,10 @@ type Subject = (Arc<PodShared>, String);
 pub(super) async fn refresh(kubelet: &Arc<Kubelet>, pods: &[PodUse], now: Timestamp) {
     let Ok(refreshing) = REFRESHING.try_lock() else { return };
     let (mut sandboxes, mut layers) = (Vec::<Subject>::new(), Vec::new());
+    let mut groups = Vec::new();
     for pod in pods {
+        let containers: Vec<_> = pod.containers.iter().map(|c| (c.id.clone(), c.group.clone())).collect();
+        groups.push((pod.shared.clone(), containers));
         let mut scraped = pod.shared.scraped.lock();
         if let Some(id) = pod.sandbox.as_ref().filter(|_| !spec::host_network(&pod.pod))
             && scraped.sandbox.as_ref().is_none_or(|(known, _)| known != id)
@@ -57,10 +61,21 @@ pub(super) async fn refresh(kubelet: &Arc<Kubelet>, pods: &[PodUse], now: Timest
                 pod.scraped.lock().sandbox = Some((id, pid));
             }
         }
+        let k = kubelet.clone();
+        let counting = tokio::task::spawn_blocking(move || {
+            for (pod, containers) in groups {
+                let measure = |(id, group): (String, String)| {
+                    Some((id, processes::measure(Path::new("/proc"), &k.cgroups.process_ids(&group)?)))
+                };
+                let measured = containers.into_iter().filter_map(measure).collect();
+                pod.scraped.lock().processes = measured;
+            }
+        });
         for (pod, id) in layers {
             let layer = writable_layer(&kubelet, &id).await;
             pod.scraped.lock().layers.insert(id, (kubelet.now(), layer));
         }
+        let _ = counting.await;
         drop(refreshing);
     });
     let _ = tokio::time::timeout(WAIT, task).await;

@@ -138,6 +138,8 @@ impl Cluster {
         config.bind_address = [127, 0, 0, 1].into();
         config.run_dir = self.dir.path().join("run");
         config.cgroup_root.clone_from(&self.cgroup);
+        // The runtime is in this process, so another cgroup stands in for its own.
+        config.runtime_cgroup = Some(self.cgroup.clone());
         config.static_pod_dir = Some(self.static_pods());
         config.pod_pids_limit = POD_PIDS_MAX;
         config.cluster_dns = vec![[10, 43, 0, 10].into()];
