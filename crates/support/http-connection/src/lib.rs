@@ -6,11 +6,14 @@
 //! yield or be spawned, so that it does not block the others.
 //!
 //! [`client`] is the other side: connections to servers that are not isopod's.
+//! [`Tolerant`] and [`DrainedBody`] make a hyper server as lenient with its clients as Go and nginx are.
 
 #![warn(missing_docs)]
 
 pub mod client;
 mod held;
+mod tolerant;
+mod unread;
 
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -26,6 +29,8 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 
 pub use held::{BufferedStream, SKEW_BYTES};
+pub use tolerant::{Dialect, RawTarget, Repair, Tolerant, repair_response, restore_target};
+pub use unread::DrainedBody;
 
 /// Maximum rounds of polling the connection and its requests before yielding to other tasks.
 const ROUNDS_MAX: usize = 16;
