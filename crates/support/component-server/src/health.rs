@@ -16,6 +16,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_client::Clock;
 use isopod_connection_limits::{ConnectionLimit, Permit};
+use isopod_http_connection::Tolerant;
 use isopod_metrics::Target;
 use isopod_pki::tls::HandshakeLog;
 use rustls::ServerConfig;
@@ -123,7 +124,7 @@ impl Endpoint {
         let served = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(CLIENT_TIMEOUT)
-            .serve_connection(TokioIo::new(stream), service)
+            .serve_connection(TokioIo::new(Tolerant::http1_server(stream)), service)
             .await;
         if let Err(error) = served {
             debug!(%error, "connection closed with an error");

@@ -6,6 +6,7 @@ use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_connection_limits::ConnectionLimit;
+use isopod_http_connection::Tolerant;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ async fn accept(listener: TcpListener, handler: Handler, shutdown: CancellationT
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEAD_TIMEOUT)
-                .serve_connection(TokioIo::new(stream), service);
+                .serve_connection(TokioIo::new(Tolerant::http1_server(stream)), service);
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = permit.evicted() => {}

@@ -16,7 +16,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, Permit};
 use isopod_handover::{InFlight, Stage};
-use isopod_http_connection::{BufferedStream, Connection, Requests};
+use isopod_http_connection::{
+    BufferedStream, Connection, Dialect, DrainedBody, Requests, Tolerant, restore_target,
+};
 use isopod_pki::tls::{HandshakeLog, with_sni};
 use nix::sys::socket::{Backlog, listen};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
@@ -26,7 +28,6 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::linger::{self, Lingering, TrackedBody};
 use crate::audit::PeerAddress;
 use crate::body::{Body, BoxError};
 use crate::layers::PeerCertificates;
@@ -142,8 +143,7 @@ impl ApiServer {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let left = linger::UnreadFlag::default();
-        let stream = BufferedStream::new(Lingering::new(stream, Arc::clone(&left)));
+        let stream = BufferedStream::new(Tolerant::server(stream, Dialect::Go, limits::HEADER_BYTES_MAX));
         let closing = shutdown.child_token();
         let close = closing.clone();
         let (from, permit) = from.unzip();
@@ -152,6 +152,7 @@ impl ApiServer {
         let account = self.flow.unsent.open();
         let unsent = Arc::clone(&account);
         let service = service_fn(move |mut request: http::Request<Incoming>| {
+            restore_target(&mut request);
             let is_http2 = request.version() == http::Version::HTTP_2;
             let is_head = request.method() == http::Method::HEAD;
             // The client reconnects after a GOAWAY, which lets a load balancer choose another server.
@@ -165,7 +166,7 @@ impl ApiServer {
             if Stage::Api.is_paused() || self.termination.is_refusing() {
                 close.cancel();
             }
-            let (server, left, unsent) = (Arc::clone(&self), Arc::clone(&left), Arc::clone(&unsent));
+            let (server, unsent) = (Arc::clone(&self), Arc::clone(&unsent));
             let active = activity.begin(request.version());
             request.extensions_mut().insert(activity.clone());
             request.extensions_mut().insert(peer.clone());
@@ -174,10 +175,12 @@ impl ApiServer {
             }
             // Boxed, or a watch would keep the memory of this future.
             Box::pin(async move {
-                let request = request.map(|body| {
-                    let body = TrackedBody { body, left, has_ended: false };
-                    body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
-                });
+                // Over HTTP/1 the connection ends instead, as in Go, and the stream lingers.
+                let request = if is_http2 {
+                    DrainedBody::wrap(request, ()).map(|body| body.map_err(BoxError::from).boxed_unsync())
+                } else {
+                    request.map(|body| body.map_err(BoxError::from).boxed_unsync())
+                };
                 let hsts = server.config.strict_transport_security.clone();
                 let mut response = server.handle_on_shared_task(request).await;
                 drop(in_flight);

@@ -31,7 +31,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use isopod_connection_limits::{ConnectionLimit, Permit};
-use isopod_http_connection::{BufferedStream, Connection, Requests};
+use isopod_http_connection::{BufferedStream, Connection, Requests, Tolerant};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -175,8 +175,10 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     arrivals: Arrivals,
 ) {
-    let (requests, stream) =
-        (Requests::default(), BufferedStream::new(CountedStream(AnyAuthority::new(stream))));
+    let (requests, stream) = (
+        Requests::default(),
+        BufferedStream::new(CountedStream(Tolerant::http1_server(AnyAuthority::new(stream)))),
+    );
     let service =
         hyper::service::service_fn(move |request| answer(&context, request).map(Ok::<_, Infallible>));
     let mut builder = auto::Builder::new(requests.clone());

@@ -34,6 +34,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, KeyedLimit};
+use isopod_http_connection::{Dialect, Tolerant, restore_target};
 use isopod_metrics::Target;
 use isopod_pki::tls::HandshakeLog;
 use isopod_pki::tls::{self, Clients};
@@ -125,7 +126,8 @@ async fn connection(
             .map(|c| c.clone().into_owned())
             .collect(),
     );
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        restore_target(&mut request);
         let (kubelet, auth, chain, client) = (kubelet.clone(), auth.clone(), chain.clone(), client.clone());
         let active = client.activity.begin(request.version());
         async move {
@@ -138,6 +140,7 @@ async fn connection(
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(Some(HEAD));
+    let stream = Tolerant::server(stream, Dialect::Go, u16::MAX.into());
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let ended = tokio::select! {
