@@ -10,6 +10,7 @@ use crate::places::Limits;
 use crate::proxy::{Proxy, Routing};
 use crate::publish;
 use crate::reports::Reports;
+use crate::service_endpoints::EndpointsPublisher;
 use crate::sources::{Role, Sources, item, items};
 use crate::upstream::Balancer;
 use crate::watches::{Changes, Wake, Watcher};
@@ -82,6 +83,7 @@ fn run_as(
             has_gateway_class: false,
             reports: (role == Role::Server).then(|| Reports::new(client.clone(), &config.node_name)),
             dedicated: DedicatedServices::new(client.clone(), &config.node_name),
+            endpoints: EndpointsPublisher::new(client.clone()),
             published: None,
             served: None,
             looked: Instant::now(),
@@ -153,6 +155,7 @@ struct Controller {
     /// `None` on an agent.
     reports: Option<Reports>,
     dedicated: DedicatedServices,
+    endpoints: EndpointsPublisher,
     /// The shared sockets as they were last published.
     published: Option<BTreeMap<Socket, Vec<SocketAddr>>>,
     /// `None` while a full sync is pending, so that an incremental one is not enough.
@@ -177,6 +180,8 @@ impl Controller {
         if self.looked.elapsed() >= RESYNC {
             self.proxy.upstreams.close_idle();
             self.publish().await?;
+            self.endpoints.forget();
+            self.publish_endpoints().await?;
         }
         Ok((!self.open.is_empty()).then_some(RESYNC))
     }
@@ -247,6 +252,7 @@ impl Controller {
         if self.role == Role::Server {
             self.dedicated.sync(&dedicated, &self.open.addresses(), |key| self.sources.known(key)).await?;
         }
+        self.publish_endpoints().await?;
         // The statuses lack the addresses of sockets that have just been opened, which are all of them after a restart.
         if self.shared_sockets().keys().any(|socket| !evaluated_with.contains_key(socket)) {
             return Ok(Some(Duration::ZERO));
@@ -312,6 +318,16 @@ impl Controller {
         }
         let outcome = self.sources.follow_lookups(|| evaluate(&world, &self.sources, SystemClock.now()))?;
         Some((outcome, objects.ingresses()))
+    }
+
+    async fn publish_endpoints(&mut self) -> Result<(), kube::Error> {
+        if self.role == Role::Agent {
+            return Ok(());
+        }
+        let keys =
+            self.shared_sockets().into_keys().map(publish::service_key).chain(self.dedicated.services());
+        let services = keys.map(|key| (key.clone(), self.sources.known(&key))).collect();
+        self.endpoints.sync(services).await
     }
 
     /// Publishes the shared sockets: a server as Services and EndpointSlices, an agent on its Node.

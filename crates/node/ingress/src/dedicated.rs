@@ -121,6 +121,11 @@ impl DedicatedServices {
         Self { client, node: node.to_owned(), published: HashMap::new() }
     }
 
+    /// The Services that it publishes.
+    pub(crate) fn services(&self) -> impl Iterator<Item = ObjectKey> {
+        self.published.keys().cloned()
+    }
+
     /// Publishes the objects of these Gateways, and deletes the Services of others. `open` has the listening sockets,
     /// and `cached` a Service and its slices.
     pub(crate) async fn sync(

@@ -42,6 +42,7 @@ mod proxy;
 mod proxy_protocol;
 mod publish;
 mod reports;
+mod service_endpoints;
 mod shares;
 mod sources;
 mod standalone;

@@ -18,6 +18,7 @@ use crate::gateway_api::{self, GatewayApi, WatchedKind};
 use crate::named::NamedWatches;
 use crate::passwords::{Passwords, SecretWatch};
 use crate::publish::{is_ours, is_published_by, service_key};
+use crate::service_endpoints::is_managed;
 use crate::upstream::reach::{self, Reach};
 use crate::upstream::{Cluster, ServiceEndpoints, Upstreams};
 use crate::watches::{Watcher, Watches, resource};
@@ -191,13 +192,13 @@ impl Sources {
                 _ => is_ours || wake.has_routes.load(Ordering::Relaxed),
             }
         });
-        // Other servers delete this server's slices while they consider it down.
-        let slices = watches.follow(
-            watches.informers.get::<EndpointSlice>(),
-            move |change| matches!(change, Change::Deleted(slice) if is_published_by(slice, &node)),
-        );
-        keep_endpoints_current(&services, &slices, upstreams.clone());
         let is_server = self.role == Role::Server;
+        // Other servers delete this server's slices while they consider it down. All servers' make up the Endpoints.
+        let slices = watches.follow(watches.informers.get::<EndpointSlice>(), move |change| {
+            is_server && is_managed(&change.object().metadata)
+                || matches!(change, Change::Deleted(slice) if is_published_by(slice, &node))
+        });
+        keep_endpoints_current(&services, &slices, upstreams.clone());
         let secrets = is_server.then(|| {
             let scope = Scope::fields(&format!("type={SECRET_TYPE}"));
             watches.follow(watches.informers.scoped::<Secret>(scope), |_| true)

@@ -1,0 +1,146 @@
+//! Publishes an Endpoints object for each Service of this controller, with the addresses in its EndpointSlices.
+//!
+//! Nothing in Kubernetes derives one for a Service without a selector, and programs such as Knative read it to find a
+//! gateway. The Service owns it. All servers write the same content, so no leader election is needed.
+
+use crate::upstream::ServiceEndpoints;
+use crate::watches::resource;
+use isopod_client::ObjectKey;
+use isopod_ingress_core::{MANAGED_BY, MANAGER};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::api::{Patch, PatchParams};
+use kube::core::{DynamicObject, ObjectMeta};
+use kube::{Api, Client};
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The slices exist already.
+const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
+
+pub(crate) fn is_managed(metadata: &ObjectMeta) -> bool {
+    metadata
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(MANAGED_BY))
+        .is_some_and(|manager| manager == MANAGER)
+}
+
+/// Like upstream's controller, it lists only the Service's first IP family.
+fn endpoints(service: &Service, slices: &[Arc<EndpointSlice>]) -> Value {
+    let family = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
+    let is_listed = |slice: &&Arc<EndpointSlice>| {
+        is_managed(&slice.metadata) && family.is_none_or(|family| *family == slice.address_type)
+    };
+    let mut slices: Vec<_> = slices.iter().filter(is_listed).collect();
+    slices.sort_by_key(|slice| slice.metadata.name.clone());
+    let mut subsets: Vec<(Value, Vec<Value>)> = Vec::new();
+    for slice in slices {
+        let ports = json!(slice.ports);
+        for endpoint in slice.endpoints.iter().flatten() {
+            let address = json!({"ip": endpoint.addresses.first(), "nodeName": endpoint.node_name});
+            match subsets.iter_mut().find(|(known, _)| *known == ports) {
+                Some((_, addresses)) => addresses.push(address),
+                None => subsets.push((ports.clone(), vec![address])),
+            }
+        }
+    }
+    let subsets: Vec<_> = subsets
+        .into_iter()
+        .map(|(ports, addresses)| json!({"addresses": addresses, "ports": ports}))
+        .collect();
+    let ObjectMeta { name, uid, .. } = &service.metadata;
+    let metadata = json!({
+        "name": name,
+        "labels": {MANAGED_BY: MANAGER, SKIP_MIRROR: "true"},
+        "ownerReferences": [{"apiVersion": "v1", "kind": "Service", "name": name, "uid": uid}],
+    });
+    json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets})
+}
+
+/// Keeps the Endpoints objects current.
+pub(crate) struct EndpointsPublisher {
+    client: Client,
+    /// What was last written or found.
+    published: HashMap<ObjectKey, Value>,
+}
+
+impl EndpointsPublisher {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, published: HashMap::new() }
+    }
+
+    /// Makes the next sync read the objects again, since others may have changed them.
+    pub(crate) fn forget(&mut self) {
+        self.published.clear();
+    }
+
+    /// Publishes the objects of these Services.
+    pub(crate) async fn sync(
+        &mut self,
+        services: Vec<(ObjectKey, ServiceEndpoints)>,
+    ) -> Result<(), kube::Error> {
+        let mut before = std::mem::take(&mut self.published);
+        for (key, (service, slices)) in services {
+            let Some(service) = service.filter(|service| is_managed(&service.metadata)) else { continue };
+            let wanted = endpoints(&service, &slices);
+            if before.remove(&key).as_ref() != Some(&wanted) {
+                match self.publish(&key, &wanted).await {
+                    // A quota or a namespace that is being deleted concerns only this Service.
+                    Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
+                        tracing::warn!(service = %key, error = status.message, "failed to publish Endpoints");
+                    }
+                    published => published?,
+                }
+            }
+            self.published.insert(key, wanted);
+        }
+        Ok(())
+    }
+
+    async fn publish(&self, key: &ObjectKey, wanted: &Value) -> Result<(), kube::Error> {
+        let kind = resource("", "v1", "Endpoints", "endpoints");
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), key.namespace(), &kind);
+        let is_current = |known: DynamicObject| {
+            known.data["subsets"] == wanted["subsets"]
+                && json!(known.metadata.owner_references) == wanted["metadata"]["ownerReferences"]
+        };
+        if !api.get_opt(key.name()).await?.is_some_and(is_current) {
+            api.patch(key.name(), &PatchParams::apply(MANAGER).force(), &Patch::Apply(wanted)).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_of_the_first_family_are_merged_by_their_ports() {
+        let service =
+            json!({"metadata": {"name": "s", "uid": "u"}, "spec": {"ipFamilies": ["IPv4", "IPv6"]}});
+        let ports = |port: u16| json!([{"name": "http", "port": port, "protocol": "TCP"}]);
+        let slice = |(node, family, ip, port): (&str, &str, &str, u16)| {
+            let slice = json!({
+                "metadata": {"name": node, "labels": {MANAGED_BY: MANAGER}}, "addressType": family,
+                "endpoints": [{"addresses": [ip], "nodeName": node}], "ports": ports(port),
+            });
+            Arc::new(serde_json::from_value::<EndpointSlice>(slice).unwrap())
+        };
+        let slices = [
+            ("c", "IPv4", "10.0.0.3", 2),
+            ("b", "IPv4", "10.0.0.2", 1),
+            ("a", "IPv4", "10.0.0.1", 1),
+            ("a", "IPv6", "fd00::1", 1),
+        ];
+        let object = endpoints(&serde_json::from_value(service).unwrap(), &slices.map(slice));
+        let at = |ip: &str, node: &str| json!({"ip": ip, "nodeName": node});
+        let want = json!([
+            {"addresses": [at("10.0.0.1", "a"), at("10.0.0.2", "b")], "ports": ports(1)},
+            {"addresses": [at("10.0.0.3", "c")], "ports": ports(2)},
+        ]);
+        assert_eq!(object["subsets"], want);
+    }
+}
