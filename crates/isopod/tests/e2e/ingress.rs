@@ -17,7 +17,7 @@ pub(crate) fn answers(cluster: &Cluster, from: &Host, wanted: &str, arguments: &
         let mut curl = from.command("curl");
         curl.args(["-si", "--max-time", "3", "--resolve", &to(80), "--resolve", &to(443), "--cacert"]);
         let answer = run_ok(curl.arg(&certificate).args(arguments))?;
-        ensure!(answer.contains(wanted), "{answer}");
+        ensure!(answer.to_lowercase().contains(&wanted.to_lowercase()), "{answer}");
         Ok(())
     })
 }
@@ -51,6 +51,17 @@ pub(crate) fn serve_ingress() -> Result<(Cluster, Host)> {
     cluster.kubectl(&["wait", "ingress/web", &wanted, "--timeout=60s"])?;
     let class = cluster.kubectl(&["get", "ingress", "web", "-o", "jsonpath={.spec.ingressClassName}"])?;
     ensure!(class == "isopod", "the class is the default one: {class}");
+    until("the port's Service has Endpoints", MINUTE, || {
+        let port = cluster.kubectl(&[
+            "-n=kube-system",
+            "get",
+            "endpoints",
+            "ingress-80",
+            "-o=jsonpath={.subsets[0].ports[0].name}",
+        ])?;
+        ensure!(port == "http", "{port}");
+        Ok(())
+    })?;
     answers(&cluster, &outside, "echo-", &["http://web.example.com/"])?;
     answers(&cluster, &outside, "echo-", &["https://web.example.com/"])?;
     answers(&cluster, &outside, "HTTP/1.1 404", &["http://other.example.com/"])?;
@@ -187,4 +198,22 @@ fn an_ingress_with_access_annotations_is_not_served_to_everyone() -> Result<()> 
         ensure!(events.contains("AccessDenied") && events.contains("enable-modsecurity"), "{events}");
         Ok(())
     })
+}
+
+#[test]
+fn the_api_server_and_the_ingress_accept_raw_characters_in_a_query() -> Result<()> {
+    sandbox!();
+    let (cluster, outside) = serve_ingress()?;
+    for scheme in ["http", "https"] {
+        answers(
+            &cluster,
+            &outside,
+            "echo-",
+            &["-g", &format!("{scheme}://web.example.com/?query=up{{job=\"a\"}}>1")],
+        )?;
+    }
+    cluster.kubectl(&["label", "namespace", "default", "size=2"])?;
+    let list = cluster.kubectl(&["get", "--raw", "/api/v1/namespaces?labelSelector=size>1"])?;
+    ensure!(list.contains(r#""name":"default""#) && !list.contains("kube-system"), "{list}");
+    Ok(())
 }

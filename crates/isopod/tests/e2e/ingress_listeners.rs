@@ -82,7 +82,8 @@ pub(crate) fn curl(from: &Host, to: impl std::fmt::Display, wanted: &str, argume
         let mut curl = from.command("curl");
         curl.args(["-sSi", "--noproxy", "*", "--max-time", "3", "--connect-to", &format!("::{to}:")]);
         let finished = run(curl.args(arguments), None)?;
-        ensure!(finished.out.contains(wanted) || finished.err.contains(wanted), "{finished:?}");
+        let has = |text: &str| text.to_lowercase().contains(&wanted.to_lowercase());
+        ensure!(has(&finished.out) || has(&finished.err), "{finished:?}");
         Ok(())
     })
 }

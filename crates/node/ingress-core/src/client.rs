@@ -150,7 +150,12 @@ impl Client {
     pub fn announcement(&self) -> Vec<u8> {
         let mut lines = Vec::with_capacity(160);
         for (name, value) in self.fields() {
-            for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
+            let mut before = b'-';
+            for byte in name.as_str().bytes() {
+                lines.push(if before == b'-' { byte.to_ascii_uppercase() } else { byte });
+                before = byte;
+            }
+            for part in [&b": "[..], value.as_bytes(), b"\r\n"] {
                 lines.extend_from_slice(part);
             }
         }

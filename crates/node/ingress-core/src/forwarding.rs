@@ -11,6 +11,9 @@ use std::borrow::Cow;
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
+/// Identifies a request in the logs of the services that it passes.
+pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+
 /// Maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
@@ -85,7 +88,8 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     if protocol.as_bytes().split(|byte| *byte == b',').any(|name| is_http(name.trim_ascii())) {
         return None;
     }
-    tokens(headers).any(|token| token.eq_ignore_ascii_case(b"upgrade")).then(|| protocol.clone())
+    // As in ingress-nginx, `Connection` need not name it: some proxies replace that header.
+    (!protocol.is_empty()).then(|| protocol.clone())
 }
 
 fn tokens(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
@@ -130,6 +134,13 @@ pub fn prepare(headers: &mut HeaderMap) {
             headers.insert(COOKIE, joined);
         }
     }
+}
+
+/// The [`REQUEST_ID`] for a request without one, in nginx's format.
+#[must_use]
+pub fn request_id(random: u128) -> [u8; 32] {
+    let bytes = random.to_be_bytes();
+    std::array::from_fn(|at| b"0123456789abcdef"[usize::from((bytes[at / 2] >> (4 - at % 2 * 4)) & 15)])
 }
 
 /// The value of a `Content-Length` header: digits only.
@@ -197,6 +208,11 @@ mod tests {
     }
 
     #[test]
+    fn a_request_id_is_32_hexadecimal_digits() {
+        assert_eq!(&request_id(0xa1 << 120 | 0x2f), b"a100000000000000000000000000002f");
+    }
+
+    #[test]
     fn dot_segments_in_paths_are_detected() {
         for path in [
             "/a/../b",
@@ -252,10 +268,11 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_needs_both_headers_and_excludes_h2c() {
+    fn upgrade_needs_its_header_and_excludes_h2c() {
         let agreed = |fields| upgrade(&headers(fields)).is_some();
         assert!(agreed(&[("connection", "keep-alive, Upgrade"), ("upgrade", "websocket")]));
-        assert!(!agreed(&[("connection", "keep-alive"), ("upgrade", "websocket")]));
+        assert!(agreed(&[("connection", "keep-alive"), ("upgrade", "websocket")]));
+        assert!(!agreed(&[("connection", "upgrade"), ("upgrade", "")]));
         assert!(!agreed(&[("connection", "upgrade")]));
         assert!(!agreed(&[("connection", "upgrade, http2-settings"), ("upgrade", "websocket, H2C")]));
     }

@@ -1,7 +1,7 @@
 //! Guards keep requests for a restricted path from being served by a less specific, unrestricted rule.
 //!
-//! Rules match paths literally. With `/admin` restricted and `/` open, `/%61dmin` and `//admin` would take the open rule,
-//! and the backend would read them as `/admin`. An open regular expression such as `/(.*)/?` would take `/admin`
+//! Routes match paths literally. With `/admin` restricted and `/` open, `/%61dmin` and `/;x/admin` could take the open
+//! rule, and the backend would read them as `/admin`. An open regular expression such as `/(.*)/?` would take `/admin`
 //! itself, because it is longer. A guard matches the way nginx and backends do, erring towards too much, and adds its
 //! restriction to whichever rule takes the request. It never changes which rule that is. Unless its
 //! namespace owns the host, it applies only to the rules of that namespace.

@@ -18,6 +18,7 @@
 
 mod access;
 mod annotations;
+mod canonical_path;
 mod claims;
 mod classes;
 mod client;

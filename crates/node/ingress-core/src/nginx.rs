@@ -14,6 +14,23 @@ const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// ingress-nginx no longer reads this prefix, so it counts only where ignoring it could expose something.
 const LEGACY_PREFIX: &str = "ingress.kubernetes.io/";
 
+/// The annotations that say who is admitted. An empty one may come from a template whose variable was not set.
+const RESTRICTIONS: [&str; 7] = [
+    "allowlist-source-range",
+    "whitelist-source-range",
+    "denylist-source-range",
+    "auth-type",
+    "auth-secret",
+    "auth-url",
+    "auth-tls-secret",
+];
+
+/// Whether an annotation is empty, as Helm charts leave optional ones, and so counts as absent.
+fn is_unset(key: &str, value: &str) -> bool {
+    let name = key.strip_prefix(PREFIX).or_else(|| key.strip_prefix(LEGACY_PREFIX));
+    value.trim().is_empty() && name.is_some_and(|name| !RESTRICTIONS.contains(&name))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Unread,
@@ -51,7 +68,7 @@ pub(crate) struct Unsupported {
 
 impl<'a> Annotations<'a> {
     pub(crate) fn of(ingress: &Item<'a>) -> Self {
-        let all = ingress.meta.annotations.iter().flatten();
+        let all = ingress.meta.annotations.iter().flatten().filter(|(key, value)| !is_unset(key, value));
         let entries = all.map(|(key, value)| Entry { key, value: value.trim(), state: State::Unread });
         Self { entries: entries.collect(), problems: Vec::new() }
     }

@@ -8,6 +8,7 @@
 //! its namespace, and a request falls through only to what the owner of its host admits.
 
 use crate::access::Access;
+use crate::canonical_path::canonical;
 use crate::claims::Claim;
 use crate::guard::{Guard, Matched, Rank, normalize};
 use crate::hosts::{ANY, Distance, HostMap, Pattern};
@@ -270,9 +271,31 @@ impl Routes {
         self.lookup(head, true)
     }
 
+    /// As in nginx, an Ingress also takes other spellings of its path, unless the path as it was sent matches as much.
     fn lookup(&self, head: &Head<'_>, offloaded: bool) -> RouteLookup<'_> {
+        let sent = self.lookup_literally(head, offloaded);
+        if sent.route.is_some_and(|route| !route.one_label) {
+            return sent;
+        }
+        let Some(path) = canonical(head.path) else { return sent };
+        let mut found = self.lookup_literally(&Head { path: &path, ..*head }, offloaded);
+        let is_longer =
+            |route: &&Route| sent.route.is_none_or(|sent| route.literal_length > sent.literal_length);
+        let Some(route) = found.route.filter(|route| route.one_label).filter(is_longer) else { return sent };
+        // The backend gets the path as it was sent.
+        if matches!(route.rule.action, Action::Forward(_)) {
+            for access in sent.restrictions {
+                if !found.restrictions.iter().any(|known| Arc::ptr_eq(known, access)) {
+                    found.restrictions.push(access);
+                }
+            }
+        }
+        found
+    }
+
+    fn lookup_literally(&self, head: &Head<'_>, offloaded: bool) -> RouteLookup<'_> {
         if let Some(listener) = self.listener(head.host) {
-            return listener.lookup(head, offloaded);
+            return listener.lookup_literally(head, offloaded);
         }
         // Each guard that covers the request, and whether it also applies to the rules of other namespaces.
         let mut guards: Vec<(&Guard, bool)> = Vec::new();

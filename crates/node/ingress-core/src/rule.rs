@@ -25,7 +25,7 @@ pub struct Rule {
     pub host: Option<HeaderValue>,
     /// The rewritten path.
     pub path: Option<NewPath>,
-    /// Timeout for the complete response. If `None`, the caller's default applies until the response starts.
+    /// Timeout for the complete response; zero is none. If `None`, the caller's default applies until the response starts.
     pub request_timeout: Option<Duration>,
     /// Timeout for one backend to start its response.
     pub attempt_timeout: Option<Duration>,
@@ -33,6 +33,8 @@ pub struct Rule {
     pub timeouts: IdleTimeouts,
     /// The largest request body, in bytes; `None`: any.
     pub body_limit: Option<u64>,
+    /// Whether a request body of unknown length is read first, so that the backend gets its length.
+    pub buffers_body: bool,
     /// The CORS policy.
     pub cors: Option<Arc<Cors>>,
     /// Where copies of requests go.
@@ -61,6 +63,7 @@ impl Rule {
             attempt_timeout: None,
             timeouts: IdleTimeouts::default(),
             body_limit: None,
+            buffers_body: false,
             cors: None,
             mirrors: Vec::new(),
             retry: None,
@@ -82,6 +85,7 @@ impl Rule {
             header_names: _,
             timeouts: _,
             body_limit: _,
+            buffers_body: _,
             request,
             response,
             mirrors,

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_http_connection::{Dialect, Tolerant, restore_target};
 use isopod_ingress_core::forwarding::Client;
 use std::convert::Infallible;
 use std::io;
@@ -20,10 +21,12 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for a request head and between requests. A connection without a new request for that long is closed once its
-/// in-flight requests finish.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// in-flight requests finish. It is ingress-nginx's, and outlasts the minute for which load balancers keep a connection.
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 /// Largest request head. SSO cookies and tokens take up to 32 KiB.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of header fields in an HTTP/1 request.
+const FIELDS_MAX: usize = 1000;
 /// Maximum concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 250;
 
@@ -73,7 +76,8 @@ async fn serve_requests(
     };
     let requests = Arc::new(AtomicU64::new(0));
     let (counted, proxy, close) = (requests.clone(), proxy.clone(), stop.clone());
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        restore_target(&mut request);
         counted.fetch_add(1, Ordering::Relaxed);
         let (proxy, client, guest, close) = (proxy.clone(), client.clone(), guest.clone(), close.clone());
         async move {
@@ -89,7 +93,7 @@ async fn serve_requests(
             Ok::<_, Infallible>(response)
         }
     });
-    let builder = builder();
+    let (builder, stream) = (builder(), Tolerant::server(stream, Dialect::Nginx, HEAD_BYTES_MAX));
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let ended = tokio::select! {
@@ -122,7 +126,14 @@ async fn wait_until_idle(requests: &AtomicU64) {
 
 fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .max_headers(FIELDS_MAX)
+        .preserve_header_case(true)
+        .title_case_headers(true);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -105,6 +105,13 @@ pub(crate) struct RequestPermit {
     count: usize,
 }
 
+impl RequestPermit {
+    /// Acquires one more permit for the same request, if the client may have it.
+    pub(crate) fn another(&self) -> Option<Self> {
+        self.guest.take(1)
+    }
+}
+
 impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.guest.places.requests.give_back(&self.guest.permit, self.count);

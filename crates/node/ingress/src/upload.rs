@@ -1,25 +1,31 @@
 //! Streams request bodies to backends, within the rule's size limit, and copies them for mirrors and retries.
+//! One of unknown length can be buffered, since many CGI and WSGI servers cannot read a chunked body.
 //!
 //! Trailers are dropped, as in nginx. A backend may merge them into the headers, after those were checked.
 
 use crate::places::RequestPermit;
+use crate::proxy::timeouts::SILENCE_MAX;
 use bytes::{Bytes, BytesMut};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
+use isopod_http_connection::DrainedBody;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
+/// A body as it comes from the client. What is left of it is discarded under the permits of its request.
+pub(crate) type ClientBody = DrainedBody<Option<Arc<RequestPermit>>>;
 
 /// Frames by which a mirror may lag behind the backend. One that lags more loses the request.
 const COPIED_FRAMES_MAX: usize = 256;
-/// How long a rejected body is read.
-const LINGER: Duration = Duration::from_secs(5);
+/// The most of a body that is buffered. It is held in memory, so that clients cannot fill the node's disk.
+const BUFFERED_BYTES_MAX: usize = 32 << 20;
+/// The buffered bytes that one request permit covers.
+const PERMIT_BYTES: usize = 64 << 10;
 
 /// How far a request body is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +82,9 @@ impl BodyCopy {
 
 /// A body that is read from the client as the backend takes it.
 pub(crate) struct Streamed {
-    body: Incoming,
+    /// What was buffered, and is sent first.
+    buffered: Bytes,
+    body: ClientBody,
     progress: Arc<Progress>,
     /// The bytes that the size limit still allows.
     room: u64,
@@ -85,6 +93,10 @@ pub(crate) struct Streamed {
 
 impl Streamed {
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Stage>>> {
+        if !self.buffered.is_empty() {
+            self.progress.set(Stage::AwaitsBackend);
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.buffered)))));
+        }
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             self.progress.set(Stage::AwaitsClient);
             return Poll::Pending;
@@ -112,6 +124,28 @@ impl Streamed {
     }
 }
 
+/// Buffered bytes, and the permits that pay for their memory.
+#[derive(Default)]
+struct BufferedBytes {
+    bytes: Vec<u8>,
+    permits: Vec<RequestPermit>,
+}
+
+impl BufferedBytes {
+    /// Whether more may be read.
+    fn make_room(&mut self, place: &RequestPermit) -> bool {
+        let missing = (self.bytes.len() / PERMIT_BYTES).saturating_sub(self.permits.len());
+        self.permits.extend(std::iter::from_fn(|| place.another()).take(missing));
+        self.bytes.len() <= BUFFERED_BYTES_MAX && self.permits.len() >= self.bytes.len() / PERMIT_BYTES
+    }
+}
+
+impl AsRef<[u8]> for BufferedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 /// The body of a request.
 pub(crate) enum Upload {
     /// A body that is in memory, or none.
@@ -128,13 +162,14 @@ impl Default for Upload {
 
 impl Upload {
     /// A client's body, which fails after `limit` bytes.
-    pub(crate) fn new(body: Incoming, limit: Option<u64>, place: &Arc<RequestPermit>) -> Self {
+    pub(crate) fn new(body: ClientBody, limit: Option<u64>, place: &Arc<RequestPermit>) -> Self {
         if body.is_end_stream() {
             return Self::default();
         }
         let state = Mutex::new((Stage::AwaitsBackend, Instant::now()));
         let progress = Arc::new(Progress { state, place: place.clone() });
         Self::Streamed(Box::new(Streamed {
+            buffered: Bytes::new(),
             body,
             progress,
             room: limit.unwrap_or(u64::MAX),
@@ -159,6 +194,23 @@ impl Upload {
         Some(Self::Copied(receiver))
     }
 
+    /// Reads the body into memory as far as the limits allow. The rest is streamed. Fails with the stage that it is in.
+    pub(crate) async fn buffer(&mut self) -> Result<(), Stage> {
+        let Self::Streamed(streamed) = self else { return Ok(()) };
+        let mut buffered = BufferedBytes::default();
+        while !streamed.body.is_end_stream() {
+            if !buffered.make_room(&streamed.progress.place) {
+                streamed.buffered = Bytes::from_owner(buffered);
+                return Ok(());
+            }
+            let next = timeout(SILENCE_MAX, poll_fn(|context| streamed.poll_frame(context))).await;
+            let Some(frame) = next.map_err(|_| Stage::AwaitsClient)? else { break };
+            buffered.bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        }
+        *self = Self::Whole(Bytes::from_owner(buffered));
+        Ok(())
+    }
+
     /// Reads the body into memory.
     pub(crate) async fn load(&mut self) -> Result<(), Error> {
         let mut whole = BytesMut::new();
@@ -177,15 +229,6 @@ async fn next_frame<B: Body + Unpin>(body: &mut B) -> Option<Result<Frame<B::Dat
 /// Reads a body to its end or its first error.
 pub(crate) async fn drain(mut body: impl Body + Unpin) {
     while next_frame(&mut body).await.is_some_and(|frame| frame.is_ok()) {}
-}
-
-/// Goes on reading a rejected body for a while. Closing the connection under a client that is still sending would reset
-/// it, and the client would not see the response.
-pub(crate) fn linger(body: Incoming, place: Arc<RequestPermit>) {
-    tokio::spawn(async move {
-        let _ = timeout(LINGER, drain(body)).await;
-        drop(place);
-    });
 }
 
 impl Body for Upload {
@@ -209,9 +252,8 @@ impl Body for Upload {
             },
             Self::Streamed(streamed) => match ready!(streamed.poll_frame(context)) {
                 Some(Err(Stage::TooLarge)) => {
-                    if let Self::Streamed(rest) = std::mem::take(this) {
-                        linger(rest.body, rest.progress.place.clone());
-                    }
+                    // Starts to discard the rest.
+                    *this = Self::default();
                     Some(Err("the request body is too large".into()))
                 }
                 frame => frame.map(|frame| frame.map_err(|_| "failed to read the request body".into())),

@@ -115,7 +115,7 @@ fn dedicated_gateways_have_addresses_of_their_own() -> Result<()> {
     let serves = |gateway: &str, address: &str| {
         until(&format!("{gateway} answers at {address}"), MINUTE, || {
             let answer = run_ok(cluster.host.command("curl").args(["-si", "--max-time", "3", address]))?;
-            ensure!(answer.contains(&format!("x-gateway: {gateway}")), "{answer}");
+            ensure!(answer.contains(&format!("X-Gateway: {gateway}")), "{answer}");
             Ok(())
         })
     };

@@ -7,7 +7,7 @@ use crate::access::Access;
 use crate::error::RuleError;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
-use crate::item::{Precedence, list, text};
+use crate::item::{Kind, Precedence, list, text};
 use crate::matching::Conditions;
 use crate::policy::Retry;
 use crate::routes::{Path, Route, Routes};
@@ -101,7 +101,11 @@ impl ParsedRules {
             split.add(weight(reference), target);
         }
         let mut rule = Filters::parse(spec, backends)?.into_rule(split);
-        rule.request_timeout = duration(&spec["timeouts"], "request");
+        rule.request_timeout = match backends.kind {
+            // It has no `timeouts`, and a call carries its own deadline.
+            Kind::GrpcRoute => Some(Duration::ZERO),
+            _ => duration(&spec["timeouts"], "request"),
+        };
         rule.attempt_timeout = duration(&spec["timeouts"], "backendRequest");
         rule.retry = spec.get("retry").map(retry).transpose()?.map(Arc::new);
         Ok(rule)

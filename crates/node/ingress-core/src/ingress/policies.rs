@@ -28,6 +28,11 @@ pub(super) fn body_limit(annotations: &mut Annotations<'_>) -> Option<u64> {
     annotations.parse("proxy-body-size", "a size such as 512k, 8m or 1g", size).filter(|bytes| *bytes > 0)
 }
 
+pub(super) fn buffers_body(annotations: &mut Annotations<'_>) -> bool {
+    let is_on = |text: &str| matches!(text, "on" | "off").then_some(text == "on");
+    annotations.parse("proxy-request-buffering", "on or off", is_on).unwrap_or(true)
+}
+
 pub(super) fn timeouts(annotations: &mut Annotations<'_>) -> IdleTimeouts {
     let seconds = |text: &str| Some(Duration::from_secs(text.parse::<NonZeroU32>().ok()?.get().into()));
     let [connect, read, send] = ["proxy-connect-timeout", "proxy-read-timeout", "proxy-send-timeout"]

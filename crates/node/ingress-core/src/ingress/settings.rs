@@ -21,12 +21,11 @@ use std::sync::Arc;
 const WEIGHT_TOTAL: u32 = 100;
 
 /// Values that ask for what the proxy does anyway.
-const ALWAYS_TRUE: [(&str, &str); 6] = [
+const ALWAYS_TRUE: [(&str, &str); 5] = [
     ("affinity-mode", "persistent"),
     ("preserve-trailing-slash", "true"),
     ("proxy-buffering", "off"),
     ("proxy-http-version", "1.1"),
-    ("proxy-request-buffering", "off"),
     ("proxy-ssl-verify", "off"),
 ];
 
@@ -122,6 +121,7 @@ impl<'a> Settings<'a> {
                 },
                 timeouts: policies::timeouts(annotations),
                 body_limit: policies::body_limit(annotations),
+                buffers_body: policies::buffers_body(annotations),
                 cors: policies::cors(annotations).map(Arc::new),
                 rate_limits: policies::rate_limits(ingress, annotations),
                 ..Rule::new(Action::Fail)

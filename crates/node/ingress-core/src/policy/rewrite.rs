@@ -1,7 +1,9 @@
 //! Rewrites a path by a regular expression, like nginx's `rewrite` directive.
 //!
 //! Unlike nginx, it works on the path as received and decodes nothing, so `%2F` and `%3F` reach the backend as they are.
+//! Only a path that does not match so is rewritten in its [canonical](crate::canonical_path) spelling.
 
+use crate::canonical_path::{canonical, escape};
 use regex_automata::meta::Regex;
 use std::sync::Arc;
 
@@ -25,7 +27,12 @@ impl Rewrite {
     pub(crate) fn apply(&self, path: &str, query: Option<&str>) -> Option<String> {
         let mut captures = self.regex.create_captures();
         self.regex.captures(path, &mut captures);
-        captures.get_match()?;
+        let other = if captures.is_match() { None } else { Some(canonical(path)?) };
+        let path = other.as_deref().unwrap_or(path);
+        if other.is_some() {
+            self.regex.captures(path, &mut captures);
+            captures.get_match()?;
+        }
         let (target, query) =
             self.target.strip_suffix('?').map_or((&*self.target, query), |rest| (rest, None));
         let (mut new, mut in_query) = (String::new(), false);
@@ -39,6 +46,8 @@ impl Rewrite {
             };
             let span = captures.get_group(group as usize);
             let captured = span.and_then(|span| path.get(span.range())).unwrap_or_default();
+            let escaped = other.is_some().then(|| escape(captured));
+            let captured = escaped.as_deref().unwrap_or(captured);
             if in_query {
                 // These mean nothing in a path, and would let it add parameters.
                 new.push_str(&captured.replace('&', "%26").replace(';', "%3B").replace('+', "%2B"));
@@ -74,6 +83,7 @@ mod tests {
             ("/i?p=$2", "/app/a&admin=1", Some("q=1"), Some("/i?p=a%26admin=1&q=1")),
             ("/$2?", "/app/a", Some("q=1"), Some("/a")),
             ("https://b.com/$2", "/app/a", Some("q=1"), Some("https://b.com/a?q=1")),
+            ("/$2", "//%61pp/a%20b%2F", None, Some("/a%20b%2F")),
             ("/$2", "/apple", None, None),
         ] {
             let rewrite = Rewrite { regex: regex.clone(), target: target.to_owned() };

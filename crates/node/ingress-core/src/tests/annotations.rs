@@ -291,3 +291,42 @@ fn every_value_without_effect_gets_an_event() {
         );
     }
 }
+
+#[test]
+fn an_empty_optional_annotation_counts_as_absent() {
+    let empty = [
+        "auth-signin",
+        "auth-method",
+        "auth-realm",
+        "auth-snippet",
+        "satisfy",
+        "enable-modsecurity",
+        "limit-connections",
+    ];
+    let objects = annotated(&empty.map(|name| (name, " ")));
+    objects.check(&[("a.com/app", "web")]);
+    assert_eq!(objects.outcome().warnings, []);
+    annotated(&[("auth-url", "http://auth/"), ("auth-signin", ""), ("satisfy", "")])
+        .check(&[("a.com/app", "ask")]);
+    for name in ["auth-type", "auth-tls-secret", "denylist-source-range"] {
+        annotated(&[(name, "")]).check(&[("a.com/app", "403")]);
+    }
+}
+
+#[test]
+fn an_ingress_takes_other_spellings_of_its_path() {
+    let mut objects = class();
+    objects.ingress(
+        "web",
+        &[
+            "Prefix a.com/ rest",
+            "Prefix a.com/api/v1 web",
+            "Prefix a.com/a%20b web",
+            "Exact b.com/\u{e9} web",
+        ],
+    );
+    for request in ["a.com//api/v1", "a.com/api//v1/x", "a.com/%61pi/v1", "a.com/a%20b", "b.com/%C3%A9"] {
+        objects.check(&[(request, "web")]);
+    }
+    objects.check(&[("a.com/api%2Fv1", "rest"), ("a.com/%2561pi/v1", "rest")]);
+}

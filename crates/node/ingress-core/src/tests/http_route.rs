@@ -53,6 +53,19 @@ fn http_and_grpc_route_matches_select_the_backend() {
 }
 
 #[test]
+fn only_a_grpc_route_turns_the_default_timeout_off() {
+    for (kind, want) in [("HTTPRoute", None), ("GRPCRoute", Some(std::time::Duration::ZERO))] {
+        let mut objects = gateway(json!({}));
+        objects.add(kind, "r", route(&["a.com"], json!([{"backendRefs": to("rest")}])));
+        let (table, _) = objects.evaluate();
+        let headers = HeaderMap::new();
+        let head =
+            Head { host: "a.com", path: "/p.S/M", query: None, method: &Method::POST, headers: &headers };
+        assert_eq!(table.plain[&80.into()].find(&head).route.unwrap().rule.request_timeout, want, "{kind}");
+    }
+}
+
+#[test]
 fn route_filters_apply_and_invalid_rules_return_500() {
     let mut objects = gateway(json!({}));
     let redirect =

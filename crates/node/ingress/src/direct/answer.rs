@@ -1,15 +1,13 @@
 //! Parses a response head and determines the framing of its body (RFC 9112, section 6.3).
 
 use super::request::push_field;
+use crate::connection::FIELDS_MAX;
 use isopod_client::{Clock, SystemClock};
 use isopod_ingress_core::forwarding::content_length;
 use jiff::fmt::rfc2822::DateTimePrinter;
 use std::cell::RefCell;
 use std::io::Write;
 use std::mem::MaybeUninit;
-
-/// Maximum number of header fields, the same as hyper's.
-const FIELDS_MAX: usize = 100;
 
 /// How a body is delimited.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -115,8 +113,8 @@ fn answer(
     };
     // Chunked encoding overrides Content-Length.
     match length.filter(|_| !is_chunked && status != 204) {
-        Some(bytes) => _ = write!(output, "content-length: {bytes}\r\n"),
-        None if !is_bodiless => output.extend_from_slice(b"transfer-encoding: chunked\r\n"),
+        Some(bytes) => _ = write!(output, "Content-Length: {bytes}\r\n"),
+        None if !is_bodiless => output.extend_from_slice(b"Transfer-Encoding: chunked\r\n"),
         None => {}
     }
     end(output, has_date, is_last);
@@ -135,7 +133,7 @@ pub(super) fn write_proxy_response(
     output: &mut Vec<u8>,
 ) {
     output.clear();
-    let _ = write!(output, "HTTP/1.1 {status}\r\ncontent-length: {}\r\n", text.len());
+    let _ = write!(output, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n", text.len());
     end(output, false, is_last);
     if !is_head {
         output.extend_from_slice(text.as_bytes());
@@ -148,7 +146,7 @@ fn end(output: &mut Vec<u8>, has_date: bool, is_last: bool) {
         push_date(output);
     }
     if is_last {
-        output.extend_from_slice(b"connection: close\r\n");
+        output.extend_from_slice(b"Connection: close\r\n");
     }
     output.extend_from_slice(b"\r\n");
 }
@@ -164,7 +162,7 @@ fn push_date(output: &mut Vec<u8>) {
             *second = now.as_second();
             *text = DateTimePrinter::new().timestamp_to_rfc9110_string(&now).unwrap_or_default();
         }
-        for part in ["date: ", text, "\r\n"] {
+        for part in ["Date: ", text, "\r\n"] {
             output.extend_from_slice(part.as_bytes());
         }
     });
@@ -179,37 +177,37 @@ mod tests {
         let mut output = Vec::new();
         let parsed = parse(head.as_bytes(), is_head, false, &mut output);
         let text = String::from_utf8(output).unwrap();
-        let lines = text.lines().skip(1).filter(|line| !line.starts_with("date: ") && !line.is_empty());
+        let lines = text.lines().skip(1).filter(|line| !line.starts_with("Date: ") && !line.is_empty());
         (parsed, lines.collect::<Vec<_>>().join(" | "))
     }
 
     #[test]
     fn response_head_determines_body_framing_and_keep_alive() {
         for (fields, is_head, body, is_kept, sent) in [
-            ("content-length: 3\r\n", false, Length::Bytes(3), true, "content-length: 3"),
-            ("content-length: 3\r\n", true, Length::Bytes(0), true, "content-length: 3"),
+            ("content-length: 3\r\n", false, Length::Bytes(3), true, "Content-Length: 3"),
+            ("content-length: 3\r\n", true, Length::Bytes(0), true, "Content-Length: 3"),
             (
                 "Content-Length: 3\r\ncontent-length: 3\r\n",
                 false,
                 Length::Bytes(3),
                 true,
-                "content-length: 3",
+                "Content-Length: 3",
             ),
-            ("transfer-encoding: Chunked\r\n", false, Length::Chunked, true, "transfer-encoding: chunked"),
+            ("transfer-encoding: Chunked\r\n", false, Length::Chunked, true, "Transfer-Encoding: chunked"),
             (
                 "content-length: 3\r\ntransfer-encoding: chunked\r\n",
                 false,
                 Length::Chunked,
                 false,
-                "transfer-encoding: chunked",
+                "Transfer-Encoding: chunked",
             ),
-            ("X-A: B\r\n", false, Length::UntilClose, false, "x-a: B | transfer-encoding: chunked"),
+            ("X-A: B\r\n", false, Length::UntilClose, false, "X-A: B | Transfer-Encoding: chunked"),
             (
                 "connection: x-hop, close\r\nx-hop: 1\r\nkeep-alive: 5\r\ncontent-length: 0\r\n",
                 false,
                 Length::Bytes(0),
                 false,
-                "content-length: 0",
+                "Content-Length: 0",
             ),
         ] {
             let head = format!("HTTP/1.1 200 OK\r\n{fields}\r\n");

@@ -16,6 +16,7 @@ mod chunks;
 mod request;
 mod watch;
 
+use crate::http_server::HEAD_TIMEOUT;
 use crate::places::ConnectionPermit;
 use crate::proxy::Proxy;
 use crate::proxy::errors::{BACKEND_TIMED_OUT, BAD_RESPONSE, ErrorResponse, NO_SERVER, UNREACHABLE};
@@ -27,6 +28,7 @@ use answer::{ParsedResponse, ResponseHead};
 use body::Body;
 use buffer::Buffer;
 use http::StatusCode;
+use isopod_http_connection::{Repair, repair_response};
 use isopod_ingress_core::forwarding::Client;
 use request::{ParsedRequest, SimpleRequest, parse_request};
 use std::future::poll_fn;
@@ -158,7 +160,7 @@ impl Session<'_> {
         let read = poll_fn(|context| {
             let read = self.input.poll_read(&mut self.stream, HEAD_BYTES_MAX, context);
             let is_left = read.is_pending()
-                && (self.watch.is_silent(SILENCE_MAX, context)
+                && (self.watch.is_silent(HEAD_TIMEOUT, context)
                     || self.input.0.is_empty() && self.watch.is_stopped());
             if is_left { Poll::Ready(Ok(0)) } else { read }
         });
@@ -254,9 +256,11 @@ impl Session<'_> {
                     }
                     ParsedResponse::Interim(bytes) => input.consume(bytes),
                     ParsedResponse::Partial if input.0.len() < ANSWER_BYTES_MAX => break,
-                    ParsedResponse::Partial | ParsedResponse::Broken => {
-                        return Err(AttemptError::Broken { is_kept: false });
-                    }
+                    ParsedResponse::Partial | ParsedResponse::Broken => match repair_response(&mut input.0) {
+                        Repair::Done => {}
+                        Repair::Incomplete if input.0.len() < ANSWER_BYTES_MAX => break,
+                        _ => return Err(AttemptError::Broken { is_kept: false }),
+                    },
                 }
             }
         }

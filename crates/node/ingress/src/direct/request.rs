@@ -8,7 +8,7 @@ use crate::proxy::timeouts::SILENCE_MAX;
 use crate::proxy::{Routing, route};
 use crate::upstream::Balancer;
 use http::{HeaderName, Method, StatusCode};
-use isopod_ingress_core::forwarding::{Client, climbs, host_name};
+use isopod_ingress_core::forwarding::{Client, climbs, host_name, request_id};
 use isopod_ingress_core::header_names::{is_plain, is_reserved};
 use isopod_ingress_core::policy::IdleTimeouts;
 use isopod_ingress_core::{Fields, Head, Target};
@@ -66,12 +66,14 @@ enum HeaderRole {
     Host,
     /// Disqualifies the request from the fast path.
     Other,
+    RequestId,
 }
 
-const HEADER_ROLES: [(&str, HeaderRole); 12] = [
+const HEADER_ROLES: [(&str, HeaderRole); 13] = [
     ("host", HeaderRole::Host),
     ("cookie", HeaderRole::Cookie),
     ("connection", HeaderRole::Connection),
+    ("x-request-id", HeaderRole::RequestId),
     ("keep-alive", HeaderRole::Hop),
     ("proxy-connection", HeaderRole::Hop),
     // `Connection: close` names it as hop-by-hop.
@@ -154,7 +156,7 @@ fn plain(
     for part in [method.as_str(), " ", target, " HTTP/1.1\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
-    let (mut host, mut is_last, mut has_cookie) = (None, false, false);
+    let (mut host, mut is_last, mut has_cookie, mut has_id) = (None, false, false, false);
     for field in request.headers.iter() {
         match header_role(field.name) {
             None if !is_plain(field.name) => return None,
@@ -167,6 +169,7 @@ fn plain(
                 is_last = true;
                 continue;
             }
+            Some(HeaderRole::RequestId) if !field.value.is_empty() => has_id = true,
             Some(HeaderRole::Hop) => continue,
             Some(_) => return None,
         }
@@ -198,7 +201,12 @@ fn plain(
         Some(client) => output.extend(client.announcement()),
         None => output.extend_from_slice(announcement),
     }
-    for part in ["x-forwarded-host: ", authority, "\r\n\r\n"] {
+    if !has_id {
+        for part in [&b"X-Request-Id: "[..], &request_id(rand::random()), b"\r\n"] {
+            output.extend_from_slice(part);
+        }
+    }
+    for part in ["X-Forwarded-Host: ", authority, "\r\n\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
     let asked = AccessLogEntry::new(&method, Some(authority), path);
@@ -212,11 +220,8 @@ fn plain(
     })
 }
 
-/// Writes a header field with its name in lower case, as in HTTP/2.
 pub(super) fn push_field(output: &mut Vec<u8>, field: &httparse::Header<'_>) {
-    let begin = output.len();
     output.extend_from_slice(field.name.as_bytes());
-    output[begin..].make_ascii_lowercase();
     output.extend_from_slice(b": ");
     output.extend_from_slice(field.value);
     output.extend_from_slice(b"\r\n");

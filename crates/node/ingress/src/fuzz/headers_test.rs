@@ -80,7 +80,10 @@ fn the_connection_header_cannot_remove_what_the_proxy_sets() {
         format!("GET / HTTP/1.1\r\nhost: a.com\r\nconnection: host, {}\r\n\r\n", RESERVED.join(", "));
     let headers = send(Setup::default(), request.as_bytes()).served.remove(0).headers;
     let values: Vec<_> = headers.iter().map(|(_, value)| value.to_str().unwrap()).collect();
-    assert_eq!(values, ["a.com", "192.0.2.7", "a.com", "80", "http", "http", "192.0.2.7", "http"]);
+    assert_eq!(
+        values,
+        ["a.com", "192.0.2.7", "a.com", "80", "http", "http", "192.0.2.7", "generated", "http"]
+    );
 }
 
 #[test]

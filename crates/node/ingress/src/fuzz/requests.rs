@@ -8,6 +8,7 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use isopod_http_connection::Tolerant;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -61,8 +62,9 @@ fn recorder(log: Arc<Mutex<Vec<Received>>>) -> Backend {
                 hyper::Result::Ok(Response::new(String::new()))
             }
         });
-        let connection =
-            http1::Builder::new().max_headers(128).serve_connection(TokioIo::new(stream), service);
+        let connection = http1::Builder::new()
+            .max_headers(128)
+            .serve_connection(TokioIo::new(Tolerant::http1_server(stream)), service);
         Box::pin(async move {
             let _ = connection.await;
         })
@@ -94,6 +96,14 @@ pub(super) fn send(setup: Setup<'_>, input: &[u8]) -> Outcome {
         "{count} responses: {served:#?}"
     );
     served.truncate(count);
+    // Generated ones are random.
+    for (_, id) in
+        served.iter_mut().flat_map(|request| &mut request.headers).filter(|(name, _)| name == "x-request-id")
+    {
+        if id.len() == 32 {
+            *id = HeaderValue::from_static("generated");
+        }
+    }
     Outcome { served, refusal }
 }
 
@@ -154,6 +164,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         "POST /b HTTP/1.1\r\nhost: a.com\r\ncontent-length: 3\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
         "GET / HTTP/1.1\r\nhost: a.com\r\nconnection: upgrade\r\nupgrade: websocket\r\nte: trailers\r\n\r\n",
         "GET / HTTP/1.1\r\nhost: a.com\r\nconnection: close\r\nclose: 1\r\n\r\n",
+        "GET  /`?a=\"<\"  HTTP/1.2\r\nhost: a.com\r\nNoColon\r\na@b: 1\r\nX-Request-ID:\r\n\r\n",
         "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
     ];
     let seed = |(request, form): (&str, u8)| {

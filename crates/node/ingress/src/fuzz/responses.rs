@@ -70,7 +70,12 @@ fn take_response(rest: &mut &[u8], is_head: bool) -> Option<Received> {
     *rest = &input[length..];
     let status = response.code?;
     let values = |name: &str| -> Vec<&[u8]> {
-        response.headers.iter().filter(|field| field.name == name).map(|field| field.value).collect()
+        response
+            .headers
+            .iter()
+            .filter(|field| field.name.eq_ignore_ascii_case(name))
+            .map(|field| field.value)
+            .collect()
     };
     let body = match (&values("content-length")[..], &values("transfer-encoding")[..]) {
         _ if is_head || matches!(status, 204 | 304) => Some(Vec::new()),
@@ -81,9 +86,12 @@ fn take_response(rest: &mut &[u8], is_head: bool) -> Option<Received> {
         ([], [b"chunked"]) => take_chunks(rest),
         _ => panic!("the response has not exactly one length: {}", input.escape_ascii()),
     };
-    let compared = response.headers.iter().filter(|field| !NOT_COMPARED.contains(&field.name));
+    let compared =
+        response.headers.iter().filter(|field| !NOT_COMPARED.contains(&&*field.name.to_lowercase()));
     let mut headers: Vec<_> = compared
-        .map(|field| (field.name.to_owned(), HeaderValue::from_bytes(field.value).expect("a header value")))
+        .map(|field| {
+            (field.name.to_lowercase(), HeaderValue::from_bytes(field.value).expect("a header value"))
+        })
         .collect();
     headers.sort_by(|one, other| one.0.cmp(&other.0));
     Some(Received { status, headers, body })
@@ -136,6 +144,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         "HTTP/1.1 500 X\nconnection: close, x-hop\nx-hop: 1\nkeep-alive: 5\nte: trailers\nupgrade: x\n\nuntil the end",
         "HTTP/1.1 103 Early Hints\r\nlink: x\r\n\r\nHTTP/1.1 304 Not Modified\r\ncontent-length: 9\r\n\r\n",
         "HTTP/1.1 204 No Content\r\n\r\nHTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\na",
+        "HTTP/2.0  200OK\r\nNoColon\r\na@b: 1\r\nc: \x01\r\r\ntransfer-encoding: identity\r\n\r\nabc",
         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n",
     ];
     responses

@@ -44,7 +44,7 @@ pub(super) async fn check(
     upstreams: &Upstreams,
     cookies: &mut AuthCookies,
 ) -> Result<Option<Response<ResponseBody>>, ErrorResponse> {
-    let (question, signin, service) = {
+    let (mut question, signin, service) = {
         let Parts { uri, headers, method, .. } = &*request;
         let (host, _) = forwarding::host(uri, headers).ok_or(BAD_HOST)?;
         let head = Head { host: &host, path: uri.path(), query: uri.query(), method, headers };
@@ -57,6 +57,8 @@ pub(super) async fn check(
         let signin = auth.signin.as_ref().map(|url| url.expand(&head, https));
         (auth.request(&head, headers, https).ok_or(BAD_PATH)?, signin, service)
     };
+    // For the case of the header names.
+    question.extensions_mut().clone_from(&request.extensions);
     let timeouts = Timeouts::default();
     let exchange = Exchange::new(&service, &timeouts).await;
     let (answer, _) =

@@ -49,6 +49,7 @@ pub(super) fn with_body(request: &Request<Upload>, body: Upload) -> Request<Uplo
     copy.method_mut().clone_from(request.method());
     copy.uri_mut().clone_from(request.uri());
     copy.headers_mut().clone_from(request.headers());
+    copy.extensions_mut().clone_from(request.extensions());
     copy
 }
 

@@ -19,22 +19,23 @@ use crate::metrics::{self, AccessLogEntry};
 use crate::neighbours::Neighbours;
 use crate::passwords::Passwords;
 use crate::places::{ConnectionPermit, Limits, Permits, RequestPermit};
-use crate::upload::{Upload, linger};
+use crate::upload::{ClientBody, Stage, Upload};
 use crate::upstream::{Balancer, Upstreams};
 use crate::workers::Workers;
 use arc_swap::ArcSwap;
 use auth::AuthCookies;
 use errors::{
-    BAD_RESPONSE, ErrorResponse, OVERLOADED, RATE_LIMITED, TOO_LARGE, challenge, error_response, redirect,
+    BAD_BODY, BAD_RESPONSE, ErrorResponse, NO_BODY, OVERLOADED, RATE_LIMITED, TOO_LARGE, challenge,
+    error_response, redirect,
 };
 use exchange::{Exchange, Pinned};
-use http::Version;
-use http::header::{AUTHORIZATION, EXPECT, HOST, SET_COOKIE};
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, SET_COOKIE};
 use http::request::Parts;
+use http::{HeaderValue, Version};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response, StatusCode};
 use isopod_client::{Clock, SystemClock};
-use isopod_ingress_core::forwarding::{self, Client};
+use isopod_ingress_core::forwarding::{self, Client, REQUEST_ID, request_id};
 use isopod_ingress_core::header_names;
 use isopod_ingress_core::policy::{CorsAnswer, Session};
 use isopod_ingress_core::{Pages, Table};
@@ -122,7 +123,9 @@ impl Proxy {
     ) -> Response<ResponseBody> {
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         let asked = AccessLogEntry::new(request.method(), host, request.uri().path());
-        let response = match guest.begin(&request) {
+        let place = guest.begin(&request);
+        let request = ClientBody::wrap(request, place.clone());
+        let response = match place {
             Some(place) => {
                 let (routing, forwarded) = (self.routing(), client.forwarded(request.headers()));
                 let client = forwarded.as_ref().unwrap_or(client);
@@ -166,7 +169,10 @@ struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    async fn handle(&mut self, request: Request<Incoming>) -> Result<Response<ResponseBody>, ErrorResponse> {
+    async fn handle(
+        &mut self,
+        request: Request<ClientBody>,
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let (mut head, body) = request.into_parts();
         let mut chosen = route::choose(&self.routing.table, &mut head, self.client)?;
         self.cors = chosen.cors().map(|cors| cors.answer(&head.method, &head.headers));
@@ -179,10 +185,6 @@ impl Handler<'_> {
             return Ok(response);
         }
         if chosen.rule.body_limit.is_some_and(|limit| body.size_hint().lower() > limit) {
-            // HTTP/2 can end a stream cleanly, and a client that expects `100 Continue` has not begun to send.
-            if head.version != Version::HTTP_2 && !head.headers.contains_key(EXPECT) {
-                linger(body, self.place.clone());
-            }
             return Err(TOO_LARGE);
         }
         if !self.proxy.rates.admit(&chosen.rule.rate_limits, self.client) {
@@ -193,6 +195,11 @@ impl Handler<'_> {
         forwarding::prepare(&mut head.headers);
         header_names::remove_untrusted(&mut head.headers, chosen.rule.header_names, self.client);
         self.client.announce(&mut head.headers);
+        if head.headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty)
+            && let Ok(id) = HeaderValue::from_bytes(&request_id(rand::random()))
+        {
+            head.headers.insert(REQUEST_ID, id);
+        }
         if let Some(refusal) = self.authenticate(&chosen, &mut head).await? {
             return Ok(refusal);
         }
@@ -238,9 +245,9 @@ impl Handler<'_> {
         let (balancer, affinity) = chosen.backend(balancers, &head.headers)?;
         let session = affinity.and_then(|affinity| affinity.session(&head.headers));
         chosen.rewrite(&mut head)?;
-        let mut request = Request::new(body);
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
-            (head.method, head.uri, head.headers);
+        head.version = Version::default();
+        // Its extensions have the case of the header names, and the raw target.
+        let mut request = Request::from_parts(head, body);
         for mirror in rule.mirrors.iter().chain(chosen.target.iter().flat_map(|target| &target.mirrors)) {
             if let Some(balancer) = balancers.get(mirror.backend).filter(|_| mirror.takes(rand::random())) {
                 self.proxy.mirrors.copy(&mut request, balancer);
@@ -252,6 +259,16 @@ impl Handler<'_> {
         exchange.pinned = affinity.zip(session).and_then(|(affinity, session)| {
             Some(Pinned { server: balancer.by_id(session.endpoint)?, may_move: affinity.change_on_failure })
         });
+        if rule.buffers_body && !exchange.http2 && request.body().size_hint().exact().is_none() {
+            Box::pin(request.body_mut().buffer()).await.map_err(|stage| match stage {
+                Stage::TooLarge => TOO_LARGE,
+                Stage::AwaitsClient => NO_BODY,
+                _ => BAD_BODY,
+            })?;
+            if let Some(length) = request.body().size_hint().exact() {
+                request.headers_mut().insert(CONTENT_LENGTH, length.into());
+            }
+        }
         // HTTP/2 has no upgrades.
         let upgrade = upgrade.filter(|_| !exchange.http2);
         if let Some(upgrade) = &upgrade {

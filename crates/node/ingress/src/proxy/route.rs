@@ -8,7 +8,7 @@ use crate::upstream::Balancer;
 use http::header::HOST;
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderName, Method, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
 use isopod_ingress_core::forwarding::{self, Client};
 use isopod_ingress_core::header_names::remove_spellings;
 use isopod_ingress_core::policy::{Affinity, Cors, ExternalAuth};
@@ -61,6 +61,9 @@ pub(super) fn choose<'t>(
     if request.uri.authority().is_some() {
         let sent = forwarding::host(&request.uri, &request.headers).and_then(|(_, sent)| sent);
         request.headers.insert(HOST, sent.ok_or(BAD_HOST)?);
+    } else if request.version == Version::HTTP_10 {
+        // It is optional there, and health checks omit it.
+        request.headers.entry(HOST).or_insert(HeaderValue::from_static(""));
     }
     let Parts { uri, headers, method, .. } = &*request;
     let (host, _) = forwarding::host(uri, headers).ok_or(BAD_HOST)?;

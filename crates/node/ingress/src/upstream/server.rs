@@ -4,12 +4,13 @@ use super::reach::LastCheck;
 use super::stream::BackendStream;
 use super::tls::TlsClient;
 use crate::body::ResponseBody;
-use crate::connection::Connection;
+use crate::connection::{Connection, RequestStream};
 use crate::upload::Upload;
 use crate::workers;
 use hyper::client::conn::http2;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use std::future::poll_fn;
@@ -36,12 +37,23 @@ pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum idle time of a connection for a request that cannot be retried. Common servers close idle connections after
 /// 5 s, possibly while the request is in flight.
 const IDLE_TIME_MAX_WITHOUT_RETRY: Duration = Duration::from_secs(4);
+/// gRPC servers close a connection that sends pings more often than every five minutes.
+const PING_INTERVAL: Duration = Duration::from_secs(330);
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn now_ms() -> u64 {
     // Never 0, which means unset.
     u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
+}
+
+/// Ends a connection whose backend has acknowledged nothing for 50 s. All HTTP/2 requests share it, and some have no
+/// timeout.
+fn detect_lost_peer(socket: &TcpStream) -> nix::Result<()> {
+    setsockopt(socket, sockopt::KeepAlive, &true)?;
+    setsockopt(socket, sockopt::TcpKeepIdle, &30)?;
+    setsockopt(socket, sockopt::TcpKeepInterval, &10)?;
+    setsockopt(socket, sockopt::TcpUserTimeout, &50_000)
 }
 
 /// A hash that is the same on every node and in every release, since clients keep it in cookies.
@@ -71,7 +83,7 @@ impl Protocol {
 
 /// A connection that is ready for a request.
 pub(crate) enum Link {
-    Http1 { connection: Box<Connection>, is_kept: bool },
+    Http1 { stream: BackendStream, is_kept: bool },
     Http2(http2::SendRequest<Upload>),
 }
 
@@ -143,6 +155,9 @@ impl Server {
             let socket =
                 timeout(limit.unwrap_or(CONNECT_TIMEOUT), TcpStream::connect(self.address)).await??;
             let _ = socket.set_nodelay(true);
+            if matches!(protocol, Protocol::Http2) {
+                let _ = detect_lost_peer(&socket);
+            }
             let Some(tls) = &self.tls else { return io::Result::Ok(BackendStream::Plain(socket)) };
             // Boxed, since the state of a handshake is larger than all the rest of a request.
             let handshake = Box::pin(tls.connect(socket, protocol.alpn()));
@@ -205,7 +220,7 @@ impl Server {
                 Some(stream) => (stream, true),
                 None => (self.connect(Protocol::Http1, limit).await?, false),
             };
-        Some(Link::Http1 { connection: Connection::open(stream, is_kept).await.ok()?, is_kept })
+        Some(Link::Http1 { stream, is_kept })
     }
 
     /// The connection that all HTTP/2 requests share.
@@ -220,7 +235,7 @@ impl Server {
             .timer(TokioTimer::new())
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
-            .keep_alive_interval(Duration::from_secs(30));
+            .keep_alive_interval(PING_INTERVAL);
         let (sender, driver) = builder.handshake(TokioIo::new(stream)).await.ok()?;
         // The task ends when the last sender is dropped.
         tokio::spawn(driver);
@@ -235,7 +250,11 @@ impl Server {
         request: Request<Upload>,
     ) -> Result<Response<ResponseBody>, Failure> {
         match link {
-            Link::Http1 { mut connection, is_kept } => {
+            Link::Http1 { stream, is_kept } => {
+                let stream = RequestStream::new(stream, is_kept, &request);
+                let Ok(mut connection) = Connection::open(stream).await else {
+                    return Err(Failure { request: Some(Box::new(request)), is_kept: false });
+                };
                 let response =
                     connection.send(request).await.map_err(|request| Failure { request, is_kept })?;
                 let mut response = response.map(|body| ResponseBody::http1(body, connection, self.clone()));

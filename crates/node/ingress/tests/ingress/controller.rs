@@ -327,7 +327,7 @@ async fn access_annotations_are_enforced_or_deny() {
     put_users("# staff\nada:{PLAIN}first:Ada\nbob:$6$salt$checksum\n");
     becomes("the login", || async { ask(&["-u", "ada:first"]).await.ends_with("one") }).await;
     has_event("has users who cannot log in").await;
-    assert!(ask(&[]).await.contains(r#"www-authenticate: Basic realm="Staff""#));
+    assert!(ask(&[]).await.contains(r#"Www-Authenticate: Basic realm="Staff""#));
     for wrong in ["ada:second", "ada:", "eve:first", "bob:$6$salt$checksum"] {
         assert_eq!(status(&["-u", wrong]).await, "401", "{wrong}");
     }

@@ -1,5 +1,6 @@
 //! Tests of the fast path and of its fallback to hyper.
 
+use super::site::header;
 use super::{head, ok, plain, server};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +12,7 @@ const GET: &str = "GET / HTTP/1.1\r\nhost: a.com\r\n\r\n";
 /// Reads an answer that tells its length.
 async fn answer(client: &mut BufReader<TcpStream>) -> String {
     let head = head(client).await.expect("an answer");
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).expect("its length");
+    let length = header(&head, "content-length").expect("its length");
     let mut body = vec![0; length.parse().unwrap()];
     client.read_exact(&mut body).await.unwrap();
     String::from_utf8(body).unwrap()
@@ -92,7 +93,7 @@ async fn close_delimited_response_keeps_the_client_connection_open() {
     let mut client = BufReader::new(TcpStream::connect(proxy.at).await.unwrap());
     for _ in 0..2 {
         client.write_all(GET.as_bytes()).await.unwrap();
-        assert!(head(&mut client).await.unwrap().contains("transfer-encoding: chunked"));
+        assert!(head(&mut client).await.unwrap().contains("Transfer-Encoding: chunked"));
         let mut body = String::new();
         while !body.ends_with("0\r\n\r\n") {
             assert_ne!(client.read_line(&mut body).await.unwrap(), 0, "{body:?}");

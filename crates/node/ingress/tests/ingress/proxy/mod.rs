@@ -2,10 +2,13 @@
 
 mod abuse;
 mod annotations;
+mod compat;
 mod direct;
 mod filters;
 mod headers;
 mod site;
+mod sloppy;
+mod uploads;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_ingress::{Limits, StandaloneProxy, StubLookup, bare};
@@ -121,19 +124,21 @@ async fn backend_gets_forwarded_headers_and_no_hop_by_hop_headers() {
     let (_, seen) = answer.split_once("\r\n\r\n").unwrap();
     let mut lines: Vec<&str> = seen.trim_end().lines().collect();
     lines[1..].sort_unstable();
+    let id = lines.remove(9).strip_prefix("X-Request-Id: ").unwrap();
+    assert!(id.len() == 32 && u128::from_str_radix(id, 16).is_ok(), "{id}");
     assert_eq!(
         lines,
         [
             "GET /x?y=1 HTTP/1.1",
-            "accept: text/plain",
-            "host: A.com:80",
-            "x-forwarded-for: 127.0.0.1",
-            "x-forwarded-host: A.com:80",
-            "x-forwarded-port: 80",
-            "x-forwarded-proto: http",
-            "x-forwarded-scheme: http",
-            "x-real-ip: 127.0.0.1",
-            "x-scheme: http",
+            "Accept: text/plain",
+            "Host: A.com:80",
+            "X-Forwarded-For: 127.0.0.1",
+            "X-Forwarded-Host: A.com:80",
+            "X-Forwarded-Port: 80",
+            "X-Forwarded-Proto: http",
+            "X-Forwarded-Scheme: http",
+            "X-Real-Ip: 127.0.0.1",
+            "X-Scheme: http",
         ]
     );
 }
@@ -184,7 +189,7 @@ async fn request_with_conflicting_lengths_cannot_smuggle_another() {
     assert_eq!(answer.matches("HTTP/1.1").count(), 1, "{answer}");
     let heads = heads.lock().unwrap();
     assert!(
-        heads.iter().all(|head| !head.contains("hidden") && !head.contains("content-length")),
+        heads.iter().all(|head| !head.contains("hidden") && site::header(head, "content-length").is_none()),
         "{heads:?}"
     );
 }
@@ -269,9 +274,11 @@ async fn filters_rewrite_the_url_and_modify_request_and_response_headers() {
     let proxy = proxy("HTTPRoute", rule, &[server(ok).await]).await;
     let request = "GET /api/x?q HTTP/1.1\r\nhost: a.com\r\nx-old: 1\r\nconnection: close\r\n\r\n";
     let answer = ask(&proxy, request.as_bytes()).await;
-    assert!(answer.contains("x-answer: 2") && answer.contains("GET /v2/x?q HTTP/1.1"), "{answer}");
+    assert!(answer.contains("X-Answer: 2") && answer.contains("GET /v2/x?q HTTP/1.1"), "{answer}");
     assert!(
-        answer.contains("host: inner") && answer.contains("x-new: 1") && !answer.contains("x-old"),
+        answer.contains("host: inner")
+            && answer.contains("X-New: 1")
+            && !answer.to_lowercase().contains("x-old"),
         "{answer}"
     );
 }
@@ -355,7 +362,7 @@ async fn backend_connections_are_reused() {
     for _ in 0..5 {
         assert!(get(&proxy, "/").await.ends_with("answer"));
         let answer = ask(&proxy, b"HEAD / HTTP/1.1\r\nhost: a.com\r\nconnection: close\r\n\r\n").await;
-        assert!(answer.contains("content-length: 9"), "{answer}");
+        assert!(site::header(&answer, "content-length") == Some("9"), "{answer}");
     }
     assert_eq!(accepted.load(Ordering::SeqCst), 1);
 }

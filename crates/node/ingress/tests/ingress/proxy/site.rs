@@ -94,7 +94,7 @@ async fn start(ingresses: &[Object], routes: &[Object], services: Vec<Backend>) 
 /// The head and the decoded body of a request. `None` if it is incomplete.
 async fn request(stream: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
     let mut message = head(stream).await?;
-    let is_chunked = message.contains("transfer-encoding: chunked");
+    let is_chunked = header(&message, "transfer-encoding") == Some("chunked");
     let mut length = header(&message, "content-length").map_or(0, |length| length.parse().unwrap());
     loop {
         if is_chunked {
@@ -180,7 +180,9 @@ pub(crate) fn status(response: &str) -> &str {
 
 pub(crate) fn header<'m>(message: &'m str, name: &str) -> Option<&'m str> {
     let mut lines = message.lines().take_while(|line| !line.is_empty());
-    lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    let found =
+        lines.find_map(|line| line.split_once(": ").filter(|(found, _)| found.eq_ignore_ascii_case(name)));
+    found.map(|(_, value)| value)
 }
 
 pub(crate) fn body(message: &str) -> &str {
