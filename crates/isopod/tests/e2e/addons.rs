@@ -52,7 +52,11 @@ pub(crate) fn wait_for_status(cluster: &Cluster, want: &str) -> Result<()> {
     })
 }
 
-fn wait_for_output(cluster: &Cluster, arguments: &str, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
+pub(crate) fn wait_for_output(
+    cluster: &Cluster,
+    arguments: &str,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<()> {
     until(arguments, MINUTE, || {
         let output = cluster.kubectl(&arguments.split(' ').collect::<Vec<_>>())?;
         ensure!(is_wanted(&output), "{output}\n{}", cluster.log_tail());
@@ -155,4 +159,46 @@ fn a_shared_object_is_deleted_when_the_last_server_drops_it() -> Result<()> {
     wait_for_maps(&cluster, "both")?;
     fs::remove_file(second.join("b.yaml"))?;
     wait_for_maps(&cluster, "")
+}
+
+#[test]
+fn the_file_wins_over_defaults_and_immutable_fields_unless_it_is_skipped() -> Result<()> {
+    sandbox!();
+    let mut cluster = control_plane(&[])?;
+    let addons = cluster.data_dir().join("addons");
+    fs::create_dir_all(&addons)?;
+    let write = |strategy: &str, image: &str| {
+        let pod =
+            format!("containers: [{{name: c, image: {image}, env: [{{name: A, value: a}}, {{name: A}}]}}]");
+        let text = format!(
+            "{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: a}}, spec: {{strategy: {{{strategy}}}, \
+             selector: {{matchLabels: {{a: b}}}}, template: {{metadata: {{labels: {{a: b}}}}, spec: {{{pod}}}}}}}}}\n---\n\
+             {{apiVersion: batch/v1, kind: Job, metadata: {{name: a}}, \
+             spec: {{template: {{spec: {{restartPolicy: Never, {pod}}}}}}}}}\n"
+        );
+        fs::write(addons.join("a.yaml"), text)
+    };
+    let show = "get deployments,jobs -o jsonpath={.items[0].spec.strategy.type},{.items[0].spec.replicas},\
+                {.items[*].spec.template.spec.containers[0].image}";
+    write("", "one")?;
+    cluster.launch()?;
+    wait_for_status(&cluster, "1 of 1 files applied")?;
+    cluster.kubectl(&["scale", "deployment", "a", "--replicas=0"])?;
+    write("type: Recreate", "two")?;
+    wait_for_output(&cluster, show, |found| found == "Recreate,0,two two")?;
+
+    // An invalid Job does not replace the old one.
+    write("type: Recreate", "''")?;
+    wait_for_status(&cluster, "0 of 1 files applied")?;
+    fs::write(addons.join("a.yaml.skip"), "")?;
+    write("", "three")?;
+    fs::write(addons.join("b.yaml"), config_map("b"))?;
+    wait_for_maps(&cluster, "b")?;
+    fs::remove_file(addons.join("b.yaml"))?;
+    wait_for_maps(&cluster, "")?;
+    wait_for_output(&cluster, show, |found| found == "Recreate,0,two two")?;
+
+    // The objects are still this server's.
+    fs::remove_file(addons.join("a.yaml"))?;
+    wait_for_output(&cluster, "get deployments,jobs -o name", str::is_empty)
 }

@@ -1,7 +1,7 @@
 //! `isopod envtest`: its directory, used as controller-runtime's envtest uses it.
 
 #[path = "../../benches/envtest/plane.rs"]
-mod plane;
+pub(crate) mod plane;
 
 use crate::binary;
 use anyhow::{Result, ensure};

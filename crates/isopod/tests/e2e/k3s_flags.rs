@@ -1,9 +1,9 @@
 //! A server and an agent that are started as k3s's are.
 
-use crate::addons::wait_for_status;
+use crate::addons::{wait_for_output, wait_for_status};
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run};
+use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run, until};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
@@ -105,7 +105,7 @@ fn a_shared_secret_lasts_until_it_is_replaced() -> Result<()> {
         cluster.terminate()?;
         cluster.add_flag(flag);
         cluster.launch()?;
-        isopod_testkit::until("the tokens are stored", MINUTE, || {
+        until("the tokens are stored", MINUTE, || {
             let list = cluster.isopod(&["token"], &["list"])?;
             ensure!(list.matches("never").count() == count && !list.contains(gone), "{list}");
             Ok(list)
@@ -115,4 +115,50 @@ fn a_shared_secret_lasts_until_it_is_replaced() -> Result<()> {
     let first = first.lines().nth(1).unwrap_or_default();
     ensure!(restart("--agent-token=a secret for agents alone", 2, "servers")?.contains(first));
     restart("--token=the second secret of this cluster", 2, first).map(drop)
+}
+
+#[test]
+fn flags_of_the_standalone_components_take_effect_in_a_server() -> Result<()> {
+    sandbox!();
+    let flags = [
+        "--disable-agent",
+        "--kube-apiserver-arg=external-hostname=api.example",
+        "--kube-controller-manager-arg=node-cidr-mask-size=22",
+        "--kube-controller-manager-arg=leader-elect-lease-duration=60s",
+        "--kube-controller-manager-arg=bind-address=0.0.0.0",
+        "--kube-scheduler-arg=secure-port=7259",
+        "--etcd-arg=listen-metrics-urls=http://127.0.0.1:2381",
+    ];
+    let cluster = Cluster::start(binary(), &ClusterOptions { flags: flags.map(String::from).into() })?;
+    cluster.apply("{apiVersion: v1, kind: Node, metadata: {name: far}}")?;
+    cluster.kubectl(&["create", "deployment", "web", "--image=web"])?;
+    for (line, want) in [
+        ("get --raw /api", "api.example:6443"),
+        ("get node far -o jsonpath={.spec.podCIDR}", "/22"),
+        ("-n kube-system get lease kube-controller-manager -o jsonpath={.spec.leaseDurationSeconds}", "60"),
+        ("get replicasets -o name", "web-"),
+    ] {
+        wait_for_output(&cluster, line, |found| found.contains(want))?;
+    }
+    let graph = format!(
+        "https://{}:10257/debug/controllers/garbage-collector-controller/graph",
+        cluster.host.address
+    );
+    let admin = ["crt", "key"].map(|extension| cluster.data_dir().join(format!("pki/admin.{extension}")));
+    for (url, want) in [
+        (graph.as_str(), "ReplicaSet.v1.apps/web-"),
+        ("https://127.0.0.1:7259/metrics", "\nscheduler_"),
+        ("http://127.0.0.1:2381/metrics", "\netcd_server_"),
+    ] {
+        until(url, MINUTE, || {
+            let mut curl = cluster.host.command("curl");
+            curl.args(["-sk", "--noproxy", "*", url, "--cert"]).arg(&admin[0]).arg("--key").arg(&admin[1]);
+            let page = run(&mut curl, None)?;
+            ensure!(page.out.contains(want), "{page:?}");
+            Ok(())
+        })?;
+    }
+    let anonymous = run(cluster.host.command("curl").args(["-sk", "--noproxy", "*", &graph]), None)?;
+    ensure!(anonymous.ok && !anonymous.out.contains("digraph"), "{anonymous:?}");
+    Ok(())
 }

@@ -22,6 +22,7 @@ mod control_plane;
 mod csi;
 mod custom_resources;
 mod database;
+mod deletions;
 mod devices;
 mod diagnosis;
 mod dns;

@@ -241,4 +241,14 @@ mod tests {
             crate::plan::describe(&reconcile(&finished, &node(), &mut None, at(1))).contains("delete pods/p")
         );
     }
+
+    #[test]
+    fn a_pod_that_is_deleted_before_its_eviction_cancels_it() {
+        let at = |seconds| plus_seconds(Timestamp::UNIX_EPOCH, seconds);
+        let show = |now| crate::plan::describe(&pod_deleted("d", "p", "u".into(), at(300), at(now)));
+        assert_eq!(
+            [show(100), show(300)],
+            ["event TaintManagerEviction Cancelling deletion of Pod d/p\n", ""]
+        );
+    }
 }

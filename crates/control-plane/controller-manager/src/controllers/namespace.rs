@@ -192,3 +192,38 @@ async fn clear(
     cleared.remaining = Some((served.resource.clone(), left.len()));
     cleared
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_resource_that_cannot_be_listed_is_deleted_as_a_collection() {
+        let requests: Arc<Mutex<Vec<String>>> = Arc::default();
+        let seen = requests.clone();
+        let server = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            seen.lock().push(format!("{} {}", request.method(), request.uri().path()));
+            let response = http::Response::new(kube::client::Body::from(b"{}".to_vec()));
+            std::future::ready(Ok::<_, std::convert::Infallible>(response))
+        });
+        let executor = Executor::new(kube::Client::new(server, "default"), "namespace-controller");
+        let served = ServedResource {
+            resource: Resource {
+                group: "example.com".into(),
+                version: "v1".into(),
+                plural: "parcels".into(),
+            },
+            kind: "Parcel".into(),
+            namespaced: true,
+            verbs: vec!["delete".into(), "deletecollection".into()],
+            scalable: false,
+        };
+        let result = clear("shop", &served, &executor, jiff::Timestamp::UNIX_EPOCH).await;
+        assert!(result.failure.is_none() && result.remaining.is_none());
+        assert_eq!(*requests.lock(), ["DELETE /apis/example.com/v1/namespaces/shop/parcels"]);
+    }
+}

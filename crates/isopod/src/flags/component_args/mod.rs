@@ -8,6 +8,8 @@
 //! server's.
 
 #[cfg(test)]
+mod compat;
+#[cfg(test)]
 mod tests;
 
 use super::config_file::{self, NodeCommand};

@@ -1,5 +1,6 @@
 //! Tests with other projects' manifests and programs. `make test` skips them, and `make test-compat` runs them.
 
+mod addon_edits;
 mod addons;
 mod container_view;
 mod gateway_api;

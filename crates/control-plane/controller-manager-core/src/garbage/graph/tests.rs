@@ -34,3 +34,19 @@ fn graph_does_not_leak_entries_of_removed_objects() {
     assert!(graph.is_empty() && graph.dependents.is_empty());
     assert!(graph.collections.len() <= 4, "{:?}", graph.collections);
 }
+
+#[test]
+fn the_debug_graph_has_the_objects_that_are_connected_to_the_given_ones() {
+    let mut graph = Graph::default();
+    assert_eq!(graph.dot(&[]), "strict digraph full {\n}\n");
+    for (owner, uid) in [("d", "a"), ("d", "b"), ("e", "c")] {
+        observe(&mut graph, owner, uid, true);
+    }
+    let part = graph.dot(&["a".to_owned()]);
+    assert!(part.ends_with("  // Edge definitions.\n  \"a\" -> \"d\";\n  \"b\" -> \"d\";\n}\n"), "{part}");
+    assert!(
+        part.contains("  \"d\" [\n    label=\"uid=d\\nnamespace=d\\nConfigMap.v1/owner\\nvirtual\\n\"\n"),
+        "{part}"
+    );
+    assert!(!part.contains("\"c\"") && graph.dot(&[]).contains("  \"c\" -> \"e\";\n"));
+}
