@@ -69,7 +69,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("continue tokens, snapshot keys", "form rv v"),
     (
         "query parameters, HTTP, environment",
-        "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty query realm timeout",
+        "cmd etag hash ok pretty query realm timeout",
     ),
     (
         "upstream's paths in errors",
