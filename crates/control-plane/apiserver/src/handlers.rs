@@ -69,7 +69,7 @@ impl ApiServer {
         let named = ctx.info.named_by_path;
         let fits = match verb {
             Verb::Update | Verb::Patch => named,
-            Verb::Create => !named,
+            Verb::Create => !named || resource.form.definition().is_some(),
             _ => true,
         };
         if !fits {
@@ -180,6 +180,10 @@ impl ApiServer {
         let options = WriteOptions::parse(&ctx.query, "CreateOptions", false)?;
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
+        // A custom resource may be posted to its own path, and the request was then authorized for that name.
+        if ctx.info.named_by_path && name_of(&object) != ctx.info.name {
+            return Err(Status::method_not_allowed());
+        }
         let manager = Manager::of(ctx, &options);
         let wanted = respond::response_format(ctx, resource)?;
         let write = Write { name: "", wanted, ..self.write(ctx, resource, &options, &manager) };

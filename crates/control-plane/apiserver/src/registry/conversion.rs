@@ -111,7 +111,7 @@ impl Conversion {
     async fn call_webhook(&self, review: &Value) -> Result<Value, Failure> {
         let endpoint = self.endpoint.as_ref().map_err(|error| Failure::new(error.to_string()))?;
         let objects = self.objects.upgrade().ok_or_else(|| Failure::new("the server is stopping"))?;
-        let body = review.to_json();
+        let body = isopod_api::codec::ordered::to_json(review);
         let deadline = Instant::now() + TIMEOUT;
         endpoint.post(&*objects, body.into(), deadline, ANSWER_BYTES_MAX).await
     }

@@ -194,7 +194,14 @@ impl Form {
         media: Media,
         validation: FieldValidation,
     ) -> Result<Decoded, DecodeError> {
-        self.known(codec::decode(bytes, media, &self.schema, validation)?, validation)
+        let decoded = match codec::decode(bytes, media, &self.schema, validation) {
+            // The fields that the CRD does not declare belong in the same error.
+            Err(DecodeError::Strict(warnings)) if self.custom.is_some() => {
+                Decoded { warnings, ..codec::decode(bytes, media, &self.schema, FieldValidation::Ignore)? }
+            }
+            decoded => decoded?,
+        };
+        self.known(decoded, validation)
     }
 
     /// Brings an object that was made in memory to the form that decoding gives.
@@ -223,6 +230,8 @@ impl Form {
         let Some(version) = self.definition() else { return Ok(decoded) };
         let dropped = version.prune(&mut decoded.value)?;
         if validation != FieldValidation::Ignore {
+            // Upstream finds duplicates first.
+            decoded.warnings.sort_by_key(|warning| warning.starts_with("unknown field"));
             let unknown = dropped.into_iter().map(|path| format!("unknown field {path:?}"));
             decoded.warnings.extend(unknown.take(codec::PROBLEMS_MAX));
         }

@@ -165,6 +165,12 @@ impl Write<'_> {
             map.remove("apiVersion");
             map.remove("kind");
         }
+        // An empty list resets the managers like one empty entry, but decoding would drop it.
+        if form.definition().is_none()
+            && object["metadata"]["managedFields"].as_array().is_some_and(Vec::is_empty)
+        {
+            object["metadata"]["managedFields"] = isopod_api::json!([{}]);
+        }
         let mut object =
             self.validate_patched(patch, problems, |validation| form.normalize(object, validation))?;
         if let Some(map) = object.as_object_mut() {

@@ -69,6 +69,11 @@ fn metadata(page: &Page) -> Value {
     metadata
 }
 
+/// Whether a list of objects has `metadata.continue`. That of custom resources always does, and scripts index it.
+fn has_continue(resource: &Resource, page: &Page) -> bool {
+    !page.continue_token.is_empty() || resource.form.definition().is_some()
+}
+
 /// Whether list items carry their kind. Those of custom resources do, since a client cannot infer it from a custom list
 /// kind.
 fn has_typed_items(resource: &Resource) -> bool {
@@ -90,7 +95,13 @@ impl View {
             (json!({"kind": kind, "apiVersion": version, "metadata": metadata(page)}), "items")
         };
         match &self.target {
-            Target::Object => list(&resource.form.list_kind, resource.api_version()),
+            Target::Object => {
+                let (mut list, field) = list(&resource.form.list_kind, resource.api_version());
+                if has_continue(resource, page) {
+                    list["metadata"]["continue"] = page.continue_token.as_str().into();
+                }
+                (list, field)
+            }
             Target::Metadata(version) => {
                 list("PartialObjectMetadataList", api_version("meta.k8s.io", version))
             }
@@ -166,7 +177,7 @@ impl Layout {
             r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{"resourceVersion":"{revision}""#
         );
         // A token is in base64, and so needs no escapes.
-        if !page.continue_token.is_empty() {
+        if has_continue(resource, page) {
             head += &format!(r#","continue":"{}""#, page.continue_token);
         }
         if let Some(remaining) = page.remaining {

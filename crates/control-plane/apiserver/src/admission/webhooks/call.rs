@@ -108,7 +108,7 @@ impl Hook {
         let mut sent =
             json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}")});
         sent["request"] = asked;
-        let body = sent.to_json();
+        let body = isopod_api::codec::ordered::to_json(&sent);
         *object = sent["request"]["object"].take();
         let deadline = request.deadline.min(Instant::now() + self.timeout);
         let span = self.span(request, target, phase, &uid);
