@@ -9,6 +9,9 @@ use isopod_client::{Clock as _, SystemClock};
 use isopod_pki::Pki;
 use isopod_testkit::{netns, run_ok};
 use tempfile::TempDir;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::support::Caller;
 
@@ -75,6 +78,15 @@ impl Cluster {
         etcd.args(["--listen-peer-urls", "http://127.0.0.1:2380", "--data-dir"])
             .arg(directory.path().join("etcd"));
         Cluster { _etcd: spawn(&mut etcd, &directory.path().join("etcd.log")), pki, directory }
+    }
+
+    /// Opens a connection to kube-apiserver for HTTP/1.1, as the administrator.
+    #[allow(dead_code, reason = "the comparison of responses uses it")]
+    pub(crate) async fn connect(&self) -> TlsStream<TcpStream> {
+        let (ca, admin) = (self.pki.serving_ca.certificate_pem(), &self.pki.admin);
+        let tls = TlsConnector::from(isopod_pki::tls::client_config(ca, Some(admin), &["http/1.1"]).unwrap());
+        let stream = TcpStream::connect((ADDRESS, 6443)).await.unwrap();
+        tls.connect(ADDRESS.try_into().unwrap(), stream).await.unwrap()
     }
 
     /// Starts kube-apiserver with all beta APIs and more flags, and waits until it is ready.

@@ -1,5 +1,11 @@
-//! Manifests published by other projects are accepted as upstream accepts them.
+//! Manifests published by other projects are accepted as upstream accepts them, and [`requests`] get its responses.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+mod requests;
+mod response;
+#[allow(dead_code, reason = "the takeover test uses the rest")]
+#[path = "../../takeover/upstream.rs"]
+mod upstream;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
