@@ -87,6 +87,13 @@ fn pods_run_on_the_built_in_runtime_and_are_listed_over_cri() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     check_pod_life_cycle(&cluster)?;
+    let signal = r#"{"spec": {"os": {"name": "linux"}, "containers": [{"name": "signal", "lifecycle": {"stopSignal": "SIGRTMIN+3"}}]}}"#;
+    let overrides = ["--override-type=strategic", "--overrides", signal];
+    cluster.kubectl(
+        &[&["run", "signal", "--image", BUSYBOX], &overrides[..], &["--", "sleep", "1000"]].concat(),
+    )?;
+    let reported = "--for=jsonpath={.status.containerStatuses[0].stopSignal}=SIGRTMIN+3";
+    cluster.kubectl(&["wait", reported, "pod/signal", "--timeout=60s"])?;
     // Whoever may open the socket sees what runs.
     cluster.kubectl(&["run", "seen", "--image", BUSYBOX, "--", "sleep", "1000"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/seen", "--timeout=60s"])?;

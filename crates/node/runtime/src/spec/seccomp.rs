@@ -203,6 +203,22 @@ mod tests {
     }
 
     #[test]
+    fn default_profile_refuses_only_vsock_and_crypto_sockets() {
+        let profile = default(&CapsHashSet::new(), "x86_64");
+        let rules =
+            profile["syscalls"].as_array().unwrap().iter().filter(|rule| rule["names"] == json!(["socket"]));
+        let allows = |family: u64, rule: &Value| {
+            let value = rule["args"][0]["value"].as_u64().unwrap();
+            let wanted = ["SCMP_CMP_LT", "SCMP_CMP_EQ", "SCMP_CMP_GT"]
+                [usize::from(family >= value) + usize::from(family > value)];
+            rule["args"][0]["op"] == wanted
+        };
+        let refused: Vec<u64> =
+            (0..64).filter(|family| !rules.clone().any(|rule| allows(*family, rule))).collect();
+        assert_eq!(refused, [38, 40]);
+    }
+
+    #[test]
     fn default_profile_allows_privileged_syscalls_only_by_capability() {
         let names = |profile: &Value| {
             let rules = profile["syscalls"].as_array().unwrap().clone();

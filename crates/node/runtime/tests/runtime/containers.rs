@@ -165,3 +165,14 @@ async fn sandbox_and_container_names_are_unique_until_their_removal() {
     node.runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox }).await.unwrap();
     node.runtime.run_pod_sandbox(request).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hostname_of_the_kernels_full_length_is_kept() {
+    let node = Node::new().await;
+    let hostname = "a".repeat(64);
+    let sandbox =
+        node.run_sandbox(&PodSandboxConfig { hostname: hostname.clone(), ..node.sandbox("pod") }).await;
+    let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
+    node.start(&id).await;
+    assert_eq!(node.exec(&id, "hostname").await.0.trim(), hostname);
+}
