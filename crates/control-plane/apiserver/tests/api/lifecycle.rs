@@ -1,4 +1,4 @@
-//! How a server announces itself and leaves: its identity Lease and the shutdown delay.
+//! How a server announces itself and leaves: its identity Lease, its client CAs, and the steps of a shutdown.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use std::time::Duration;
@@ -76,6 +76,41 @@ async fn a_draining_server_is_not_ready_but_serves() {
     assert_eq!((caller.get("/readyz").await.code, caller.get("/livez").await.code), (500, 200));
     leaving.stop();
     staying.stop();
+}
+
+#[tokio::test]
+async fn a_drained_server_has_ended_its_watches_and_tells_clients_to_retry() {
+    use http_body_util::BodyExt as _;
+    let config =
+        Config { shutdown_send_retry_after: true, shutdown_watch_grace: Duration::from_secs(60), ..config() };
+    let admin = std::sync::Arc::new(crate::support::AdminAuthenticator);
+    let server = server_of(config, MemoryStore::new(), |layers| layers.authenticators = vec![admin]).await;
+    let get = |uri| server.clone().handle(http::Request::get(uri).body(Default::default()).unwrap());
+    let watch = get("/api/v1/pods?watch=1").await;
+    assert_eq!(watch.status(), 200);
+    server.drain().await;
+    tokio::time::timeout(Duration::from_secs(60), watch.into_body().collect()).await.unwrap().unwrap();
+    let refused = get("/api/v1/pods").await;
+    assert!(refused.status() == 429 && refused.headers()["retry-after"] == "5");
+    assert_eq!(get("/livez").await.status(), 200);
+    assert_eq!(Caller::new(&server).get("/api/v1/pods").await.code, 200, "components in this process go on");
+    server.stop();
+}
+
+#[tokio::test]
+async fn standalone_servers_add_their_client_cas_and_others_replace_them() {
+    let store = MemoryStore::new();
+    let cas = [(); 3].map(|()| rcgen::generate_simple_self_signed(Vec::new()).unwrap().cert.pem());
+    for (own, merges, published) in [(0, true, 0..1), (1, true, 0..2), (2, false, 2..3)] {
+        let mut config = config();
+        config.authentication.client_ca = Some(isopod_pki::tls::ClientTrust::new(&cas[own]).unwrap().into());
+        config.authentication.merges_published_cas = merges;
+        let server = server_of(config, store.clone(), |_| {}).await;
+        let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+        let map = Caller::new(&server).get(path).await.body;
+        assert_eq!(map["data"]["client-ca-file"].as_str(), Some(cas[published].concat().as_str()));
+        server.stop();
+    }
 }
 
 #[tokio::test]

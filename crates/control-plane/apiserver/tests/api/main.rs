@@ -18,6 +18,7 @@ mod connections;
 mod console;
 mod contention;
 mod conversion;
+mod cors;
 mod custom_resources;
 mod definitions;
 mod discovery;
