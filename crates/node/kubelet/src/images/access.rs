@@ -99,7 +99,10 @@ impl ImageAccess {
             // A runtime also finds an image by its ID. A record without names is of an interrupted pull.
             let mut pulled = record.as_ref().is_some_and(|record| {
                 let mapping = &record.credential_mapping;
-                !names.contains(&name) || mapping.is_empty() || mapping.contains_key(&image.name())
+                let is_public = mapping.values().any(|known| known.node_pods_accessible);
+                !(is_public || names.contains(&name))
+                    || mapping.is_empty()
+                    || mapping.contains_key(&image.name())
             });
             // A pull by tag also adds a name with the digest.
             for name in names.iter().chain([&name]) {
@@ -421,6 +424,8 @@ mod tests {
         for closed in ["r.example/private:1", &by_digest, "r.example/cut:1", ID] {
             assert!(!is_open(&access, closed), "{closed}");
         }
+        access.pull(name("r.example/public:1")).unwrap().succeeded(ID, None, NOW);
+        assert!(is_open(&access, ID) && !is_open(&access, "r.example/private:1"));
         let open_to_all = |text: &str| access.open_to_all(&name(text), std::slice::from_ref(&image));
         assert_eq!(open_to_all("r.example/imported:2"), [ID]);
         assert!(open_to_all("r.example/private:2").is_empty() && open_to_all("r.example/new:1").is_empty());

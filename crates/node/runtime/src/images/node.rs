@@ -75,7 +75,8 @@ impl NodeImages {
     /// Whether the kubelet must not collect the image.
     pub(crate) fn is_pinned(&self, image: &ImageRecord) -> bool {
         // An image that lost its tags to a newer one no longer needs to be pinned.
-        self.is_shared || (image.pinned && !image.tags.is_empty())
+        let is_named = !image.tags.is_empty() || (!image.digests.is_empty() && !image.lost_tag);
+        self.is_shared || (image.pinned && is_named)
     }
 
     /// Keeps other processes from removing an image until the container that is being created has a record.
@@ -125,12 +126,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pinned_image_is_pinned_only_while_tagged() {
+    fn pinned_image_is_pinned_only_while_named() {
         let images = NodeImages { main: ImageStore::at(Path::new("/none")), saved: None, is_shared: false };
         let pinned = |tags: &[&str]| {
             let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
             images.is_pinned(&ImageRecord { tags, pinned: true, ..ImageRecord::default() })
         };
         assert_eq!([pinned(&["a:1"]), pinned(&[])], [true, false]);
+        // One that was imported under a digest never had a tag.
+        let by_digest = |lost_tag| {
+            let digests = vec!["a@sha256:0".to_owned()];
+            images.is_pinned(&ImageRecord { digests, lost_tag, pinned: true, ..ImageRecord::default() })
+        };
+        assert_eq!([by_digest(false), by_digest(true)], [true, false]);
     }
 }
