@@ -242,3 +242,47 @@ fn a_servers_flags_restrict_its_etcd_and_its_ingress() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_server_takes_what_openssl_makes_and_gives_its_admin_an_rsa_key() -> Result<()> {
+    sandbox!();
+    let host = Host::new()?;
+    let shell = |script: &str| run_ok(host.command("sh", "-ec").arg(script));
+    shell(
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -keyout sni.key -out sni.crt \
+         -subj /CN=api -addext subjectAltName=DNS:api.example",
+    )?;
+    let log = std::fs::File::create(host.path("log"))?;
+    let flags = "server --data-dir=data --disable-agent --tls-sni-cert-key=sni.crt,sni.key";
+    let mut server = host.command(&binary().to_string_lossy(), flags);
+    let _server = Component(server.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
+    until("the admin kubeconfig has an RSA key", MINUTE, || {
+        shell(
+            "sed -n 's/ *client-key-data: //p' data/admin.kubeconfig | base64 -d | grep 'BEGIN RSA PRIVATE KEY'",
+        )
+    })?;
+    ensure!(host.request("data/pki", "data/pki/admin", "/api/v1/namespaces", &[])?.0 == "200");
+
+    let named = "127.0.0.1:6443 -verify_return_error -CAfile sni.crt -servername";
+    for version in ["-tls1_2", "-tls1_3"] {
+        ensure!(host.connects(&format!("{named} api.example {version}")), "{version}");
+    }
+    ensure!(!host.connects(&format!("{named} localhost")), "another name gets the cluster's certificate");
+
+    // Without extensions, OpenSSL before 3.2 makes version 1.
+    for (key, ca, code) in
+        [("ec -pkeyopt ec_paramgen_curve:P-521", "data/pki", "200"), ("rsa:2048", "old", "401")]
+    {
+        shell(&format!(
+            "openssl req -new -nodes -subj /CN=jane/O=system:masters -newkey {key} -keyout jane.key | \
+             openssl x509 -req -CA {ca}/client-ca.crt -CAkey {ca}/client-ca.key -set_serial 7 -out jane.crt"
+        ))?;
+        ensure!(host.request("data/pki", "jane", "/api/v1/namespaces", &[])?.0 == code, "{key} from {ca}");
+    }
+    until("both refusals are logged with their causes", MINUTE, || {
+        shell(
+            "grep 'TLS handshake failed.*UnknownCA' log; grep 'refused a client certificate.*jane.*unknown authority' log",
+        )
+    })?;
+    Ok(())
+}

@@ -173,7 +173,10 @@ async fn controller_follows_ingress_service_and_secret_changes() {
     })
     .await;
     let now = jiff::Timestamp::now();
-    for _ in 0..2 {
+    for kind in ["kubernetes.io/tls", "kubernetes.io/tls", "Opaque"] {
+        if kind == "Opaque" {
+            api.delete(SECRETS, "d", "cert");
+        }
         let identity = Identity::server("a.com", ["a.com".to_owned()], []);
         let leaf = Leaf::self_signed(&identity, Duration::from_secs(3600), now).unwrap();
         let file = std::env::temp_dir().join(format!("isopod-ingress-test-{}.pem", std::process::id()));
@@ -181,7 +184,7 @@ async fn controller_follows_ingress_service_and_secret_changes() {
         use base64::Engine;
         let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
         let data = json!({"tls.crt": encode(&leaf.certificate_pem), "tls.key": encode(&leaf.key_pem)});
-        api.put(SECRETS, json!({"metadata": {"name": "cert", "namespace": "d"}, "type": "kubernetes.io/tls", "data": data}));
+        api.put(SECRETS, json!({"metadata": {"name": "cert", "namespace": "d"}, "type": kind, "data": data}));
         let trusted = file.to_string_lossy().into_owned();
         becomes("its certificate", || async {
             curl(&["--cacert", &trusted, "--resolve", &at, &url]).await == "two"
