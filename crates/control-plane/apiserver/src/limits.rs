@@ -10,6 +10,8 @@ use std::time::Duration;
 pub const REQUEST_BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Largest request header block in bytes, as Go's `net/http` defaults (1 MiB).
 pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
+/// Most header fields in an HTTP/1 request. A proxy that impersonates a user sends one for each group.
+pub const HEADER_FIELDS_MAX: usize = 1000;
 /// Maximum nesting depth of a document. Real manifests stay under 30, and the recursive decoder needs a bound.
 pub const JSON_DEPTH_MAX: usize = 120;
 /// Most operations in one JSON patch; upstream's limit.

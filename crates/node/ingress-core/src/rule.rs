@@ -8,6 +8,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
 /// A rule.
 #[derive(Debug, Clone)]
 pub struct Rule {
@@ -25,6 +27,8 @@ pub struct Rule {
     pub host: Option<HeaderValue>,
     /// The rewritten path.
     pub path: Option<NewPath>,
+    /// Builds `X-Forwarded-Prefix` from the captures of the path.
+    pub(crate) forwarded_prefix: Option<Rewrite>,
     /// Timeout for the complete response; zero is none. If `None`, the caller's default applies until the response starts.
     pub request_timeout: Option<Duration>,
     /// Timeout for one backend to start its response.
@@ -59,6 +63,7 @@ impl Rule {
             response: HeaderEdits::default(),
             host: None,
             path: None,
+            forwarded_prefix: None,
             request_timeout: None,
             attempt_timeout: None,
             timeouts: IdleTimeouts::default(),
@@ -70,6 +75,14 @@ impl Rule {
             rate_limits: Vec::new(),
             affinity: None,
             canary: None,
+        }
+    }
+
+    /// Sets `X-Forwarded-Prefix` if it depends on the path.
+    pub fn set_forwarded_prefix(&self, path: &str, headers: &mut HeaderMap) {
+        let prefix = self.forwarded_prefix.as_ref().and_then(|prefix| prefix.apply(path, None));
+        if let Some(prefix) = prefix.and_then(|prefix| HeaderValue::try_from(prefix).ok()) {
+            headers.insert(FORWARDED_PREFIX, prefix);
         }
     }
 
@@ -92,6 +105,7 @@ impl Rule {
             rate_limits,
             host: None,
             path: None,
+            forwarded_prefix: None,
             request_timeout: None,
             attempt_timeout: None,
             cors: None,

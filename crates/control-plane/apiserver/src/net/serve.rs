@@ -275,6 +275,7 @@ fn builder(requests: Requests) -> auto::Builder<Requests> {
         .timer(TokioTimer::new())
         .header_read_timeout(limits::HEADER_READ_TIMEOUT)
         .max_buf_size(limits::HEADER_BYTES_MAX)
+        .max_headers(limits::HEADER_FIELDS_MAX)
         .keep_alive(true);
     builder
         .http2()

@@ -1,7 +1,7 @@
 //! Adds the rules of one Ingress to the table, on both ports.
 
 use super::canary::Canaries;
-use super::settings::{HttpsRedirect, Settings};
+use super::settings::{HttpsRedirect, Settings, vhost};
 use super::spec::{HTTP, HTTPS, Location, certified_hosts, hosts, locations};
 use crate::access::Access;
 use crate::annotations::access_annotations;
@@ -15,18 +15,17 @@ use crate::objects::Lookup;
 use crate::path_regex::PathRegex;
 use crate::policy::{Affinity, Canary, Rewrite};
 use crate::routes::{Path, Route, Routes};
-use crate::rule::{Action, NewPath, Redirect, Rule, Split};
+use crate::rule::{Action, FORWARDED_PREFIX, NewPath, Redirect, Rule, Split};
 use crate::table::{Backend, Builder, PortName};
 use crate::tls::{TlsMode, TlsStream};
 use crate::warning::{HostProblem, Problem};
-use http::HeaderName;
+use http::HeaderValue;
 use std::sync::Arc;
 
 /// Maximum number of regular expressions in one Ingress. Each takes memory, and a request may have to try them all.
 const REGEXES_MAX: usize = 256;
 /// Paths that ingress-nginx does not redirect to HTTPS, since the host may have no certificate yet.
 const ACME_CHALLENGE: &str = "/.well-known/acme-challenge";
-const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// Where a route goes among those of its host.
 enum Match {
@@ -162,8 +161,24 @@ impl RuleInserter<'_> {
                 Action::Redirect(Redirect { path, status: 302, ..Redirect::default() })
             }
             (_, rewrite, Some((service, port))) => {
-                let prefix = settings.forwarded_prefix.clone().filter(|_| rewrite.is_some());
-                rule.request.set.extend(prefix.map(|prefix| (FORWARDED_PREFIX, prefix)));
+                match settings.forwarded_prefix.clone().zip(rewrite.as_ref()) {
+                    Some((target, rewrite)) if target.contains('$') => {
+                        rule.forwarded_prefix = Some(Rewrite { regex: rewrite.regex.clone(), target });
+                    }
+                    Some((prefix, _)) => {
+                        rule.request
+                            .set
+                            .extend(HeaderValue::try_from(prefix).map(|prefix| (FORWARDED_PREFIX, prefix)));
+                    }
+                    None => {}
+                }
+                rule.host = settings.vhost.and_then(|host| {
+                    let port = match &port {
+                        PortName::Number(number) => number.to_string(),
+                        PortName::Name(name) => name.clone(),
+                    };
+                    vhost(host, self.ingress.namespace(), service, &port)
+                });
                 rule.path = rewrite.map(NewPath::Regex);
                 Action::Forward(Split::one(self.backend(service, port)))
             }

@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// The default and the minimum of `canary-weight-total`.
 const WEIGHT_TOTAL: u32 = 100;
 
+/// Values of `upstream-vhost` that stand for the default.
+const CLIENTS_HOST: [&str; 3] = ["$host", "$http_host", "$best_http_host"];
+
 /// Values that ask for what the proxy does anyway.
 const ALWAYS_TRUE: [(&str, &str); 5] = [
     ("affinity-mode", "persistent"),
@@ -67,7 +70,9 @@ pub(super) struct Settings<'a> {
     pub(super) use_regex: bool,
     pub(super) rewrite_target: Option<&'a str>,
     /// `X-Forwarded-Prefix` of rewritten requests.
-    pub(super) forwarded_prefix: Option<HeaderValue>,
+    pub(super) forwarded_prefix: Option<String>,
+    /// `upstream-vhost`, for [`vhost`].
+    pub(super) vhost: Option<&'a str>,
     pub(super) passthrough: bool,
     pub(super) http2: bool,
     pub(super) backend_tls: Option<Arc<BackendTls>>,
@@ -99,7 +104,10 @@ impl<'a> Settings<'a> {
         let passthrough = annotations.flag("ssl-passthrough").unwrap_or_default();
         let (http2, backend_tls) = backend_protocol(annotations, passthrough);
         let rewrite_target = rewrite_target(annotations);
-        let header = |text: &str| HeaderValue::try_from(made_of(text, "-._~/:")?).ok();
+        let prefix = |text: &str| made_of(text, "-._~/:$").filter(|_| has_only_captures(text));
+        let host = |text: &'a str| {
+            (CLIENTS_HOST.contains(&text) || vhost(text, "", "", "").is_some()).then_some(text)
+        };
         let mut settings = Self {
             access: None,
             whole_hosts: false,
@@ -108,13 +116,17 @@ impl<'a> Settings<'a> {
             redirect: redirect(annotations),
             use_regex: annotations.flag("use-regex").unwrap_or_default(),
             rewrite_target,
-            forwarded_prefix: annotations.parse("x-forwarded-prefix", "a path without variables", header),
+            forwarded_prefix: annotations.parse(
+                "x-forwarded-prefix",
+                "a path whose only variables are $1 to $9",
+                prefix,
+            ),
+            vhost: annotations.parse("upstream-vhost", "a host with supported variables", host),
             passthrough,
             http2,
             backend_tls,
             affinity: policies::affinity(annotations),
             rule: Rule {
-                host: annotations.parse("upstream-vhost", "a host without variables", header),
                 header_names: match ingress.annotation(ENABLE_UNDERSCORES_IN_HEADERS) {
                     Some("true") => HeaderNames::Any,
                     _ => HeaderNames::Plain,
@@ -202,10 +214,20 @@ fn backend_protocol(annotations: &mut Annotations<'_>, passthrough: bool) -> (bo
     (http2, Some(Arc::new(tls)))
 }
 
+fn has_only_captures(text: &str) -> bool {
+    text.split('$').skip(1).all(|rest| rest.starts_with(|c| matches!(c, '1'..='9')))
+}
+
+/// The `Host` header for a backend. `None` keeps the client's.
+pub(super) fn vhost(text: &str, namespace: &str, service: &str, port: &str) -> Option<HeaderValue> {
+    let variables = [("$namespace", namespace), ("$service_name", service), ("$service_port", port)];
+    let host = variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name, value));
+    HeaderValue::try_from(made_of(&host, "-._~/:")?).ok()
+}
+
 fn rewrite_target<'a>(annotations: &mut Annotations<'a>) -> Option<&'a str> {
     let target = annotations.text("rewrite-target")?;
-    let names_group = |rest: &str| rest.starts_with(|c| matches!(c, '1'..='9'));
-    if made_of(target, "-._~/:$?&=%+,;@").is_none() || !target.split('$').skip(1).all(names_group) {
+    if made_of(target, "-._~/:$?&=%+,;@").is_none() || !has_only_captures(target) {
         let expected = "a path or URL whose only variables are $1 to $9";
         annotations.problems.push(Problem::Unservable { annotation: "rewrite-target", expected });
     }

@@ -31,7 +31,7 @@ use errors::{
 use exchange::{Exchange, Pinned};
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, SET_COOKIE};
 use http::request::Parts;
-use http::{HeaderValue, Version};
+use http::{HeaderValue, Method, Version};
 use hyper::body::{Body, Incoming};
 use hyper::{Request, Response, StatusCode};
 use isopod_client::{Clock, SystemClock};
@@ -125,7 +125,8 @@ impl Proxy {
         let asked = AccessLogEntry::new(request.method(), host, request.uri().path());
         let place = guest.begin(&request);
         let request = ClientBody::wrap(request, place.clone());
-        let response = match place {
+        let is_http2_head = request.version() == Version::HTTP_2 && request.method() == Method::HEAD;
+        let mut response = match place {
             Some(place) => {
                 let (routing, forwarded) = (self.routing(), client.forwarded(request.headers()));
                 let client = forwarded.as_ref().unwrap_or(client);
@@ -150,6 +151,10 @@ impl Proxy {
             None if request.version() == Version::HTTP_2 => error_response((OVERLOADED.0, "")),
             None => error_response(OVERLOADED),
         };
+        // hyper omits the body only in HTTP/1, and in HTTP/2 it is a protocol error.
+        if is_http2_head {
+            *response.body_mut() = ResponseBody::text("");
+        }
         metrics::count(response.status());
         if let Some(asked) = asked {
             asked.log(response.status());

@@ -152,6 +152,7 @@ impl<'t> RouteMatch<'t> {
         target.request.remove_spellings(&mut request.headers);
         rule.request.apply(&mut request.headers);
         target.request.apply(&mut request.headers);
+        rule.set_forwarded_prefix(request.uri.path(), &mut request.headers);
         if let Some(host) = target.host.as_ref().or(rule.host.as_ref()) {
             request.headers.insert(HOST, host.clone());
         }

@@ -36,6 +36,21 @@ async fn a_rewrite_stays_below_its_target() {
 }
 
 #[tokio::test]
+async fn the_forwarded_prefix_and_the_backends_host_may_have_variables() {
+    for (vhost, want) in [("$service_name.$namespace.svc:$service_port", "web.d.svc:80"), ("$host", "a.com")]
+    {
+        let annotations =
+            [("rewrite-target", "/$2"), ("x-forwarded-prefix", "/$1"), ("upstream-vhost", vhost)];
+        let proxy = with_ingresses(&[ingress("web", "/(a|b)/(.*)", &annotations)], vec![echo().await]).await;
+        let response = get(&proxy, "/b/x").await;
+        assert_eq!(
+            ["x-forwarded-prefix", "host"].map(|name| header(body(&response), name)),
+            [Some("/b"), Some(want)]
+        );
+    }
+}
+
+#[tokio::test]
 async fn body_over_the_size_limit_gets_413() {
     let (at, mut seen) = backend(|_| ok("")).await;
     let proxy = annotated(&[("proxy-body-size", "1k")], vec![service("web", &[at])]).await;

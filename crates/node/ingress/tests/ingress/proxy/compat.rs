@@ -10,7 +10,7 @@ const NGINX: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../target/tools/
 
 /// nginx listens on a Unix socket, so the client's address and port are spelt out.
 const CONFIG: &str = r#"
-daemon off; master_process off; pid nginx.pid;
+daemon off; master_process off; pid nginx.pid; error_log stderr crit;
 events {}
 http {
     access_log off;

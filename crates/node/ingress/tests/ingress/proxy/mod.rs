@@ -389,6 +389,15 @@ async fn http2_is_proxied_from_clients_and_to_backends() {
     assert_eq!(ask(&to_http2).await, "GET /x HTTP/1.1 by HTTP/2");
 }
 
+#[tokio::test]
+async fn an_error_for_an_http2_head_request_has_no_body() {
+    let proxy = plain(&[]).await;
+    let url = format!("http://{}/", proxy.at);
+    let arguments =
+        ["--http2-prior-knowledge", "-I", "-o", "/dev/null", "-w", "%{http_code} %{exitcode}", &url];
+    assert_eq!(curl(&arguments).await, "404 0");
+}
+
 /// An HTTP/2 client that never reads response bodies.
 struct StalledClient(hyper::client::conn::http2::SendRequest<String>);
 
