@@ -127,7 +127,7 @@ async fn compare() {
 
     let cases = cases();
     let is_watch =
-        |case: &&Case| case.request.uri().query().is_some_and(|query| query.contains("timeoutSeconds=1"));
+        |case: &&Case| case.request.uri().query().is_some_and(|query| query.contains("timeoutSeconds=5"));
     let (watches, others): (Vec<&Case>, Vec<&Case>) = cases.iter().partition(is_watch);
     let mut differences = Vec::new();
     for case in others {
