@@ -39,12 +39,9 @@ pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountErr
     if is_mount_point(path) {
         return Ok(());
     }
-    let options = match size_bytes {
-        Some(size) => format!("mode=0755,size={size}"),
-        None => "mode=0755".to_owned(),
-    };
+    let options = size_bytes.map(|size| format!("size={size}")).unwrap_or_default();
     let with = |options: &str| mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some(options));
-    match with(&format!("{options},noswap")) {
+    match with(&format!("noswap,{options}")) {
         // The option needs Linux 6.4, and is refused in a user namespace.
         Err(nix::Error::EINVAL) => with(&options),
         result => result,

@@ -59,11 +59,16 @@ pub(crate) fn in_child(
 /// Ignored and blocked signals stay so across exec, and programs expect the defaults. They may be the server's: a shell
 /// starts a background job with SIGQUIT ignored.
 fn restore_signals() {
-    use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
-    let _ = SigSet::empty().thread_set_mask();
-    for each in Signal::iterator() {
-        // SAFETY: restores the default action. That fails for the signals which have no other.
-        let _ = unsafe { signal(each, SigHandler::SigDfl) };
+    const SIGNALS: std::ops::RangeInclusive<nix::libc::c_long> = 1..=64;
+    let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
+    // The kernel's `struct sigaction` for the default action. glibc's `posix_spawn` ignores two signals that its
+    // `sigaction` refuses to change.
+    let (default, old) = ([0u64; 4], std::ptr::null_mut::<u64>());
+    for signal in SIGNALS {
+        // SAFETY: the kernel reads at most as many bytes as `default` has. SIGKILL and SIGSTOP are refused.
+        unsafe {
+            nix::libc::syscall(nix::libc::SYS_rt_sigaction, signal, default.as_ptr(), old, size_of::<u64>())
+        };
     }
 }
 

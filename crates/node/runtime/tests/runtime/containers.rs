@@ -47,6 +47,12 @@ async fn container_sees_its_configured_hostname_files_and_restrictions() {
         exec("cat /proc/1/comm; ls /proc/self/fd | wc -l; ls /proc/1/fd | wc -l").await,
         "sleep\n4\n3\n"
     );
+    assert_eq!(exec("busybox grep SigBlk /proc/1/status").await, "SigBlk:\t0000000000000000\n");
+    // A shell would ignore signals itself.
+    let cmd = ["busybox", "grep", "SigIgn", "/proc/self/status"].map(str::to_owned).into();
+    let ignored =
+        node.runtime.exec_sync(ExecSyncRequest { container_id: id.clone(), cmd, timeout: 60 }).await;
+    assert_eq!(ignored.unwrap().stdout, b"SigIgn:\t0000000000000000\n");
     // The default filter holds for further processes too.
     assert_eq!(exec("grep -h Seccomp: /proc/1/status /proc/self/status 2>/dev/null || busybox grep -h Seccomp: /proc/1/status /proc/self/status").await, "Seccomp:\t2\nSeccomp:\t2\n");
     assert_eq!(

@@ -31,7 +31,7 @@ pub(super) fn mount_v1(
     mounts::mount(root, &entry("tmpfs", Path::new("tmpfs"), top, options), &[])?;
     let dir = root.open(top).what(what)?;
     let mut options = wanted.options().clone().unwrap_or_default();
-    options.extend(["bind", "private"].map(str::to_owned));
+    options.push("bind".to_owned());
     // The container may have no cgroup in a hierarchy that sets no limits.
     for (name, group) in groups.iter().filter(|(_, group)| group.exists()) {
         mounts::mount(root, &entry("bind", group, &top.join(name), options.clone()), &[])?;

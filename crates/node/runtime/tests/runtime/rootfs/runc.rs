@@ -60,12 +60,12 @@ async fn compare(pod: &Pod, mut config: ContainerConfig) {
     assert_same("the host before and after isopod", &before, &pod.host());
     let runc_pid = runc.run(pod).unwrap();
     let mut of_runc = observe::container(&runc_pid, &runc.id);
-    // The deliberate differences on cgroup v1: runc leaves the tmpfs writable, and the cgroups propagating.
+    // The deliberate differences on cgroup v1: runc leaves the tmpfs writable, and lets cgroups propagate to the host.
     for line in of_runc.iter_mut().filter(|line| line.starts_with("/sys/fs/cgroup")) {
         if !is_privileged {
             *line = line.replace("/sys/fs/cgroup tmpfs[/] rw", "/sys/fs/cgroup tmpfs[/] ro");
         }
-        *line = line.replace(" shared:host", "").replace(" master:host", "");
+        *line = line.replace(" shared:host", " master:host");
     }
     assert_same("isopod and runc", &observe::container(&pid, &ours), &of_runc);
     let rights = |pid: &str| -> Vec<String> {
