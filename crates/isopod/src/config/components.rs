@@ -55,7 +55,7 @@ impl Config {
             node_cidr_mask_size_ipv6: node_mask_ipv6(&self.cluster_cidrs),
             service_cidrs: self.service_cidrs.clone(),
             node_monitor_grace_period: self.node_monitor_grace_period,
-            terminated_pod_gc_threshold: self.flags.terminated_pod_gc_threshold.into(),
+            terminated_pod_gc_threshold: self.flags.terminated_pod_gc_threshold,
             controllers: self.flags.controllers.clone(),
             max_unavailable_stateful_set: feature_gates::parse(&self.flags.api.feature_gates)?
                 .has(Gate::MaxUnavailableStatefulSet),

@@ -14,9 +14,13 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-/// Parses `MIN-MAX`.
+/// Parses `MIN-MAX` or, as in upstream, `MIN+OFFSET` or a single port.
 pub(crate) fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
-    let range = text.split_once('-').and_then(|(low, high)| Some(low.parse().ok()?..=high.parse().ok()?));
+    let (low, rest) = text.split_once(['-', '+']).unwrap_or((text, text));
+    let range =
+        low.trim().parse::<u16>().ok().zip(rest.trim().parse::<u16>().ok()).and_then(|(low, rest)| {
+            Some(low..=if text.contains('+') { low.checked_add(rest)? } else { rest })
+        });
     range
         .filter(|range| !range.is_empty())
         .with_context(|| format!("{text:?} is not a range such as 30000-32767"))
@@ -137,9 +141,10 @@ pub(crate) struct ServerArgs {
     /// How long a node may miss heartbeats before it is marked Unknown
     #[arg(long, default_value = "50s", value_name = "DURATION", help_heading = "Controllers")]
     pub(crate) node_monitor_grace_period: String,
-    /// Number of terminated pods to keep before the oldest are garbage collected; 0 keeps all
-    #[arg(long, default_value_t = 12_500, value_name = "N", help_heading = "Controllers")]
-    pub(crate) terminated_pod_gc_threshold: u32,
+    /// Number of terminated pods to keep before the oldest are garbage collected; 0 or less keeps all
+    #[arg(long, default_value_t = 12_500, allow_negative_numbers = true)]
+    #[arg(value_name = "N", help_heading = "Controllers")]
+    pub(crate) terminated_pod_gc_threshold: i64,
     /// Controllers to run: * for all, NAME to enable one, -NAME to disable one
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(value_name = "LIST", help_heading = "Controllers")]

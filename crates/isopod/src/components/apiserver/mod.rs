@@ -90,7 +90,7 @@ pub(crate) struct Flags {
     #[arg(value_name = "CIDR", help_heading = "Networking")]
     service_cluster_ip_range: Vec<ipnet::IpNet>,
     /// Port range for NodePort Services
-    #[arg(long, default_value = "30000-32767", value_parser = port_range)]
+    #[arg(long, default_value = "30000-32767", value_parser = crate::flags::port_range)]
     #[arg(value_name = "MIN-MAX", help_heading = "Networking")]
     service_node_port_range: std::ops::RangeInclusive<u16>,
     /// Client certificate for kubelets; without it, logs, exec and similar requests return 503
@@ -112,13 +112,6 @@ pub(crate) struct Flags {
     oidc: oidc_flags::OidcFlags,
     #[command(flatten)]
     api: crate::flags::ApiFlags,
-}
-
-fn port_range(text: &str) -> Result<std::ops::RangeInclusive<u16>> {
-    let bad = || anyhow::anyhow!("{text:?} is not a range such as 30000-32767");
-    let (low, high) = text.split_once('-').ok_or_else(bad)?;
-    let (low, high) = (low.parse().map_err(|_| bad())?, high.parse().map_err(|_| bad())?);
-    if low > high { Err(bad()) } else { Ok(low..=high) }
 }
 
 fn tokens(flags: &Flags, external_address: &str) -> Result<ServiceAccountTokens> {

@@ -130,6 +130,12 @@ impl KubeletFile {
             if decided.contains(&name) {
                 upstream::check_embedded("kubelet", name, value, &field, &mut notes)?;
                 locations.remove(name);
+            } else if name == "node-ip" && value.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
+                // It names no address, but the IP family that comes first.
+                notes.push(format!(
+                    "{field} has no effect: the first Service CIDR decides the primary IP family"
+                ));
+                locations.remove(name);
             } else if flags.values.0.contains_key(flag) && (!is_own || TLS.contains(&name)) {
                 notes.push(format!("{field} has no effect: --{flag} takes precedence"));
                 locations.remove(name);

@@ -7,6 +7,7 @@ use super::resources::Resources;
 use super::shutdown::Shutdown;
 use anyhow::Result;
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use isopod_api::quantity::Quantity;
 use isopod_kubelet::{Config, SystemLogs};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -101,8 +102,9 @@ pub(crate) struct Tuning {
     /// Maximum number of processes per pod; -1 means no limit [default: 4096]
     #[arg(long, allow_negative_numbers = true, value_name = "N", help_heading = "Node")]
     pod_max_pids: Option<i64>,
-    /// Resolver configuration on which the pods' resolv.conf is based [default: the node's own]
-    #[arg(long, value_name = "FILE", help_heading = "Networking")]
+    /// Resolver configuration on which the pods' resolv.conf is based; empty for none [default: the node's own]
+    #[arg(long, value_parser = OsStringValueParser::new().map(PathBuf::from))]
+    #[arg(value_name = "FILE", help_heading = "Networking")]
     resolv_conf: Option<PathBuf>,
     /// Use the RuntimeDefault seccomp profile for containers that specify none [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]

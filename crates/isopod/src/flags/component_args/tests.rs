@@ -138,6 +138,21 @@ fn flags_that_the_server_decides_are_reported_with_the_reason() {
 }
 
 #[test]
+fn unusual_values_that_upstream_takes_are_accepted() {
+    let config = load(
+        "--kube-apiserver-arg service-node-port-range=8000+100 --kubelet-arg resolv-conf= --kubelet-arg node-ip=0.0.0.0 \
+         --kube-controller-manager-arg terminated-pod-gc-threshold=-1",
+    );
+    let Config { flags, kubelet, notes, .. } = config.expect("valid");
+    assert_eq!((flags.service_node_port_range, flags.terminated_pod_gc_threshold), (8000..=8100, -1));
+    assert!(flags.node_ip.is_empty() && format!("{:?}", kubelet.tuning).contains("resolv_conf: Some(\"\")"));
+    assert!(
+        matches!(&notes[..], [note] if note.starts_with("--kubelet-arg node-ip has no effect")),
+        "{notes:?}"
+    );
+}
+
+#[test]
 fn the_configuration_file_of_kube_proxy_is_read() -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     let text = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\nmode: userspace\n\
