@@ -3,13 +3,13 @@
 //
 //	load CASE                        whether the case's certificate and key load
 //	client|server verify|show CASE   a handshake on the connection, which either verifies or presents the case
-//	chain ROOT INTERMEDIATE LEAF     whether the certificates, in hexadecimal DER, verify for the server web.test
+//	chain ROOT INTERMEDIATE LEAF     whether the certificates, in base64, verify for the server web.test
 package main
 
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/hex"
+	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
@@ -44,7 +44,7 @@ func handshake(connection net.Conn, role, part, name string) bool {
 func verify(encoded []string) bool {
 	var chain []*x509.Certificate
 	for _, text := range encoded {
-		der, _ := hex.DecodeString(text)
+		der, _ := base64.StdEncoding.DecodeString(text)
 		certificate, err := x509.ParseCertificate(der)
 		if err != nil {
 			return false
