@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::files::{read_text, write_private};
 use crate::key::{Curve, PrivateKey, PublicKey};
 use crate::leaf::{Identity, Leaf, Validity};
-use crate::tls::certificates;
+use crate::pem;
 
 /// Validity period of a CA.
 pub(crate) const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -95,9 +95,11 @@ impl Authority {
 
     fn load(path: &Path, name: &str, own: &str, others: &str, key: PrivateKey) -> Result<Self, Error> {
         let corrupt = |reason: String| Error::Corrupt { path: path.to_owned(), reason };
-        let der = certificates(own).map_err(|_| corrupt("no certificate found".into()))?.remove(0);
+        let block = pem::blocks(own.as_bytes()).into_iter().find(|block| block.label == pem::CERTIFICATE);
+        let der = block.ok_or_else(|| corrupt("no certificate found".into()))?.der;
         let key_id = Validity::of(path, own)?.key_id;
-        let issuer = Issuer::from_ca_cert_der(&der, key).map_err(|error| corrupt(error.to_string()))?;
+        let issuer =
+            Issuer::from_ca_cert_der(&der.into(), key).map_err(|error| corrupt(error.to_string()))?;
         Ok(Self { name: name.to_owned(), bundle_pem: format!("{own}{others}"), key_id, issuer })
     }
 

@@ -9,9 +9,10 @@ use std::path::Path;
 use jiff::Timestamp;
 
 use crate::authority::pair_paths;
+use crate::ca_names::CA_NAMES;
 use crate::error::Error;
 use crate::files::read_text;
-use crate::layout::{CA_NAMES, leaf_stems};
+use crate::layout::leaf_stems;
 use crate::leaf::Validity;
 
 /// 2026-01-01, which is before the first release.

@@ -137,8 +137,7 @@ fn keys_certificates_and_handshakes_are_accepted_as_by_go() {
 
 /// Changes each byte of a chain that has every extension, signs it again, and compares the verdicts.
 ///
-/// Two parts are left alone, since they are parsed less exactly than in Go: the lengths of URLs that are never fetched, and
-/// the leaf's key, which the handshake checks.
+/// The leaf's key is left alone: Go parses some malformed ones, with which no handshake could succeed.
 fn compare_changed_chains(cases: &Cases, go: &mut Peer) {
     let read = |name: &str| certificates(&cases.read(&format!("{name}.crt"))).unwrap()[0].to_vec();
     let chain = ["full-root", "full-middle", "full-leaf"].map(read);
@@ -149,10 +148,7 @@ fn compare_changed_chains(cases: &Cases, go: &mut Peer) {
         let mut parts = Reader(&chain[position]).nested(SEQUENCE).unwrap();
         let (body, algorithm) = (parts.whole(SEQUENCE).unwrap(), parts.whole(SEQUENCE).unwrap());
         let key_at = body.windows(spki.len()).position(|part| part == spki).filter(|_| position == 2);
-        let is_compared = |at: &usize| {
-            !body[at + 1..].starts_with(b"http:")
-                && key_at.is_none_or(|start| !(start..start + spki.len()).contains(at))
-        };
+        let is_compared = |at: &usize| key_at.is_none_or(|start| !(start..start + spki.len()).contains(at));
         for (at, mask) in
             (0..body.len()).filter(is_compared).flat_map(|at| [0x01, 0x02, 0x20, 0x80].map(|mask| (at, mask)))
         {

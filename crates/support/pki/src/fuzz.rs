@@ -15,9 +15,10 @@ use x509_parser::extensions::GeneralName;
 
 use crate::authority::{Authority, CA_LIFE, key_fingerprints, self_sign};
 use crate::der::{OCTET_STRING, SEQUENCE, element, sequence};
-use crate::leaf::{Leaf, Validity, address};
+use crate::leaf::{Leaf, Validity};
 use crate::request::{RequestedNames, requested_names};
 use crate::signing::{RequestedUsage, not_after};
+use crate::x509::address;
 use crate::{possession, tls};
 
 /// All fuzz targets of this crate.

@@ -9,18 +9,11 @@ use jiff::Timestamp;
 
 use crate::admin_key;
 use crate::authority::{Authority, generate, parse_key};
+use crate::ca_names::CA_NAMES;
 use crate::error::Error;
 use crate::files::{io, make_directory, read, read_text, write_private};
 use crate::key::PrivateKey;
 use crate::leaf::{Identity, Leaf};
-
-/// File stems and common names of the CAs.
-pub(crate) const CA_NAMES: [(&str, &str); 4] = [
-    ("client-ca", "isopod-client-ca"),
-    ("serving-ca", "isopod-serving-ca"),
-    ("etcd/ca", "isopod-etcd-ca"),
-    ("front-proxy-ca", "isopod-front-proxy-ca"),
-];
 
 /// Bytes of the key that Secrets are encrypted with (AES-256).
 const ENCRYPTION_KEY_BYTES: usize = 32;

@@ -17,6 +17,7 @@ use crate::clock;
 use crate::error::Error;
 use crate::files::{read_text, write_private};
 use crate::pem;
+use crate::x509::address;
 
 /// Validity period of a leaf certificate: one year, as upstream.
 pub(crate) const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -246,13 +247,5 @@ impl Validity {
             && self.organization == identity.organization
             && self.dns_names.is_superset(&identity.dns_names)
             && self.addresses.is_superset(&identity.addresses)
-    }
-}
-
-pub(crate) fn address(octets: &[u8]) -> Option<IpAddr> {
-    match octets.len() {
-        4 => <[u8; 4]>::try_from(octets).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(octets).ok().map(IpAddr::from),
-        _ => None,
     }
 }

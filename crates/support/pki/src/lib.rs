@@ -16,6 +16,7 @@
 mod admin_key;
 mod authority;
 mod bundle;
+mod ca_names;
 mod client_trust;
 pub mod clock;
 #[cfg(test)]

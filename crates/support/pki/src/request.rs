@@ -9,7 +9,8 @@ use x509_parser::prelude::FromDer;
 
 use crate::authority::generate;
 use crate::error::Error;
-use crate::leaf::{Identity, address};
+use crate::leaf::Identity;
+use crate::x509::address;
 
 /// The names in a CSR. The CSR's signature is verified only when a certificate is issued for it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

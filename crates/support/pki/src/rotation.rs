@@ -15,10 +15,11 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 
 use crate::authority::{CA_LIFE, blocks, generate, pair_paths, parse_key, self_sign, split};
+use crate::ca_names::CA_NAMES;
 use crate::error::Error;
 use crate::files::{io, read_text, write_private};
 use crate::key::PrivateKey;
-use crate::layout::{CA_NAMES, leaf_stems};
+use crate::layout::leaf_stems;
 use crate::leaf::Validity;
 
 /// The progress of a CA rotation.

@@ -178,6 +178,7 @@ fn from_pkcs8(mut fields: Reader<'_>) -> Result<Secret, KeyError> {
     let key = fields.content(OCTET_STRING).ok_or(KeyError::Malformed)?;
     match algorithm.oid().ok_or(KeyError::Malformed)? {
         RSA_OID => Ok(Secret::Rsa(Box::new(RsaKey::from_pkcs1(key)?))),
+        EC_OID if algorithm.has(SEQUENCE) => Err(KeyError::UnsupportedCurve),
         EC_OID => from_sec1(key, algorithm.oid()),
         ED25519_OID => {
             let seed = Reader(key).content(OCTET_STRING).ok_or(KeyError::Malformed)?;
@@ -193,7 +194,12 @@ fn from_sec1<'a>(sec1: &'a [u8], outer_curve: Option<&'a [u8]>) -> Result<Secret
     let mut fields = Reader(sec1).nested(SEQUENCE).ok_or(KeyError::Malformed)?;
     fields.small(INTEGER).filter(|version| *version == 1).ok_or(KeyError::Malformed)?;
     let scalar = fields.content(OCTET_STRING).ok_or(KeyError::Malformed)?;
-    let own_curve = fields.optional(SEC1_CURVE).ok_or(KeyError::Malformed)?.oid();
+    // Unlike in Go, a key that names no curve is taken to be on the one that has its length.
+    let own_curve = if fields.has(SEC1_CURVE) {
+        fields.nested(SEC1_CURVE).ok_or(KeyError::Malformed)?.oid()
+    } else {
+        Curve::ALL.into_iter().find(|curve| curve.coordinate_bytes() == scalar.len()).map(Curve::oid)
+    };
     let point = fields.optional(SEC1_PUBLIC_KEY).ok_or(KeyError::Malformed)?.bytes_of_bits();
     let curve = outer_curve.or(own_curve).and_then(Curve::from_oid).ok_or(KeyError::UnsupportedCurve)?;
     Ok(Secret::Ecdsa(Box::new(EcdsaKey::new(curve, scalar, point).ok_or(KeyError::Malformed)?)))

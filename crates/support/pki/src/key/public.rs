@@ -2,7 +2,7 @@
 
 use ring::signature::{ED25519, UnparsedPublicKey};
 
-use super::{Curve, EC_OID, ED25519_OID, KeyError, RSA_OID, Scheme, ecdsa, rsa};
+use super::{Curve, EC_OID, ED25519_OID, Hash, KeyError, RSA_OID, Scheme, ecdsa, rsa};
 use crate::der::{self, NULL, OID, Reader, SEQUENCE, element, sequence};
 
 const ED25519_BYTES: usize = 32;
@@ -108,7 +108,10 @@ impl PublicKey {
     /// Like [`Self::verify`] for a signature that does not name its scheme, which may be any that TLS allows.
     #[must_use]
     pub fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
-        crate::provider::SCHEMES.iter().any(|(_, scheme)| self.verify(*scheme, message, signature))
+        let with = |hash| [Scheme::Ecdsa(hash), Scheme::RsaPkcs1(hash), Scheme::RsaPss(hash)];
+        let mut schemes =
+            [Hash::Sha256, Hash::Sha384, Hash::Sha512].into_iter().flat_map(with).chain([Scheme::Ed25519]);
+        schemes.any(|scheme| self.verify(scheme, message, signature))
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::constraints::NameConstraints;
+use super::names::URI;
 use super::policies::Policies;
 use super::{AlternativeNames, X509Error};
 use crate::der::{BIT_STRING, INTEGER, OCTET_STRING, Reader, SEQUENCE};
@@ -126,7 +127,7 @@ fn check_distribution_points(mut value: Reader<'_>) -> Option<()> {
     while !points.is_empty() {
         let mut point = points.nested(SEQUENCE)?;
         if point.has(0xa0) {
-            point.nested(0xa0)?.nested(0xa0)?;
+            check_uris(point.nested(0xa0)?.nested(0xa0)?)?;
         }
     }
     Some(())
@@ -135,7 +136,16 @@ fn check_distribution_points(mut value: Reader<'_>) -> Option<()> {
 fn check_access(mut value: Reader<'_>) -> Option<()> {
     let mut descriptions = value.nested(SEQUENCE)?;
     while !descriptions.is_empty() {
-        descriptions.nested(SEQUENCE)?.oid()?;
+        let mut description = descriptions.nested(SEQUENCE)?;
+        description.oid()?;
+        check_uris(description)?;
+    }
+    Some(())
+}
+
+fn check_uris(mut names: Reader<'_>) -> Option<()> {
+    while names.has(URI) {
+        names.content(URI)?;
     }
     Some(())
 }

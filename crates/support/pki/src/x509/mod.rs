@@ -15,6 +15,7 @@ use jiff::Timestamp;
 
 pub use certificate::{Certificate, Name};
 pub use names::AlternativeNames;
+pub(crate) use names::address;
 pub use signature::check_request_signature;
 pub use verify::{Purpose, Roots};
 

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use crate::der::{Reader, SEQUENCE};
-use crate::leaf::address;
 
 /// The tags of a GeneralName.
 pub(super) const EMAIL: u8 = 0x81;
@@ -66,6 +65,14 @@ impl<'a> AlternativeNames<'a> {
             }
         };
         self.dns_names.iter().any(covers)
+    }
+}
+
+pub(crate) fn address(octets: &[u8]) -> Option<IpAddr> {
+    match octets.len() {
+        4 => <[u8; 4]>::try_from(octets).ok().map(IpAddr::from),
+        16 => <[u8; 16]>::try_from(octets).ok().map(IpAddr::from),
+        _ => None,
     }
 }
 

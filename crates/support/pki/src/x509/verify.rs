@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 use rustls_pki_types::CertificateDer;
 
 use super::{Certificate, X509Error, constraints, policies};
-use crate::layout::CA_NAMES;
+use crate::ca_names::CA_NAMES;
 use crate::pem;
 
 /// Bounds the issuers that are considered for one peer.
