@@ -17,7 +17,7 @@ use crate::cache::Filter;
 use crate::context::Ctx;
 use crate::layers::{Operation, VirtualRequest};
 use crate::options::{ListOptions, WriteOptions};
-use crate::registry::decode::{decode_kind, decode_object, media, read_body};
+use crate::registry::decode::{decode_kind, decode_object, keep_reset_of_managers, media, read_body};
 use crate::registry::delete::Deleted;
 use crate::registry::delete_options::DeleteOptions;
 use crate::registry::list::{self, Page};
@@ -202,7 +202,10 @@ impl ApiServer {
     ) -> HandlerResult {
         let options = WriteOptions::parse(&ctx.query, "UpdateOptions", false)?;
         let bytes = read_body(body).await?;
-        let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
+        let mut object = decode_object(ctx, &bytes, resource, options.field_validation)?;
+        if resource.form.definition().is_none() {
+            keep_reset_of_managers(&mut object, &bytes);
+        }
         if name_of(&object).is_empty() {
             let name = &ctx.info.name;
             return Err(Status::bad_request(format!(

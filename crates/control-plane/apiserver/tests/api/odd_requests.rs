@@ -127,6 +127,19 @@ async fn field_validation_covers_the_duplicate_fields_of_a_patch() {
 }
 
 #[tokio::test]
+async fn an_update_resets_the_managers_with_an_empty_list_and_not_with_null() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let map = create_map(&caller).await;
+    for (entries, is_reset) in [(Value::Null, false), (json!([]), true)] {
+        let sent = json!({"metadata": {"name": "a", "managedFields": entries}, "data": {"k": "v"}});
+        let updated = caller.put(&map, &sent).await;
+        assert_eq!((updated.code, updated.body["metadata"]["managedFields"].is_null()), (200, is_reset));
+    }
+    server.stop();
+}
+
+#[tokio::test]
 async fn a_strategic_merge_patch_may_name_another_version_and_reset_the_managers() {
     let server = server().await;
     let caller = Caller::new(&server);
