@@ -64,6 +64,11 @@ impl ManagerEntry {
         (&self.manager, &self.api_version, &self.subresource)
     }
 
+    /// Equal for the entries of one manager.
+    fn key(&self) -> (&str, &str, Option<&str>) {
+        (&self.manager, &self.subresource, (!self.apply).then_some(self.api_version.as_str()))
+    }
+
     pub(super) fn is(&self, who: &ManagerIdentity<'_>) -> bool {
         // An applier is the same manager in every API version.
         self.manager == who.name()
@@ -132,6 +137,13 @@ impl Managers {
     /// Whether there are no managers.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Keeps only the last of the entries that have one identity, as after a client has renamed managers.
+    pub(super) fn drop_repeated(&mut self) {
+        self.0.reverse();
+        self.0.sort_by(|a, b| a.key().cmp(&b.key()));
+        self.0.dedup_by(|a, b| a.key() == b.key());
     }
 
     /// Reconciles the entries with schemas that may have changed since they were written.

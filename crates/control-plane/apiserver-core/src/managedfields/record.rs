@@ -33,6 +33,7 @@ pub fn record_update(
             sent.filter(|sent| !sent.is_empty()).or_else(|| Managers::of(old)).unwrap_or_default()
         }
     };
+    managers.drop_repeated();
     // Tracking of an object without `managedFields` starts with its first apply.
     if created || !managers.is_empty() {
         take(&mut managers, new, old, versions, who, owns);
@@ -185,5 +186,26 @@ mod tests {
             keep_times(&mut new, &old);
             assert_eq!(new, want);
         }
+    }
+
+    #[test]
+    fn of_entries_with_one_identity_the_last_is_kept() {
+        let entry = |operation: &str, subresource: &str, field: &str| {
+            json!({"manager": "m", "operation": operation, "apiVersion": "v1", "subresource": subresource,
+                "fieldsType": "FieldsV1", "fieldsV1": {format!("f:{field}"): {}}})
+        };
+        let old = json!({"metadata": {"name": "n", "uid": "u"}});
+        let mut new = old.clone();
+        let sent = vec![
+            entry("Apply", "", "a"),
+            entry("Update", "", "b"),
+            entry("Update", "status", "c"),
+            entry("Apply", "", "d"),
+            entry("Update", "", "e"),
+        ];
+        new["metadata"]["managedFields"] = sent.into();
+        record_update(&mut new, &old, &BuiltIn("ConfigMap"), &updater("other", "v1", "1"), Writable::All);
+        let kept: Vec<Value> = fields(&new).into_iter().map(|(_, fields)| fields).collect();
+        assert_eq!(kept, [json!({"f:d": {}}), json!({"f:e": {}}), json!({"f:c": {}})]);
     }
 }
