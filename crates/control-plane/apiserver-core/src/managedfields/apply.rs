@@ -427,4 +427,21 @@ mod tests {
             "the default replaces the removed target"
         );
     }
+
+    #[test]
+    fn a_pre_bound_volume_can_be_applied_again_after_it_is_bound() {
+        let versions = &BuiltIn("PersistentVolume");
+        let schema = versions.schema("v1").unwrap();
+        let config = &json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"},
+            "spec": {"claimRef": {"namespace": "n", "name": "c"}}});
+        let who = ManagerIdentity { api_version: "v1", ..applier("user") };
+        let request = Apply { config, schema, versions, who, force: false, owns: Writable::All };
+        let created = request.over(&Value::Null).unwrap().object;
+        let mut bound = created.clone();
+        bound["spec"]["claimRef"]["uid"] = "u".into();
+        let binder = ManagerIdentity { manager: "binder", apply: false, ..who };
+        super::super::record::record_update(&mut bound, &created, versions, &binder, Writable::All);
+        let again = request.over(&bound).unwrap().object;
+        assert_eq!(again["spec"]["claimRef"], json!({"namespace": "n", "name": "c", "uid": "u"}));
+    }
 }
