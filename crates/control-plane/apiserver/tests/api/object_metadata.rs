@@ -68,6 +68,7 @@ async fn an_apply_to_a_subresource_neither_owns_nor_disputes_what_it_ignores() {
     let mut sent = pod("p", "other", "1");
     sent["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "1"}]);
+    sent["metadata"]["deletionTimestamp"] = "2020-01-01T00:00:00Z".into();
     sent["spec"]["ephemeralContainers"] = json!([{"name": "e", "image": "i"}]);
     sent["status"] = json!({"message": "m"});
     let resized = json!({".": {}, "f:name": {}, "f:resources": {"f:requests": {"f:cpu": {}}}});
@@ -79,6 +80,7 @@ async fn an_apply_to_a_subresource_neither_owns_nor_disputes_what_it_ignores() {
     ] {
         let stored = caller.apply(&format!("{PODS}/p/{subresource}"), subresource, &sent).await.body;
         assert_eq!(stored["spec"]["containers"][0]["image"], "i", "{stored}");
+        assert!(stored["metadata"]["deletionTimestamp"].is_null(), "{stored}");
         let managers = stored["metadata"]["managedFields"].as_array().unwrap();
         let own = managers.iter().find(|entry| entry["manager"] == subresource).unwrap();
         assert_eq!(own["fieldsV1"], want);

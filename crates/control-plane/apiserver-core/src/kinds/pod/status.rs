@@ -11,14 +11,15 @@ use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::ip::ip_address;
 use crate::kinds::shared::{at, int_at, items_mut, list_at, str_at};
 
-/// A status update from a kubelet cannot change the owner references or the QoS class.
+/// A status update from a kubelet cannot change the owner references, the deletion timestamp or the QoS class.
 pub(super) fn prepare(new: &mut Value, old: &Value, _: &Context<'_>) {
-    let owners = at(old, "metadata.ownerReferences").cloned();
     let meta = child_mut(new, "metadata");
-    match owners {
-        Some(owners) => meta.insert("ownerReferences", owners),
-        None => meta.remove("ownerReferences"),
-    };
+    for key in ["ownerReferences", "deletionTimestamp"] {
+        match old["metadata"].get(key).filter(|value| !value.is_null()) {
+            Some(value) => meta.insert(key, value.clone()),
+            None => meta.remove(key),
+        };
+    }
     if str_at(new, "status.qosClass").is_empty()
         && let Some(class) = at(old, "status.qosClass")
     {
