@@ -209,8 +209,9 @@ impl Version {
         }
         if *has_embedded {
             let unknown = embedded::coerce(object, structural);
-            dropped.extend(unknown.map_err(|error| codec::DecodeError::Type(error.to_string()))?);
-            dropped.sort();
+            let mut unknown = unknown.map_err(|error| codec::DecodeError::Type(error.to_string()))?;
+            unknown.sort();
+            dropped.append(&mut unknown);
         }
         Ok(dropped)
     }
@@ -426,5 +427,14 @@ mod tests {
         assert!(version.prune(&mut object.clone()).is_err());
         version.prune_stored(&mut object);
         assert_eq!(object, json!({"a": {"apiVersion": "v1", "metadata": {"name": "n"}}}));
+    }
+
+    #[test]
+    fn unknown_fields_of_embedded_metadata_are_reported_last() {
+        let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
+        let schema = json!({"type": "object", "properties": {"a": embedded}});
+        let version = Version::new(&json!({"schema": {"openAPIV3Schema": schema}}));
+        let mut object = json!({"a": {"metadata": {"x": 1}}, "b": 1});
+        assert_eq!(version.prune(&mut object).unwrap(), ["b", "a.metadata.x"]);
     }
 }

@@ -94,24 +94,20 @@ impl ListOptions {
             .map_err(|error| Status::bad_request(error.to_string()))?;
         let fields = FieldSelector::parse(query.get("fieldSelector"))
             .map_err(|error| Status::bad_request(error.to_string()))?;
+        let errors = list_option_errors(query, watch);
+        if !errors.is_empty() {
+            return Err(Status::invalid("meta.k8s.io", "ListOptions", "", &errors));
+        }
         let version_match = match query.get("resourceVersionMatch") {
-            "" => VersionMatch::Unset,
             "NotOlderThan" => VersionMatch::NotOlderThan,
             "Exact" => VersionMatch::Exact,
-            other => {
-                let error = Error::not_supported(
-                    &Path::new("resourceVersionMatch"),
-                    other,
-                    &["Exact", "NotOlderThan", ""],
-                );
-                return Err(invalid_list_options(vec![error]));
-            }
+            _ => VersionMatch::Unset,
         };
         let resource_version = match query.get("resourceVersion") {
             "" => None,
             text => Some(parse_resource_version(text)?),
         };
-        let options = ListOptions {
+        Ok(ListOptions {
             labels,
             fields,
             limit: usize::try_from(query.number("limit")?.unwrap_or(0)).unwrap_or(0),
@@ -125,74 +121,52 @@ impl ListOptions {
                 .filter(|s| *s > 0),
             bookmarks: query.flag("allowWatchBookmarks"),
             send_initial_events: query.has("sendInitialEvents").then(|| query.flag("sendInitialEvents")),
-        };
-        let errors = options.check(query, watch);
-        if errors.is_empty() { Ok(options) } else { Err(invalid_list_options(errors)) }
-    }
-
-    fn check(&self, query: &Query, watch: bool) -> ErrorList {
-        let mut errors = ErrorList::new();
-        let matching = Path::new("resourceVersionMatch");
-        if let (true, Some(initial)) = (watch, self.send_initial_events) {
-            let at = Path::new("resourceVersionMatch");
-            if self.version_match == VersionMatch::Unset {
-                errors.push(Error::forbidden(
-                    &at,
-                    "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
-                ));
-            } else if self.version_match != VersionMatch::NotOlderThan {
-                errors.push(Error::not_supported(&at, query.get("resourceVersionMatch"), &["NotOlderThan"]));
-            }
-            if !self.continue_token.is_empty() {
-                errors.push(Error::forbidden(
-                    &at,
-                    "resourceVersionMatch is forbidden when continue is provided",
-                ));
-            }
-            let _ = initial;
-            return errors;
-        }
-        if watch {
-            if self.version_match != VersionMatch::Unset {
-                errors.push(Error::forbidden(
-                    &matching,
-                    "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
-                ));
-            }
-            return errors;
-        }
-        if self.send_initial_events.is_some() {
-            errors.push(Error::forbidden(
-                &Path::new("sendInitialEvents"),
-                "sendInitialEvents is forbidden for list",
-            ));
-        }
-        if self.version_match != VersionMatch::Unset {
-            if self.resource_version.is_none() {
-                errors.push(Error::forbidden(
-                    &matching,
-                    "resourceVersionMatch is forbidden unless resourceVersion is provided",
-                ));
-            }
-            if !self.continue_token.is_empty() {
-                errors.push(Error::forbidden(
-                    &matching,
-                    "resourceVersionMatch is forbidden when continue is provided",
-                ));
-            }
-            if self.version_match == VersionMatch::Exact && self.resource_version == Some(0) {
-                errors.push(Error::forbidden(
-                    &matching,
-                    "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
-                ));
-            }
-        }
-        errors
+        })
     }
 }
 
-fn invalid_list_options(errors: ErrorList) -> Status {
-    Status::invalid("meta.k8s.io", "ListOptions", "", &errors)
+/// The errors in the combination of list or watch options, in upstream's order.
+fn list_option_errors(query: &Query, watch: bool) -> ErrorList {
+    let (rule, revision) = (query.get("resourceVersionMatch"), query.get("resourceVersion"));
+    let initial = query.has("sendInitialEvents");
+    let at = || Path::new("resourceVersionMatch");
+    let forbidden = |when: &str| Error::forbidden(&at(), format!("resourceVersionMatch {when}"));
+    let continued =
+        || (!query.get("continue").is_empty()).then(|| forbidden("is forbidden when continue is provided"));
+    let mut errors = ErrorList::new();
+    if watch && initial && rule != "NotOlderThan" {
+        errors.push(Error::forbidden(
+            &at(),
+            "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+        ));
+    }
+    if watch && !rule.is_empty() {
+        if !initial {
+            errors.push(forbidden("is forbidden for watch unless sendInitialEvents is provided"));
+        }
+        if rule != "NotOlderThan" {
+            errors.push(Error::not_supported(&at(), rule, &["NotOlderThan"]));
+        }
+        errors.extend(continued());
+    } else if !rule.is_empty() {
+        if revision.is_empty() {
+            errors.push(forbidden("is forbidden unless resourceVersion is provided"));
+        }
+        errors.extend(continued());
+        if !matches!(rule, "Exact" | "NotOlderThan") {
+            errors.push(Error::not_supported(&at(), rule, &["Exact", "NotOlderThan", ""]));
+        }
+        if rule == "Exact" && revision.parse::<i64>() == Ok(0) {
+            errors.push(forbidden("\"exact\" is forbidden for resourceVersion \"0\""));
+        }
+    }
+    if !watch && initial {
+        errors.push(Error::forbidden(
+            &Path::new("sendInitialEvents"),
+            "sendInitialEvents is forbidden for list",
+        ));
+    }
+    errors
 }
 
 /// Parses a resourceVersion.

@@ -91,7 +91,7 @@ impl CachedForm {
 pub fn store_error(error: &isopod_kv::Error) -> Status {
     match error {
         isopod_kv::Error::Compacted => {
-            Status::expired("The provided continue parameter is too old to display a consistent list result.")
+            Status::expired("The resourceVersion for the provided list is too old.")
         }
         isopod_kv::Error::RequestTooLarge => Status::too_large("etcdserver: request is too large"),
         isopod_kv::Error::NoSpace => crate::store_space::insufficient_storage(),

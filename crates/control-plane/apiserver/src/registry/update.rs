@@ -89,9 +89,11 @@ impl Write<'_> {
     /// The object as the client changes it, with its `managedFields`.
     async fn changed(&self, old: &Value, change: Change<'_>) -> Result<Value, Status> {
         let form = &self.resource.form;
+        // Upstream checks a patch only after admission.
+        let when = if matches!(self.ctx.info.verb, Verb::Patch) { AFTER_MUTATION } else { "" };
         loop {
             let new = change(old).map(|mut new| {
-                self.dedup_owners(&mut new, "");
+                self.dedup_owners(&mut new, when);
                 self.record_fields(&mut new, Some(old));
                 new
             });

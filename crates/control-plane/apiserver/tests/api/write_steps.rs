@@ -134,6 +134,9 @@ async fn metadata_is_normalised() {
         caller.post(maps, &json!({"metadata": {"name": "a", "ownerReferences": [owner, owner]}})).await;
     assert_eq!(created.body["metadata"]["ownerReferences"], json!([owner]));
     assert!(created.headers["warning"].to_str().unwrap().contains("duplicate UID(s) observed: 1"));
+    let twice = json!({"metadata": {"ownerReferences": [owner, owner]}});
+    let patched = caller.patch(&format!("{maps}/a"), "merge-patch+json", &twice).await;
+    assert!(patched.headers["warning"].to_str().unwrap().contains("entries after mutating admission"));
     let restored = json!({"metadata": {"name": "a", "creationTimestamp": "2020-01-01T00:00:00Z"}});
     let updated = caller.put(&format!("{maps}/a"), &restored).await.body;
     assert_eq!(updated["metadata"]["creationTimestamp"], created.body["metadata"]["creationTimestamp"]);

@@ -178,3 +178,28 @@ async fn an_endpoint_slice_cannot_have_a_loopback_or_link_local_address() {
         assert_eq!(answer.code, code, "{address}: {}", answer.body);
     }
 }
+
+#[tokio::test]
+async fn every_error_in_list_options_is_reported() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    for (query, want) in [
+        (
+            "resourceVersionMatch=x&continue=y",
+            &["unless resourceVersion", "when continue", "supported values"][..],
+        ),
+        ("resourceVersionMatch=Exact&resourceVersion=x&continue=y", &["when continue"][..]),
+        (
+            "watch=1&resourceVersionMatch=Exact&sendInitialEvents=true",
+            &["requires setting", "supported values"][..],
+        ),
+    ] {
+        let refused = caller.get(&format!("/api/v1/configmaps?{query}")).await.body;
+        let causes = refused["details"]["causes"].as_array().unwrap();
+        assert_eq!(causes.len(), want.len(), "{refused}");
+        for (cause, want) in causes.iter().zip(want) {
+            assert!(cause["message"].as_str().unwrap().contains(want), "{refused}");
+        }
+    }
+    server.stop();
+}

@@ -228,6 +228,9 @@ async fn expired_continue_token_offers_an_inconsistent_continuation() {
     let caller = Caller::new(&server);
     let expired = caller.get(&format!("{MAPS}?limit=1&continue={token}")).await;
     assert_eq!((expired.code, &expired.body["reason"]), (410, &json!("Expired")));
+    let revision = first["metadata"]["resourceVersion"].as_str().unwrap();
+    let exact = caller.get(&format!("{MAPS}?resourceVersion={revision}&resourceVersionMatch=Exact")).await;
+    assert_eq!(exact.body["message"], "The resourceVersion for the provided list is too old.");
     let token = expired.body["metadata"]["continue"].as_str().unwrap();
     let rest = caller.get(&format!("{MAPS}?continue={token}")).await.body;
     let names: Vec<_> =
