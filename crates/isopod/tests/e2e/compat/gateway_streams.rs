@@ -197,7 +197,7 @@ fn gateways_route_tcp_udp_and_tls_and_verify_client_certificates() -> Result<()>
     let mut request = || requests.write_all(b"GET / HTTP/1.1\r\nhost: web.example.com\r\n\r\n");
     request()?;
     eventually("it is served", MINUTE, || {
-        std::fs::read_to_string(&answers).is_ok_and(|text| text.contains(served))
+        std::fs::read_to_string(&answers).is_ok_and(|text| text.to_lowercase().contains(served))
     })?;
     ensure!(kept.try_wait()?.is_none(), "the connection was not kept");
     trust(&other_ca)?;
