@@ -208,13 +208,13 @@ mod tests {
         parse::<ApiFlags>(&[""; 0]).args
     }
 
+    fn applied(flags: &[&str]) -> anyhow::Result<isopod_apiserver::Config> {
+        let mut config = isopod_apiserver::Config::new([127, 0, 0, 1].into(), 6443, "10.0.0.0/24".parse()?);
+        parse::<ApiFlags>(flags).args.apply(&mut config, None).map(|()| config)
+    }
+
     #[test]
     fn serving_flags_reach_the_configuration() {
-        let applied = |flags: &[&str]| {
-            let mut config =
-                isopod_apiserver::Config::new([127, 0, 0, 1].into(), 6443, "10.0.0.0/24".parse()?);
-            parse::<ApiFlags>(flags).args.apply(&mut config, None).map(|()| config)
-        };
         let kubeconfig = tempfile::NamedTempFile::new().expect("a file");
         let text = "current-context: c\ncontexts: [{name: c, context: {cluster: a}}]\n\
                     clusters: [{name: a, cluster: {server: 'https://hook.example', insecure-skip-tls-verify: true}}]\n";
@@ -238,7 +238,6 @@ mod tests {
             "--audit-webhook-mode=blocking-strict",
             "--audit-webhook-batch-max-size=0",
             "--goaway-chance=0.5",
-            "--cors-allowed-origins=example.com",
             "--strict-transport-security-directives=always",
             "--tls-min-version=1.3",
             "--tls-cipher-suites=AES",
@@ -246,6 +245,13 @@ mod tests {
             let error = applied(&[webhook.as_str(), flag]).expect_err(flag).to_string();
             assert!(error.starts_with(flag.split('=').next().expect("a name")), "{error}");
         }
+    }
+
+    #[test]
+    fn an_unanchored_cors_pattern_is_left_out_and_the_server_starts() {
+        let has_cors = |flag| applied(&[flag]).expect("valid").cors.is_some();
+        assert!(!has_cors("--cors-allowed-origins=.*"));
+        assert!(has_cors("--cors-allowed-origins=.*,^https://a$"));
     }
 
     #[test]

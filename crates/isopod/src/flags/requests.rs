@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_api::duration;
-use isopod_apiserver::{AllowedOrigins, limits};
+use isopod_apiserver::{AllowedOrigins, CorsError, limits};
 use isopod_cli::flags::Switch;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,9 +64,10 @@ impl RequestFlags {
         config.shutdown_delay = self.shutdown_delay_duration;
         config.shutdown_send_retry_after = self.shutdown_send_retry_after;
         config.shutdown_watch_grace = self.shutdown_watch_termination_grace_period;
-        if self.cors_allowed_origins.iter().any(|pattern| !pattern.is_empty()) {
-            let origins =
-                AllowedOrigins::new(&self.cors_allowed_origins).context("--cors-allowed-origins")?;
+        let patterns: Vec<String> =
+            self.cors_allowed_origins.iter().filter(|it| is_usable(it)).cloned().collect();
+        if !patterns.is_empty() {
+            let origins = AllowedOrigins::new(&patterns).context("--cors-allowed-origins")?;
             config.cors = Some(Arc::new(origins));
         }
         config.goaway_chance = self.goaway_chance;
@@ -88,4 +89,11 @@ impl RequestFlags {
         }
         Ok(())
     }
+}
+
+/// A pattern that upstream refuses allows no origin here, and does not keep a server from starting.
+fn is_usable(pattern: &str) -> bool {
+    let warn =
+        |error: &CorsError| tracing::warn!("--cors-allowed-origins: a pattern allows no origin: {error}");
+    !pattern.is_empty() && AllowedOrigins::new(&[pattern.to_owned()]).inspect_err(warn).is_ok()
 }

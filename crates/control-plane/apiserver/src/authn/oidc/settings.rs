@@ -331,21 +331,20 @@ fn key(key: &str, path: &Path, faults: &mut ErrorList) {
     if key.is_empty() {
         return faults.push(Fault::required(path, ""));
     }
-    let mut fault = |value: &str, why: &str| faults.push(Fault::invalid(path, value, why));
+    let mut fault = |why: String| faults.push(Fault::invalid(path, key, why));
     match key.split_once('/') {
         Some((domain, rest)) if !domain.is_empty() && !rest.is_empty() => {
-            names::is_dns1123_subdomain(domain).iter().for_each(|why| fault(domain, why));
-            if !rest.chars().all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c)) {
-                fault(rest, r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')");
-            }
+            names::is_dns1123_subdomain(domain).into_iter().for_each(&mut fault);
             let domain = format!(".{domain}");
             if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
-                fault(key, "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use");
+                fault(
+                    "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use".to_owned(),
+                );
             }
         }
-        _ => fault(key, "must be a domain-prefixed path (such as \"acme.io/foo\")"),
+        _ => fault("must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned()),
     }
     if key.to_lowercase() != key {
-        fault(key, "must be lowercase");
+        fault("must be lowercase".to_owned());
     }
 }

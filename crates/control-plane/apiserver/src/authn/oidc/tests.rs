@@ -279,11 +279,6 @@ fn authentication_config_errors_name_their_fields() {
             r#"jwt[0].claimMappings.extra[0].key: Invalid value: "a.k8s.io/x": k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use"#,
         ),
         (
-            json!({"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": ""},
-            "extra": [{"key": "a.example/x y", "valueExpression": "'a'"}]}}),
-            r#"jwt[0].claimMappings.extra[0].key: Invalid value: "x y": Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')"#,
-        ),
-        (
             json!({"issuer": issuer, "claimMappings": name, "userValidationRules": [{"expression": "user.username"}]}),
             r#"jwt[0].userValidationRules[0].expression: Invalid value: "user.username": must evaluate to bool but got string"#,
         ),
