@@ -167,7 +167,8 @@ impl Write<'_> {
         };
         self.ctx.warn(
             ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
-             mutating admission controller; please fix your requests",
+             mutating admission controller; please fix your requests: each entry needs an operation, an apiVersion \
+             and valid FieldsV1",
         );
     }
 

@@ -526,5 +526,6 @@ async fn managed_fields_that_a_mutation_breaks_are_restored() {
     let answer = caller.post(MAPS, &json!({"metadata": {"name": "a"}, "data": {"b": "c"}})).await;
     assert_eq!(answer.body["metadata"]["managedFields"][0]["fieldsType"], "FieldsV1", "{}", answer.body);
     assert!(warnings(&answer).iter().any(|warning| warning.contains("invalid state after admission")));
+    assert!(warnings(&answer).iter().any(|warning| warning.contains("fix your requests: each entry needs")));
     server.stop();
 }

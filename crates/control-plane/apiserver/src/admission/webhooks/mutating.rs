@@ -94,13 +94,12 @@ fn apply(hook: &Hook, patch: &Value, object: &mut Value) -> Result<(), Status> {
     json_patch(object, patch).map_err(Status::internal)
 }
 
-/// The audit annotation for a call.
+/// The audit annotation for a call. It is JSON in a string, which log queries match as text, so the keys are in
+/// upstream's order: the fields of `more` come last.
 fn note(hook: &Hook, name: String, more: Value) -> (Name, String) {
-    let mut note = json!({"configuration": hook.configuration, "webhook": hook.name});
-    for (key, value) in more.as_object().into_iter().flatten() {
-        note[key] = value.clone();
-    }
-    (name.into(), note.to_string())
+    let (names, more) =
+        (json!({"configuration": hook.configuration, "webhook": hook.name}), more.to_string());
+    (name.into(), format!("{},{}", names.to_string().trim_end_matches('}'), more.trim_start_matches('{')))
 }
 
 #[async_trait]

@@ -49,8 +49,7 @@ async fn mutations_and_failed_open_calls_are_recorded_as_audit_annotations() {
         assert_eq!(noted["change.example.com/why"], "because");
         assert_eq!(noted["change.example.com/no key"], json!(null));
         let change = noted["mutation.webhook.admission.k8s.io/round_0_index_0"].as_str().unwrap();
-        let change: Value = serde_json::from_str(change).unwrap();
-        assert_eq!(change, json!({"configuration": "all", "webhook": "change.example.com", "mutated": true}));
+        assert_eq!(change, r#"{"configuration":"all","webhook":"change.example.com","mutated":true}"#);
         assert_eq!(
             noted["failed-open.mutation.webhook.admission.k8s.io/round_0_index_1"],
             "away.example.com"
