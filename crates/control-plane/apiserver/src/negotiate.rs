@@ -151,7 +151,12 @@ pub fn document(headers: &http::HeaderMap) -> Result<Accept, Status> {
 
 /// Negotiates the format of a watch, which is never YAML.
 pub fn watch(headers: &http::HeaderMap, is_custom: bool) -> Result<Accept, Status> {
-    pick(headers, Offer { protobuf: !is_custom, yaml: false, supported: SUPPORTED_WATCH, ..EVERYTHING })
+    let offer = Offer { protobuf: !is_custom, yaml: false, supported: SUPPORTED_WATCH, ..EVERYTHING };
+    pick(headers, offer).map_err(|refused| {
+        // A format that no list has either gets the error of a list.
+        let list = if is_custom { custom_objects(headers) } else { objects(headers) };
+        list.err().unwrap_or(refused)
+    })
 }
 
 /// Whether the client takes a response compressed with gzip.
@@ -228,6 +233,16 @@ mod tests {
             ("application/json;stream=other", None),
         ] {
             assert_eq!(pick(accept), want, "{accept}");
+        }
+    }
+
+    #[test]
+    fn a_refused_watch_lists_stream_types_only_if_a_list_would_succeed() {
+        for (accept, want) in [("application/yaml", SUPPORTED_WATCH), ("text/html", SUPPORTED)] {
+            let mut headers = http::HeaderMap::new();
+            headers.insert(http::header::ACCEPT, accept.parse().unwrap());
+            let refused = watch(&headers, false).map(|accept| accept.target).unwrap_err().to_value();
+            assert!(refused["message"].as_str().unwrap().ends_with(want), "{refused}");
         }
     }
 }
