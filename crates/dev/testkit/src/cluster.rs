@@ -19,6 +19,7 @@ use tempfile::TempDir;
 
 /// Longest wait for a server to be ready: generous, since the machine may be busy.
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
+const ADMIN_KEY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// How a cluster is started.
 #[derive(Debug, Clone, Default)]
@@ -140,10 +141,22 @@ impl Cluster {
                 self.kubectl_try(&["get", "--raw", "/readyz"])?.ok
             };
             if ready {
+                self.wait_for_admin_key();
                 return Ok(());
             }
         }
         bail!("not ready within {READY_TIME_MAX:?}:\n{}", self.log_tail())
+    }
+
+    /// A new server replaces the admin's ECDSA key with an RSA key, and a test must not read the files meanwhile. A key
+    /// that the test has put there itself may stay.
+    fn wait_for_admin_key(&self) {
+        let path = self.data_dir().join("pki/admin.key");
+        let _ = until("the admin's RSA key", ADMIN_KEY_TIME_MAX, || {
+            let key = std::fs::read_to_string(&path).unwrap_or_default();
+            ensure!(!key.contains("BEGIN EC PRIVATE KEY"), "it is an ECDSA key");
+            Ok(())
+        });
     }
 
     /// Runs the server and its clients in another network namespace from now on. Returns the previous one.
