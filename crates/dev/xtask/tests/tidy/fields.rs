@@ -67,10 +67,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("kube-proxy's health response", "nodeEligible"),
     ("local-path provisioner", "nodePathMap sharedFileSystemPath storageClassConfigs"),
     ("continue tokens, snapshot keys", "form rv v"),
-    (
-        "query parameters, HTTP, environment",
-        "cmd etag hash ok pretty query realm timeout",
-    ),
+    ("query parameters, HTTP, environment", "cmd etag hash ok pretty query realm timeout"),
     (
         "upstream's paths in errors",
         "Controller initiatorname metadata.taints nodeSwapStatus persistentvolumesource PodController PodSignature \
