@@ -8,6 +8,7 @@ use clap::{Arg, Command};
 use isopod_api::boolean::parse_bool;
 use isopod_cli::flags::has_type;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Flags for which an empty value differs from the default: it means none at all.
@@ -82,11 +83,14 @@ fn takes_text(flag: &Arg) -> bool {
     flag.get_action().takes_values() && (is_list || !parsed.iter().any(|has_type| has_type(flag)))
 }
 
-/// Whether an empty value is none: if it overrides no default, or means nothing to the flag's parser.
+/// Whether an empty value is none: if it is a string, path or list that overrides no default, or means nothing to the
+/// flag's parser.
 fn is_unset_when_empty(command: &Command, flag: &Arg) -> bool {
     let name = flag.get_long().unwrap_or_default();
+    let is_plain =
+        flag.get_value_delimiter().is_some() || has_type::<String>(flag) || has_type::<PathBuf>(flag);
     !EMPTY_MEANS_NONE.contains(&name)
-        && (flag.get_default_values().is_empty()
+        && ((is_plain && flag.get_default_values().is_empty())
             || super::check(command, name, &format!("--{name}=")).is_err())
 }
 
@@ -147,6 +151,7 @@ mod tests {
                 "--secure-port= --event-ttl= --anonymous-auth=",
             ),
             ("kube-controller-manager", "--cluster-cidr= --master= --kube-api-content-type=", ""),
+            ("kube-apiserver", "--envtest=", "--envtest="),
             ("kubelet", "--node-ip= --eviction-hard=", "--eviction-hard="),
             // The default would trust a header that the front proxy does not remove.
             ("kube-apiserver", "--requestheader-uid-headers=", "--requestheader-uid-headers="),
