@@ -23,6 +23,8 @@ fn targets() -> Vec<Target> {
     targets.extend(isopod_etcd::fuzz::TARGETS);
     #[cfg(feature = "go-regex")]
     targets.extend(isopod_go_regex::fuzz::TARGETS);
+    #[cfg(feature = "http-connection")]
+    targets.extend(isopod_http_connection::fuzz::TARGETS);
     #[cfg(feature = "ingress")]
     targets.extend(isopod_ingress::fuzz::TARGETS);
     #[cfg(feature = "jwt")]

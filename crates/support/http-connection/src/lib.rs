@@ -11,6 +11,8 @@
 #![warn(missing_docs)]
 
 pub mod client;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzz;
 mod held;
 mod tolerant;
 mod unread;
