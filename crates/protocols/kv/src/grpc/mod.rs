@@ -16,7 +16,7 @@ use isopod_pki::tls::{KeyPairError, ServerTrust, install_provider, key_pair};
 use isopod_pki::x509::Roots;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
-pub use rpc::{method, unary};
+pub use rpc::{method, unary, with_metadata};
 
 use crate::{Error, Store};
 

@@ -1,8 +1,10 @@
 //! One call over a channel, without generated code.
 
+use http::HeaderMap;
 use http::uri::PathAndQuery;
 use prost::Message;
 use tonic::client::Grpc;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
@@ -64,6 +66,15 @@ pub mod method {
     }
 }
 
+tokio::task_local! {
+    static METADATA: HeaderMap;
+}
+
+/// Sends `metadata`, such as a trace context, with the unary calls that `work` makes.
+pub fn with_metadata<F: Future>(metadata: HeaderMap, work: F) -> impl Future<Output = F::Output> {
+    METADATA.scope(metadata, work)
+}
+
 /// Calls a unary method.
 ///
 /// # Errors
@@ -75,7 +86,11 @@ where
 {
     let mut grpc = ready(channel).await?;
     let codec = ProstCodec::<Q, R>::default();
-    Ok(grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await?.into_inner())
+    let mut request = tonic::Request::new(request);
+    if let Ok(metadata) = METADATA.try_with(HeaderMap::clone) {
+        *request.metadata_mut() = MetadataMap::from_headers(metadata);
+    }
+    Ok(grpc.unary(request, PathAndQuery::from_static(path), codec).await?.into_inner())
 }
 
 /// A gRPC client that is ready for a request. Responses have no size limit: the server bounds them, and one page of a
