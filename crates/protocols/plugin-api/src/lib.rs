@@ -1,5 +1,5 @@
 //! gRPC APIs of plugins. For the kubelet: plugin registration, CSI node calls, device plugins and DRA. For the API
-//! server: KMS and Konnectivity.
+//! server: KMS, Konnectivity and external token signers.
 //!
 //! Plugins are servers on Unix sockets. Kubelet plugin calls are unary, except for the device health streams. Messages
 //! contain the published fields that are used here; both ends skip unknown fields.
@@ -9,6 +9,7 @@ pub mod csi;
 pub mod device_plugin;
 pub mod dra;
 pub mod dra_health;
+pub mod external_jwt;
 pub mod kms;
 pub mod konnectivity;
 pub mod pod_resources;

@@ -46,6 +46,12 @@ impl Error {
         )
     }
 
+    /// The name of the code in grpc-go, which metrics have as a label.
+    #[must_use]
+    pub fn code_name(&self) -> String {
+        name(self.code)
+    }
+
     fn unavailable(message: String) -> Self {
         Self { code: Code::Unavailable, message }
     }

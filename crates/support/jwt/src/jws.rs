@@ -41,9 +41,14 @@ impl<'a> Jws<'a> {
         self.header["alg"].as_str().unwrap_or_default()
     }
 
+    /// The `kid` header parameter; `None` if it is empty or absent.
+    pub fn key_id(&self) -> Option<&str> {
+        self.header["kid"].as_str().filter(|kid| !kid.is_empty())
+    }
+
     /// Whether the token may have been signed by the key `id`: its `kid` is `id`, empty or absent.
     pub fn matches_key_id(&self, id: &str) -> bool {
-        self.header["kid"].as_str().is_none_or(|kid| kid.is_empty() || kid == id)
+        self.key_id().is_none_or(|kid| kid == id)
     }
 
     /// Whether the header has `crit`. No extension is supported, so such a token never verifies.
