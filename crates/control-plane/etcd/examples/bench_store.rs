@@ -114,10 +114,7 @@ async fn three(dir: &Path) -> Result<(), Failure> {
 }
 
 async fn upstream(dir: &Path) -> Result<(Child, Arc<dyn Store>), Failure> {
-    let free = || -> std::io::Result<String> {
-        Ok(format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?))
-    };
-    let (client, peer) = (free()?, free()?);
+    let [client, peer] = [(); 2].map(|()| format!("http://{}", isopod_testkit::reserved_address()));
     let process = Command::new("/usr/bin/etcd")
         .args(["--name", "m", "--log-level", "error", "--data-dir"])
         .arg(dir)
@@ -305,7 +302,7 @@ async fn member(dir: &Path, address: &str) -> Result<(), Failure> {
 
 /// Time from the start of a member with a gigabyte, whose process was killed, until it is ready.
 async fn restart(dir: &Path) -> Result<(), Failure> {
-    let address = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let address = isopod_testkit::reserved_address();
     let run = |verb: &str| {
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
         command.arg(verb).arg(dir).arg(address.to_string()).kill_on_drop(true);

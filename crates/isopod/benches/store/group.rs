@@ -45,19 +45,19 @@ pub(crate) struct Group {
     _directory: tempfile::TempDir,
 }
 
-fn free_url() -> Result<String> {
-    Ok(format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?))
+fn reserved_url() -> String {
+    format!("http://{}", isopod_testkit::reserved_address())
 }
 
 impl Group {
     pub(crate) async fn start(program: &Program, count: usize) -> Result<Self> {
         // Beside the build, since a temporary directory may be in memory.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-        let peers = (0..count).map(|_| free_url()).collect::<Result<Vec<_>>>()?;
+        let peers: Vec<_> = (0..count).map(|_| reserved_url()).collect();
         let named: Vec<_> = peers.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
         let (mut members, mut endpoints) = (Vec::new(), Vec::new());
         for (n, peer) in peers.iter().enumerate() {
-            let client = free_url()?;
+            let client = reserved_url();
             let mut command = program.command();
             command
                 .args(["--name", &format!("m{n}"), "--data-dir"])

@@ -20,9 +20,15 @@ use tokio_util::sync::CancellationToken;
 
 /// An upstream server: knows `example.org`, has a long answer for `long.example`, is silent on `silent.example`.
 async fn upstream(asked: Arc<AtomicUsize>) -> SocketAddr {
-    let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = tcp.local_addr().unwrap();
-    let udp = UdpSocket::bind(at).await.unwrap();
+    // A port that is free for TCP may be in use for UDP.
+    let (tcp, udp, at) = loop {
+        let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = tcp.local_addr().unwrap();
+        match UdpSocket::bind(at).await {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {}
+            udp => break (tcp, udp.unwrap(), at),
+        }
+    };
     tokio::spawn({
         let asked = asked.clone();
         async move {

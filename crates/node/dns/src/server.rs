@@ -65,6 +65,10 @@ async fn bind_port(ips: &[IpAddr], port: u16) -> Result<Sockets, Error> {
                 Err(e) if e.kind() == std::io::ErrorKind::AddrNotAvailable && tries < BIND_TRIES => {
                     tries += 1
                 }
+                // The kernel chose a port that is free for TCP, but not for UDP.
+                Err(e) if e.kind() == std::io::ErrorKind::AddrInUse && port == 0 && tries < BIND_TRIES => {
+                    tries += 1
+                }
                 other => break other.map_err(|error| Error::Listen(SocketAddr::new(*ip, port), error))?,
             }
             tokio::time::sleep(BIND_PAUSE).await;

@@ -349,9 +349,7 @@ mod tests {
 
     #[tokio::test]
     async fn refused_connection_and_unknown_port_name_have_clear_errors() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        drop(listener);
+        let port = isopod_testkit::reserved_address().port();
         let text = format!(
             "Get \"http://127.0.0.1:{port}/x\": dial tcp 127.0.0.1:{port}: connect: connection refused"
         );

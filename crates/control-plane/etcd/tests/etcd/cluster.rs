@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use isopod_etcd::{Config, InitialCluster, Listeners, is_member, open_member, serve, serve_peers};
 use isopod_kv::{PutRequest, RangeRequest, Store, grpc};
-use isopod_testkit::CurrentTest;
+use isopod_testkit::{CurrentTest, reserved_address};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -84,14 +84,10 @@ struct Cluster {
     etcdctl: PathBuf,
 }
 
-fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
-}
-
 impl Cluster {
     fn add_slot(&mut self, name: &str) {
         let dir = self.dir.path().join(name);
-        let (client, peer) = (free_address(), free_address());
+        let (client, peer) = (reserved_address(), reserved_address());
         self.slots.push(MemberSlot { name: name.to_owned(), client, peer, dir, process: None });
     }
 

@@ -258,7 +258,7 @@ async fn restarted_member_follows_a_leader_that_joined_while_it_was_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut listeners = Vec::new();
     for _ in 0..4 {
-        listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        listeners.push(TcpListener::bind(isopod_testkit::reserved_address()).await.unwrap());
     }
     let urls: Vec<String> =
         listeners.iter().map(|listener| format!("http://{}", listener.local_addr().unwrap())).collect();

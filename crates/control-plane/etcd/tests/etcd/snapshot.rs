@@ -31,8 +31,7 @@ impl Drop for Etcd {
 
 impl Etcd {
     async fn start(data_dir: &Path) -> Etcd {
-        let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let (client, peer) = (format!("http://{}", free()), format!("http://{}", free()));
+        let [client, peer] = [(); 2].map(|()| format!("http://{}", isopod_testkit::reserved_address()));
         let child = Command::new("etcd")
             .arg("--data-dir")
             .arg(data_dir)

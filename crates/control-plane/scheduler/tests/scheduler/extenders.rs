@@ -141,9 +141,7 @@ async fn extender_filter_reasons_are_reported_for_an_unschedulable_pod() {
 /// Pods wait for an extender that fails, with the reason, and are placed without one that may be ignored.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_extender_blocks_scheduling_unless_ignorable() {
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let nobody = format!("http://{}", closed.local_addr().unwrap());
-    drop(closed);
+    let nobody = format!("http://{}", isopod_testkit::reserved_address());
     let (hangs, _) = any_extender(None, |_, _| MockResponse::Never).await;
     let (nonsense, _) = any_extender(None, |_, _| MockResponse::Text(200, "<html>")).await;
     let (broken, _) = any_extender(None, |_, _| MockResponse::Text(503, "later")).await;

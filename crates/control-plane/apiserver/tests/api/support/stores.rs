@@ -1,7 +1,6 @@
 //! Reruns the [`any_store`](crate::any_store) tests on other stores: isopod's embedded store, a three-member cluster of
 //! it, and Debian's etcd over gRPC.
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -97,7 +96,7 @@ impl Etcd {
     fn start(path: &Path, directory: &Path) -> Etcd {
         // Another program may take a port between its choice and its use: then others are tried.
         for _ in 0..5 {
-            let [client, peer] = [free_url(), free_url()];
+            let [client, peer] = [(); 2].map(|()| format!("http://{}", isopod_testkit::reserved_address()));
             let process = Command::new(path)
                 .args(["--name", "m", "--log-level", "error", "--data-dir"])
                 .arg(directory.join("etcd"))
@@ -138,8 +137,4 @@ impl Drop for Etcd {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
-}
-
-fn free_url() -> String {
-    format!("http://{}", TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap())
 }

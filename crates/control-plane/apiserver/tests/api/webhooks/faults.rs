@@ -33,7 +33,7 @@ async fn failed_webhook_calls_are_reported_with_upstream_messages() {
     let mut misnamed = hook.client("/allow");
     misnamed["url"] = format!("https://localhost:{}/allow", hook.port).into();
     // Nobody listens there any more.
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed = isopod_testkit::reserved_address();
     for (client, want) in [
         (hook.client("/never"), "context deadline exceeded"),
         (hook.client("/garbage"), "json parse error"),

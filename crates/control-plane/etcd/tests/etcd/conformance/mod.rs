@@ -2,7 +2,6 @@
 
 mod suite;
 
-use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use expect_test::expect_file;
 use isopod_etcd::{Config, Engine, Listeners, open, serve};
 use isopod_kv::grpc;
+use isopod_testkit::reserved_address;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +51,8 @@ struct Etcd {
 impl Etcd {
     async fn start() -> Etcd {
         let dir = tempfile::tempdir().unwrap();
-        let [client, peer] = [free_address(), free_address()].map(|address| format!("http://{address}"));
+        let [client, peer] =
+            [reserved_address(), reserved_address()].map(|address| format!("http://{address}"));
         let process = Command::new("etcd")
             .args(["--name", "m", "--log-level", "error", "--data-dir"])
             .arg(dir.path())
@@ -81,15 +82,11 @@ impl Drop for Etcd {
     }
 }
 
-fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
-}
-
 #[tokio::test]
 async fn upstream_etcd_matches_the_conformance_transcript() {
     let etcd = Etcd::start().await;
     // The first endpoint is dead, so the client fails over to the next.
-    let endpoints = [format!("http://{}", free_address()), etcd.endpoint.clone()];
+    let endpoints = [format!("http://{}", reserved_address()), etcd.endpoint.clone()];
     let store = grpc::connect(&endpoints, None).unwrap();
     assert!(store.range(isopod_kv::RangeRequest::key("x")).await.is_ok());
     check(&suite::transcript(&*store).await);

@@ -13,6 +13,7 @@ mod uploads;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_ingress::{Limits, StandaloneProxy, StubLookup, bare};
 use isopod_ingress_core::{ClusterObjects, GATEWAY_CONTROLLER, INGRESS_CONTROLLER, Item, evaluate};
+use isopod_testkit::reserved_address;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -94,11 +95,6 @@ async fn server(answer: impl Fn(&str) -> String + Send + Sync + 'static) -> Sock
 
 fn ok(body: &str) -> String {
     format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())
-}
-
-/// A port where nobody listens.
-async fn unused_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
 }
 
 /// Sends bytes, and reads until the proxy closes the connection.
@@ -214,7 +210,7 @@ async fn failing_backends_yield_502_or_503_unless_another_works() {
             "502",
         ),
         ("no server", vec![], "503"),
-        ("nobody there", vec![unused_address().await, unused_address().await], "503"),
+        ("nobody there", vec![reserved_address(), reserved_address()], "503"),
         (
             "one that ends and one that works",
             vec![server(|_| String::new()).await, server(|_| ok("")).await],
@@ -238,7 +234,7 @@ async fn requests_fail_over_from_a_dead_backend_without_duplicates() {
         ok("served")
     })
     .await;
-    let proxy = plain(&[unused_address().await, alive]).await;
+    let proxy = plain(&[reserved_address(), alive]).await;
     for method in ["GET", "POST"].repeat(10) {
         let request =
             format!("{method} / HTTP/1.1\r\nhost: a.com\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
