@@ -26,7 +26,9 @@ macro_rules! kinds {
 }
 
 kinds! {
-    k8s_openapi::apimachinery::pkg::apis::meta::v1 { DeleteOptions Status }
+    k8s_openapi::apimachinery::pkg::apis::meta::v1 {
+        APIGroup APIGroupList APIResourceList APIVersions DeleteOptions Patch Status
+    }
     k8s_openapi::api::core::v1 {
         ConfigMap ComponentStatus Endpoints Event LimitRange Namespace Node PersistentVolume PersistentVolumeClaim Pod
         PodTemplate ReplicationController ResourceQuota Secret Service ServiceAccount Binding }
@@ -102,6 +104,7 @@ fn main() {
     println!("cargo:rerun-if-changed={OWN}");
     let mut generator = SchemaGenerator::default();
     generate(&mut generator);
+    generator.subschema_for::<k8s_openapi::apimachinery::pkg::apis::meta::v1::WatchEvent<()>>();
     let mut texts = texts(generator.take_definitions(false));
     for (name, own) in own_texts(&std::fs::read_to_string(OWN).expect("a file of this crate")) {
         // For a type that has changed since, add the fields that were removed.

@@ -46,7 +46,7 @@ fn find_atomic(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &s
     match value {
         Value::Object(map) => {
             let is_typed = matches!(node.ty(), Ty::Struct(_) | Ty::Map(_));
-            if !is_typed || field.is_some_and(Field::is_atomic) || node.is_atomic_struct() {
+            if !is_typed || field.map_or(node.is_atomic_struct(), Field::is_atomic) {
                 found.push(path.to_owned());
             }
             for (key, value) in map {
@@ -119,5 +119,13 @@ mod tests {
             let got = overlay(&object, &config, schema).map_err(|error| error.to_string());
             assert_eq!(got, want.map_err(str::to_owned), "{config}");
         }
+    }
+
+    #[test]
+    fn overlay_merges_a_granular_field_of_an_atomic_type() {
+        let schema = &isopod_api::facts::builtin().kind("", "v1", "PersistentVolume").unwrap().schema;
+        let volume = |claim: Value| json!({"spec": {"claimRef": claim}});
+        let got = overlay(&volume(json!({"name": "c"})), &volume(json!({"uid": "u"})), schema);
+        assert_eq!(got.unwrap(), volume(json!({"name": "c", "uid": "u"})));
     }
 }

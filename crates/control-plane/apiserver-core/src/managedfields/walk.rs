@@ -27,10 +27,7 @@ pub(super) enum Shape<'t> {
 /// The shape of a field's value.
 pub(super) fn shape_of(field: Field<'_>) -> Shape<'_> {
     if field.is_atomic() {
-        // The only field that upstream declares granular although its type is atomic: a user names the claim of a
-        // PersistentVolume, and the controller adds the UID.
-        let is_claim = field.json() == "claimRef" && field.node().name() == Some("ObjectReference");
-        return if is_claim { Shape::Struct(field.node()) } else { Shape::Leaf };
+        return Shape::Leaf;
     }
     let node = field.node();
     match (node.ty(), node.element()) {
@@ -39,6 +36,7 @@ pub(super) fn shape_of(field: Field<'_>) -> Shape<'_> {
             ListType::Set => Shape::Set,
             ListType::Map => Shape::Items(field, element),
         },
+        (Ty::Struct(_), _) => Shape::Struct(node),
         _ => shape_of_node(node),
     }
 }

@@ -12,7 +12,7 @@ const HEADER: &str = "\
 #  field tag type [attribute…]                   field; @ before the name: inlined in JSON, a message in protobuf
 # types: * pointer, [] list, {} map with string keys, w list wrapped in a message; lower case is a scalar
 # attributes: o omitempty, z omitzero, ? optional, ! required, i immutable, d= default, e= enumeration,
-#   l= list type, k= list keys, m= map type, s struct atomic, ps= patch strategy, pk= patch merge key
+#   l= list type, k= list keys, m= map or struct type, ps= patch strategy, pk= patch merge key
 ";
 
 pub(crate) fn render(packages: &Packages) -> Result<String> {
@@ -140,11 +140,10 @@ fn render_field(packages: &Packages, package: &Package, field: &GoField, out: &m
         let value = value.split_whitespace().next().unwrap_or_default();
         match name.trim() {
             "optional" | "k8s:optional" => once(out, " ?"),
-            "required" | "k8s:required" | "kubebuilder:validation:Required" => once(out, " !"),
+            "required" | "k8s:required" => once(out, " !"),
             "k8s:immutable" => once(out, " i"),
             "listType" => write!(out, " l={value}")?,
-            "mapType" => write!(out, " m={value}")?,
-            "structType" if value == "atomic" => out.push_str(" s"),
+            "mapType" | "structType" => write!(out, " m={value}")?,
             "listMapKey" => keys.push(value),
             "default" => write!(out, " d={}", default(package, value)?)?,
             _ => {}
@@ -285,5 +284,27 @@ fn requalify(ty: &str, from: &Package, target: &Package) -> String {
     match name.strip_prefix(&format!("{}:", from.key)) {
         Some(local) => format!("{prefix}{local}"),
         None => ty.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_markers_become_attributes() {
+        for (markers, want) in [
+            (&["optional", "structType=granular"][..], "? m=granular"),
+            (&["structType=atomic"], "m=atomic"),
+            (&["mapType=atomic"], "m=atomic"),
+            // Only CRD generators read the second one.
+            (&["optional", "kubebuilder:validation:Required"], "?"),
+        ] {
+            let markers = markers.iter().map(|marker| (*marker).to_owned()).collect();
+            let field = GoField { json: "a".into(), ty: "string".into(), markers, ..GoField::default() };
+            let mut line = String::new();
+            render_field(&Packages::new(), &Package::default(), &field, &mut line).unwrap();
+            assert_eq!(line, format!(" a 0 string {want}\n"));
+        }
     }
 }

@@ -28,9 +28,8 @@ impl<'t> Texts<'t> {
     /// Adds documentation to a definition.
     pub(super) fn describe(&self, name: &str, definition: &mut Value) {
         let Some(definition) = definition.as_object_mut() else { return };
-        let kind = name.rsplit('.').next().unwrap_or(name);
-        if let Some(item) = kind.strip_suffix("List") {
-            definition.insert("description", format!("{kind} holds objects of kind {item}.").into());
+        if let Some((package, kind)) = name.rsplit_once('.') {
+            describe_list(package, kind, definition);
         }
         let known = self.0.get(name).or_else(|| self.0.get(&*stable(name)?));
         let Some(known) = known else { return };
@@ -48,6 +47,28 @@ impl<'t> Texts<'t> {
                 property.insert("description", text);
             }
         }
+    }
+}
+
+/// Describes the list kind of a resource, which `k8s-openapi` has only as a generic type.
+fn describe_list(package: &str, kind: &str, definition: &mut Map) {
+    let Some(item) = kind.strip_suffix("List") else { return };
+    let model = format!("{package}.{item}");
+    let mut resources = crate::facts::builtin().resources().iter().filter(|resource| resource.kind == item);
+    let Some(resource) =
+        resources.find(|resource| resource.schema.root().model_name().as_ref() == Some(&model))
+    else {
+        return;
+    };
+    definition.insert("description", format!("{kind} is a list of {item} objects.").into());
+    let Some(properties) = definition.get_mut("properties") else { return };
+    for (field, text) in [
+        ("apiVersion", "The API group and version of the list.".to_owned()),
+        ("kind", "The kind of the list.".to_owned()),
+        ("metadata", "The resourceVersion of the list, and the token for its next page.".to_owned()),
+        ("items", format!("List of {}.", resource.plural)),
+    ] {
+        properties[field]["description"] = text.into();
     }
 }
 

@@ -181,11 +181,10 @@ impl Builder<'_> {
                 target.insert("enum", values.collect());
             }
         }
-        if let Some(default) = field.default().and_then(|text| serde_json::from_str(text).ok()) {
-            map.insert("default", default);
-        } else if self.flavor == Flavor::V3
-            && !field.is_pointer()
-            && let Some(default) = zero(field)
+        // Upstream publishes defaults only in version 3.
+        let declared = || field.default().and_then(|text| serde_json::from_str(text).ok());
+        if self.flavor == Flavor::V3
+            && let Some(default) = declared().or_else(|| zero(field))
         {
             map.insert("default", default);
         }
@@ -201,8 +200,8 @@ impl Builder<'_> {
         if !keys.is_empty() {
             map.insert("x-kubernetes-list-map-keys", keys.into());
         }
-        if field.is_atomic_map() {
-            map.insert("x-kubernetes-map-type", "atomic".into());
+        if let Some(name) = field.map_type() {
+            map.insert("x-kubernetes-map-type", name.into());
         }
         let strategies = [(field.patch_merges(), "merge"), (field.patch_replaces(), "replace")];
         let retain = (field.patch_retains_keys(), "retainKeys");
@@ -238,32 +237,15 @@ impl Builder<'_> {
                 self.flavor.reference(&name)
             }
             Ty::List(_) | Ty::Wrapped => {
-                let items = node.element().map(|element| self.element(element));
+                let items = node.element().map(|element| self.ty(element));
                 json!({"type": "array", "items": items})
             }
             Ty::Map(_) => {
-                let values = node.element().map(|element| self.element(element));
+                let values = node.element().map(|element| self.ty(element));
                 json!({"type": "object", "additionalProperties": values})
             }
             special => self.special(special),
         }
-    }
-
-    fn element(&mut self, node: Node<'_>) -> Value {
-        let mut element = self.ty(node);
-        if self.flavor == Flavor::V3
-            && let Some(map) = element.as_object_mut()
-        {
-            if let Some(reference) = map.remove("$ref") {
-                map.insert("allOf", json!([{ "$ref": reference }]));
-                if matches!(node.ty(), Ty::Struct(_)) {
-                    map.insert("default", json!({}));
-                }
-            } else if node.ty() == Ty::String {
-                map.insert("default", "".into());
-            }
-        }
-        element
     }
 
     /// References a type with a custom serialization, defining it on first use.
@@ -309,10 +291,12 @@ impl Builder<'_> {
 /// The default that version 3 documents give for a field that is always written.
 fn zero(field: Field<'_>) -> Option<Value> {
     match field.node().ty() {
+        _ if field.is_pointer() => None,
         Ty::Struct(_) => Some(json!({})),
-        Ty::String if field.is_required() => Some("".into()),
-        Ty::Int32 | Ty::Int64 if field.is_required() => Some(0.into()),
-        Ty::Bool if field.is_required() => Some(false.into()),
+        _ if field.omits_empty() => None,
+        Ty::String => Some("".into()),
+        Ty::Int32 | Ty::Int64 => Some(0.into()),
+        Ty::Bool => Some(false.into()),
         _ => None,
     }
 }

@@ -80,3 +80,23 @@ fn alpha_and_beta_types_have_descriptions() {
         }
     }
 }
+
+#[test]
+fn definitions_have_upstreams_map_types_defaults_and_required_fields() {
+    let core = |flavor| {
+        let resources = facts::builtin().resources().iter();
+        let all = definitions(resources.filter(|resource| resource.group.is_empty()), flavor);
+        move |name: &str| all[format!("io.k8s.api.core.v1.{name}").as_str()].clone()
+    };
+    let (v2, v3) = (core(Flavor::V2), core(Flavor::V3));
+    assert_eq!(v2("ObjectReference")["x-kubernetes-map-type"], "atomic");
+    assert_eq!(v2("PersistentVolumeSpec")["properties"]["claimRef"]["x-kubernetes-map-type"], "granular");
+    assert_eq!(v2("ServiceSpec")["properties"]["selector"]["x-kubernetes-map-type"], "atomic");
+    assert_eq!(v2("PortStatus")["required"], json!(["port", "protocol"]));
+    assert!(v2("ServicePort")["properties"]["protocol"].get("default").is_none());
+    assert_eq!(v3("ServicePort")["properties"]["protocol"]["default"], "TCP");
+    assert_eq!(v3("Event")["properties"]["reportingInstance"]["default"], "");
+    let items = json!({"type": "array", "description": "List of services.",
+        "items": {"$ref": "#/components/schemas/io.k8s.api.core.v1.Service"}});
+    assert_eq!(v3("ServiceList")["properties"]["items"], items);
+}

@@ -123,12 +123,7 @@ impl Builder {
     }
 
     fn field(&mut self, field: NewField<'_>) -> FieldDef {
-        let is_map = matches!(field.ty, Ty::Map(_));
-        let flags = match (field.atomic, is_map) {
-            (true, true) => flag::ATOMIC_MAP,
-            (true, false) => flag::ATOMIC_STRUCT,
-            (false, _) => 0,
-        };
+        let flags = if field.atomic { flag::ATOMIC } else { 0 };
         FieldDef {
             json: self.span(field.name),
             default: self.span(&field.default),

@@ -94,8 +94,8 @@ pub(crate) mod flag {
     pub(crate) const POINTER: u16 = 1 << 4;
     pub(crate) const INLINE: u16 = 1 << 5;
     pub(crate) const IMMUTABLE: u16 = 1 << 6;
-    pub(crate) const ATOMIC_STRUCT: u16 = 1 << 7;
-    pub(crate) const ATOMIC_MAP: u16 = 1 << 8;
+    pub(crate) const ATOMIC: u16 = 1 << 7;
+    pub(crate) const GRANULAR: u16 = 1 << 8;
     pub(crate) const HAS_LIST_TYPE: u16 = 1 << 9;
     pub(crate) const PATCH_MERGE: u16 = 1 << 10;
     pub(crate) const PATCH_RETAIN_KEYS: u16 = 1 << 11;
@@ -432,14 +432,19 @@ impl<'t> Field<'t> {
         self.types.str(self.def.list_keys).split(',').filter(|key| !key.is_empty())
     }
 
-    /// Whether a map or struct field is atomic for merging.
+    /// Whether a map or struct field is atomic for merging. What the field declares overrides its type.
     pub fn is_atomic(self) -> bool {
-        self.has(flag::ATOMIC_MAP) || self.has(flag::ATOMIC_STRUCT) || self.node().is_atomic_struct()
+        self.has(flag::ATOMIC) || (self.node().is_atomic_struct() && !self.has(flag::GRANULAR))
     }
 
-    /// Whether a map field is declared atomic.
-    pub fn is_atomic_map(self) -> bool {
-        self.has(flag::ATOMIC_MAP)
+    /// The `x-kubernetes-map-type` that the field itself declares.
+    pub(crate) fn map_type(self) -> Option<&'static str> {
+        self.has(flag::ATOMIC).then_some("atomic").or(self.has(flag::GRANULAR).then_some("granular"))
+    }
+
+    /// Whether Go leaves out the field's zero value.
+    pub(crate) fn omits_empty(self) -> bool {
+        self.has(flag::OMITEMPTY)
     }
 
     /// Key field for strategic merge of a list.

@@ -146,9 +146,8 @@ impl Parser {
             "?" => def.flags |= flag::OPTIONAL,
             "!" => def.flags |= flag::REQUIRED,
             "i" => def.flags |= flag::IMMUTABLE,
-            "s" => def.flags |= flag::ATOMIC_STRUCT,
-            "m" if value == "atomic" => def.flags |= flag::ATOMIC_MAP,
-            "m" => {}
+            "m" if value == "atomic" => def.flags |= flag::ATOMIC,
+            "m" if value == "granular" => def.flags |= flag::GRANULAR,
             "l" => {
                 def.flags |= flag::HAS_LIST_TYPE;
                 def.list_type = match value {
