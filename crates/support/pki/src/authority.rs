@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyUsagePurpose,
-    SerialNumber, SigningKey,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyUsagePurpose, SerialNumber,
+    SigningKey,
 };
 
+use crate::encode;
 use crate::error::Error;
 use crate::files::{read_text, write_private};
-use crate::key::{Curve, PrivateKey, PublicKey};
+use crate::key::PrivateKey;
 use crate::leaf::{Identity, Leaf, Validity};
-use crate::pem;
 
 /// Validity period of a CA.
 pub(crate) const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -27,7 +27,9 @@ pub struct Authority {
     bundle_pem: String,
     /// Its subject key identifier, which the certificates it signs refer to.
     key_id: Vec<u8>,
-    pub(crate) issuer: Issuer<'static, PrivateKey>,
+    /// Its subject in DER.
+    subject: Vec<u8>,
+    pub(crate) key: PrivateKey,
 }
 
 impl Authority {
@@ -58,10 +60,6 @@ impl Authority {
                 return Ok((Self::load(&cert_path, common_name, &own, &rest, key)?, false));
             }
             (others, life) = (rest, validity.life_of_replacement(CA_LIFE, now));
-        }
-        if matches!(key.public(), PublicKey::Ecdsa(Curve::P521, _)) {
-            let source = rcgen::Error::UnsupportedSignatureAlgorithm;
-            return Err(Error::Make { subject: common_name.to_owned(), source });
         }
         let own = self_sign(common_name, &key, life, now)?;
         if fresh_key {
@@ -94,13 +92,8 @@ impl Authority {
     }
 
     fn load(path: &Path, name: &str, own: &str, others: &str, key: PrivateKey) -> Result<Self, Error> {
-        let corrupt = |reason: String| Error::Corrupt { path: path.to_owned(), reason };
-        let block = pem::blocks(own.as_bytes()).into_iter().find(|block| block.label == pem::CERTIFICATE);
-        let der = block.ok_or_else(|| corrupt("no certificate found".into()))?.der;
-        let key_id = Validity::of(path, own)?.key_id;
-        let issuer =
-            Issuer::from_ca_cert_der(&der.into(), key).map_err(|error| corrupt(error.to_string()))?;
-        Ok(Self { name: name.to_owned(), bundle_pem: format!("{own}{others}"), key_id, issuer })
+        let Validity { key_id, subject, .. } = Validity::of(path, own)?;
+        Ok(Self { name: name.to_owned(), bundle_pem: format!("{own}{others}"), key_id, subject, key })
     }
 
     /// The trust bundle: this CA's certificate and, during CA rotation, the other CA's too.
@@ -133,7 +126,7 @@ impl Authority {
         let failed = |source| Error::Make { subject: identity.common_name.clone(), source };
         let mut params = identity.params().map_err(failed)?;
         self.set_common(&mut params, life, now);
-        Ok(params.signed_by(key, &self.issuer).map_err(failed)?.pem())
+        encode::issued(&params, key, (self.subject.as_slice(), self.key_id(), &self.key)).map_err(failed)
     }
 
     fn set_common(&self, params: &mut CertificateParams, life: Duration, now: Timestamp) {
@@ -222,8 +215,8 @@ pub(crate) fn self_sign(
         vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_life(&mut params, life, now);
     params.serial_number = Some(random_serial());
-    let made = params.self_signed(key);
-    Ok(made.map_err(|source| Error::Make { subject: common_name.to_owned(), source })?.pem())
+    encode::self_signed(&params, key)
+        .map_err(|source| Error::Make { subject: common_name.to_owned(), source })
 }
 
 pub(crate) fn set_life(params: &mut CertificateParams, life: Duration, now: Timestamp) {

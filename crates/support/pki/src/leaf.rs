@@ -162,6 +162,8 @@ impl Leaf {
 /// The metadata of a certificate that decides its renewal.
 pub(crate) struct Validity {
     pub(crate) public_key: Vec<u8>,
+    /// In DER.
+    pub(crate) subject: Vec<u8>,
     pub(crate) key_id: Vec<u8>,
     pub(crate) issuer_key_id: Vec<u8>,
     not_before: i64,
@@ -185,6 +187,7 @@ impl Validity {
         >| { names.next().and_then(|name| name.as_str().ok()).map(str::to_owned) };
         let mut validity = Self {
             public_key: certificate.public_key().raw.to_vec(),
+            subject: subject.as_raw().to_vec(),
             key_id: Vec::new(),
             issuer_key_id: Vec::new(),
             not_before: certificate.validity().not_before.timestamp(),

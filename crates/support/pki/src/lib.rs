@@ -22,6 +22,7 @@ pub mod clock;
 #[cfg(test)]
 mod compat;
 mod der;
+mod encode;
 mod error;
 mod files;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -87,7 +87,7 @@ impl Authority {
             .map_or(own_end, |end| end.min(own_end));
 
         let failed = |source| Error::Make { subject: names.common_name.clone(), source };
-        let key = self.issuer.key();
+        let key = &self.key;
         let algorithm =
             signature_algorithm(key).ok_or_else(|| failed(rcgen::Error::UnsupportedSignatureAlgorithm))?;
         let subject = subject(&info.subject);

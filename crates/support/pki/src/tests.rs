@@ -172,6 +172,31 @@ fn many_issuers_of_one_name_end_the_search() {
 }
 
 #[test]
+fn a_ca_with_any_key_and_name_issues_certificates_and_is_renewed() {
+    let curve = |name: &str| format!("ec -pkeyopt ec_paramgen_curve:{name}");
+    for (key, name) in [
+        (curve("P-521"), "/CN=ca"),
+        (curve("P-384"), "/DC=org/DC=example/OU=a/OU=b/CN=ca"),
+        ("rsa:1024".to_owned(), "/O=a+OU=b/CN=ca"),
+        ("ed25519".to_owned(), "/CN=ca"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let make = format!("openssl req -newkey {key} -nodes -multivalue-rdn -subj {name} -days 30 -x509");
+        shell(&directory, &format!("{make} -keyout ca.key -out ca.crt"));
+        for (days, is_renewal) in [(0_u32, false), (31, true)] {
+            let now = Timestamp::now() + days * DAY;
+            let (ca, is_new) = Authority::ensure(directory.path(), "ca", "ca", now).unwrap();
+            assert_eq!(is_new, is_renewal, "{key}");
+            let leaf = ca.issue(&Identity::client("jane", None), DAY, now).unwrap();
+            std::fs::write(directory.path().join("leaf.crt"), leaf.certificate_pem).unwrap();
+            let verify = format!("openssl verify -check_ss_sig -attime {}", now.as_second() + 60);
+            let verified = shell(&directory, &format!("{verify} -CAfile ca.crt leaf.crt"));
+            assert_eq!(verified.trim(), "leaf.crt: OK", "{key}");
+        }
+    }
+}
+
+#[test]
 fn requests_with_any_key_are_verified_and_signed_by_a_ca_with_any_key() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);

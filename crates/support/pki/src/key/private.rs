@@ -146,7 +146,7 @@ impl std::fmt::Debug for PrivateKey {
     }
 }
 
-/// rcgen derives a subject's curve from the signature algorithm, so a P-521 key can be only an issuer.
+/// rcgen derives a subject's curve from the signature algorithm, which `encode` corrects for P-521.
 impl rcgen::PublicKeyData for PrivateKey {
     fn der_bytes(&self) -> &[u8] {
         &self.public_bytes
