@@ -12,6 +12,7 @@ use futures::future::LocalBoxFuture;
 use isopod_cli::output::format_error;
 use isopod_cli::tls_files::etcd_client;
 use isopod_client::Servers;
+use isopod_http_connection::client as http_client;
 use isopod_installation::admin::{self, text_of};
 use isopod_installation::directories::Directories;
 use isopod_installation::role::Role;
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 
 /// kube-proxy's endpoint that reports its mode.
 const PROXY_MODE: &str = "http://127.0.0.1:10249/proxyMode";
+const PROXY_MODE_BYTES_MAX: usize = 1024;
 /// The client port of an HA server's member of the store.
 const LOCAL_MEMBER: &str = "https://127.0.0.1:2379";
 const PRESSURES: [&str; 3] = ["DiskPressure", "MemoryPressure", "PIDPressure"];
@@ -224,8 +226,9 @@ async fn network(data_dir: &Path, deadline: Instant) -> NetworkStatus {
 }
 
 /// The mode reported by the kube-proxy in this network namespace.
-async fn proxy_mode() -> Result<String, reqwest::Error> {
-    // Plain HTTP needs no CAs, and loading the system's fails on a machine that has none.
-    let client = reqwest::Client::builder().tls_certs_only([]).no_proxy().build()?;
-    client.get(PROXY_MODE).send().await?.error_for_status()?.text().await
+async fn proxy_mode() -> Result<String> {
+    let request = http_client::Request::new(http::Method::GET, PROXY_MODE.parse()?);
+    let mut response = http_client::Client::new(http_client::Settings::default()).send(request).await?;
+    anyhow::ensure!(response.status.is_success(), "kube-proxy answered {}", response.status);
+    Ok(String::from_utf8_lossy(&response.bytes(PROXY_MODE_BYTES_MAX).await?).into_owned())
 }

@@ -92,7 +92,7 @@ async fn missing(
     mut volumes: Vec<LostVolume>,
 ) -> Result<Vec<LostVolume>> {
     let paths = volumes.iter().map(|volume| ("path", &volume.path));
-    let url = reqwest::Url::parse_with_params("https://node", paths)?;
+    let url = isopod_http_connection::client::Url::parse_with_params("https://node", paths)?;
     let path = format!("/api/v1/nodes/{node}/proxy/localVolumes?{}", url.query().unwrap_or_default());
     let answer = client.request_text(http::Request::get(path).body(Vec::new())?).await?;
     let missing: BTreeSet<String> = serde_json::from_str(&answer)?;

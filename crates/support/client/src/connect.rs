@@ -136,17 +136,6 @@ pub fn unmeasured(config: &kube::Config) -> Result<kube::Client, Box<kube::Error
     Ok(transport::builder(config)?.build())
 }
 
-/// As [`unmeasured`], for a server that is no API server and needs the HTTP settings of `pool`.
-///
-/// # Errors
-/// When the credentials or CA certificates are invalid.
-pub fn with_pool(
-    config: &kube::Config,
-    pool: &hyper_util::client::legacy::Builder,
-) -> Result<kube::Client, Box<kube::Error>> {
-    Ok(transport::builder_with(config, pool)?.build())
-}
-
 /// The certificates of a bundle, in DER.
 pub(crate) fn ca_certificates(pem: &str) -> Result<Vec<Vec<u8>>, ConnectError> {
     let certificates = isopod_pki::tls::certificates(pem).map_err(|_| ConnectError::CaBundle)?;

@@ -25,14 +25,6 @@ type Service = BoxService<Request<Body>, Response<Incoming>, BoxError>;
 
 /// Replaces `ClientBuilder::try_from`.
 pub(crate) fn builder(config: &kube::Config) -> Result<ClientBuilder<Service>, kube::Error> {
-    builder_with(config, &legacy::Builder::new(TokioExecutor::new()))
-}
-
-/// As [`builder`], with the HTTP settings of `pool`.
-pub(crate) fn builder_with(
-    config: &kube::Config,
-    pool: &legacy::Builder,
-) -> Result<ClientBuilder<Service>, kube::Error> {
     if let Some(url) = &config.proxy_url {
         return Err(kube::Error::ProxyProtocolUnsupported { proxy_url: Box::new(url.clone()) });
     }
@@ -52,7 +44,7 @@ pub(crate) fn builder_with(
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
     connector.set_write_timeout(config.write_timeout);
-    let client: legacy::Client<_, Body> = pool.build(connector);
+    let client: legacy::Client<_, Body> = legacy::Builder::new(TokioExecutor::new()).build(connector);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))

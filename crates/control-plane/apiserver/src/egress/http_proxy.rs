@@ -2,9 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use isopod_http_connection::client::Proxies;
+use isopod_http_connection::client::{Proxies, Url};
 use percent_encoding::percent_decode_str;
-use reqwest::Url;
 
 use super::{DialError, Proxy, Stream, tcp};
 

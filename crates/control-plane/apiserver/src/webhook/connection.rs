@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
-use isopod_http_connection::client::handshake;
+use isopod_http_connection::client::handshake_for_whole_requests;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 
@@ -83,7 +83,8 @@ impl Connections {
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(trust));
             stream = Box::new(connector.connect(name.clone(), stream).await.map_err(SendError::Tls)?);
         }
-        let (sender, connection) = handshake(stream).await.map_err(SendError::Handshake)?;
+        let (sender, connection) =
+            handshake_for_whole_requests(stream).await.map_err(SendError::Handshake)?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "webhook connection failed");

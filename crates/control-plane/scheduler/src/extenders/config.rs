@@ -3,10 +3,10 @@
 use super::error::{CallError, ClientError, ValidationError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::StatusCode;
-use http::header::{CONTENT_TYPE, LOCATION};
+use http::Method;
+use http::header::CONTENT_TYPE;
 use isopod_api::{Value, json};
-use isopod_http_connection::client;
+use isopod_http_connection::client::{Client, Request, Settings};
 use isopod_pki::CaBundle;
 use isopod_pki::reload::{Files, Reloading};
 use serde::Deserialize;
@@ -15,10 +15,8 @@ use std::time::Duration;
 
 /// The default of `httpTimeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The most requests in one redirect chain, as in Go's client.
-const REQUESTS_MAX: usize = 10;
-/// Limit on a decompressed response, which may have the objects of all nodes.
-const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
+/// Limit on a response, which may have the objects of all nodes.
+const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// An entry of `extenders`. A step whose verb is empty is skipped.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -122,7 +120,7 @@ fn pem(data: &str, file: Option<&PathBuf>, files: &mut Files) -> Result<Option<V
 
 /// Requests to one extender.
 pub(super) struct Connection {
-    client: Reloading<kube::Client>,
+    client: Reloading<Client>,
     url: String,
     timeout: Duration,
 }
@@ -135,15 +133,12 @@ impl Connection {
         Ok(Connection { client, url, timeout: config.timeout()? })
     }
 
-    fn client(config: &ExtenderConfig, url: &str, files: &mut Files) -> Result<kube::Client, ClientError> {
+    fn client(config: &ExtenderConfig, url: &str, files: &mut Files) -> Result<Client, ClientError> {
         let mut to = kube::Config::new(url.parse()?);
         let tls = config.tls_config.clone().unwrap_or_default();
         let ca = pem(&tls.ca_data, tls.ca_file.as_ref(), files)?;
-        // The pod is retried after its backoff. Retrying here would block all other pods.
-        to.default_retry = false;
         // As upstream: with `enableHTTPS` and no CA, the server certificate is not verified.
         to.accept_invalid_certs = tls.insecure || config.enable_https && ca.is_none();
-        to.tls_server_name = Some(tls.server_name).filter(|name| !name.is_empty());
         if let Some(ca) = ca {
             if !to.accept_invalid_certs && url.starts_with("https") {
                 CaBundle::check(&String::from_utf8_lossy(&ca))?;
@@ -158,7 +153,12 @@ impl Connection {
             let auth = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
             to.auth_info = isopod_api::object::typed(&auth)?;
         }
-        isopod_client::connect::with_pool(&to, &client::pool()).map_err(ClientError::Build)
+        Ok(Client::new(Settings {
+            tls: Some(isopod_client::tls_config(&to).map_err(ClientError::Tls)?.into()),
+            server_name: Some(tls.server_name).filter(|name| !name.is_empty()),
+            user_agent: "kube-scheduler",
+            ..Settings::default()
+        }))
     }
 
     pub(super) async fn post(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
@@ -168,37 +168,17 @@ impl Connection {
     }
 
     async fn exchange(&self, verb: &str, arguments: &Value) -> Result<Value, CallError> {
-        let failed = |error| CallError::Transport(Box::new(error));
-        let (mut path, mut code) = (client::request_target(&format!("/{}", verb.trim_start_matches('/'))), 0);
-        for _ in 0..REQUESTS_MAX {
-            let request = http::Request::post(&path)
-                .header(CONTENT_TYPE, "application/json")
-                .body(kube::client::Body::from(arguments.to_string().into_bytes()))?;
-            let (head, body) = self.client.current().send(request).await.map_err(failed)?.into_parts();
-            if head.status.is_success() {
-                let body = body.collect_bytes().await.map_err(failed)?;
-                let body = client::decoded(&head.headers, body, DECOMPRESSED_BYTES_MAX)?;
-                // As Go's decoder, this ignores what follows the first value.
-                return Ok(Value::deserialize(&mut serde_json::Deserializer::from_slice(&body))?);
-            }
-            code = head.status.as_u16();
-            let keeps_body =
-                matches!(head.status, StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT);
-            let location = head.headers.get(LOCATION).filter(|_| keeps_body).and_then(|to| to.to_str().ok());
-            match location.and_then(|location| self.below_prefix(location)) {
-                Some(next) => path = next.to_owned(),
-                None => break,
-            }
+        let url = format!("{}/{}", self.url, verb.trim_start_matches('/')).parse()?;
+        let request = Request { body: arguments.to_string().into(), ..Request::new(Method::POST, url) };
+        let client = self.client.current();
+        let mut response = client.follow(request.header(CONTENT_TYPE, "application/json")?).await?;
+        if !response.status.is_success() {
+            let code = response.status.as_u16();
+            return Err(CallError::Status { url: self.url.clone(), verb: verb.to_owned(), code });
         }
-        Err(CallError::Status { url: self.url.clone(), verb: verb.to_owned(), code })
-    }
-
-    /// The rest of a URL or an absolute path that begins with the extender's `urlPrefix`.
-    fn below_prefix<'a>(&self, location: &'a str) -> Option<&'a str> {
-        let path = client::request_target(&self.url);
-        let rest =
-            location.strip_prefix(&self.url).or_else(|| location.strip_prefix(path.trim_end_matches('/')));
-        rest.filter(|rest| rest.starts_with('/') && !rest.starts_with("//"))
+        let body = response.bytes(RESPONSE_BYTES_MAX).await?;
+        // As Go's decoder, this ignores what follows the first value.
+        Ok(Value::deserialize(&mut serde_json::Deserializer::from_slice(&body))?)
     }
 }
 
@@ -248,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_extender_may_redirect_below_its_prefix_and_answer_sloppily() {
+    async fn an_extender_may_redirect_within_its_server_and_answer_sloppily() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url_prefix = format!("http://{}/api", listener.local_addr().unwrap());
@@ -259,9 +239,9 @@ mod tests {
                     request.push(stream.read_u8().await.unwrap());
                 }
                 let response = match String::from_utf8(request).unwrap().split(' ').nth(1).unwrap() {
-                    "/api/filter" => "308 Moved\nConnection: close\nLocation: /api/filter/\n\n",
-                    "/api/filter/" => "200\nContent-Type : text/plain\nX: a\n b\n\n7\nmore",
-                    _ => "307 Moved\nConnection: close\nLocation: /other\n\n",
+                    "/api/filter" => "308 Moved\nConnection: close\nLocation: /filter/\n\n",
+                    "/filter/" => "  200\nContent-Type : text/plain\nX: a\n b\n\n7\nmore",
+                    _ => "307 Moved\nConnection: close\nLocation: http://127.0.0.1:1/other\n\n",
                 };
                 stream.write_all(format!("HTTP/1.1 {response}").as_bytes()).await.unwrap();
             }

@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
+use isopod_http_connection::client;
+
 /// Why a call to an extender failed. Unless the extender is ignorable, the message goes into the pod's event.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error(transparent)]
-    Request(#[from] http::Error),
+    Url(#[from] client::UrlError),
     #[error(transparent)]
-    Transport(Box<kube::Error>),
+    Transport(#[from] client::Error),
     #[error("{verb} with extender at URL {url}/{verb}: no answer within {timeout:?}")]
     Timeout { url: String, verb: String, timeout: Duration },
     #[error("failed {verb} with extender at URL {url}/{verb}, code {code}")]
     Status { url: String, verb: String, code: u16 },
     #[error(transparent)]
     Decode(#[from] serde_json::Error),
-    #[error(transparent)]
-    Decompress(#[from] std::io::Error),
     /// The `Error` field of the extender's response.
     #[error("{0}")]
     Reported(String),
@@ -72,6 +72,6 @@ pub(super) enum ClientError {
     Credentials(#[from] serde_json::Error),
     #[error(transparent)]
     Timeout(#[from] isopod_api::duration::ParseError),
-    #[error(transparent)]
-    Build(Box<kube::Error>),
+    #[error("{0}")]
+    Tls(Box<dyn std::error::Error + Send + Sync>),
 }

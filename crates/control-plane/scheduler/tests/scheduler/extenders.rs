@@ -155,7 +155,7 @@ async fn a_failing_extender_blocks_scheduling_unless_ignorable() {
         (broken, "1m", "code 503"),
         (refuses, "1m", "out of order"),
         (invents, "1m", "\"elsewhere\" which is not found in the input node list"),
-        (nobody, "1m", "client error"),
+        (nobody, "1m", "Connection refused"),
     ]
     .into_iter()
     .enumerate()
@@ -279,7 +279,7 @@ async fn extender_is_called_over_mutual_tls_only_if_trusted() {
     );
     let stop = schedule(&known);
     cluster.pod("careful", json!({}), "1").await;
-    cluster.wait_for_event("careful", "client error").await;
+    cluster.wait_for_event("careful", "invalid peer certificate").await;
     assert!(asked.lock().unwrap().is_empty(), "nothing is sent to an untrusted server");
     stop.cancel();
     let stop = schedule(&format!("{known}, caData: {}", data(own.cert.pem())));

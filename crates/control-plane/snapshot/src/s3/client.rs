@@ -6,11 +6,11 @@ use super::{Error, Location, xml};
 use crate::error::Error as Failure;
 use crate::place::ListedFile;
 use bytes::Bytes;
-use isopod_http_connection::client::{self, Proxies};
+use http::{Method, StatusCode};
+use isopod_http_connection::client::{self, Proxies, Settings};
 use isopod_pki::tls::{ServerTrust, complete_roots};
 use isopod_pki::x509::Roots;
 use parking_lot::Mutex;
-use reqwest::{Method, StatusCode};
 use std::io::SeekFrom;
 use std::path::Path;
 use std::time::Duration;
@@ -19,14 +19,13 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 /// The part size of multipart uploads; smaller files take one request, and a failure repeats one part. S3 allows 10,000
 /// parts of at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Read timeout, which includes the time to upload a part.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 /// A client of one location.
 pub(crate) struct Client<'a> {
     pub(super) location: &'a Location,
-    pub(super) http: reqwest::Client,
+    pub(super) http: client::Client,
     pub(super) route: Mutex<Route>,
 }
 
@@ -41,15 +40,12 @@ impl<'a> Client<'a> {
                 .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?,
             None => Roots::system(),
         };
-        let http = client::builder(Proxies::of_process())
-            .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
-            .http1_only()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(SILENCE_MAX)
-            // A signature is for one host and path.
-            .redirect(reqwest::redirect::Policy::none())
-            .tls_backend_preconfigured(ServerTrust::new(roots).client_config(None, &["http/1.1"]))
-            .build()?;
+        let http = client::Client::new(Settings {
+            tls: Some(ServerTrust::new(roots).client_config(None, &["http/1.1"]).into()),
+            proxies: Proxies::of_process().clone(),
+            read_timeout: SILENCE_MAX,
+            ..Settings::default()
+        });
         Ok(Client { location, http, route: Mutex::new(Route::new(location)?) })
     }
 
@@ -202,7 +198,7 @@ impl<'a> Client<'a> {
         let unwritten = |error| Error::File("failed to write the downloaded snapshot", error);
         let mut answer = self.send(&Call { from: *length, ..Call::new(Method::GET, key, &[]) }).await?;
         // A server may ignore the range.
-        let mut at = if answer.status() == StatusCode::PARTIAL_CONTENT { *length } else { 0 };
+        let mut at = if answer.status == StatusCode::PARTIAL_CONTENT { *length } else { 0 };
         to.seek(SeekFrom::Start(at)).await.map_err(unwritten)?;
         while let Some(piece) = answer.chunk().await? {
             to.write_all(&piece).await.map_err(unwritten)?;

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use reqwest::StatusCode;
+use http::StatusCode;
+use isopod_http_connection::client::{self, ErrorKind};
 
 use super::xml;
 
@@ -50,7 +51,7 @@ pub enum Error {
     Flag(&'static str),
     /// The server was unreachable or closed the connection.
     #[error(transparent)]
-    Http(#[from] reqwest::Error),
+    Http(#[from] client::Error),
     /// The local file cannot be read or written.
     #[error("{0}")]
     File(&'static str, #[source] io::Error),
@@ -64,7 +65,7 @@ impl Error {
                 matches!(status.as_u16(), 408 | 429 | 500 | 502..)
                     || TRANSIENT_CODES.split_whitespace().any(|known| known == code)
             }
-            Error::Http(error) => !error.is_builder(),
+            Error::Http(error) => error.kind != ErrorKind::Invalid,
             _ => false,
         }
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Method;
+use http::header::{CONTENT_TYPE, HeaderMap, RANGE};
 use isopod_backoff::Exponential;
 use isopod_client::{Clock, SystemClock};
-use isopod_http_connection::client::{decoded, needs_length};
-use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, RANGE};
-use reqwest::{Method, Response, Url};
+use isopod_http_connection::client::{Request, Response, Url, decoded};
 
 use super::error::explain;
 use super::route::{Route, redirect};
@@ -64,9 +64,8 @@ impl Client<'_> {
                 let mut answer = self.send(call).await?;
                 let text = read(&mut answer).await?;
                 // A failure may come with status 200.
-                let error =
-                    xml::elements(&text, "Error").first().map(|error| explain(answer.status(), error));
-                error.map_or_else(|| Ok((answer.headers().clone(), text)), Err)
+                let error = xml::elements(&text, "Error").first().map(|error| explain(answer.status, error));
+                error.map_or_else(|| Ok((answer.headers.clone(), text)), Err)
             };
             match outcome.await {
                 Ok(answer) => return Ok(answer),
@@ -86,14 +85,14 @@ impl Client<'_> {
             own.set_query(Some(sign::query(&query).as_str()).filter(|query| !query.is_empty()));
             let (url, is_signed) = redirected.take().unwrap_or_else(|| (own.clone(), true));
             let mut answer = self.once(call, &url, is_signed.then_some(&route)).await?;
-            let status = answer.status();
+            let status = answer.status;
             if status.is_success() {
                 return Ok(answer);
             }
             let text = read(&mut answer).await.unwrap_or_default();
             let corrected =
-                route.corrected(status, answer.headers(), &text, SystemClock.now()).filter(|_| is_signed);
-            redirected = redirect(&call.method, (&own, &url), status, answer.headers());
+                route.corrected(status, &answer.headers, &text, SystemClock.now()).filter(|_| is_signed);
+            redirected = redirect(&call.method, (&own, &url), status, &answer.headers);
             match corrected {
                 Some(route) => *self.route.lock() = route,
                 None if redirected.is_some() => {}
@@ -104,12 +103,7 @@ impl Client<'_> {
     }
 
     /// Sends the request to `url`, signed if there is a route.
-    async fn once(
-        &self,
-        call: &Call<'_>,
-        url: &Url,
-        route: Option<&Route>,
-    ) -> Result<Response, reqwest::Error> {
+    async fn once(&self, call: &Call<'_>, url: &Url, route: Option<&Route>) -> Result<Response, Error> {
         let name = url.host_str().unwrap_or_default();
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
         let mut headers = vec![("host".to_owned(), host)];
@@ -130,22 +124,15 @@ impl Client<'_> {
             let now = now.checked_add(route.skew).unwrap_or(now);
             headers = sign::sign(request, &self.location.credentials, &route.region, now);
         }
-        let mut builder = self.http.request(call.method.clone(), url.clone());
+        let mut request =
+            Request { body: call.body.clone(), ..Request::new(call.method.clone(), url.clone()) };
         for (name, value) in headers {
-            builder = builder.header(name, value);
-        }
-        if needs_length(&call.method) {
-            builder = builder.header(CONTENT_LENGTH, call.body.len());
+            request = request.header(name.parse().expect("the names are constants"), &value)?;
         }
         if call.from > 0 {
-            builder = builder.header(RANGE, format!("bytes={}-", call.from));
+            request = request.header(RANGE, &format!("bytes={}-", call.from))?;
         }
-        // The URL of a redirect may have a signature.
-        builder
-            .body(call.body.clone())
-            .send()
-            .await
-            .map_err(|e| if route.is_some() { e } else { e.without_url() })
+        Ok(self.http.send(request).await?)
     }
 }
 
@@ -157,7 +144,7 @@ async fn read(answer: &mut Response) -> Result<String, Error> {
         }
         text.extend_from_slice(&piece);
     }
-    let text = decoded(answer.headers(), text.into(), ANSWER_BYTES_MAX)
+    let text = decoded(&answer.headers, text.into(), ANSWER_BYTES_MAX)
         .map_err(|_| Error::InvalidResponse("the response cannot be decompressed"))?;
     Ok(String::from_utf8_lossy(&text).into_owned())
 }

@@ -3,9 +3,10 @@
 //! Like the AWS SDKs, the client learns the bucket's region and the server's time from a refusal, and follows redirects.
 //! A signed request, whose body is a snapshot, goes only to the endpoint's host name, or from AWS to AWS.
 
+use http::header::{DATE, HeaderMap, LOCATION};
+use http::{Method, StatusCode};
+use isopod_http_connection::client::Url;
 use jiff::{SignedDuration, Timestamp};
-use reqwest::header::{DATE, HeaderMap, LOCATION};
-use reqwest::{Method, StatusCode, Url};
 
 use super::sign::encode_path;
 use super::{Error, Location, Lookup, xml};

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::samples::{self, RESPONSES, TARGETS};
-use super::{Proxies, builder, needs_length, request_target};
+use super::{Proxies, needs_length, request_target};
 
 const ENVIRONMENT: [(&str, &str); 3] = [
     ("HTTPS_PROXY", "secure.test:3128"),
@@ -15,8 +15,6 @@ const URLS: &str = "https://x.test http://x.test https://a.test https://x.a.test
     https://x.b.test https://c.test https://x.c.test https://10.1.2.3 https://192.0.2.1:1 https://192.0.2.2 \
     http://d.test:5000 http://d.test http://[2001:db8::1] http://[2001:db8::1]:81 https://e.TEST http://localhost:1 \
     http://127.1.2.3 http://[::1]";
-/// What reqwest cannot be made to read: odd status lines, an encoded body in HTTP/1.0, and a head above 400 KiB.
-const NOT_FOR_REQWEST: [&str; 7] = ["1.1   200", "OK\0", "/2.0", "/1.2", "/0.9", "/1.0", "$LARGE"];
 
 /// Runs `testdata/client.go` with commands, and returns its answers.
 fn go(commands: &[(&str, String, String)]) -> Vec<String> {
@@ -39,22 +37,15 @@ fn go(commands: &[(&str, String, String)]) -> Vec<String> {
 
 #[tokio::test]
 async fn responses_paths_and_proxy_variables_are_read_as_by_go() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let proxies = Proxies::read(|name| {
         ENVIRONMENT.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
     });
-    let reqwest = builder(&proxies).tls_certs_only([]).build().unwrap();
     // A command for Go, its argument, and isopod's answer.
     let mut cases: Vec<(&str, String, String)> = Vec::new();
-    for (response, expected) in RESPONSES {
+    for (response, _) in RESPONSES {
         let serve = || samples::serve(samples::expand(response));
         cases.push(("get", format!("http://{}", serve()), samples::get(serve()).await));
-        if *expected != "error" && !NOT_FOR_REQWEST.iter().any(|mark| response.contains(mark)) {
-            let read = reqwest.get(format!("http://{}", serve())).send().await.expect(response);
-            let (status, headers) = (read.status(), read.headers().clone());
-            let read = samples::describe(status, &headers, read.bytes().await.unwrap());
-            cases.push(("get", format!("http://{}", serve()), read.unwrap()));
-        }
+        cases.push(("get", format!("http://{}", serve()), samples::get_pooled(serve()).await));
     }
     for (path, _) in TARGETS {
         cases.push((

@@ -6,7 +6,7 @@
 /// The status line of a response.
 pub(super) struct StatusLine<'a> {
     version: (u8, u8),
-    code: &'a [u8],
+    pub(super) code: &'a [u8],
     /// Whether hyper reads the line as it is.
     is_regular: bool,
 }

@@ -1,15 +1,16 @@
 //! The HTTP/1.1 client side for servers that are not isopod's: it reads what Go's `net/http` reads, and writes requests
 //! as Go does, because that is what those servers are tested with. See docs/http-clients.md.
 //!
-//! | client | start with | tolerance |
-//! |---|---|---|
-//! | one connection that the caller dialed | [`handshake`] | the response head is repaired before hyper parses it |
-//! | reqwest, hyper's pool | [`builder`], [`pool`] | hyper's own options, which do not cover the status line |
+//! A [`Client`] requests URLs, and [`handshake`] starts on a connection that the caller dialed. With both, the head of a
+//! response is repaired before hyper parses it.
 
 #[cfg(test)]
 mod compat;
+mod connector;
 mod head;
+mod pooled;
 mod proxy;
+mod redirect;
 mod repaired;
 #[cfg(test)]
 mod samples;
@@ -20,16 +21,18 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderValue, Method, Request};
+use http::{HeaderMap, HeaderValue, Method};
 use hyper::body::Body;
 use hyper::client::conn::http1::{Builder, Connection, SendRequest};
-use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+pub use pooled::{Client, Error, ErrorKind, Request, Response, Settings};
 pub use proxy::Proxies;
+pub use redirect::REDIRECTS_MAX;
 pub use repaired::RepairedStream;
 pub use target::request_target;
+pub use url::{ParseError as UrlError, Url};
 
 /// Limit on the header lines of a response. Go has none; hyper reserves memory for all of them.
 const HEADERS_MAX: usize = 4096;
@@ -49,33 +52,31 @@ where
     B::Data: Send,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
+    builder().handshake(TokioIo::new(RepairedStream::new(stream))).await
+}
+
+/// As [`handshake`], but every response is repaired and not only the first. The connection must never be upgraded, and
+/// each request's body must be one piece that is ready at once.
+///
+/// # Errors
+/// As hyper's handshake.
+pub async fn handshake_for_whole_requests<S, B>(
+    stream: S,
+) -> hyper::Result<(SendRequest<B>, Connection<TokioIo<RepairedStream<S>>, B>)>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+    B: Body + 'static,
+    B::Data: Send,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    builder().handshake(TokioIo::new(RepairedStream::for_whole_requests(stream))).await
+}
+
+fn builder() -> Builder {
     let mut builder = Builder::new();
     // Some servers know header names only in Go's title case.
     builder.title_case_headers(true).max_headers(HEADERS_MAX).max_buf_size(HEAD_BYTES_MAX);
-    builder.handshake(TokioIo::new(RepairedStream::new(stream))).await
-}
-
-/// The settings of a reqwest client. It reads no environment variable.
-pub fn builder(proxies: &Proxies) -> reqwest::ClientBuilder {
-    let proxies = proxies.clone();
-    reqwest::Client::builder()
-        .http1_title_case_headers()
-        .http1_allow_obsolete_multiline_headers_in_responses(true)
-        .http1_ignore_invalid_headers_in_responses(true)
-        .http1_max_headers(HEADERS_MAX)
-        .no_proxy()
-        .proxy(reqwest::Proxy::custom(move |url| proxies.of(url)))
-}
-
-/// The settings of a connection pool of hyper.
-pub fn pool() -> legacy::Builder {
-    let mut pool = legacy::Builder::new(TokioExecutor::new());
-    pool.http1_title_case_headers(true)
-        .http1_allow_obsolete_multiline_headers_in_responses(true)
-        .http1_ignore_invalid_headers_in_responses(true)
-        .http1_max_headers(HEADERS_MAX)
-        .http1_max_buf_size(HEAD_BYTES_MAX);
-    pool
+    builder
 }
 
 /// Whether a request without a body has `Content-Length: 0`. Some servers answer 411 otherwise, and hyper omits it.
@@ -84,7 +85,7 @@ pub fn needs_length(method: &Method) -> bool {
 }
 
 /// Adds `Content-Length: 0` where Go does.
-pub fn declare_empty_body(request: &mut Request<impl Body>) {
+pub fn declare_empty_body(request: &mut http::Request<impl Body>) {
     let is_empty = request.body().is_end_stream() && !request.headers().contains_key(TRANSFER_ENCODING);
     if is_empty && needs_length(request.method()) {
         request.headers_mut().entry(CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
@@ -125,6 +126,8 @@ mod tests {
         for (response, expected) in RESPONSES {
             let address = samples::serve(samples::expand(response));
             assert_eq!(samples::get(address).await, *expected, "{response:?}");
+            let address = samples::serve(samples::expand(response));
+            assert_eq!(samples::get_pooled(address).await, *expected, "pooled: {response:?}");
         }
     }
 
@@ -136,7 +139,7 @@ mod tests {
         let (mut sender, connection) = handshake(near).await.unwrap();
         tokio::spawn(connection);
         tokio::task::yield_now().await;
-        let response = sender.send_request(Request::new(Full::<Bytes>::default())).await.unwrap();
+        let response = sender.send_request(http::Request::new(Full::<Bytes>::default())).await.unwrap();
         assert_eq!(response.status(), 204);
     }
 
@@ -151,7 +154,8 @@ mod tests {
         for (method, body, length) in
             [("POST", "", true), ("PUT", "", true), ("GET", "", false), ("POST", "a", false)]
         {
-            let mut request = Request::builder().method(method).body(Full::new(Bytes::from(body))).unwrap();
+            let mut request =
+                http::Request::builder().method(method).body(Full::new(Bytes::from(body))).unwrap();
             declare_empty_body(&mut request);
             assert_eq!(request.headers().contains_key(CONTENT_LENGTH), length, "{method} {body:?}");
         }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::OnceLock;
 
 use ipnet::IpNet;
-use reqwest::Url;
+use url::Url;
 
 static OF_PROCESS: OnceLock<Proxies> = OnceLock::new();
 

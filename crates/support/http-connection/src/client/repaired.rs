@@ -1,6 +1,7 @@
 //! A stream that [repairs](super::head) the head of its first response, and then passes everything through.
 //!
-//! Later responses need no look: a server whose first response needed a repair gets a new connection for each request.
+//! A server whose first response needed a repair gets a new connection for each request. Where requests are not
+//! streamed, the stream can tell where each starts, and repairs every response.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -22,6 +23,10 @@ pub struct RepairedStream<S> {
     state: State,
     /// What hyper reads next.
     ready: Bytes,
+    /// Whether each request is written in full between two flushes.
+    has_whole_requests: bool,
+    /// Whether nothing was written since the last flush.
+    is_flushed: bool,
 }
 
 #[derive(Debug)]
@@ -35,16 +40,32 @@ enum State {
 
 impl<S> RepairedStream<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, state: State::Unused(None), ready: Bytes::new() }
+        Self {
+            stream,
+            state: State::Unused(None),
+            ready: Bytes::new(),
+            has_whole_requests: false,
+            is_flushed: false,
+        }
+    }
+
+    /// For a connection that is never upgraded, and whose request bodies are one piece that is ready at once.
+    pub(super) fn for_whole_requests(stream: S) -> Self {
+        Self { has_whole_requests: true, ..Self::new(stream) }
     }
 
     fn begin_request(&mut self) {
-        if let State::Unused(reader) = &mut self.state {
-            if let Some(reader) = reader.take() {
-                reader.wake();
+        let is_next = std::mem::take(&mut self.is_flushed) && self.has_whole_requests;
+        match &mut self.state {
+            State::Unused(reader) => {
+                if let Some(reader) = reader.take() {
+                    reader.wake();
+                }
             }
-            self.state = State::Head(Vec::new(), 0);
+            State::Transparent if is_next => {}
+            _ => return,
         }
+        self.state = State::Head(Vec::new(), 0);
     }
 }
 
@@ -68,6 +89,18 @@ fn take_head(bytes: &mut Vec<u8>, searched: usize) -> Option<(Vec<u8>, bool)> {
     Some((taken, is_interim))
 }
 
+/// As in Go, TLS may end without `close_notify`. hyper still notices if a body lacks its declared end.
+fn read_from(
+    stream: &mut (impl AsyncRead + Unpin),
+    context: &mut Context<'_>,
+    buffer: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    match ready!(Pin::new(stream).poll_read(context, buffer)) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+        read => Poll::Ready(read),
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -77,7 +110,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
         let this = self.get_mut();
         while this.ready.is_empty() {
             let (bytes, searched) = match &mut this.state {
-                State::Transparent => return Pin::new(&mut this.stream).poll_read(context, buffer),
+                State::Transparent => return read_from(&mut this.stream, context, buffer),
                 State::Unused(reader) => {
                     *reader = Some(context.waker().clone());
                     return Poll::Pending;
@@ -94,7 +127,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
             *searched = bytes.len();
             let mut space = [0; READ_BYTES];
             let mut read = ReadBuf::new(&mut space);
-            ready!(Pin::new(&mut this.stream).poll_read(context, &mut read))?;
+            ready!(read_from(&mut this.stream, context, &mut read))?;
             bytes.extend_from_slice(read.filled());
             if read.filled().is_empty() {
                 this.ready = std::mem::take(bytes).into();
@@ -135,6 +168,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RepairedStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_flushed = true;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

@@ -130,3 +130,14 @@ pub(super) async fn get(address: SocketAddr) -> String {
     };
     read.await.unwrap_or_else(|| "error".to_owned())
 }
+
+/// What a [`Client`](super::Client) reads.
+pub(super) async fn get_pooled(address: SocketAddr) -> String {
+    let request = super::Request::new(http::Method::GET, format!("http://{address}").parse().unwrap());
+    let read = async {
+        let mut response = super::Client::new(super::Settings::default()).send(request).await.ok()?;
+        let body = response.bytes(100).await.ok()?;
+        describe(response.status, &response.headers, body)
+    };
+    read.await.unwrap_or_else(|| "error".to_owned())
+}

@@ -132,7 +132,7 @@ impl Issuers {
             client_config(Trust::Current(ca), None, &["http/1.1"]).map_err(|error| invalid(&error))?;
         let mut issuers = settings::issuers(configuration.to_string().as_bytes(), own, algorithms)?;
         for issuer in &mut issuers {
-            issuer.provider = Arc::new(issuer.provider.trusting(&trust).map_err(|error| invalid(&error))?);
+            issuer.provider = Arc::new(issuer.provider.trusting(&trust));
         }
         Ok(Issuers { current: ArcSwap::from_pointee(issuers), own: own.to_vec(), file: None })
     }

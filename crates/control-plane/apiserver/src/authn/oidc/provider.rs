@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use isopod_api::error_chain::with_causes;
-use isopod_http_connection::client::{self, Proxies};
+use http::header::AUTHORIZATION;
+use http::{Method, StatusCode};
+use isopod_http_connection::client::{self, Client, Proxies, Request, Settings};
 use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -46,17 +47,16 @@ pub(super) enum SignatureError {
 /// A failure to fetch an issuer's discovery document or keys.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    // reqwest's own message does not say what went wrong.
-    #[error("{}", with_causes(.0))]
-    Request(reqwest::Error),
+    #[error(transparent)]
+    Request(#[from] client::Error),
+    #[error("{url}: {error}")]
+    Url { url: String, error: client::UrlError },
+    #[error("{url}: no response within {TIMEOUT:?}")]
+    Timeout { url: String },
     #[error("{url}: {status}")]
-    Status { url: String, status: reqwest::StatusCode },
-    #[error("{url}: the response is larger than {} bytes", RESPONSE_BYTES_MAX)]
-    TooLarge { url: String },
+    Status { url: String, status: StatusCode },
     #[error("{url}: {error}")]
     Json { url: String, error: serde_json::Error },
-    #[error("{url}: {error}")]
-    Encoding { url: String, error: std::io::Error },
     #[error(
         "oidc: issuer did not match the issuer returned by provider, expected {expected:?} got {actual:?}"
     )]
@@ -70,7 +70,7 @@ pub(super) struct Provider {
     issuer: String,
     discovery: String,
     algorithms: Vec<String>,
-    client: reqwest::Client,
+    client: Client,
     cached: ArcSwap<CachedKeys>,
     /// When keys were last fetched. Locked during a fetch.
     last_fetch: Mutex<Option<Instant>>,
@@ -87,22 +87,26 @@ impl Provider {
         discovery: Option<&str>,
         trust: &Arc<ClientConfig>,
         algorithms: Vec<String>,
-    ) -> Result<Provider, reqwest::Error> {
-        let builder =
-            client::builder(Proxies::of_process()).tls_backend_preconfigured(ClientConfig::clone(trust));
-        let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();
-        Ok(Provider {
+    ) -> Provider {
+        let client = Client::new(Settings {
+            tls: Some(Arc::clone(trust)),
+            https_only: true,
+            proxies: Proxies::of_process().clone(),
+            user_agent: "kube-apiserver",
+            ..Settings::default()
+        });
+        Provider {
             issuer: issuer.to_owned(),
             discovery: discovery.map_or_else(|| well_known(issuer), str::to_owned),
             algorithms,
-            client: client?,
+            client,
             cached: ArcSwap::default(),
             last_fetch: Mutex::default(),
-        })
+        }
     }
 
     /// A provider for the same issuer with other TLS settings.
-    pub(super) fn trusting(&self, trust: &Arc<ClientConfig>) -> Result<Provider, reqwest::Error> {
+    pub(super) fn trusting(&self, trust: &Arc<ClientConfig>) -> Provider {
         Self::new(&self.issuer, Some(&self.discovery), trust, self.algorithms.clone())
     }
 
@@ -199,22 +203,19 @@ impl Provider {
 
     /// The body of a successful GET. A redirect to another server does not get the bearer token.
     pub(super) async fn download(&self, url: &str, token: Option<&str>) -> Result<Vec<u8>, FetchError> {
-        let mut request = self.client.get(url);
+        let parsed = url.parse().map_err(|error| FetchError::Url { url: url.to_owned(), error })?;
+        let mut request = Request::new(Method::GET, parsed);
         if let Some(token) = token {
-            request = request.bearer_auth(token);
+            request = request.header(AUTHORIZATION, &format!("Bearer {token}"))?;
         }
-        let mut response = request.send().await.map_err(FetchError::Request)?;
-        if !response.status().is_success() {
-            return Err(FetchError::Status { url: url.to_owned(), status: response.status() });
-        }
-        let mut body = Vec::new();
-        while let Some(part) = response.chunk().await.map_err(FetchError::Request)? {
-            body.extend_from_slice(&part);
-            if body.len() > RESPONSE_BYTES_MAX {
-                return Err(FetchError::TooLarge { url: url.to_owned() });
+        let download = async {
+            let mut response = self.client.follow(request).await?;
+            if !response.status.is_success() {
+                return Err(FetchError::Status { url: url.to_owned(), status: response.status });
             }
-        }
-        let body = client::decoded(response.headers(), body.into(), RESPONSE_BYTES_MAX);
-        body.map(Vec::from).map_err(|error| FetchError::Encoding { url: url.to_owned(), error })
+            Ok(Vec::from(response.bytes(RESPONSE_BYTES_MAX).await?))
+        };
+        let downloaded = tokio::time::timeout(TIMEOUT, download).await;
+        downloaded.map_err(|_| FetchError::Timeout { url: url.to_owned() })?
     }
 }

@@ -84,16 +84,9 @@ fn issuer(
         faults.push(Fault::invalid(&at.child("certificateAuthority"), "<omitted>", why.to_string()))
     });
     let discovery = Some(settings.discovery_url.as_str()).filter(|url| !url.is_empty());
-    let provider = Provider::new(&settings.url, discovery, &trust.ok()?, algorithms.to_vec())
-        .map_err(|error| faults.push(Fault::internal(&at, error.to_string())));
+    let provider = Provider::new(&settings.url, discovery, &trust.ok()?, algorithms.to_vec());
     let (url, audiences) = (settings.url.clone(), settings.audiences.clone());
-    Some(Issuer {
-        url,
-        audiences,
-        mapping,
-        provider: Arc::new(provider.ok()?),
-        distributed: ClaimCache::default(),
-    })
+    Some(Issuer { url, audiences, mapping, provider: Arc::new(provider), distributed: ClaimCache::default() })
 }
 
 fn server(settings: &IssuerSettings, path: &Path, own: &[String], faults: &mut ErrorList) {
@@ -146,7 +139,7 @@ fn server(settings: &IssuerSettings, path: &Path, own: &[String], faults: &mut E
 
 fn url(text: &str, path: &Path, faults: &mut ErrorList) {
     let mut fault = |why: &str| faults.push(Fault::invalid(path, text, why));
-    match reqwest::Url::parse(text) {
+    match isopod_http_connection::client::Url::parse(text) {
         Err(error) => fault(&error.to_string()),
         Ok(url) => {
             if url.scheme() != "https" {

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
+use http::Method;
+use http::header::{HeaderMap, WWW_AUTHENTICATE};
 use isopod_cri::v1::AuthConfig;
-use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
-use reqwest::{Method, Url};
+use isopod_http_connection::client::{Url, UrlError};
 
-use super::endpoint::UrlError;
 use crate::error::Error;
 
 /// Docker's placeholder username for an identity token that is sent as a password.

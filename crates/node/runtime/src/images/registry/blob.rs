@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use flate2::write::MultiGzDecoder;
-use isopod_http_connection::client::is_gzipped;
-use reqwest::header::CONTENT_RANGE;
-use reqwest::{Method, Response, StatusCode};
+use http::header::CONTENT_RANGE;
+use http::{Method, StatusCode};
+use isopod_http_connection::client::{Response, is_gzipped};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
@@ -179,14 +179,14 @@ impl Host {
         partial: &mut PartialBlob,
     ) -> Result<(), Failure> {
         let mut known = partial.length - self.start(&response, partial.length)?;
-        let is_encoded = is_gzipped(response.headers());
+        let is_encoded = is_gzipped(&response.headers);
         if is_encoded && partial.encoding == Encoding::NotSeen {
             partial.encoding = Encoding::Ignored;
         }
         let is_decoded = is_encoded && partial.encoding == Encoding::Decoded;
         let mut decoder = is_decoded.then(|| MultiGzDecoder::new(Vec::new()));
         let mut received = 0;
-        while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
+        while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(&e))? {
             let Some(decoder) = &mut decoder else {
                 self.store(chunk, &mut known, size, partial).await?;
                 continue;
@@ -231,10 +231,10 @@ impl Host {
 
     /// The offset at which a response starts. Some registries ignore the range and start at zero.
     fn start(&self, response: &Response, asked: u64) -> Result<u64, Failure> {
-        if response.status() != StatusCode::PARTIAL_CONTENT {
+        if response.status != StatusCode::PARTIAL_CONTENT {
             return Ok(0);
         }
-        let range = response.headers().get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
+        let range = response.headers.get(CONTENT_RANGE).and_then(|range| range.to_str().ok());
         let start = range.and_then(|range| range.strip_prefix("bytes ")?.split('-').next()?.parse().ok());
         match start.unwrap_or(asked) {
             start if start <= asked => Ok(start),

@@ -9,9 +9,6 @@ use isopod_cri::Reference;
 use super::{Credentials, Proxies};
 use crate::error::Error;
 
-/// The error of parsing a URL, which reqwest does not re-export.
-pub(super) type UrlError = <reqwest::Url as std::str::FromStr>::Err;
-
 /// A registry or mirror host.
 #[derive(Debug, Clone)]
 pub struct Endpoint {

@@ -7,12 +7,13 @@ use std::io::Write;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use http::header::{CONTENT_RANGE, HeaderMap, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::{Method, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use isopod_cri::Reference;
 use isopod_fuzzing::{Input, piece};
-use reqwest::header::{CONTENT_RANGE, HeaderMap, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
-use reqwest::{Body, Method, Response, StatusCode};
+use isopod_http_connection::client::Response;
 use tokio::runtime::{Builder, Runtime};
 
 use super::auth::{Challenge, Secret, token_request};
@@ -46,10 +47,10 @@ pub(in crate::images) fn is_accepted(data: &[u8]) -> bool {
     let response = || {
         let frame = |chunk: &[u8]| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(chunk)));
         let frames: Vec<_> = body.chunks(chunk_bytes).map(frame).collect();
-        let mut response = http::Response::new(Body::wrap(StreamBody::new(futures::stream::iter(frames))));
+        let mut response = http::Response::new(StreamBody::new(futures::stream::iter(frames)));
         *response.status_mut() = status;
         *response.headers_mut() = headers.clone();
-        Response::from(response)
+        Response::new(HOST.url.clone(), response)
     };
     RUNTIME.block_on(async {
         let token = HOST.read_token(response()).await;

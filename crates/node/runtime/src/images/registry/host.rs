@@ -4,31 +4,31 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::error_chain::with_causes;
-use isopod_http_connection::client::decoded;
-use isopod_pki::tls::{KeyPairError, ServerTrust, key_pair};
-use isopod_pki::x509::Roots;
-use jiff::Timestamp;
-use reqwest::header::{
+use http::header::{
     ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName, InvalidHeaderValue, RANGE,
     RETRY_AFTER,
 };
-use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
+use http::{Method, StatusCode};
+use isopod_http_connection::client::{
+    Client, Error, REDIRECTS_MAX, Request, Response, Settings, Url, UrlError, decoded,
+};
+use isopod_pki::tls::{KeyPairError, ServerTrust, key_pair};
+use isopod_pki::x509::Roots;
+use jiff::Timestamp;
 use rustls::client::ResolvesClientCert;
 use rustls::sign::SingleCertAndKey;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::auth::{Challenge, Secret};
-use super::endpoint::{UrlError, host_of};
+use super::endpoint::host_of;
 use super::https_fallback::HttpsFallback;
-use super::{Credentials, Endpoint, Failure, Kind, Proxies, redirect, retry};
+use super::{Credentials, Endpoint, Failure, Kind, Proxies, retry};
 use crate::images::DOCUMENT_BYTES_MAX;
 
 /// After this long without data, a request fails or is resumed.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-const USER_AGENT: &str = concat!("isopod/", env!("CARGO_PKG_VERSION"));
 /// Limit on the hosts whose challenges one request answers.
 const CHALLENGES_MAX: usize = 4;
 /// Limit on the hosts whose authorization is kept for later requests.
@@ -54,8 +54,6 @@ pub(super) enum ClientError {
     HeaderName { name: String, source: InvalidHeaderName },
     #[error(transparent)]
     HeaderValue(#[from] InvalidHeaderValue),
-    #[error(transparent)]
-    Build(#[from] reqwest::Error),
     #[error("the CA file contains no valid certificate")]
     CaFile,
     #[error(transparent)]
@@ -77,7 +75,7 @@ pub(super) struct Host {
     /// The mirrored registry, if this host is a mirror.
     mirrored: Option<String>,
     pub(super) resolves: bool,
-    pub(super) http: reqwest::Client,
+    pub(super) http: Client,
     https: Option<HttpsFallback>,
     /// The endpoint's own headers. As defaults of the client, they would also be sent after a redirect.
     pub(super) headers: HeaderMap,
@@ -141,27 +139,27 @@ impl Host {
         if let Some(registry) = &self.mirrored {
             url.query_pairs_mut().append_pair("ns", registry);
         }
-        let request = || {
-            let request = self.http.request(method.clone(), url.clone()).headers(self.headers.clone());
-            let request = request.header(ACCEPT, accept);
-            if from > 0 { request.header(RANGE, format!("bytes={from}-")) } else { request }
-        };
+        let request = Request { headers: self.headers.clone(), ..Request::new(method, url) };
+        let mut request = request.header(ACCEPT, accept).map_err(|e| self.unreachable(&e))?;
+        if from > 0 {
+            request = request.header(RANGE, &format!("bytes={from}-")).map_err(|e| self.unreachable(&e))?;
+        }
         let mut answered = Vec::new();
         loop {
             let shown = self.authorizations.lock().await.clone();
-            let response = self.send(request, &shown, is_last).await?;
-            if response.status().is_success() {
+            let response = self.send(&request, &shown, is_last).await?;
+            if response.status.is_success() {
                 return Ok(response);
             }
-            let key = self.key(response.url());
-            let is_answerable = response.status() == StatusCode::UNAUTHORIZED
+            let key = self.key(&response.url);
+            let is_answerable = response.status == StatusCode::UNAUTHORIZED
                 && !answered.contains(&key)
                 && answered.len() < CHALLENGES_MAX
                 && shown.len() < AUTHORIZATIONS_MAX;
-            let Some(challenge) = Challenge::of(response.headers()).filter(|_| is_answerable) else {
+            let Some(challenge) = Challenge::of(&response.headers).filter(|_| is_answerable) else {
                 return Err(self.refused(response).await);
             };
-            let url = response.url().clone();
+            let url = response.url.clone();
             self.authorize(&url, challenge, shown.get(&key), is_last).await?;
             answered.push(key);
         }
@@ -183,26 +181,25 @@ impl Host {
     /// Sends a request, and retries transient failures. The response may have an error status.
     pub(super) async fn send(
         &self,
-        request: impl Fn() -> RequestBuilder,
+        request: &Request,
         shown: &Authorizations,
         is_last: bool,
     ) -> Result<Response, Failure> {
         let mut attempt = 1;
         loop {
-            let pause = match self.follow(request(), shown).await {
+            let pause = match self.follow(request.clone(), shown).await {
                 Ok(Some(response)) => {
-                    let retry_after =
-                        response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+                    let retry_after = response.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
                     let now = Timestamp::from_nanosecond(crate::clock::now().into()).unwrap_or_default();
-                    let Some(pause) = retry::pause(attempt, response.status(), retry_after, is_last, now)
+                    let Some(pause) = retry::pause(attempt, response.status, retry_after, is_last, now)
                     else {
                         return Ok(response);
                     };
-                    tracing::info!(host = self.name, status = %response.status(), ?pause, "retrying registry request");
+                    tracing::info!(host = self.name, status = %response.status, ?pause, "retrying registry request");
                     pause
                 }
                 Ok(None) => return Err(self.failure(Kind::Unreachable, "too many redirects")),
-                Err(error) => retry::after_error(attempt, &error).ok_or_else(|| self.unreachable(error))?,
+                Err(error) => retry::after_error(attempt, &error).ok_or_else(|| self.unreachable(&error))?,
             };
             tokio::time::sleep(pause).await;
             attempt += 1;
@@ -211,22 +208,16 @@ impl Host {
 
     /// Sends a request and follows redirects, each with the authorization for its host. Their bodies are not read.
     /// Returns `None` if there are too many.
-    async fn follow(
-        &self,
-        request: RequestBuilder,
-        shown: &Authorizations,
-    ) -> reqwest::Result<Option<Response>> {
-        let mut request = request.build()?;
-        for _ in 0..=redirect::REDIRECTS_MAX {
-            if let Some(authorization) = shown.get(&self.key(request.url())) {
-                request.headers_mut().insert(AUTHORIZATION, authorization.clone());
+    async fn follow(&self, mut request: Request, shown: &Authorizations) -> Result<Option<Response>, Error> {
+        for _ in 0..=REDIRECTS_MAX {
+            if let Some(authorization) = shown.get(&self.key(&request.url)) {
+                request.headers.insert(AUTHORIZATION, authorization.clone());
             }
-            let sent = request.try_clone();
-            let response = match self.https.as_ref().filter(|_| self.is_own(request.url())) {
-                Some(https) => https.execute(&self.http, request).await?,
-                None => self.http.execute(request).await?,
+            let response = match self.https.as_ref().filter(|_| self.is_own(&request.url)) {
+                Some(https) => https.execute(&self.http, request.clone()).await?,
+                None => self.http.send(request.clone()).await?,
             };
-            match sent.and_then(|sent| redirect::next(sent, response.status(), response.headers())) {
+            match request.redirected(response.status, &response.headers) {
                 Some(next) => request = next,
                 None => return Ok(Some(response)),
             }
@@ -237,14 +228,14 @@ impl Host {
     /// Reads a response body of limited size.
     pub(super) async fn body(&self, mut response: Response) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
+        while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(&e))? {
             if (bytes.len() + chunk.len()) as u64 > DOCUMENT_BYTES_MAX {
                 let message = format!("the response is larger than {DOCUMENT_BYTES_MAX} bytes");
                 return Err(self.failure(Kind::TooLarge, message));
             }
             bytes.extend_from_slice(&chunk);
         }
-        let bytes = decoded(response.headers(), bytes.into(), DOCUMENT_BYTES_MAX as usize);
+        let bytes = decoded(&response.headers, bytes.into(), DOCUMENT_BYTES_MAX as usize);
         bytes.map(Vec::from).map_err(|e| match e.kind() {
             std::io::ErrorKind::FileTooLarge => self.failure(Kind::TooLarge, e),
             _ => self.failure(Kind::Corrupt, format!("failed to decompress the response: {e}")),
@@ -255,9 +246,9 @@ impl Host {
         Failure { kind, message: format!("{}: {message}", self.name) }
     }
 
-    /// A transport failure. The URL is dropped, since it may contain the secrets of a storage service.
-    pub(super) fn unreachable(&self, error: reqwest::Error) -> Failure {
-        self.failure(Kind::Unreachable, with_causes(&error.without_url()))
+    /// A transport failure.
+    pub(super) fn unreachable(&self, error: &Error) -> Failure {
+        self.failure(Kind::Unreachable, error)
     }
 
     /// The failure for an error response, with the registry's message if there is one.
@@ -270,7 +261,7 @@ impl Host {
         struct ErrorEntry {
             message: String,
         }
-        let status = response.status();
+        let status = response.status;
         let kind = match status {
             StatusCode::NOT_FOUND => Kind::NotFound,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Kind::Unauthorized,
@@ -308,14 +299,14 @@ fn headers(endpoint: &Endpoint) -> Result<HeaderMap, ClientError> {
     Ok(headers)
 }
 
-pub(super) fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<reqwest::Client, ClientError> {
-    let builder = isopod_http_connection::client::builder(proxies)
-        .read_timeout(READ_TIMEOUT)
-        .connect_timeout(endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
-        .user_agent(USER_AGENT)
-        .redirect(reqwest::redirect::Policy::none())
-        .tls_backend_preconfigured(tls_config(endpoint)?);
-    Ok(builder.build()?)
+pub(super) fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<Client, ClientError> {
+    Ok(Client::new(Settings {
+        tls: Some(Arc::new(tls_config(endpoint)?)),
+        proxies: proxies.clone(),
+        connect_timeout: endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+        read_timeout: READ_TIMEOUT,
+        ..Settings::default()
+    }))
 }
 
 /// As in containerd, an endpoint's CAs are trusted beside the machine's.

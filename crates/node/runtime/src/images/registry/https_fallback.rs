@@ -5,8 +5,8 @@
 
 use std::sync::OnceLock;
 
-use isopod_api::error_chain::with_causes;
-use reqwest::{Client, Request, Response, Result, StatusCode, Url};
+use http::StatusCode;
+use isopod_http_connection::client::{Client, Error, Request, Response, Url};
 
 use super::endpoint::is_loopback;
 use super::{Endpoint, Proxies, host};
@@ -35,42 +35,36 @@ impl HttpsFallback {
     }
 
     /// Sends a request to the host itself, which is the only one whose certificate may go unverified.
-    pub(super) async fn execute(&self, plain: &Client, request: Request) -> Result<Response> {
+    pub(super) async fn execute(&self, plain: &Client, request: Request) -> Result<Response, Error> {
         match self.learned.get() {
-            Some(Some(https)) => return https.execute(upgraded(request)).await,
-            Some(None) => return plain.execute(request).await,
+            Some(Some(https)) => return https.send(upgraded(request)).await,
+            Some(None) => return plain.send(request).await,
             None => {}
         }
-        let again = request.try_clone();
-        let outcome = plain.execute(request).await;
+        let again = request.clone();
+        let outcome = plain.send(request).await;
         // Servers answer plain HTTP on a TLS port with 400, or close the connection.
-        if outcome.as_ref().is_ok_and(|response| response.status() != StatusCode::BAD_REQUEST) {
+        if outcome.as_ref().is_ok_and(|response| response.status != StatusCode::BAD_REQUEST) {
             let _ = self.learned.set(None);
             return outcome;
         }
-        let (Some(again), Ok(https)) = (again, host::client(&self.endpoint, &self.proxies)) else {
+        let Ok(https) = host::client(&self.endpoint, &self.proxies) else {
             return outcome;
         };
-        match https.execute(upgraded(again)).await {
+        match https.send(upgraded(again)).await {
             Ok(response) => {
                 let _ = self.learned.set(Some(https));
                 Ok(response)
             }
             // The host speaks TLS, so this is the failure to report.
-            Err(error) if is_about_certificate(&error) => Err(error),
+            Err(error) if error.cause.to_lowercase().contains("certificate") => Err(error),
             Err(_) => outcome,
         }
     }
 }
 
-/// reqwest hides the error of rustls in several layers, of which `io::Error` does not give its source.
-fn is_about_certificate(error: &reqwest::Error) -> bool {
-    std::error::Error::source(error)
-        .is_some_and(|cause| with_causes(cause).to_lowercase().contains("certificate"))
-}
-
 fn upgraded(mut request: Request) -> Request {
     // One scheme of the web can always replace another.
-    let _ = request.url_mut().set_scheme("https");
+    let _ = request.url.set_scheme("https");
     request
 }

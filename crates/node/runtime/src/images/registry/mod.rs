@@ -12,14 +12,13 @@ mod endpoint;
 pub(super) mod fuzz;
 mod host;
 mod https_fallback;
-mod redirect;
 mod retry;
 #[cfg(test)]
 mod tests;
 mod token;
 
+use http::Method;
 use isopod_cri::Reference;
-use reqwest::Method;
 use sha2::{Digest, Sha256};
 
 pub use auth::Credentials;
@@ -96,7 +95,7 @@ impl Registry {
         let path = format!("manifests/{}", self.image.tag.as_ref().filter(|_| self.image.digest.is_none())?);
         for host in self.hosts.iter().filter(|host| host.resolves) {
             if let Ok(response) = host.fetch(Method::HEAD, &path, MEDIA_TYPES, 0, false).await {
-                let digest = response.headers().get("docker-content-digest")?.to_str().ok()?.to_owned();
+                let digest = response.headers.get("docker-content-digest")?.to_str().ok()?.to_owned();
                 return check_digest(&digest).is_ok().then_some(digest);
             }
         }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use isopod_backoff::Exponential;
+use isopod_http_connection::client::{Error, ErrorKind};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822;
-use reqwest::StatusCode;
 
 /// Attempts per request, as in containerd.
 const ATTEMPTS_MAX: u32 = 5;
@@ -22,9 +23,8 @@ pub(super) fn back_off(attempt: u32) -> Option<Duration> {
 }
 
 /// The delay before a retry, if the connection was closed without a response, as an idle one may be at any moment.
-pub(super) fn after_error(attempt: u32, error: &reqwest::Error) -> Option<Duration> {
-    let is_closed = error.is_request() && !error.is_connect() && !error.is_timeout();
-    (is_closed && attempt < ATTEMPTS_MAX).then_some(RECONNECT_PAUSE)
+pub(super) fn after_error(attempt: u32, error: &Error) -> Option<Duration> {
+    (error.kind == ErrorKind::Exchange && attempt < ATTEMPTS_MAX).then_some(RECONNECT_PAUSE)
 }
 
 /// The delay before a retry, if the response is retryable. Server errors are retried only on the last host.

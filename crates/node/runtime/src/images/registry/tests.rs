@@ -157,6 +157,8 @@ async fn redirects_are_limited_in_number_and_size() {
     let server = Server::start(|_, _, _| redirect(MANIFEST)).await;
     assert_fails(&server, "too many redirects").await;
     let server = Server::start(|_, _, _| redirect(&"a".repeat(1 << 20))).await;
+    assert_fails(&server, "uri too long").await;
+    let server = Server::start(|_, _, _| redirect(&"a".repeat(8 << 20))).await;
     assert_fails(&server, "message head is too large").await;
 }
 

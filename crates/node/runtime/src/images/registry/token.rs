@@ -5,8 +5,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use reqwest::header::{CONTENT_TYPE, HeaderValue};
-use reqwest::{Method, Response, Url};
+use http::Method;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use isopod_http_connection::client::{Request, Response, Url};
 use serde::Deserialize;
 
 use super::auth::{Challenge, Secret, TOKEN_USER, token_request};
@@ -87,7 +88,7 @@ impl Host {
         let mut failure: Option<Failure> = None;
         for method in methods {
             let response = self.request_token(server, method, secret, is_last).await?;
-            let is_worth_another = matches!(response.status().as_u16(), 400..=405 | 501);
+            let is_worth_another = matches!(response.status.as_u16(), 400..=405 | 501);
             match self.read_token(response).await {
                 Ok(token) => return Ok(token),
                 Err(failed) if failure.as_ref().is_none_or(|known| known.kind < failed.kind) => {
@@ -110,7 +111,7 @@ impl Host {
             token: String,
             access_token: String,
         }
-        if !response.status().is_success() {
+        if !response.status.is_success() {
             return Err(self.refused(response).await);
         }
         let answer: TokenResponse = go_json::first(&self.body(response).await?).unwrap_or_default();
@@ -127,26 +128,28 @@ impl Host {
     ) -> Result<Response, Failure> {
         let (url, form) = token_request(method, server.realm, server.service, &server.scope, secret)
             .map_err(|e| self.failure(Kind::Refused, e))?;
-        let request = || {
-            let mut request = self.http.request(method.clone(), url.clone());
-            if server.is_trusted {
-                request = request.headers(self.headers.clone());
+        let mut request = Request::new(method.clone(), url);
+        if server.is_trusted {
+            request.headers = self.headers.clone();
+        }
+        let basic = match (form, secret) {
+            (Some(form), _) => {
+                request
+                    .headers
+                    .insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
+                request.body = form.into();
+                None
             }
-            let basic = match (&form, secret) {
-                (Some(form), _) => {
-                    return request
-                        .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-                        .body(form.clone());
-                }
-                (None, Secret::Basic(user, password)) if !password.is_empty() => format!("{user}:{password}"),
-                (None, Secret::IdentityToken(token)) => format!("{TOKEN_USER}:{token}"),
-                (None, _) => return request,
-            };
-            // This replaces one of the endpoint's own, which `basic_auth` would add to.
-            let basic = header("Basic", &STANDARD.encode(basic)).ok();
-            request.headers(basic.map(|value| (reqwest::header::AUTHORIZATION, value)).into_iter().collect())
+            (None, Secret::Basic(user, password)) if !password.is_empty() => {
+                Some(format!("{user}:{password}"))
+            }
+            (None, Secret::IdentityToken(token)) => Some(format!("{TOKEN_USER}:{token}")),
+            (None, _) => None,
         };
-        self.send(request, &Authorizations::new(), is_last).await
+        if let Some(basic) = basic.and_then(|basic| header("Basic", &STANDARD.encode(basic)).ok()) {
+            request.headers.insert(AUTHORIZATION, basic);
+        }
+        self.send(&request, &Authorizations::new(), is_last).await
     }
 }
 

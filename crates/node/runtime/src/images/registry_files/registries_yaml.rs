@@ -71,7 +71,7 @@ pub(super) fn endpoints(text: &str, image: &Reference) -> Result<Vec<Endpoint>, 
         let repository = mirror.rewritten(&image.repository)?;
         for address in mirror.endpoint.iter().flatten() {
             let (host, url) = url(address.trim());
-            if host.is_empty() || reqwest::Url::parse(&url).is_err() {
+            if host.is_empty() || isopod_http_connection::client::Url::parse(&url).is_err() {
                 tracing::warn!(registry = image.registry, "ignoring a mirror endpoint that is not a URL");
             } else if !endpoints.iter().any(|known| known.url == url) {
                 endpoints
