@@ -20,6 +20,11 @@ pub fn max_len_error(max: usize) -> String {
     format!("must be no more than {max} characters")
 }
 
+/// The same in upstream's newer validators, which include those of labels.
+fn max_bytes_error(max: usize) -> String {
+    format!("must be no more than {max} bytes")
+}
+
 /// The error message for a value that does not match a regular expression, with examples.
 pub fn regex_error(message: &str, format: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
@@ -88,6 +93,15 @@ pub fn is_dns1123_subdomain(value: &str) -> Vec<String> {
     errors
 }
 
+/// [`is_dns1123_subdomain`], worded as upstream's declarative format `k8s-long-name`.
+pub fn is_long_name(value: &str) -> Vec<String> {
+    let mut errors = is_dns1123_subdomain(value);
+    if value.len() > DNS1123_SUBDOMAIN_MAX {
+        errors[0] = max_bytes_error(DNS1123_SUBDOMAIN_MAX);
+    }
+    errors
+}
+
 /// RFC 1123 subdomain whose labels may start with or contain `_`: DNS search paths.
 pub fn is_dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
     const LABEL_FMT: &str = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
@@ -152,7 +166,7 @@ pub fn is_qualified_name(value: &str) -> Vec<String> {
             if prefix.is_empty() {
                 errors.push("prefix part must be non-empty".into());
             } else {
-                errors.extend(is_dns1123_subdomain(prefix).into_iter().map(|e| format!("prefix part {e}")));
+                errors.extend(is_long_name(prefix).into_iter().map(|e| format!("prefix part {e}")));
             }
             name
         }
@@ -167,7 +181,7 @@ pub fn is_qualified_name(value: &str) -> Vec<String> {
     if name.is_empty() {
         errors.push("name part must be non-empty".into());
     } else if name.len() > LABEL_VALUE_MAX {
-        errors.push(format!("name part {}", max_len_error(LABEL_VALUE_MAX)));
+        errors.push(format!("name part {}", max_bytes_error(LABEL_VALUE_MAX)));
     }
     if !key_name(name) {
         errors.push(format!("name part {}", regex_error(KEY_MSG, KEY_FMT, examples)));
@@ -179,7 +193,7 @@ pub fn is_qualified_name(value: &str) -> Vec<String> {
 pub fn is_label_value(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > LABEL_VALUE_MAX {
-        errors.push(max_len_error(LABEL_VALUE_MAX));
+        errors.push(max_bytes_error(LABEL_VALUE_MAX));
     }
     if !value.is_empty() && !key_name(value) {
         errors.push(regex_error(
@@ -346,5 +360,16 @@ mod tests {
             is_dns1123_label("A")[0],
             "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
         );
+    }
+
+    #[test]
+    fn label_lengths_are_in_bytes_and_name_lengths_in_characters() {
+        let long = "a".repeat(254);
+        assert_eq!(is_label_value(&long), ["must be no more than 63 bytes"]);
+        assert_eq!(
+            is_qualified_name(&format!("{long}/{long}")),
+            ["prefix part must be no more than 253 bytes", "name part must be no more than 63 bytes"]
+        );
+        assert_eq!(is_dns1123_subdomain(&long), ["must be no more than 253 characters"]);
     }
 }
