@@ -110,7 +110,7 @@ fn family(service: &Service) -> &'static str {
         Some(_) => "IPv4",
         None => {
             let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
-            if address.contains(':') { "IPv6" } else { "IPv4" }
+            if isopod_api::ip::is_ipv6(address) { "IPv6" } else { "IPv4" }
         }
     }
 }

@@ -64,10 +64,10 @@ pub fn reconcile(
         let unready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
         let mut added = 0;
         for (address, ready) in ready.chain(unready) {
-            match address.ip.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+            match isopod_api::ip::parse(&address.ip) {
                 _ if added == MAX_ENDPOINTS_PER_SUBSET => surplus += 1,
-                Err(_) => invalid += 1,
-                Ok(ip) => {
+                None => invalid += 1,
+                Some(ip) => {
                     let family = if ip.is_ipv6() { "IPv6" } else { "IPv4" };
                     desired.entry(family).or_default().add(ports.clone(), endpoint(ip, address, ready));
                     added += 1;

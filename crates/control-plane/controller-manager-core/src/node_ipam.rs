@@ -35,11 +35,7 @@ impl Range {
 
     /// Reads `address/prefix`.
     pub fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = text.split_once('/')?;
-        let address: IpAddr = address.parse().ok()?;
-        let prefix: u8 = prefix.parse().ok()?;
-        let max = if address.is_ipv6() { 128 } else { 32 };
-        (prefix <= max).then(|| Self::new(address, prefix))
+        isopod_api::ip::parse_cidr(text).map(|net| Self::new(net.addr(), net.prefix_len()))
     }
 
     /// Whether all of `other` is within this CIDR.

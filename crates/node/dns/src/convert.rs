@@ -31,7 +31,7 @@ pub(crate) fn service(object: &core::Service, slices: &[Arc<EndpointSlice>]) -> 
         if texts.is_empty() {
             texts.extend(spec.cluster_ip.iter());
         }
-        let ips: Vec<IpAddr> = texts.iter().filter_map(|ip| ip.parse().ok()).collect();
+        let ips: Vec<IpAddr> = texts.iter().filter_map(|ip| isopod_api::ip::parse(ip)).collect();
         if ips.is_empty() {
             return None;
         }
@@ -71,7 +71,7 @@ fn endpoints(slice: &EndpointSlice) -> Vec<Endpoint> {
     ready
         .flat_map(|e| e.addresses.iter().map(move |address| (e, address)))
         .filter_map(|(e, address)| {
-            let ip: IpAddr = address.parse().ok()?;
+            let ip = isopod_api::ip::parse(address)?;
             let named = e.hostname.as_ref().filter(|name| !name.is_empty());
             let hostname = named.map_or_else(|| dashed(address), |name| name.to_ascii_lowercase());
             Some(Endpoint { hostname, ip, ports: ports.clone() })

@@ -288,7 +288,7 @@ fn has_selector(service: &Service) -> bool {
 
 fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let all = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
-    all.filter_map(|ip| ip.parse().ok()).collect()
+    all.filter_map(|ip| isopod_api::ip::parse(ip)).collect()
 }
 
 /// Whether the fields that we manage are up to date.

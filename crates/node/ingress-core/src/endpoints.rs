@@ -54,7 +54,7 @@ fn external_port(declared: Option<&ServicePort>, wanted: &PortName) -> Option<u1
 /// loopback or link-local address: the name in a slice of type FQDN may be `127.0.0.1`.
 fn ip_of(slice: &EndpointSlice, endpoint: &Endpoint) -> Option<IpAddr> {
     // All addresses of one endpoint are the same pod.
-    let ip = endpoint.addresses.first()?.parse::<IpAddr>().ok()?.to_canonical();
+    let ip = isopod_api::ip::parse(endpoint.addresses.first()?)?;
     (slice.address_type == if ip.is_ipv4() { "IPv4" } else { "IPv6" }).then_some(ip)
 }
 
@@ -154,7 +154,9 @@ mod tests {
             ("FQDN", "169.254.0.1", 0),
             ("FQDN", "10.0.0.1", 0),
             ("IPv6", "::ffff:127.0.0.1", 0),
+            ("FQDN", "0127.0.0.1", 0),
             ("IPv4", "10.0.0.1", 1),
+            ("IPv4", "010.0.0.1", 1),
             ("IPv6", "fd00::1", 1),
         ] {
             let slice = json!({"addressType": kind, "endpoints": [{"addresses": [address]}], "ports": [{"port": 80}]});

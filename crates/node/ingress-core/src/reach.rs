@@ -62,7 +62,7 @@ pub fn service_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
     });
     let balancer = service.status.iter().flat_map(|status| &status.load_balancer);
     let balanced = balancer.flat_map(|balancer| balancer.ingress.iter().flatten()).flat_map(|at| &at.ip);
-    own.chain(balanced).filter_map(|ip| ip.parse().ok())
+    own.chain(balanced).filter_map(|ip| isopod_api::ip::parse(ip))
 }
 
 /// The ports of a pod's containers that have a `hostPort`.
@@ -152,7 +152,9 @@ impl Source<'_> {
             for known in ports.filter(|known| self.uses(known.protocol.as_deref())) {
                 let ips = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
                 let port = u16::try_from(known.container_port).ok();
-                next.extend(ips.filter_map(|ip| Some(SocketAddr::new(ip.ip.parse().ok()?, port?))));
+                next.extend(
+                    ips.filter_map(|ip| Some(SocketAddr::new(isopod_api::ip::parse(&ip.ip)?, port?))),
+                );
             }
         }
         Ok(next)

@@ -92,7 +92,7 @@ fn slices(
 
 /// Whether the Gateway asks for another cluster IP than its Service has, which cannot be changed.
 fn needs_new_ip(gateway: &DedicatedGateway, service: &Service) -> bool {
-    let known = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_ref()?.parse().ok());
+    let known = service.spec.as_ref().and_then(|spec| isopod_api::ip::parse(spec.cluster_ip.as_ref()?));
     gateway.service_type == ServiceType::ClusterIp
         && gateway.address.is_some_and(|wanted| known != Some(wanted))
 }

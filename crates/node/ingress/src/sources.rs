@@ -287,7 +287,7 @@ impl Sources {
             let annotation = service.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
             ranges.extend(annotation.into_iter().flat_map(|list| list.split(',')));
         }
-        ranges.into_iter().filter_map(|range| range.trim().parse().ok()).collect()
+        ranges.into_iter().filter_map(|range| isopod_api::ip::parse_cidr(range.trim())).collect()
     }
 }
 

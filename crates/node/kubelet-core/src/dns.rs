@@ -149,7 +149,10 @@ pub fn resolver(pod: &Pod, host: &Resolver, cluster: &[String], domain: &str) ->
         _ => cluster_first(pod, host, cluster, domain),
     };
     if let Some(own) = &s.dns_config {
-        extend(&mut out.servers, own.nameservers.iter().flatten());
+        let servers = own.nameservers.iter().flatten();
+        let servers: Vec<String> =
+            servers.map(|ip| isopod_api::ip::without_leading_zeros(ip).into_owned()).collect();
+        extend(&mut out.servers, servers.iter());
         extend(&mut out.searches, own.searches.iter().flatten());
         for o in own.options.iter().flatten() {
             let Some(name) = &o.name else { continue };

@@ -115,6 +115,7 @@ pub fn services<'a>(list: impl Iterator<Item = &'a Service>) -> BTreeMap<String,
         let ports = spec.ports.as_deref().unwrap_or_default();
         let Some(first) = ports.first() else { continue };
         let prefix = variable(name);
+        let ip = &*isopod_api::ip::without_leading_zeros(ip);
         let host = isopod_api::host_port::bracketed(ip);
         out.insert(format!("{prefix}_SERVICE_HOST"), ip.to_owned());
         out.insert(format!("{prefix}_SERVICE_PORT"), first.port.to_string());

@@ -80,7 +80,8 @@ pub fn file(pod: &Pod, ips: &[String], cluster_domain: &str, host_file: &str) ->
     if !aliases.is_empty() {
         out.push_str("\n# Entries added by HostAliases.\n");
         for a in aliases {
-            out.push_str(&format!("{}\t{}\n", a.ip, a.hostnames.as_deref().unwrap_or_default().join("\t")));
+            let ip = isopod_api::ip::without_leading_zeros(&a.ip);
+            out.push_str(&format!("{ip}\t{}\n", a.hostnames.as_deref().unwrap_or_default().join("\t")));
         }
     }
     out
@@ -110,6 +111,14 @@ mod tests {
         ];
         assert_eq!(tail, want);
         assert_eq!(kernel_name(&pod, "cluster.local").unwrap(), "web-0");
+    }
+
+    #[test]
+    fn host_aliases_lose_leading_zeros() {
+        let mut pod = Pod::default();
+        pod.spec.get_or_insert_default().host_aliases =
+            Some(vec![HostAlias { ip: "010.0.0.9".into(), hostnames: Some(vec!["a".into()]) }]);
+        assert!(file(&pod, &[], "cluster.local", "").ends_with("\n10.0.0.9\ta\n"));
     }
 
     #[test]

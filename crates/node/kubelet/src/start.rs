@@ -450,6 +450,12 @@ fn follow_node(
         if ranges.is_empty() {
             ranges.extend(spec.and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty()));
         }
+        // Runtimes and their network plugins refuse leading zeros.
+        for range in &mut ranges {
+            if let Some(parsed) = isopod_api::ip::parse_cidr(range) {
+                *range = parsed.to_string();
+            }
+        }
         tell.send_if_modified(|old| {
             let changed = !ranges.is_empty() && *old != ranges;
             if changed {

@@ -51,7 +51,7 @@ impl Pod {
         let ports = ports.filter_map(|port| named(port.protocol.as_deref(), port.name.as_ref(), port.port?));
         Some(Self {
             labels: serde_json::from_str(labels).ok()?,
-            ips: addresses.filter_map(|ip| ip.parse().ok()).collect(),
+            ips: addresses.filter_map(|ip| isopod_api::ip::parse(ip)).collect(),
             ports: ports.collect(),
             local: false,
         })

@@ -194,10 +194,10 @@ impl Rule {
 impl Peer {
     fn new(namespace: &str, peer: &api::NetworkPolicyPeer) -> Option<Self> {
         if let Some(block) = &peer.ip_block {
-            let except = block.except.iter().flatten().map(|range| range.parse::<IpNet>().ok());
+            let except = block.except.iter().flatten().map(|range| isopod_api::ip::parse_cidr(range));
             // Skipping an invalid `except` entry would allow too much.
             let except = except.collect::<Option<Vec<_>>>()?;
-            return Some(Self::Block { range: block.cidr.parse::<IpNet>().ok()?.trunc(), except });
+            return Some(Self::Block { range: isopod_api::ip::parse_cidr(&block.cidr)?, except });
         }
         let namespaces = match &peer.namespace_selector {
             None => Namespaces::Named(namespace.to_owned()),

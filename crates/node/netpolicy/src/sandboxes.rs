@@ -157,7 +157,7 @@ impl Shared {
         let attached: Vec<_> = own.filter(|s| is_pod(pod, &s.uid)).flat_map(|s| s.ips.clone()).collect();
         if attached.is_empty() && self.uses_reported_ips.load(Ordering::Relaxed) {
             let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
-            return reported.filter_map(|reported| reported.ip.parse().ok()).collect();
+            return reported.filter_map(|reported| isopod_api::ip::parse(&reported.ip)).collect();
         }
         attached
     }

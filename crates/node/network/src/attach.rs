@@ -151,7 +151,9 @@ impl PodNetwork for Network {
     }
 
     async fn set_pod_cidr(&self, pod_cidr: &str) -> Result<(), isopod_cri::Error> {
-        let parse = |text: &str| text.trim().parse().map_err(|_| Error::BadCidr(text.into(), "not a CIDR"));
+        let parse = |text: &str| {
+            isopod_api::ip::parse_cidr(text.trim()).ok_or_else(|| Error::BadCidr(text.into(), "not a CIDR"))
+        };
         let ranges: Vec<IpNet> =
             pod_cidr.split(',').filter(|t| !t.trim().is_empty()).map(parse).collect::<Result<_, _>>()?;
         Ok(self.set_pod_cidrs(&ranges).await?)

@@ -42,15 +42,14 @@ impl Peer {
             ranges.extend(spec.and_then(|s| s.pod_cidr.as_ref()));
         }
         let addresses = node.status.iter().flat_map(|s| s.addresses.iter().flatten());
-        let ranges: Vec<IpNet> =
-            ranges.iter().filter_map(|text| text.parse::<IpNet>().ok()).map(|range| range.trunc()).collect();
+        let ranges: Vec<IpNet> = ranges.iter().filter_map(|text| isopod_api::ip::parse_cidr(text)).collect();
         let is_server = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVER));
         Self {
             end: ranges.first().copied(),
             ranges,
             addresses: addresses
                 .filter(|a| a.type_ == "InternalIP")
-                .filter_map(|a| a.address.parse().ok())
+                .filter_map(|a| isopod_api::ip::parse(&a.address))
                 .collect(),
             wireguard: WireguardAnnotation::of(node),
             is_server,

@@ -2,6 +2,7 @@
 
 use crate::config::{Config, DetectLocal, NodePortAddresses};
 use ipnet::IpNet;
+use isopod_api::ip;
 use isopod_proxy_core::input::{self, Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -43,7 +44,7 @@ impl NodeInfo {
         let status = node.status.as_ref().and_then(|s| s.addresses.as_ref());
         let all: Vec<_> = status.into_iter().flatten().collect();
         let of_type = |wanted: &str| -> Vec<IpAddr> {
-            all.iter().filter(|a| a.type_ == wanted).filter_map(|a| a.address.parse().ok()).collect()
+            all.iter().filter(|a| a.type_ == wanted).filter_map(|a| ip::parse(&a.address)).collect()
         };
         let mut addresses = of_type("InternalIP");
         if addresses.is_empty() {
@@ -54,7 +55,7 @@ impl NodeInfo {
         let pod_cidrs = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
         Self {
             addresses,
-            pod_cidrs: pod_cidrs.filter_map(|cidr| cidr.parse().ok()).collect(),
+            pod_cidrs: pod_cidrs.filter_map(|cidr| ip::parse_cidr(cidr)).collect(),
             service_cidrs: Vec::new(),
             zone: node.metadata.labels.as_ref().and_then(|l| l.get(ZONE)).cloned(),
             eligible: !leaving && node.metadata.deletion_timestamp.is_none(),
@@ -126,7 +127,7 @@ pub(crate) fn service(service: &core::Service) -> Option<Service> {
             .load_balancer_source_ranges
             .iter()
             .flatten()
-            .filter_map(|range| range.trim().parse().ok())
+            .filter_map(|range| ip::parse_cidr(range.trim()))
             .collect(),
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local,
@@ -147,7 +148,7 @@ pub(crate) fn add_annotated_ranges(service: &mut Service, object: &core::Service
         && service.source_ranges.is_empty()
         && service.load_balancer_ips.iter().any(|ip| node.addresses.contains(ip))
     {
-        service.source_ranges = list.split(',').filter_map(|range| range.trim().parse().ok()).collect();
+        service.source_ranges = list.split(',').filter_map(|range| ip::parse_cidr(range.trim())).collect();
     }
 }
 
@@ -174,7 +175,7 @@ fn port(number: i32) -> Option<u16> {
 }
 
 fn ips<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
-    texts.filter_map(|text| text.parse().ok()).collect()
+    texts.filter_map(|text| ip::parse(text)).collect()
 }
 
 /// Whether this proxy handles the slice.
@@ -194,7 +195,7 @@ pub(crate) fn endpoints(slice: &EndpointSlice, node_name: &str, node: &NodeInfo,
         };
         for endpoint in slice.endpoints.iter().flatten() {
             // Like upstream, use only the first address; the others belong to the same endpoint.
-            let Some(address) = endpoint.addresses.first().and_then(|a| a.parse().ok()) else { continue };
+            let Some(address) = endpoint.addresses.first().and_then(|a| ip::parse(a)) else { continue };
             let conditions = endpoint.conditions.as_ref();
             let ready = conditions.and_then(|c| c.ready).unwrap_or(true);
             let hints = endpoint.hints.as_ref();
@@ -313,5 +314,14 @@ mod tests {
         assert_eq!(ranges(json!([]), "192.0.2.1"), "[10.0.0.0/8, 172.16.0.0/12]");
         assert_eq!(ranges(json!(["198.51.100.0/24"]), "192.0.2.1"), "[198.51.100.0/24]");
         assert_eq!(ranges(json!([]), "203.0.113.9"), "[]");
+    }
+
+    #[test]
+    fn service_addresses_with_leading_zeros_are_decimal() {
+        let spec = json!({"clusterIP": "010.043.0.9", "externalIPs": ["::ffff:192.0.2.1"],
+                "loadBalancerSourceRanges": [" 010.0.0.1/008"]});
+        let got = convert(spec, json!({})).unwrap();
+        let shown = format!("{:?} {:?} {:?}", got.cluster_ips, got.external_ips, got.source_ranges);
+        assert_eq!(shown, "[10.43.0.9] [192.0.2.1] [10.0.0.0/8]");
     }
 }

@@ -33,7 +33,7 @@ impl LocalDns {
     /// Whether `service` holds the address that pods send their queries to.
     pub(crate) fn is_held_by(&self, service: &Service) -> bool {
         let mut ips = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
-        ips.any(|ip| ip.parse() == Ok(self.service_ip))
+        ips.any(|ip| isopod_api::ip::parse(ip) == Some(self.service_ip))
     }
 
     /// Stands in for the Service where no server creates it, because all of them run with `--disable-agent`.

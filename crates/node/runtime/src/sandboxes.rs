@@ -398,7 +398,7 @@ fn network_request(sandbox: &Sandbox, netns: &str) -> PodNetworkRequest {
                 protocol: Protocol::try_from(mapping.protocol).unwrap_or_default(),
                 container_port: port(mapping.container_port)?,
                 host_port: port(mapping.host_port)?,
-                host_ip: mapping.host_ip.parse().ok(),
+                host_ip: isopod_api::ip::parse(&mapping.host_ip),
             })
         })
         .collect();

@@ -21,6 +21,7 @@ pub mod fnv;
 pub mod fuzz;
 pub mod host_port;
 pub mod identity;
+pub mod ip;
 pub mod keys;
 pub mod local_directory;
 pub mod names;

@@ -1,7 +1,5 @@
 //! The keys by which several components index their informers.
 
-use std::net::IpAddr;
-
 use isopod_api::well_known::SERVICE_NAME;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -15,7 +13,7 @@ pub fn service_of(slice: &EndpointSlice) -> Option<String> {
 /// The IP addresses in a node's status, in canonical form and without hostnames.
 pub fn node_ips(node: &Node) -> Vec<String> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    addresses.filter_map(|address| address.address.parse::<IpAddr>().ok()).map(|ip| ip.to_string()).collect()
+    addresses.filter_map(|address| isopod_api::ip::parse(&address.address)).map(|ip| ip.to_string()).collect()
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ pub(crate) async fn pod_endpoint(
         let Ok(Some(pod)) = objects.get_latest("", "pods", namespace, name).await else { continue };
         let status = &pod["status"];
         let listed = status["podIPs"].as_array().into_iter().flatten().map(|entry| &entry["ip"]);
-        let mut ips = listed.chain([&status["podIP"]]).filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
+        let mut ips = listed.chain([&status["podIP"]]).filter_map(|ip| isopod_api::ip::parse(ip.as_str()?));
         if ips.any(|ip| ip == candidate.ip) {
             return Ok((candidate.ip, candidate.port));
         }
@@ -100,7 +100,7 @@ async fn ready_endpoints(
         let Some(number) = number else { continue };
         for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
             let ready = endpoint["conditions"]["ready"] != Value::Bool(false);
-            let ip = endpoint["addresses"][0].as_str().and_then(|ip| ip.parse::<IpAddr>().ok());
+            let ip = endpoint["addresses"][0].as_str().and_then(isopod_api::ip::parse);
             if let (true, Some(ip)) = (ready, ip) {
                 let target = &endpoint["targetRef"];
                 let name = target["name"].as_str().filter(|_| target["namespace"] == namespace);

@@ -3,8 +3,6 @@
 //! Matches `initIPFamilyFields` in upstream's pkg/registry/core/service/storage/alloc.go. Fields that an update omits,
 //! or drops through its policy, are handled earlier in `isopod_apiserver_core::kinds::service`.
 
-use std::net::IpAddr;
-
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
@@ -57,7 +55,7 @@ pub(crate) fn settle(
         }
     }
     for (i, ip) in asked_ips.iter().enumerate().skip(families.len()) {
-        let Ok(ip) = ip.parse::<IpAddr>() else { continue };
+        let Some(ip) = isopod_api::ip::parse(ip) else { continue };
         let family = name(ip.is_ipv6());
         if cluster.contains(&family) {
             families.push(family.to_owned());

@@ -9,7 +9,6 @@ pub(crate) mod node_ports;
 pub(crate) mod repair;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -35,7 +34,8 @@ fn text<'v>(service: &'v Value, key: &str) -> &'v str {
 /// Cluster addresses of a Service, without the `None` of headless ones.
 fn cluster_ips(service: &Value) -> Vec<String> {
     let list = service["spec"]["clusterIPs"].as_array().into_iter().flatten();
-    list.filter_map(Value::as_str).filter(|ip| !matches!(*ip, "" | "None")).map(str::to_owned).collect()
+    // In canonical form, which is the name of their IPAddresses.
+    list.filter_map(|ip| isopod_api::ip::parse(ip.as_str()?)).map(|ip| ip.to_string()).collect()
 }
 
 /// Node ports of a Service, the one for health checks included.
@@ -145,7 +145,9 @@ impl Allocator {
             return Ok(());
         }
         let had: Vec<String> = old.map(cluster_ips).unwrap_or_default();
-        let mut ips = cluster_ips(service);
+        let asked = service["spec"]["clusterIPs"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let mut ips: Vec<String> =
+            asked.filter(|ip| !matches!(*ip, "" | "None")).map(str::to_owned).collect();
         let (namespace, name) = (text(service, "namespace").to_owned(), text(service, "name").to_owned());
         let path = Path::new("spec").child("clusterIPs");
         let families = service["spec"]["ipFamilies"].as_array().cloned().unwrap_or_default();
@@ -159,18 +161,23 @@ impl Allocator {
                 }
             };
             let ip = match ips.get(i) {
-                Some(ip) if had.contains(ip) => continue,
                 Some(text) => {
-                    let ip: IpAddr = text.parse().map_err(|_| {
+                    let ip = isopod_api::ip::parse(text).ok_or_else(|| {
                         refused(&"must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)", text)
                     })?;
+                    if had.contains(&ip.to_string()) {
+                        continue;
+                    }
                     // As in upstream, a dry run does not check availability, which may change before the real request.
                     let result = match dry_run {
                         true => self.check_range(ip).await,
                         false => self.reserve(ip, &namespace, &name).await,
                     };
                     result.map_err(|e| refused(&e, text))?;
-                    ips[i] = ip.to_string();
+                    // Other spellings are kept as upstream does, so that the manifest can be applied again.
+                    if text.parse::<std::net::IpAddr>() == Ok(ip) {
+                        ips[i] = ip.to_string();
+                    }
                     ip
                 }
                 // As in upstream, a dry run returns the CIDR's network address, since a free one may be taken before

@@ -149,7 +149,7 @@ fn tls(scheme: &str, ip: IpAddr) -> Option<(Arc<rustls::ClientConfig>, ServerNam
 async fn pod(server: &ApiServer, namespace: &str, target: &Target<'_>) -> Result<Backend, Status> {
     let found = server.objects.get_latest("", "pods", namespace, target.name).await?;
     let pod = found.ok_or_else(|| Status::not_found("", "pods", target.name))?;
-    let ip = pod["status"]["podIP"].as_str().and_then(|ip| ip.parse::<IpAddr>().ok());
+    let ip = pod["status"]["podIP"].as_str().and_then(isopod_api::ip::parse);
     let ip = ip.ok_or_else(|| Status::bad_request("address not allowed"))?;
     check_address(ip)?;
     let ports = || {

@@ -8,7 +8,6 @@ pub mod diff;
 pub mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use isopod_rules::pod::long_running;
@@ -152,7 +151,7 @@ fn address_types(service: &Service) -> BTreeSet<&'static str> {
         .collect();
     if found.is_empty() {
         let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
-        found.insert(if address.contains(':') { "IPv6" } else { "IPv4" });
+        found.insert(if isopod_api::ip::is_ipv6(address) { "IPv6" } else { "IPv4" });
     }
     found
 }
@@ -167,7 +166,7 @@ pub(crate) fn addresses(pod: &Pod, family: &str) -> Vec<String> {
         _ => vec![],
     };
     all.into_iter()
-        .map(|ip| ip.parse::<IpAddr>().map_or_else(|_| ip.to_owned(), |ip| ip.to_canonical().to_string()))
+        .map(|ip| isopod_api::ip::parse(ip).map_or_else(|| ip.to_owned(), |ip| ip.to_string()))
         .filter(|ip| !ip.is_empty() && ip.contains(':') == (family == "IPv6"))
         .collect()
 }

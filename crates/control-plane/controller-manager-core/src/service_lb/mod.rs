@@ -182,7 +182,7 @@ fn write(service: &Service, status: Value, hold: bool) -> Action {
 fn current(service: &Service) -> Vec<IpAddr> {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     let points = balancer.into_iter().flat_map(|balancer| balancer.ingress.iter().flatten());
-    points.filter_map(|point| point.ip.as_ref()?.parse().ok()).collect()
+    points.filter_map(|point| isopod_api::ip::parse(point.ip.as_ref()?)).collect()
 }
 
 /// Whether the Service is served in the family of an address.
@@ -234,7 +234,7 @@ fn addresses(service: &Service, view: &View) -> Vec<IpAddr> {
 fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let of = move |kind: &'static str| all().filter(move |address| address.type_ == kind);
-    of("ExternalIP").chain(of("InternalIP")).filter_map(|address| address.address.parse().ok())
+    of("ExternalIP").chain(of("InternalIP")).filter_map(|address| isopod_api::ip::parse(&address.address))
 }
 
 /// The nodes with an endpoint that is ready, or terminating but still serving. kube-proxy stops serving an address as

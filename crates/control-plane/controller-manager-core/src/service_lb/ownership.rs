@@ -59,7 +59,7 @@ pub(super) fn desired_ownership(service: &Service, is_node: &dyn Fn(IpAddr) -> b
     let points = service.status.iter().flat_map(|status| &status.load_balancer);
     let points = points.flat_map(|balancer| balancer.ingress.iter().flatten());
     let Some(addresses) =
-        points.map(|point| point.ip.as_ref()?.parse().ok()).collect::<Option<Vec<IpAddr>>>()
+        points.map(|point| isopod_api::ip::parse(point.ip.as_ref()?)).collect::<Option<Vec<IpAddr>>>()
     else {
         return Ownership::Yielded;
     };

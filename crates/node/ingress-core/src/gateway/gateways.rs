@@ -131,7 +131,9 @@ impl<'a> Gateway<'a> {
 
     /// A requested address that it does not have. Its routes are not served on other addresses instead.
     pub(super) fn missing_address(&self) -> Option<IpAddr> {
-        let has = |ip: &IpAddr| self.addresses.values().flatten().any(|known| known.parse() == Ok(*ip));
+        let has = |ip: &IpAddr| {
+            self.addresses.values().flatten().any(|known| isopod_api::ip::parse(known) == Some(*ip))
+        };
         self.requested.iter().find(|ip| !has(ip)).copied()
     }
 
@@ -201,7 +203,8 @@ impl<'a> Gateway<'a> {
         status["conditions"] =
             merged(&status["conditions"], &self.conditions(), &[INSECURE], generation, now);
         let addresses: BTreeSet<&String> = self.addresses.values().flatten().collect();
-        let kind = |address: &str| if address.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" };
+        let kind =
+            |address: &str| if isopod_api::ip::parse(address).is_some() { "IPAddress" } else { "Hostname" };
         let addresses = addresses.into_iter().take(ADDRESSES_MAX);
         status["addresses"] = addresses.map(|at| json!({"type": kind(at), "value": at})).collect();
         status["listeners"] = self.listener_statuses(None, now);

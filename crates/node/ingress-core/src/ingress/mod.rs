@@ -27,7 +27,6 @@ use serde_json::{Value, json};
 use settings::{Settings, asks_for_tls};
 use spec::{HTTP, HTTPS, certified_hosts, hosts};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 /// Status updates and warnings.
 pub(crate) type Reports = (Vec<Status>, Vec<Warning>);
@@ -230,7 +229,7 @@ fn status(ingress: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Status> {
     let ports = [Some(HTTP), asks_for_tls(ingress).then_some(HTTPS)].into_iter().flatten();
     let addresses: BTreeSet<_> =
         ports.filter_map(|port| world.addresses.get(&Socket::tcp(port))).flatten().collect();
-    let field = |address: &str| if address.parse::<IpAddr>().is_ok() { "ip" } else { "hostname" };
+    let field = |address: &str| if isopod_api::ip::parse(address).is_some() { "ip" } else { "hostname" };
     let wanted: Vec<Value> = addresses.into_iter().map(|address| json!({field(address): address})).collect();
     (list(&ingress.data["status"]["loadBalancer"], "ingress") != wanted).then(|| Status {
         kind: Kind::Ingress,

@@ -91,7 +91,7 @@ impl Reach {
         });
         slices.add_index(BY_IP, |slice: &EndpointSlice| {
             let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
-            values(addresses.filter_map(|ip| ip.parse::<IpAddr>().ok()))
+            values(addresses.filter_map(|ip| isopod_api::ip::parse(ip)))
         });
         self.count_changes(services);
         self.count_changes(slices);
