@@ -2,7 +2,7 @@
 //!
 //! Main, init and ephemeral containers are stopped concurrently, each with the full grace period. Sidecars follow one
 //! at a time, because others may depend on them, with the remaining time but at least [`MIN_GRACE_SECONDS`]. All
-//! preStop hooks start at once.
+//! preStop hooks start at once, and the sidecars that still wait when the grace period ends are stopped together.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container;
@@ -60,23 +60,21 @@ fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
             p.stop(c, grace, format!("Stopping container {}", c.name));
         }
     }
-    if others {
-        return;
-    }
     let elapsed = p.input.now.duration_since(since).as_secs();
+    let is_overdue = elapsed >= grace;
     let left = (grace - elapsed).max(MIN_GRACE_SECONDS);
     for name in sidecars.iter().rev().map(|c| &c.name) {
-        let alive: Vec<_> = observed.alive().filter(|c| c.name == *name).collect();
-        for c in &alive {
-            // A preStop hook may use the whole grace period, but no more.
-            if elapsed < grace && p.memory.busy(&Op::PreStop(c.id.clone())) {
+        for c in observed.alive().filter(|c| c.name == *name) {
+            let stop = p.memory.in_flight.get(&Op::Stop(c.id.clone()));
+            // Only a shortened grace period replaces a stop that is in progress.
+            let is_stopping = stop.is_some_and(|stop| stop.grace_seconds <= grace.max(MIN_GRACE_SECONDS));
+            let waits = stop.is_none() && (others || p.memory.busy(&Op::PreStop(c.id.clone())));
+            if waits && !is_overdue {
                 p.wake(since.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX));
-            } else {
+            } else if !is_stopping {
                 p.stop(c, left, format!("Stopping container {name}"));
             }
-        }
-        if !alive.is_empty() {
-            return;
+            others = true;
         }
     }
 }

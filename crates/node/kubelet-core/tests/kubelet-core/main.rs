@@ -495,3 +495,40 @@ fn an_init_container_in_an_unknown_state_fails_a_pod_that_never_restarts() {
     world.run("ok stop i", "");
     assert!(world.run("status", "").starts_with("phase Failed"));
 }
+
+/// A world in which the named containers of a pod have been started in this order.
+fn running(spec: &str, names: &[&str]) -> World {
+    let mut world = World::default();
+    world.run("pod", spec);
+    for line in ["ok prepare", "ok sandbox"] {
+        world.run(line, "");
+    }
+    for name in names {
+        world.run(&format!("ok pull {name}"), "");
+        world.run(&format!("ok launch {name}"), "");
+    }
+    world
+}
+
+const TWO_SIDECARS: &str = "spec: {initContainers: [{name: s, restartPolicy: Always}, \
+                            {name: t, restartPolicy: Always}], containers: [{name: a}]}";
+
+#[test]
+fn sidecars_that_wait_at_the_end_of_the_grace_period_are_stopped_together() {
+    let mut world = running(TWO_SIDECARS, &["s", "t", "a"]);
+    assert_eq!(world.run("delete 30", ""), "stop a3 grace 30: Stopping container a\nwake in 30s\n");
+    let want = "stop t2 grace 2: Stopping container t\nstop s1 grace 2: Stopping container s\n";
+    assert_eq!(world.run("tick 30", ""), want);
+}
+
+#[test]
+fn only_a_shorter_grace_period_replaces_the_stop_of_a_sidecar() {
+    let stopping = || {
+        let mut world = running(TWO_SIDECARS, &["s", "t", "a"]);
+        world.run("delete 30", "");
+        assert_eq!(world.run("ok stop a", ""), "stop t2 grace 30: Stopping container t\nwake in 30s\n");
+        world
+    };
+    assert_eq!(stopping().run("tick 30", ""), "stop s1 grace 2: Stopping container s\n");
+    assert_eq!(stopping().run("delete 5", ""), "stop t2 grace 5: Stopping container t\nwake in 5s\n");
+}
