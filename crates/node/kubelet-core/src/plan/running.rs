@@ -91,18 +91,23 @@ impl Planner<'_, '_> {
         let pod = self.input.pod;
         let observed = self.input.observed;
         let active = usable_sandbox(pod, observed).filter(|_| sandbox).map(|s| s.id.as_str());
-        // Once a main container exists in this sandbox, plain init containers are done for good, even if
-        // their records were removed since.
-        let initialized = active
-            .is_some_and(|id| spec::main(pod).iter().any(|c| observed.latest_in(id, &c.name).is_some()));
-        for c in spec::init(pod) {
-            let here = active.and_then(|id| observed.latest_in(id, &c.name));
+        let here = |c: &Spec| active.and_then(|id| observed.latest_in(id, &c.name));
+        // Whatever precedes a container that exists in this sandbox has had its turn: an init container does not run
+        // again if its record was removed, and a sidecar that has crashed since holds nothing back.
+        let all = spec::init(pod);
+        let passed = if spec::main(pod).iter().any(|c| here(c).is_some()) {
+            all.len()
+        } else {
+            all.iter().rposition(|c| here(c).is_some()).unwrap_or(0)
+        };
+        for (index, c) in all.iter().enumerate() {
+            let has_passed = index < passed;
             let proceed = if spec::is_sidecar(c) {
-                self.sidecar(c, here)
+                self.sidecar(c, here(c))
             } else {
-                initialized || self.init_container(c, here)
+                has_passed || self.init_container(c, here(c))
             };
-            if !proceed && !initialized {
+            if !proceed && !has_passed {
                 return false;
             }
         }
@@ -137,11 +142,27 @@ impl Planner<'_, '_> {
                 self.stop_unknown(o);
                 false
             }
+            _ if self.is_completing() => false,
             _ => {
                 self.start(c);
                 false
             }
         }
+    }
+
+    /// Whether the pod completes once the containers that are being killed for a failed probe have exited. As in any
+    /// terminating pod, no sidecar starts then.
+    fn is_completing(&self) -> bool {
+        let pod = self.input.pod;
+        spec::main(pod).iter().all(|c| match self.input.observed.latest(&c.name) {
+            Some(o) if o.exited() => !self.restarts(Role::Main, c, o),
+            Some(o) => {
+                self.memory.busy(&Op::Stop(o.id.clone()))
+                    && !restart::after_kill(pod, Role::Main, c)
+                    && !self.restarts(Role::Main, c, o)
+            }
+            None => false,
+        })
     }
 
     fn main_containers(&mut self, sandbox: bool) {

@@ -532,3 +532,37 @@ fn only_a_shorter_grace_period_replaces_the_stop_of_a_sidecar() {
     assert_eq!(stopping().run("tick 30", ""), "stop s1 grace 2: Stopping container s\n");
     assert_eq!(stopping().run("delete 5", ""), "stop t2 grace 5: Stopping container t\nwake in 5s\n");
 }
+
+#[test]
+fn a_crashed_sidecar_does_not_hold_back_what_follows_a_later_init_container() {
+    let spec =
+        "spec: {initContainers: [{name: s, restartPolicy: Always}, {name: i}], containers: [{name: a}]}";
+    let mut world = running(spec, &["s", "i"]);
+    assert_eq!(world.run("exit s 1", ""), "pull s\n");
+    assert_eq!(world.run("exit i 0", ""), "pull a\n");
+}
+
+#[test]
+fn an_init_container_whose_record_is_removed_does_not_run_beside_the_next() {
+    let mut world =
+        running("spec: {initContainers: [{name: i}, {name: j}], containers: [{name: a}]}", &["i"]);
+    for line in ["exit i 0", "ok pull j", "ok launch j"] {
+        world.run(line, "");
+    }
+    assert_eq!(world.run("ok remove i1", ""), "");
+    assert_eq!(world.run("exit j 0", ""), "pull a\n");
+}
+
+#[test]
+fn no_sidecar_restarts_while_the_last_container_is_killed_for_good() {
+    for (policy, want) in [("Never", ""), ("OnFailure", "pull s\n")] {
+        let spec = format!(
+            "spec: {{restartPolicy: {policy}, initContainers: [{{name: s, restartPolicy: Always}}], \
+             containers: [{{name: a, livenessProbe: {{}}}}]}}"
+        );
+        let mut world = running(&spec, &["s", "a"]);
+        world.run("tick 5", "");
+        world.run("probe a liveness fail", "");
+        assert_eq!(world.run("exit s 1", ""), want, "{policy}");
+    }
+}
