@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use isopod_cri::v1;
+use isopod_kubelet_core::terminate::MIN_GRACE_SECONDS;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod};
 
 use crate::http_call::{self, Failure};
@@ -23,12 +24,15 @@ pub(crate) enum Error {
     #[error(transparent)]
     Exec(#[from] isopod_cri::Error),
     #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    #[error(transparent)]
     Http(#[from] Failure),
     #[error(transparent)]
     Address(#[from] http_call::AddressError),
 }
 
-/// Runs a hook until it completes or `limit` expires.
+/// Runs a hook until it completes or `limit` expires. A command is not killed then, or when the caller stops waiting:
+/// as upstream, it has the time that its container has left.
 ///
 /// # Errors
 /// The hook failed or timed out.
@@ -47,9 +51,10 @@ pub(crate) async fn run(
             let request = v1::ExecSyncRequest {
                 container_id: container_id.to_owned(),
                 cmd: cmd.clone(),
-                timeout: i64::try_from(limit.as_secs()).unwrap_or(i64::MAX),
+                timeout: i64::try_from(limit.as_secs()).unwrap_or(i64::MAX).saturating_add(MIN_GRACE_SECONDS),
             };
-            let answer = kubelet.runtime.exec_sync(request).await?;
+            let runtime = kubelet.runtime.clone();
+            let answer = tokio::spawn(async move { runtime.exec_sync(request).await }).await??;
             return match answer.exit_code {
                 0 => Ok(()),
                 code => Err(Error::Exited { command: cmd.join(" "), code, output: output(&answer) }),

@@ -63,6 +63,7 @@ tests![
     failed_containers_report_why_they_wait,
     probes_set_readiness_and_restart_containers,
     lifecycle_hooks_run_in_order,
+    pre_stop_command_outlives_the_grace_period,
     logs_and_exec_are_served,
     unfit_or_root_pods_are_rejected,
     static_pod_follows_its_manifest,
@@ -379,6 +380,24 @@ async fn lifecycle_hooks_run_in_order(c: &mut Cluster) {
     c.phase("hooked", "Running").await;
     c.delete("hooked", 60).await;
     assert_eq!(std::fs::read_to_string(dir.join("o")).unwrap(), "start\nstop\nterm\n");
+}
+
+async fn pre_stop_command_outlives_the_grace_period(c: &mut Cluster) {
+    let dir = c.dir.path().join("slow-hook");
+    std::fs::create_dir_all(&dir).unwrap();
+    let wait = |file: &str| format!("while ! test -e /h/{file}; do sleep 0.05; done");
+    let hook = |script: String| json!({"exec": {"command": ["sh", "-c", script]}});
+    let mut container = sh(&format!("trap 'touch /h/term' TERM; touch /h/ready; {}", wait("done")));
+    container["volumeMounts"] = json!([{"name": "h", "mountPath": "/h"}]);
+    container["lifecycle"] = json!({"postStart": hook(wait("ready")), "preStop": hook(format!("{}; touch /h/done", wait("term")))});
+    c.pod(
+        "slow-hook",
+        json!({"containers": [container], "volumes": [{"name": "h", "hostPath": {"path": dir}}]}),
+    )
+    .await;
+    c.phase("slow-hook", "Running").await;
+    c.delete("slow-hook", 1).await;
+    assert!(dir.join("done").exists(), "the hook did not see the container get its signal");
 }
 
 async fn logs_and_exec_are_served(c: &mut Cluster) {
