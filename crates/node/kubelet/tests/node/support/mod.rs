@@ -174,6 +174,8 @@ impl Cluster {
         let k = self.kubelet.take().expect("it runs");
         k.stop.cancel();
         k.task.await.unwrap().unwrap();
+        // Otherwise it would take the shims that its successor stops for dead, and tear their sandboxes down too.
+        k.runtime.close();
     }
 
     pub fn pods(&self) -> Api<Pod> {
