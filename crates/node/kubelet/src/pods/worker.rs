@@ -4,6 +4,7 @@
 mod admission;
 mod outcomes;
 mod resize;
+mod resume;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -74,6 +75,7 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         ending: CancellationToken::new(),
         stored_version: None,
         mirroring: false,
+        awaits_mirror: shared.is_static,
         seen: kubelet.now(),
         started: false,
         sync: None,
@@ -131,6 +133,8 @@ struct Worker {
     /// The resource version of the API object that the last report was compared with.
     stored_version: Option<String>,
     mirroring: bool,
+    /// The status that an earlier kubelet reported for this static pod has not been read yet.
+    awaits_mirror: bool,
     seen: Timestamp,
     started: bool,
     /// The span of the steps that are running.
@@ -210,19 +214,6 @@ impl Worker {
         }
     }
 
-    /// Containers that are found running keep their readiness, so that a kubelet restart does not remove them from
-    /// Services.
-    fn trust_readiness(&mut self, before: &PodStatus) {
-        let lists = [&before.container_statuses, &before.init_container_statuses];
-        for s in lists.into_iter().flatten().flatten() {
-            let id = s.container_id.as_deref().and_then(|i| i.split_once("://")).map(|(_, id)| id);
-            let Some(o) = id.and_then(|id| self.observed.by_id(id)).filter(|o| o.running()) else { continue };
-            let probed = self.memory.probes.entry(o.id.clone()).or_default();
-            probed.startup = (s.started == Some(true)).then_some(true);
-            probed.readiness = s.ready.then_some(true);
-        }
-    }
-
     /// Takes the desired state. Returns true if the runtime must be queried again.
     fn take_desired(&mut self) -> bool {
         let mut desired = self.shared.desired.lock();
@@ -271,6 +262,7 @@ impl Worker {
     }
 
     fn plan(&mut self) -> Plan {
+        self.resume_from_mirror();
         let pod = self.pod.clone();
         let now = self.kubelet.now();
         let input = Input { pod: &pod, observed: &self.observed, now };
