@@ -57,6 +57,8 @@ pub(crate) fn start_on(
     if let Some(manifests) = node.manifests.as_ref().filter(|path| !path.is_file()) {
         isopod_pki::make_directory(manifests)?;
     }
+    config.provided.runtime_endpoint = Some(endpoints.runtime.to_owned());
+    config.provided.image_endpoint = endpoints.images.map(str::to_owned);
     config.upstream_root_dirs = vec![node.data_dir.clone(), "/var/lib/kubelet".into()];
     let dependencies = isopod_kubelet::Dependencies {
         client,

@@ -89,6 +89,7 @@ fn is_configured(cluster: &Cluster, node: &str) -> Result<()> {
         config["podPidsLimit"] == 321 && config["evictionHard"]["memory.available"] == "77Mi",
         "{config}"
     );
+    ensure!(config["kind"] == "KubeletConfiguration" && config["cpuManagerPolicy"] == "none", "{config}");
     let cpu = cluster.kubectl(&["get", "node", node, "-o", "jsonpath={.status.allocatable.cpu}"])?;
     ensure!(cpu.ends_with("900m"), "{cpu}");
     Ok(())

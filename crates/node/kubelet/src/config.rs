@@ -21,7 +21,7 @@ use crate::Error;
 use crate::credentials::CredentialProviders;
 use crate::images::CredentialVerification;
 use crate::userns::UNIT;
-pub use host::{CgroupDriver, HostPaths};
+pub use host::{CgroupDriver, HostPaths, Provided};
 pub use placing::Placing;
 pub use resources::{Eviction, Reserve, ReservedGroup};
 pub use shutdown::Shutdown;
@@ -212,6 +212,8 @@ pub struct Config {
     pub system_logs: SystemLogs,
     /// The TLS versions and cipher suites of the HTTPS server.
     pub tls_options: TlsOptions,
+    /// Settings that the kubelet's owner has applied.
+    pub provided: Provided,
 }
 
 /// Upstream's kubelet root directory, which drivers and their manifests assume.
@@ -309,6 +311,7 @@ impl Config {
             runtime_request_timeout: Duration::from_secs(120),
             system_logs: SystemLogs::default(),
             tls_options: TlsOptions::default(),
+            provided: Provided::default(),
         }
     }
 

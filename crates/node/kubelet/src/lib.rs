@@ -58,8 +58,8 @@ mod volumes;
 mod watch_dir;
 
 pub use config::{
-    CgroupDriver, Config, Eviction, HostPaths, ImageGc, LOCAL_VOLUME_DIR, Placing, Reserve, ReservedGroup,
-    Shutdown, Standalone, SystemLogs, Tls,
+    CgroupDriver, Config, Eviction, HostPaths, ImageGc, LOCAL_VOLUME_DIR, Placing, Provided, Reserve,
+    ReservedGroup, Shutdown, Standalone, SystemLogs, Tls,
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;

@@ -173,6 +173,14 @@ impl Flags {
     fn kubelet_config(&self, node: &Node, root: &Root) -> Result<isopod_kubelet::Config> {
         let mut config = agent::kubelet_config(node)?;
         root.apply(&mut config);
+        config.provided = isopod_kubelet::Provided {
+            client_ca_file: self.client_ca_file.clone(),
+            tls_cert_file: self.tls_cert_file.clone(),
+            tls_private_key_file: self.tls_private_key_file.clone(),
+            keeps_client_certificate: !self.rotate_certificates,
+            keeps_serving_certificate: !self.rotate_server_certificates,
+            ..config.provided
+        };
         if self.kubeconfig.is_none() {
             let pod_cidrs = self.pod_cidr.iter().map(ToString::to_string).collect();
             (config.standalone, config.enable_server) = (Some(Standalone { pod_cidrs }), false);

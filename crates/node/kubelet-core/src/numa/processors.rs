@@ -53,6 +53,23 @@ pub enum OptionsError {
 }
 
 impl Options {
+    fn switches(&mut self) -> [(&'static str, &mut bool); 6] {
+        [
+            ("full-pcpus-only", &mut self.full_cores_only),
+            ("distribute-cpus-across-numa", &mut self.distribute_nodes),
+            ("align-by-socket", &mut self.align_by_socket),
+            ("distribute-cpus-across-cores", &mut self.distribute_cores),
+            ("strict-cpu-reservation", &mut self.strict_reservation),
+            ("prefer-align-cpus-by-uncorecache", &mut self.prefer_cache),
+        ]
+    }
+
+    /// The names of the options that are enabled.
+    #[must_use]
+    pub fn enabled(mut self) -> Vec<&'static str> {
+        self.switches().into_iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name).collect()
+    }
+
     /// Parses option pairs such as `full-pcpus-only` and `true`.
     ///
     /// # Errors
@@ -60,15 +77,8 @@ impl Options {
     pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, OptionsError> {
         let mut out = Self::default();
         for (name, text) in pairs {
-            let place = match name {
-                "full-pcpus-only" => &mut out.full_cores_only,
-                "distribute-cpus-across-numa" => &mut out.distribute_nodes,
-                "align-by-socket" => &mut out.align_by_socket,
-                "distribute-cpus-across-cores" => &mut out.distribute_cores,
-                "strict-cpu-reservation" => &mut out.strict_reservation,
-                "prefer-align-cpus-by-uncorecache" => &mut out.prefer_cache,
-                _ => return Err(OptionsError::Unknown(name.to_owned())),
-            };
+            let found = out.switches().into_iter().find(|(own, _)| *own == name);
+            let (_, place) = found.ok_or_else(|| OptionsError::Unknown(name.to_owned()))?;
             *place = isopod_api::boolean::parse_bool(text).ok_or_else(|| OptionsError::InvalidValue {
                 name: name.to_owned(),
                 value: text.to_owned(),

@@ -43,3 +43,22 @@ impl CgroupDriver {
         }
     }
 }
+
+/// What the kubelet's owner has set up for it. The kubelet only reports it in `/configz`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Provided {
+    /// The socket of an external container runtime.
+    pub runtime_endpoint: Option<String>,
+    /// The socket of a separate image service.
+    pub image_endpoint: Option<String>,
+    /// The CA bundle that verifies clients, if a flag names it.
+    pub client_ca_file: Option<PathBuf>,
+    /// The serving certificate, if a flag names it.
+    pub tls_cert_file: Option<PathBuf>,
+    /// Its key.
+    pub tls_private_key_file: Option<PathBuf>,
+    /// The client certificate is not renewed.
+    pub keeps_client_certificate: bool,
+    /// The serving certificate is neither requested nor renewed.
+    pub keeps_serving_certificate: bool,
+}

@@ -1,10 +1,14 @@
-//! `/configz`: the effective configuration, with upstream's field names.
+//! `/configz`: the effective configuration as a `KubeletConfiguration`, with which a kubelet would start the same way.
+//!
+//! Fields that have no effect in isopod are left out, or have the value that describes what it does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Response;
+use isopod_api::duration::format as time;
+use isopod_api::object::value_of;
 use isopod_api::{Value, json};
 use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::Amounts;
@@ -12,6 +16,7 @@ use isopod_kubelet_core::thresholds::Threshold;
 
 use super::response::{Body, json as answer};
 use crate::config::{Config, SystemLogs};
+use crate::images::CredentialVerification;
 use crate::kubelet::Kubelet;
 
 /// Serves `/configz`.
@@ -19,10 +24,11 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let c = &kubelet.config;
     let dns: Vec<String> = c.cluster_dns.iter().map(ToString::to_string).collect();
     let mut value: Value = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
         "address": c.bind_address.to_string(),
         "port": c.port,
         "readOnlyPort": 0,
-        "authentication": {"anonymous": {"enabled": false}, "webhook": {"enabled": true}},
         "authorization": {"mode": "Webhook"},
         "staticPodPath": c.static_pod_dir.as_ref().map(|p| p.to_string_lossy().into_owned()),
         "clusterDomain": c.cluster_domain,
@@ -34,7 +40,7 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
         "podLogsDir": c.host_paths.as_ref().map_or(&c.pod_log_dir, |host| &host.pod_logs).to_string_lossy(),
         "seccompDefault": c.seccomp_default,
         "singleProcessOOMKill": c.single_process_oom_kill.unwrap_or(!kubelet.cgroups.is_v2()),
-        "containerLogMaxSize": c.container_log_max_bytes.to_string(),
+        "containerLogMaxSize": reserve::text("memory", i64::try_from(c.container_log_max_bytes).unwrap_or(i64::MAX)),
         "containerLogMaxFiles": c.container_log_max_files,
         "imageGCHighThresholdPercent": c.image_gc.high_percent,
         "imageGCLowThresholdPercent": c.image_gc.low_percent,
@@ -42,7 +48,8 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
         "failSwapOn": c.fail_swap_on,
         "memorySwap": {"swapBehavior": if c.limited_swap { "LimitedSwap" } else { "NoSwap" }},
     });
-    for (name, part) in eviction(c).into_iter().chain(reserved(c)).chain(limits(c)) {
+    let parts = [fixed(), serving(c), node(c), managers(c), eviction(c), reserved(c), limits(c)];
+    for (name, part) in parts.into_iter().flatten().filter(|(_, part)| !part.is_null()) {
         value[name] = part;
     }
     if let Some(tracing) = &c.tracing {
@@ -52,9 +59,95 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
     answer(&json!({"kubeletconfig": value}))
 }
 
-/// Formats a duration in seconds or milliseconds, which Go can parse.
-fn time(time: Duration) -> String {
-    if time.subsec_millis() == 0 { format!("{}s", time.as_secs()) } else { format!("{}ms", time.as_millis()) }
+/// Switches that cannot be changed. A client would take a missing one for `false`.
+fn fixed() -> Vec<(&'static str, Value)> {
+    let enabled = [
+        "cgroupsPerQOS",
+        "enableControllerAttachDetach",
+        "enableDebuggingHandlers",
+        "enableServer",
+        "localStorageCapacityIsolation",
+        "registerNode",
+    ];
+    enabled.into_iter().map(|name| (name, json!(true))).collect()
+}
+
+fn serving(config: &Config) -> Vec<(&'static str, Value)> {
+    let provided = &config.provided;
+    let path =
+        |path: &Option<std::path::PathBuf>| json!(path.as_ref().map(|path| path.display().to_string()));
+    let x509 =
+        provided.client_ca_file.is_some().then(|| json!({"clientCAFile": path(&provided.client_ca_file)}));
+    let authentication = json!({"anonymous": {"enabled": false}, "webhook": {"enabled": true}, "x509": x509});
+    let has_tls12 = config.tls_options.versions().len() > 1;
+    vec![
+        ("authentication", authentication),
+        ("tlsCertFile", path(&provided.tls_cert_file)),
+        ("tlsPrivateKeyFile", path(&provided.tls_private_key_file)),
+        ("tlsMinVersion", json!(if has_tls12 { "VersionTLS12" } else { "VersionTLS13" })),
+        ("rotateCertificates", json!(!provided.keeps_client_certificate)),
+        ("serverTLSBootstrap", json!(!provided.keeps_serving_certificate)),
+        ("healthzBindAddress", json!(config.healthz.map(|address| address.ip().to_string()))),
+        ("healthzPort", json!(config.healthz.map_or(0, |address| address.port()))),
+    ]
+}
+
+fn node(config: &Config) -> Vec<(&'static str, Value)> {
+    let (verification, allowed) = match &config.image_credentials {
+        CredentialVerification::NeverVerify => ("NeverVerify", None),
+        CredentialVerification::NeverVerifyPreloadedImages => ("NeverVerifyPreloadedImages", None),
+        CredentialVerification::NeverVerifyAllowlistedImages(list) => {
+            ("NeverVerifyAllowlistedImages", Some(list.clone()))
+        }
+        CredentialVerification::AlwaysVerify => ("AlwaysVerify", None),
+    };
+    let periods = config.shutdown.periods.iter().map(
+        |period| json!({"priority": period.priority, "shutdownGracePeriodSeconds": period.grace_seconds}),
+    );
+    vec![
+        ("cgroupRoot", json!(config.cgroup_root.as_str())),
+        ("containerRuntimeEndpoint", json!(config.provided.runtime_endpoint.clone())),
+        ("imageServiceEndpoint", json!(config.provided.image_endpoint.clone())),
+        ("imagePullCredentialsVerificationPolicy", json!(verification)),
+        ("preloadedImagesVerificationAllowlist", json!(allowed)),
+        ("serializeImagePulls", json!(config.parallel_image_pulls == 1)),
+        ("nodeStatusUpdateFrequency", json!(time(config.node_status_update))),
+        ("nodeStatusReportFrequency", json!(time(config.node_status_report))),
+        ("providerID", json!(config.provider_id.clone())),
+        ("registerWithTaints", json!(config.register_with_taints.iter().map(value_of).collect::<Vec<_>>())),
+        ("shutdownGracePeriodByPodPriority", json!(periods.collect::<Vec<_>>())),
+        ("userNamespaces", json!({"idsPerPod": config.user_namespace_ids_per_pod})),
+    ]
+}
+
+/// The CPU, memory and topology managers, whose policies NUMA-aware schedulers read here.
+fn managers(config: &Config) -> Vec<(&'static str, Value)> {
+    let placing = &config.placing;
+    let cpu_options = placing.cpus.unwrap_or_default().enabled().into_iter().map(|name| (name, "true"));
+    let mut topology_options = BTreeMap::new();
+    if placing.closest {
+        topology_options.insert("prefer-closest-numa-nodes", "true".to_owned());
+    }
+    if placing.nodes_max != crate::Placing::default().nodes_max {
+        topology_options.insert("max-allowable-numa-nodes", placing.nodes_max.to_string());
+    }
+    let memory = placing.memory.iter().flatten();
+    let memory = memory.map(|(node, limits)| json!({"numaNode": *node, "limits": amounts(limits)}));
+    vec![
+        ("cpuManagerPolicy", json!(if placing.cpus.is_some() { "static" } else { "none" })),
+        ("cpuManagerPolicyOptions", json!(cpu_options.collect::<BTreeMap<_, _>>())),
+        ("cpuManagerReconcilePeriod", json!(time(placing.reconcile))),
+        ("memoryManagerPolicy", json!(if placing.memory.is_some() { "Static" } else { "None" })),
+        ("reservedMemory", json!(memory.collect::<Vec<_>>())),
+        ("topologyManagerPolicy", json!(placing.topology.to_string())),
+        ("topologyManagerPolicyOptions", json!(topology_options)),
+        ("topologyManagerScope", json!(if placing.whole_pods { "pod" } else { "container" })),
+    ]
+}
+
+fn amounts(amounts: &Amounts) -> Value {
+    let pairs = amounts.iter().map(|(name, amount)| (name, reserve::text(name, *amount)));
+    json!(pairs.collect::<BTreeMap<_, _>>())
 }
 
 fn limits(config: &Config) -> Vec<(&'static str, Value)> {
@@ -95,10 +188,6 @@ fn eviction(config: &Config) -> Vec<(&'static str, Value)> {
 
 fn reserved(config: &Config) -> Vec<(&'static str, Value)> {
     let reserve = &config.reserve;
-    let amounts = |amounts: &Amounts| {
-        let pairs = amounts.iter().map(|(name, amount)| (name, reserve::text(name, *amount)));
-        json!(pairs.collect::<BTreeMap<_, _>>())
-    };
     let mut enforced = Vec::new();
     if reserve.enforce_pods {
         enforced.push("pods".to_owned());

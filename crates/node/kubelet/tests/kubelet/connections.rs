@@ -124,3 +124,31 @@ async fn the_streams_of_each_user_but_the_api_server_are_limited() {
     .await;
     node.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn configz_is_a_kubelet_configuration_with_the_settings_in_effect() {
+    let node = Node::start_with(|config| {
+        config.reserve.kube = [("cpu".to_owned(), 1000)].into();
+        config.placing.cpus = Some(Options { strict_reservation: true, ..Options::default() });
+        config.placing.topology = Policy::SingleNumaNode;
+        config.provided.client_ca_file = Some("/ca.crt".into());
+    })
+    .await;
+    let connection = Connection::open(&node, Some("jane")).await;
+    let body = connection.get("/configz").await.into_body().collect().await.unwrap().to_bytes();
+    let config: Value = serde_json::from_slice(&body).unwrap();
+    for (pointer, want) in [
+        ("/apiVersion", json!("kubelet.config.k8s.io/v1beta1")),
+        ("/kind", json!("KubeletConfiguration")),
+        ("/cpuManagerPolicy", json!("static")),
+        ("/cpuManagerPolicyOptions", json!({"strict-cpu-reservation": "true"})),
+        ("/topologyManagerPolicy", json!("single-numa-node")),
+        ("/authentication/x509/clientCAFile", json!("/ca.crt")),
+        ("/containerLogMaxSize", json!("10Mi")),
+        ("/imageMinimumGCAge", json!("2m0s")),
+        ("/cgroupsPerQOS", json!(true)),
+    ] {
+        assert_eq!(config.pointer(&format!("/kubeletconfig{pointer}")), Some(&want), "{pointer}");
+    }
+    node.end().await;
+}
