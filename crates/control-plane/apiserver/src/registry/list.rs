@@ -175,7 +175,9 @@ impl Registry {
             // A compacted revision is expired even if nothing has changed since, and only the store knows that.
             let mut question = RangeRequest::key(stored.cache.spec.prefix.clone());
             question.revision = revision;
-            stored.store().range(question).await.map_err(|e| store_error(&e))?;
+            super::storage::traced("Range", stored.store().range(question))
+                .await
+                .map_err(|e| store_error(&e))?;
             return Ok(now);
         }
         stored.cache.read_store(stored.store(), revision, &|error| store_error(&error)).await

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use isopod_api::Value;
 use isopod_api::status::Status;
 use isopod_kv::{
@@ -109,10 +110,26 @@ pub fn set_revision(object: &mut Value, revision: i64) {
 /// The store's gRPC service, which names the spans of calls to it.
 const KV: &str = "etcdserverpb.KV";
 
+/// Makes a call of the KV service in a span, whose context goes to an external etcd as gRPC metadata.
+pub(super) fn traced<'a, T: Send + 'a>(
+    method: &str,
+    call: BoxFuture<'a, Result<T, isopod_kv::Error>>,
+) -> BoxFuture<'a, Result<T, isopod_kv::Error>> {
+    let span = Span::call(KV, method);
+    if !span.is_on() {
+        return call;
+    }
+    let mut metadata = http::HeaderMap::new();
+    span.inject(&mut metadata);
+    Box::pin(async move {
+        let result = isopod_kv::grpc::with_metadata(metadata, call).await;
+        span.end(result)
+    })
+}
+
 /// One object's key-value as the store has it now.
 pub async fn get_kv(store: &dyn Store, key: String) -> Result<Option<KeyValue>, Status> {
-    let span = Span::call(KV, "Range");
-    let response = span.end(store.range(RangeRequest::key(key)).await).map_err(|e| store_error(&e))?;
+    let response = traced("Range", store.range(RangeRequest::key(key))).await.map_err(|e| store_error(&e))?;
     Ok(response.kvs.into_iter().next())
 }
 
@@ -218,8 +235,7 @@ impl Stored {
         let compare = Compare::mod_revision_is(key.clone(), expected);
         let otherwise = RangeRequest::key(key);
         let request = TxnRequest::new(vec![compare], vec![operation], vec![otherwise.into()]);
-        let span = Span::call(KV, "Txn");
-        let response = span.end(self.store().txn(request).await).map_err(|e| store_error(&e))?;
+        let response = traced("Txn", self.store().txn(request)).await.map_err(|e| store_error(&e))?;
         Span::current_event("Txn call completed");
         if response.succeeded {
             let revision = response.header.map_or(0, |h| h.revision);
