@@ -72,7 +72,12 @@ pub(crate) struct BlockIo {
     pub(crate) read_bytes: u64,
     pub(crate) writes: u64,
     pub(crate) written_bytes: u64,
+    /// The figures of [`IO_COSTS`], which the kernel has for a device with the `io.cost` controller.
+    pub(crate) costs: [Option<u64>; 4],
 }
+
+/// The keys in `io.stat` of the used, waiting, indebted and delayed time.
+const IO_COSTS: [&str; 4] = ["cost.usage=", "cost.wait=", "cost.indebt=", "cost.indelay="];
 
 /// The files of one cgroup.
 pub(super) trait Files {
@@ -215,6 +220,15 @@ impl Usage {
         Some(usage)
     }
 
+    /// Adds the pressure of the whole machine. `read` gives the content of a file in `/proc/pressure`.
+    pub(crate) fn add_host_pressure(&mut self, read: impl Fn(&str) -> String) {
+        for (name, _, lines) in V2 {
+            if let Some(resource) = name.strip_suffix(".pressure") {
+                self.parse(&read(resource), lines);
+            }
+        }
+    }
+
     fn parse(&mut self, text: &str, wanted: &[Line]) {
         for line in text.lines() {
             let (key, rest) = line.split_once(' ').unwrap_or(("", line));
@@ -240,6 +254,7 @@ fn block_io_v2(files: &mut dyn Files) -> Vec<BlockIo> {
             read_bytes: value("rbytes=")?,
             writes: value("wios=")?,
             written_bytes: value("wbytes=")?,
+            costs: IO_COSTS.map(|name| value(name).map(|micros: u64| micros.saturating_mul(MICROSECOND))),
         })
     };
     files.text("io.stat").unwrap_or_default().lines().filter_map(device).collect()
@@ -347,7 +362,14 @@ mod tests {
         let times = [Stat::Cpu, Stat::CpuUser, Stat::Throttled].map(|stat| v1.get(stat));
         assert_eq!(times, [8_300_000_000, 5_100_000_000, 2_500_000_000].map(Some));
         assert_eq!((v1.get(Stat::WorkingSet), v1.get(Stat::Rss)), (Some(7000), Some(2000)));
-        let io = BlockIo { device: "8:0".into(), reads: 3, read_bytes: 10, writes: 4, written_bytes: 20 };
+        let io = BlockIo {
+            device: "8:0".into(),
+            reads: 3,
+            read_bytes: 10,
+            writes: 4,
+            written_bytes: 20,
+            costs: [None; 4],
+        };
         assert_eq!(v1.block_io, [io]);
         assert!(v1.stats[..Stat::CpuWaiting as usize].iter().all(Option::is_some), "{v1:?}");
 
@@ -355,6 +377,18 @@ mod tests {
         v1.set(Stat::IoWaiting, Some(77_000));
         v1.set(Stat::IoStalled, Some(8000));
         assert_eq!(read(OF_V2, true, Detail::Full), Some(v1));
+    }
+
+    #[test]
+    fn io_costs_and_the_pressure_of_the_host_are_in_nanoseconds() {
+        let stat = "8:0 rbytes=1 wbytes=2 rios=3 wios=4 cost.usage=5 cost.wait=6\n";
+        let mut files = Contents(Vec::leak(vec![("io.stat", stat)]));
+        assert_eq!(block_io_v2(&mut files)[0].costs, [Some(5000), Some(6000), None, None]);
+        let mut usage = Usage::default();
+        usage.add_host_pressure(|name| {
+            if name == "io" { "some avg10=0.00 total=7\n".into() } else { String::new() }
+        });
+        assert_eq!([Stat::IoWaiting, Stat::CpuWaiting].map(|stat| usage.get(stat)), [Some(7000), None]);
     }
 
     #[test]

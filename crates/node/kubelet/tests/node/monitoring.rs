@@ -102,6 +102,11 @@ async fn containers_are_measured(c: &Cluster) {
         value(&text, "container_memory_working_set_bytes", &["pod=watched", "container=,", "name=,"]);
     assert!(of_pod > 0.0 && of_pod < value(&text, "machine_memory_bytes", &[]), "{text}");
 
+    assert_eq!(
+        ["container_scrape_error", "machine_scrape_error"].map(|name| value(&text, name, &[])),
+        [0.0; 2]
+    );
+
     let text = read(c, "metrics/resource").await;
     assert!(value(&text, "pod_cpu_usage_seconds_total", &["pod=watched"]) > 0.0, "{text}");
     assert_eq!(value(&text, "resource_scrape_error", &[]), 0.0);

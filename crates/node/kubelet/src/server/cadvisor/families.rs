@@ -7,7 +7,9 @@ use isopod_metrics::{Exposition, Labels, Type};
 use jiff::Timestamp;
 
 use super::super::traffic::{Column, Interface};
+use super::file_systems::{Counter, FileSystem};
 use crate::cgroups::{BlockIo, Stat, Usage};
+use crate::node::facts::Disk;
 use crate::pods::scraped::{Processes, WritableLayer};
 
 /// What one set of labels describes: the node, a pod, its network, or a container.
@@ -20,6 +22,8 @@ pub(super) struct Subject {
     pub(super) layer: Option<WritableLayer>,
     pub(super) processes: Option<Processes>,
     pub(super) interfaces: Vec<Interface>,
+    /// Only the node has them.
+    pub(super) file_systems: Vec<FileSystem>,
 }
 
 /// A family's name after `container_`, where its value comes from, and its help text.
@@ -70,16 +74,44 @@ type Field<T> = fn(&T) -> u64;
 /// The same for one that may be unknown.
 type OptionalField<T> = fn(&T) -> Option<u64>;
 
-const OF_BLOCK_IO: &[Family<Field<BlockIo>>] = &[
-    ("fs_reads_bytes_total", |io| io.read_bytes, "Bytes read from a block device."),
-    ("fs_reads_total", |io| io.reads, "Reads from a block device."),
-    ("fs_writes_bytes_total", |io| io.written_bytes, "Bytes written to a block device."),
-    ("fs_writes_total", |io| io.writes, "Writes to a block device."),
+/// The value of a cgroup on a block device, and that of the whole device for the node.
+const OF_BLOCK_IO: &[Family<(OptionalField<BlockIo>, Option<Counter>)>] = &[
+    ("fs_reads_bytes_total", (|io| Some(io.read_bytes), None), "Bytes read from a block device."),
+    ("fs_reads_total", (|io| Some(io.reads), Some(Counter::Reads)), "Reads from a block device."),
+    ("fs_writes_bytes_total", (|io| Some(io.written_bytes), None), "Bytes written to a block device."),
+    ("fs_writes_total", (|io| Some(io.writes), Some(Counter::Writes)), "Writes to a block device."),
+    ("fs_io_cost_usage_seconds_total", (|io| io.costs[0], None), "Device time that was charged for I/O."),
+    ("fs_io_cost_wait_seconds_total", (|io| io.costs[1], None), "Time waited for I/O budget."),
+    ("fs_io_cost_indebt_seconds_total", (|io| io.costs[2], None), "Time in I/O debt."),
+    ("fs_io_cost_indelay_seconds_total", (|io| io.costs[3], None), "Time delayed for I/O debt."),
 ];
 
-const OF_LAYER: &[Family<Field<WritableLayer>>] = &[
-    ("fs_limit_bytes", |layer| layer.capacity_bytes, "Size of the file system of the writable layer."),
-    ("fs_usage_bytes", |layer| layer.used_bytes, "Size of the writable layer."),
+const OF_DEVICE: &[Family<Counter>] = &[
+    ("fs_io_current", Counter::InProgress, "I/O operations in progress."),
+    ("fs_io_time_seconds_total", Counter::IoTime, "Time in which the device was busy."),
+    ("fs_io_time_weighted_seconds_total", Counter::WeightedIoTime, "Busy time, weighted by queue length."),
+    ("fs_read_seconds_total", Counter::ReadTime, "Time spent reading."),
+    ("fs_reads_merged_total", Counter::ReadsMerged, "Reads that were merged."),
+    ("fs_sector_reads_total", Counter::SectorsRead, "Sectors read."),
+    ("fs_sector_writes_total", Counter::SectorsWritten, "Sectors written."),
+    ("fs_write_seconds_total", Counter::WriteTime, "Time spent writing."),
+    ("fs_writes_merged_total", Counter::WritesMerged, "Writes that were merged."),
+];
+
+/// The value of a container's writable layer, and that of a file system of the node.
+const OF_SPACE: &[Family<(OptionalField<WritableLayer>, Field<Disk>)>] = &[
+    ("fs_inodes_free", (|_| None, |disk| disk.inodes_free), "Free inodes."),
+    ("fs_inodes_total", (|_| None, |disk| disk.inodes), "Inodes."),
+    (
+        "fs_limit_bytes",
+        (|layer| Some(layer.capacity_bytes), |disk| disk.capacity),
+        "Size of the file system.",
+    ),
+    (
+        "fs_usage_bytes",
+        (|layer| Some(layer.used_bytes), |disk| disk.used),
+        "Size of the writable layer, or used space of the node's file system.",
+    ),
 ];
 
 const OF_PROCESSES: &[Family<OptionalField<Processes>>] = &[
@@ -162,8 +194,11 @@ fn write_cgroups(w: &mut Writer<'_>, subjects: &[Subject]) {
     }
     w.family("memory_failures_total", "Page faults.");
     for (kind, stat) in [("pgfault", Stat::PageFaults), ("pgmajfault", Stat::MajorPageFaults)] {
-        let own = [("failure_type", kind), ("scope", "hierarchy")];
-        subjects.iter().for_each(|s| w.sample(s, &own, s.used.get(stat)));
+        // cAdvisor has the same value in both scopes.
+        for scope in ["container", "hierarchy"] {
+            let own = [("failure_type", kind), ("scope", scope)];
+            subjects.iter().for_each(|s| w.sample(s, &own, s.used.get(stat)));
+        }
     }
 }
 
@@ -174,13 +209,21 @@ fn write_devices(w: &mut Writer<'_>, subjects: &[Subject], device_name: fn(&str)
             names.entry(device).or_insert_with(|| device_name(device));
         }
     }
-    for (name, value, help) in OF_BLOCK_IO {
+    let file_systems = || subjects.iter().flat_map(|s| s.file_systems.iter().map(move |fs| (s, fs)));
+    for (name, (value, counter), help) in OF_BLOCK_IO {
         w.family(name, help);
         for s in subjects {
             for io in &s.used.block_io {
-                w.sample(s, &[("device", &names[&io.device])], Some(value(io)));
+                w.sample(s, &[("device", &names[&io.device])], value(io));
             }
         }
+        for (s, fs) in file_systems() {
+            w.sample(s, &[("device", &fs.device)], counter.and_then(|counter| fs.get(counter)));
+        }
+    }
+    for (name, counter, help) in OF_DEVICE {
+        w.family(name, help);
+        file_systems().for_each(|(s, fs)| w.sample(s, &[("device", &fs.device)], fs.get(*counter)));
     }
     w.family("blkio_device_usage_total", "Bytes read from or written to a block device.");
     for s in subjects {
@@ -193,11 +236,12 @@ fn write_devices(w: &mut Writer<'_>, subjects: &[Subject], device_name: fn(&str)
             }
         }
     }
-    for (name, value, help) in OF_LAYER {
+    for (name, (of_layer, of_disk), help) in OF_SPACE {
         w.family(name, help);
         for (s, layer) in subjects.iter().filter_map(|s| Some((s, s.layer.as_ref()?))) {
-            w.sample(s, &[("device", &names[&layer.device])], Some(value(layer)));
+            w.sample(s, &[("device", &names[&layer.device])], of_layer(layer));
         }
+        file_systems().for_each(|(s, fs)| w.sample(s, &[("device", &fs.device)], Some(of_disk(&fs.space))));
     }
     for (name, column, help) in OF_INTERFACE {
         w.family(name, help);
@@ -256,6 +300,7 @@ mod tests {
             read_bytes: 2,
             writes: 3,
             written_bytes: 4,
+            costs: [None; 4],
         });
         let expected = [
             "cpu_usage_seconds_total{id=/c,cpu=total} 1.5 0",
@@ -268,6 +313,31 @@ mod tests {
             "blkio_device_usage_total{id=/c,device=/dev/8:0,major=8,minor=0,operation=Write} 4 0",
         ];
         assert_eq!(samples(Subject { used, ..Subject::default() }), expected);
+    }
+
+    #[test]
+    fn each_local_file_system_of_the_node_is_exported_once_with_its_devices_counters() {
+        let mounts = isopod_mount_table::parse(
+            b"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:1 /a /b rw - ext4 /dev/sda1 rw\n\
+              3 1 0:5 / /nfs rw - nfs4 server:/ rw\n4 1 8:16 / /k/pods/1/v rw - xfs /dev/sdb rw\n",
+        );
+        let diskstats = "8 0 sda 9 9 9 9 9 9 9 9 9 9 9\n 8 1 sda1 1 2 3 4000 5 6 7 8000 9 10500 11000 0 0\n";
+        let space = |_: &std::path::Path| Disk {
+            capacity: 100,
+            available: 50,
+            used: 40,
+            inodes: 30,
+            inodes_free: 20,
+        };
+        let file_systems = super::super::file_systems::of_mounts(&mounts, diskstats, space);
+        let lines = samples(Subject { file_systems, ..Subject::default() }).join(", ");
+        assert_eq!(
+            lines.replace("{id=/c,device=/dev/sda1}", "").replace(" 0,", ","),
+            "fs_reads_total 1, fs_writes_total 5, fs_io_current 9, fs_io_time_seconds_total 10.5, \
+             fs_io_time_weighted_seconds_total 11, fs_read_seconds_total 4, fs_reads_merged_total 2, \
+             fs_sector_reads_total 3, fs_sector_writes_total 7, fs_write_seconds_total 8, fs_writes_merged_total 6, \
+             fs_inodes_free 20, fs_inodes_total 30, fs_limit_bytes 100, fs_usage_bytes 40 0"
+        );
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! network have no traffic of their own.
 
 mod families;
+mod file_systems;
 mod processes;
 mod refresh;
 
@@ -47,9 +48,17 @@ pub(super) async fn serve(kubelet: &Arc<Kubelet>) -> Response<Body> {
 
 fn render(kubelet: &Kubelet, pods: Vec<PodUse>, now: Timestamp) -> Exposition {
     let mut subjects = of_node(kubelet, now);
+    let containers = || pods.iter().flat_map(|pod| &pod.containers);
+    let has_failed = containers().next().is_some() && containers().all(|c| c.used.is_none());
     pods.into_iter().for_each(|pod| add_pod(kubelet, pod, &mut subjects));
     let mut out = Exposition::default();
     families::write(&mut out, &subjects, now, device_name);
+    out.family(
+        "container_scrape_error",
+        Type::Gauge,
+        "1 if none of the running containers could be measured.",
+    )
+    .sample(&[], f64::from(has_failed));
     write_machine(&mut out, kubelet);
     out
 }
@@ -75,7 +84,11 @@ fn of_node(kubelet: &Kubelet, now: Timestamp) -> Vec<Subject> {
     used.set(Stat::Memory, Some(node.memory_usage));
     used.set(Stat::WorkingSet, Some(node.working_set));
     used.set(Stat::Rss, Some(node.rss));
-    let mut subjects = vec![Subject { interfaces: traffic::of_node(), ..subject("/", used) }];
+    used.add_host_pressure(|name| {
+        std::fs::read_to_string(format!("/proc/pressure/{name}")).unwrap_or_default()
+    });
+    let (interfaces, file_systems) = (traffic::of_node(), file_systems::measure());
+    let mut subjects = vec![Subject { interfaces, file_systems, ..subject("/", used) }];
     let pods = kubelet.cgroups.of_pods();
     // A second set of series with the same `id` would fail the scrape.
     let runtime = kubelet.config.runtime_cgroup.as_ref().filter(|group| *group != "/" && **group != pods);
@@ -135,4 +148,15 @@ fn write_machine(out: &mut Exposition, kubelet: &Kubelet) {
     ] {
         out.family(name, Type::Gauge, help).sample(&labels, value);
     }
+    out.family("machine_scrape_error", Type::Gauge, "1 if the machine's CPUs or memory could not be read.")
+        .sample(&[], f64::from(memory == 0 || TOPOLOGY.all().is_empty()));
+    let versions = [
+        ("cadvisorRevision", ""),
+        ("cadvisorVersion", ""),
+        ("dockerVersion", ""),
+        ("kernelVersion", system.kernel_version.as_str()),
+        ("osVersion", system.os_image.as_str()),
+    ];
+    out.family("cadvisor_version_info", Type::Gauge, "The versions of the kernel and the operating system.")
+        .sample(&versions, 1.0);
 }
