@@ -4,6 +4,7 @@ mod host;
 mod placing;
 mod resources;
 mod shutdown;
+mod static_pod_url;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,6 +26,7 @@ pub use host::{CgroupDriver, HostPaths, Provided};
 pub use placing::Placing;
 pub use resources::{Eviction, Reserve, ReservedGroup};
 pub use shutdown::Shutdown;
+pub use static_pod_url::StaticPodUrl;
 
 /// TLS configuration of the kubelet's HTTPS server.
 #[derive(Clone)]
@@ -129,6 +131,8 @@ pub struct Config {
     pub tls: Tls,
     /// Manifests of static pods.
     pub static_pod_dir: Option<PathBuf>,
+    /// Where more static pods are fetched.
+    pub static_pod_url: Option<StaticPodUrl>,
     /// Addresses of the cluster's DNS; none means that pods use the node's resolver.
     pub cluster_dns: Vec<IpAddr>,
     /// Domain of the cluster, without dots at its ends.
@@ -270,6 +274,7 @@ impl Config {
             healthz: None,
             tls,
             static_pod_dir: None,
+            static_pod_url: None,
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),

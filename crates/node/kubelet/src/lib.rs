@@ -59,7 +59,7 @@ mod watch_dir;
 
 pub use config::{
     CgroupDriver, Config, Eviction, HostPaths, ImageGc, LOCAL_VOLUME_DIR, Placing, Provided, Reserve,
-    ReservedGroup, Shutdown, Standalone, SystemLogs, Tls,
+    ReservedGroup, Shutdown, Standalone, StaticPodUrl, SystemLogs, Tls,
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;

@@ -225,6 +225,10 @@ pub fn run(
             let Some(pods) = shutdown.run_until_cancelled(start).await else { return Ok(()) };
             tasks.spawn(static_pods::follow(pods));
         }
+        if let Some(source) = kubelet.config.static_pod_url.clone() {
+            kubelet.pods.set_url_read(false);
+            tasks.spawn(crate::pods::url_pods::follow(kubelet.clone(), source, validate_pod));
+        }
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
             let checks = kubelet.config.health.clone();
@@ -401,6 +405,7 @@ async fn join_cluster(kubelet: Arc<Kubelet>, pods: Informer<Pod>, node_changed: 
     let clean = async {
         pods.wait_synced().await;
         kubelet.pods.set_listed();
+        kubelet.pods.wait_for_url().await;
         orphans::clean(&kubelet).await;
         csi::release_unused(&kubelet.csi);
     };

@@ -104,6 +104,8 @@ impl Redactor {
     fn setting(&mut self, value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(|item| self.setting(item)),
+            // A `--kubelet-arg` with a URL or headers that may have credentials.
+            Value::String(text) if text.replace('_', "-").contains("manifest-url") => self.remove(value),
             Value::Object(fields) => {
                 for (name, value) in fields {
                     let name = name.to_lowercase();

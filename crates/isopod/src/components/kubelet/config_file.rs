@@ -233,7 +233,8 @@ mod tests {
         for (fields, want) in [
             ("kubeReserved: {cpu: x}", ": line 3: kubeReserved: "),
             ("containerLogMaxFiles: 1", ": line 3: containerLogMaxFiles must be at least 2"),
-            ("staticPodURL: http://a", ": line 3: staticPodURL: \"http://a\" is not supported"),
+            ("staticPodURL: ftp://a", ": line 3: staticPodURL must be an http:// or https:// URL"),
+            ("runOnce: true", ": line 3: runOnce: \"true\" is not supported"),
             ("port: many", ": line 3: port: "),
         ] {
             let error = merge(fields, &[]).expect_err(fields).to_string();

@@ -5,6 +5,7 @@
 
 pub(crate) mod config_file;
 mod host;
+mod manifest_url;
 mod resource_managers;
 mod resources;
 mod root;
@@ -228,7 +229,9 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "running containers requires root");
     // Standalone mode removes all other pods, which a forgotten flag must not cause.
     ensure!(
-        flags.kubeconfig.is_some() || flags.worker.pod_manifest_path.is_some(),
+        flags.kubeconfig.is_some()
+            || flags.worker.pod_manifest_path.is_some()
+            || flags.tuning.has_manifest_url(),
         "pass --kubeconfig to join a cluster, or --pod-manifest-path (staticPodPath) to run only static pods"
     );
     super::upstream::log_config_file(flags.config.as_deref().or(flags.config_dir.as_deref()));

@@ -2,6 +2,7 @@
 //! from `--kubelet-config`.
 
 use super::host::HostFlags;
+use super::manifest_url::ManifestUrlFlags;
 use super::resource_managers::Placing;
 use super::resources::Resources;
 use super::shutdown::Shutdown;
@@ -113,6 +114,8 @@ pub(crate) struct Tuning {
     #[command(flatten)]
     host: HostFlags,
     #[command(flatten)]
+    url_pods: ManifestUrlFlags,
+    #[command(flatten)]
     placing: Placing,
     #[command(flatten)]
     resources: Resources,
@@ -127,6 +130,11 @@ fn bytes(text: &str) -> Result<u64> {
 }
 
 impl Tuning {
+    /// Whether static pods are fetched from a URL.
+    pub(super) fn has_manifest_url(&self) -> bool {
+        self.url_pods.url().is_some()
+    }
+
     /// Applies the flags.
     pub(crate) fn apply(&self, config: &mut Config) -> Result<()> {
         fn set<T: Clone>(place: &mut T, value: &Option<T>) {
@@ -176,6 +184,7 @@ impl Tuning {
         let address = self.healthz_bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         config.healthz = port.map(|port| SocketAddr::new(address, port));
         self.host.apply(config)?;
+        self.url_pods.apply(config)?;
         self.placing.apply(&mut config.placing)?;
         self.shutdown
             .apply(&mut config.shutdown, std::env::var("DBUS_SYSTEM_BUS_ADDRESS").ok().as_deref())?;

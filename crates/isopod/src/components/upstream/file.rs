@@ -180,6 +180,8 @@ fn field_text(path: &str, value: &Value) -> Option<String> {
         }
         // Generated files have both, and the section of the unused mode must not override the other.
         "iptables.masqueradeAll" | "nftables.masqueradeAll" => text(value).filter(|text| text != "false"),
+        // A header's value may have commas.
+        "staticPodURLHeader" => text(value).map(|_| value.to_string()),
         _ => text(value),
     }
 }

@@ -19,6 +19,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, pod_cidrs: Vec<String>) {
         if !pod_cidrs.is_empty() {
             kubelet.update_pod_cidrs(&pod_cidrs).await;
         }
+        kubelet.pods.wait_for_url().await;
         orphans::clean(&kubelet).await;
     };
     tokio::join!(start, update_status(&kubelet));

@@ -1,6 +1,6 @@
 //! Decodes and validates a static pod manifest.
 //!
-//! A pod's UID is a hash of the decoded manifest, its file path and the node name, so it is stable across restarts and
+//! A pod's UID is a hash of the decoded manifest, its file path or URL and the node name, so it is stable across restarts and
 //! cosmetic edits. Unlike upstream, `metadata.uid` in a manifest is not used: every real edit replaces the pod.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use isopod_api::field::ErrorList;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use sha2::{Digest, Sha256};
 
-use crate::pods::{CONFIG_HASH, CONFIG_SOURCE};
+use crate::pods::{CONFIG_HASH, CONFIG_SOURCE, URL_SOURCE};
 
 /// Validates a new pod as the API server does.
 pub type PodValidator = fn(&Value) -> ErrorList;
@@ -25,6 +25,13 @@ pub(super) struct ManifestReader<'a> {
     /// The directory that has a subdirectory for each pod, by UID.
     pub(super) pods_dir: &'a Path,
     pub(super) validate: PodValidator,
+}
+
+/// Where a manifest is from.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    File(&'a Path),
+    Url(&'a str),
 }
 
 /// Why a static pod manifest is rejected. Messages are shown in the `InvalidManifest` event.
@@ -41,6 +48,10 @@ pub(super) enum ManifestError {
     NotAPod { version: String, kind: String },
     #[error("line {line}: {source}")]
     DecodeAt { line: usize, source: codec::DecodeError },
+    #[error("items is not a list of pods")]
+    Items,
+    #[error("items[{index}]: {source}")]
+    Item { index: usize, source: Box<Self> },
     #[error("no name")]
     NoName,
     #[error("no spec")]
@@ -89,6 +100,39 @@ pub(super) fn read(
     parse(&bytes, path, reader)
 }
 
+/// Decodes a URL's response, which is a Pod, a PodList or empty. One invalid pod makes all of it invalid.
+pub(super) fn parse_response(
+    body: &[u8],
+    url: &str,
+    reader: ManifestReader<'_>,
+) -> Result<Vec<(Pod, Vec<String>)>, ManifestError> {
+    if body.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (version, kind) = codec::peek(body, MediaType::Yaml)?;
+    if version != "v1" || kind != "PodList" {
+        return Ok(vec![parse_from(body, Origin::Url(url), reader)?]);
+    }
+    let list = Value::from_json(body).or_else(|_| isopod_api::yaml::read(body).map(|read| read.value));
+    let list = list.map_err(|error| codec::DecodeError::Syntax(error.to_string()))?;
+    let items: &[Value] = match &list["items"] {
+        Value::Null => &[],
+        items => items
+            .as_array()
+            .filter(|items| items.iter().all(Value::is_object))
+            .ok_or(ManifestError::Items)?
+            .as_slice(),
+    };
+    let pod = |(index, item): (usize, &Value)| {
+        let mut item = item.clone();
+        item["apiVersion"] = isopod_api::json!("v1");
+        item["kind"] = isopod_api::json!("Pod");
+        parse_from(item.to_string().as_bytes(), Origin::Url(url), reader)
+            .map_err(|error| ManifestError::Item { index, source: Box::new(error) })
+    };
+    items.iter().enumerate().map(pod).collect()
+}
+
 /// Decodes a YAML or JSON manifest, and reports its unknown fields.
 fn decode(manifest: &[u8]) -> Result<Decoded, ManifestError> {
     let schema = &isopod_api::facts::builtin().kind("", "v1", "Pod").ok_or(ManifestError::NoSchema)?.schema;
@@ -111,9 +155,17 @@ fn parse(
     path: &Path,
     reader: ManifestReader<'_>,
 ) -> Result<(Pod, Vec<String>), ManifestError> {
+    parse_from(manifest, Origin::File(path), reader)
+}
+
+fn parse_from(
+    manifest: &[u8],
+    origin: Origin<'_>,
+    reader: ManifestReader<'_>,
+) -> Result<(Pod, Vec<String>), ManifestError> {
     let Decoded { value, mut warnings, lookalike } = decode(manifest)?;
     warnings.extend(lookalike);
-    match pod(value, manifest, path, reader) {
+    match pod(value, manifest, origin, reader) {
         Ok(pod) => Ok((pod, warnings)),
         Err(error) if warnings.is_empty() => Err(error),
         // An unknown field is likely a misspelling of the missing one.
@@ -127,10 +179,14 @@ fn parse(
 fn pod(
     mut value: Value,
     manifest: &[u8],
-    path: &Path,
+    origin: Origin<'_>,
     reader: ManifestReader<'_>,
 ) -> Result<Pod, ManifestError> {
     let node = reader.node;
+    let (path, source) = match origin {
+        Origin::File(path) => (path, "file"),
+        Origin::Url(url) => (Path::new(url), URL_SOURCE),
+    };
     // A pod that an older release started keeps its UID, a hash of the file's bytes, so that an upgrade restarts none.
     let old_hash = uid(node, path, manifest);
     let is_inherited = reader.pods_dir.join(&old_hash).exists();
@@ -156,21 +212,23 @@ fn pod(
     pod.metadata.generation = Some(1);
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(CONFIG_HASH.into(), hash);
-    annotations.insert(CONFIG_SOURCE.into(), "file".into());
+    annotations.insert(CONFIG_SOURCE.into(), source.into());
     let spec = pod.spec.as_mut().ok_or(ManifestError::NoSpec)?;
     if spec.containers.is_empty() {
         return Err(ManifestError::NoContainers);
     }
     spec.node_name = Some(node.to_owned());
-    // Static pods are not evicted by taints.
-    let toleration = Toleration {
-        effect: Some("NoExecute".into()),
-        operator: Some("Exists".into()),
-        ..Toleration::default()
-    };
-    let tolerations = spec.tolerations.get_or_insert_default();
-    tolerations.retain(|own| Toleration { toleration_seconds: None, ..own.clone() } != toleration);
-    tolerations.push(toleration);
+    // The mirror pods of files are not evicted by taints.
+    if matches!(origin, Origin::File(_)) {
+        let toleration = Toleration {
+            effect: Some("NoExecute".into()),
+            operator: Some("Exists".into()),
+            ..Toleration::default()
+        };
+        let tolerations = spec.tolerations.get_or_insert_default();
+        tolerations.retain(|own| Toleration { toleration_seconds: None, ..own.clone() } != toleration);
+        tolerations.push(toleration);
+    }
     pod.status = None;
     let errors: Vec<String> = (reader.validate)(&value).iter().map(ToString::to_string).collect();
     if !errors.is_empty() && !is_inherited {
@@ -303,6 +361,37 @@ mod tests {
         let (_, remarks) =
             parse(with("    imagePullpolicy: Never\n").as_bytes(), Path::new("/m/a.yaml"), reader()).unwrap();
         assert_eq!(remarks, [r#"unknown field "spec.containers[0].imagePullpolicy""#]);
+    }
+
+    #[test]
+    fn a_response_is_a_pod_a_list_or_empty() {
+        let read = |body: &str| {
+            let pods =
+                parse_response(body.as_bytes(), "http://pods.test/", reader()).map_err(|e| e.to_string())?;
+            Ok::<Vec<Pod>, String>(pods.into_iter().map(|(pod, _)| pod).collect())
+        };
+        let list = |items: &str| format!("apiVersion: v1\nkind: PodList\nitems: {items}\n");
+        let web = "{metadata: {name: web}, spec: {containers: [{name: c, image: x}]}}";
+        let single = read(MANIFEST).unwrap();
+        assert!(
+            crate::pods::is_from_url(&single[0]) && single[0].spec.as_ref().unwrap().tolerations.is_none()
+        );
+        assert_ne!(single[0].metadata.uid, pod(MANIFEST).unwrap().metadata.uid);
+        let two = read(&list(&format!("[{web}, {}]", web.replace("web", "db")))).unwrap();
+        assert_eq!((&two[0], two[1].metadata.name.as_deref()), (&single[0], Some("db-n1")));
+        for empty in [String::new(), list("[]"), list("null")] {
+            assert_eq!(read(&empty), Ok(Vec::new()), "{empty}");
+        }
+        let with_secret = web.replace("spec: {", "spec: {imagePullSecrets: [{name: s}], ");
+        for (body, want) in [
+            (list(&format!("[{web}, {with_secret}]")), "items[1]: static pods may not reference secrets"),
+            (list("[7]"), "items is not a list of pods"),
+            ("apiVersion: v1\nkind: List\n".to_owned(), "apiVersion and kind are"),
+            ("<html>".to_owned(), "couldn't get version/kind"),
+        ] {
+            let error = read(&body).unwrap_err();
+            assert!(error.contains(want), "{error}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 
 use crate::api_outage::log_api_failure;
 use crate::kubelet::Kubelet;
-use crate::pods::{CONFIG_HASH, name_of};
+use crate::pods::{CONFIG_HASH, is_from_url, name_of};
 
 /// The retry delay.
 const RETRY: Duration = Duration::from_secs(5);
@@ -109,6 +109,11 @@ pub(crate) async fn delete(kubelet: &Kubelet, mirror: &Pod) -> bool {
 
 /// Deletes a mirror pod whose manifest is gone, or hands it to its static pod if that has appeared meanwhile.
 pub(crate) async fn delete_orphan(kubelet: &Kubelet, mirror: &Pod) {
+    if is_from_url(mirror)
+        && kubelet.shutdown.run_until_cancelled(kubelet.pods.wait_for_url()).await.is_none()
+    {
+        return;
+    }
     tokio::time::sleep(ORPHAN_WAIT).await;
     loop {
         if let Some(owner) = kubelet.pods.static_namesakes(mirror).first() {

@@ -15,6 +15,7 @@ pub(crate) mod source;
 pub(crate) mod static_pods;
 pub(crate) mod steps;
 mod stored;
+pub(crate) mod url_pods;
 mod worker;
 
 use std::collections::{BTreeMap, HashMap};
@@ -35,10 +36,22 @@ use crate::volumes::MountedVolumes;
 use crate::volumes::operations::VolumeStates;
 use scraped::Scraped;
 
-/// Where a pod came from: `file` or `api`.
+/// Where a pod came from: `file`, `http` or `api`.
 pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// The hash of a static pod's manifest.
 pub(crate) const CONFIG_HASH: &str = "kubernetes.io/config.hash";
+
+/// The [`CONFIG_SOURCE`] of the pods of `staticPodURL`.
+const URL_SOURCE: &str = "http";
+
+/// Whether a static pod, or its mirror pod, is one of `staticPodURL`.
+fn is_from_url(pod: &Pod) -> bool {
+    pod.metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(CONFIG_SOURCE))
+        .is_some_and(|source| source == URL_SOURCE)
+}
 
 /// The desired state that a pod worker reconciles.
 #[derive(Clone, Debug)]
@@ -201,6 +214,8 @@ pub(crate) struct Pods {
     changed: watch::Sender<u64>,
     /// The API server's first list of pods has arrived.
     listed: AtomicBool,
+    /// There is no `staticPodURL`, or it has given a valid response.
+    url_read: watch::Sender<bool>,
 }
 
 impl Pods {
@@ -210,6 +225,7 @@ impl Pods {
             admission: Mutex::new(()),
             changed: watch::channel(0).0,
             listed: false.into(),
+            url_read: watch::channel(true).0,
         }
     }
 
@@ -298,14 +314,14 @@ impl Pods {
         list
     }
 
-    /// Waits until the removed static pods of the same name are gone. Returns false as soon as `own` is removed too,
-    /// because its successor waits for it.
+    /// Waits until the removed static pods of the same name are gone, and the one from the URL that a file replaces.
+    /// Returns false as soon as `own` is removed too, because its successor waits for it.
     async fn wait_for_namesakes(&self, own: &PodShared) -> bool {
         let mut changed = self.subscribe();
         let is_removed = |p: &PodShared| p.desired.lock().removed;
         while !is_removed(own) {
             let namesakes = self.static_namesakes(&own.pod());
-            if !namesakes.iter().any(|p| p.uid != own.uid && is_removed(p)) {
+            if !namesakes.iter().any(|p| p.uid != own.uid && (is_removed(p) || is_from_url(&p.pod()))) {
                 return true;
             }
             tokio::select! {
@@ -339,9 +355,26 @@ impl Pods {
         self.touch();
     }
 
-    /// Whether a pod that is not known here can be taken for an orphan.
-    pub(crate) fn is_listed(&self) -> bool {
+    fn is_listed(&self) -> bool {
         self.listed.load(Ordering::SeqCst)
+    }
+
+    /// Records whether the pods of `staticPodURL` are known.
+    pub(crate) fn set_url_read(&self, is_read: bool) {
+        if self.url_read.send_replace(is_read) != is_read {
+            self.touch();
+        }
+    }
+
+    /// Waits until the pods of `staticPodURL` are known, if there is one.
+    pub(crate) async fn wait_for_url(&self) {
+        let mut is_read = self.url_read.subscribe();
+        while !*is_read.borrow_and_update() && is_read.changed().await.is_ok() {}
+    }
+
+    /// Whether a pod that is not known here can be taken for an orphan.
+    fn knows_all(&self) -> bool {
+        self.is_listed() && *self.url_read.borrow()
     }
 
     /// Whether a pod from the API server may be admitted now: the pods that already run are counted, and those that
@@ -403,7 +436,7 @@ impl Pods {
 
     /// Whether a pod needs its CPUs, memory and devices no more: it has stopped for good, or no longer exists.
     pub(crate) fn has_ended(&self, uid: &str) -> bool {
-        let Some(pod) = self.get(uid) else { return self.is_listed() };
+        let Some(pod) = self.get(uid) else { return self.knows_all() };
         let view = pod.view.read();
         view.over && view.stopped
     }

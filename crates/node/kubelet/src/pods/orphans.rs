@@ -57,7 +57,7 @@ async fn pass(kubelet: &Arc<Kubelet>, left: &mut Option<BTreeSet<String>>) -> bo
 /// Stops and removes the sandboxes and containers of one pod, if it is unknown, until that succeeds.
 pub(crate) async fn clean_pod(kubelet: &Kubelet, uid: &str) {
     // containerd replays recent events to its first subscriber, which may be before the pods are known.
-    if !kubelet.pods.is_listed() || kubelet.pods.get(uid).is_some() {
+    if !kubelet.pods.knows_all() || kubelet.pods.get(uid).is_some() {
         return;
     }
     let mut backoff = csi::RETRY;

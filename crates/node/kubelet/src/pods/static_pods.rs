@@ -143,13 +143,18 @@ fn sync(kubelet: &Arc<Kubelet>, found: Manifests, known: &Manifests) -> Manifest
             for remark in remarks {
                 tracing::warn!(path = %path.display(), "static pod manifest: {remark}");
             }
-            let mut pod = Pod::clone(pod);
-            let seen = format!("{:.9}", kubelet.now());
-            pod.metadata.annotations.get_or_insert_default().insert(CONFIG_SEEN.into(), seen);
-            worker::apply(kubelet, Arc::new(pod), true);
+            add(kubelet, pod);
         }
     }
     found
+}
+
+/// Starts a new static pod.
+pub(super) fn add(kubelet: &Arc<Kubelet>, pod: &Pod) {
+    let mut pod = pod.clone();
+    let seen = format!("{:.9}", kubelet.now());
+    pod.metadata.annotations.get_or_insert_default().insert(CONFIG_SEEN.into(), seen);
+    worker::apply(kubelet, Arc::new(pod), true);
 }
 
 impl Manifests {

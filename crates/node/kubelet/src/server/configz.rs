@@ -48,6 +48,13 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
         "failSwapOn": c.fail_swap_on,
         "memorySwap": {"swapBehavior": if c.limited_swap { "LimitedSwap" } else { "NoSwap" }},
     });
+    if let Some(source) = &c.static_pod_url {
+        value["staticPodURL"] = json!(source.to_string());
+        value["httpCheckFrequency"] = json!(time(source.interval));
+        for name in source.headers.keys() {
+            value["staticPodURLHeader"][name.as_str()] = json!(["<masked>"]);
+        }
+    }
     let parts = [fixed(), serving(c), node(c), managers(c), eviction(c), reserved(c), limits(c)];
     for (name, part) in parts.into_iter().flatten().filter(|(_, part)| !part.is_null()) {
         value[name] = part;

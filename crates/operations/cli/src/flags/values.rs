@@ -12,6 +12,8 @@ use std::path::PathBuf;
 
 /// The flags whose values are join tokens.
 pub const TOKEN_FLAGS: [&str; 2] = ["token", "agent-token"];
+/// Starts the names of the kubelet's flags whose values may be credentials, also in a `--kubelet-arg`.
+const MANIFEST_URL: &str = "manifest-url";
 
 /// The values of the flags that were set explicitly, by long name. Defaults are not included.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -87,7 +89,10 @@ impl<A: Args> ParsedFlags<A> {
                 None => flag.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
             };
             let text = values.join(",");
-            let is_secret = TOKEN_FLAGS.contains(&name) && !text.is_empty() || text.contains('@');
+            let has_credentials = TOKEN_FLAGS.contains(&name) || name.starts_with(MANIFEST_URL);
+            let is_secret = has_credentials && !text.is_empty()
+                || text.contains('@')
+                || text.replace('_', "-").contains(MANIFEST_URL);
             Some((name.to_owned(), if is_secret { "CLASSIFIED".to_owned() } else { text }))
         };
         declarations::<A>().get_arguments().filter_map(shown).collect()
