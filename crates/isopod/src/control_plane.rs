@@ -8,6 +8,7 @@ use crate::components::controller_manager::certificate_signer::SigningCas;
 use crate::components::controller_manager::token_signer::Signer;
 use crate::components::serving::{CONTROLLER_MANAGER, SCHEDULER};
 use crate::config::{Config, ExternalEtcd, Quota};
+use crate::flags::TokenKeys;
 use crate::flags::component_args::error_of;
 use crate::identities::{component, controller_clients};
 use crate::readers::Readers;
@@ -149,17 +150,25 @@ async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
     etcd_client(&etcd.servers, etcd.ca.as_deref(), etcd.cert.as_deref(), etcd.key.as_deref()).await
 }
 
-fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
-    let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
+fn key_files(config: &Config, pki: &Pki) -> Result<TokenKeys> {
     let verifying =
         [vec![pki.service_account_public_key_pem.clone()], config.service_account_keys()?].concat();
-    let given = config.signing_key()?;
-    let signing = given.as_deref().unwrap_or(&pki.service_account_key_pem);
-    config.flags.api.service_accounts.tokens(Some(&issuer), signing, &verifying)
+    let signing = config.signing_key()?.unwrap_or_else(|| pki.service_account_key_pem.clone());
+    Ok(TokenKeys::Files { signing, verifying })
 }
 
-fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result<isopod_apiserver::Config> {
-    let tokens = tokens(config, pki)?;
+fn tokens(config: &Config, keys: TokenKeys) -> Result<ServiceAccountTokens> {
+    let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
+    config.flags.api.service_accounts.tokens(Some(&issuer), keys)
+}
+
+fn api_config(
+    config: &Config,
+    pki: &Pki,
+    served: &ServedCertificates,
+    signer: Option<TokenKeys>,
+) -> Result<isopod_apiserver::Config> {
+    let tokens = tokens(config, signer.map_or_else(|| key_files(config, pki), Ok)?)?;
     let mut api = config.new_api();
     api.service_cidrs.clone_from(&config.service_cidrs);
     api.hostname = Some(config.node_name.clone());
@@ -227,12 +236,17 @@ impl ControlPlane {
             .with_context(|| format!("cannot listen on {address} (--bind-address, --https-port)"))?;
         let has_waiting_clients = kept.is_inherited();
         kept.until_exit();
+        let signer = tokio::select! {
+            biased;
+            signer = config.flags.api.service_accounts.connect_signer() => signer?,
+            () = shutdown.cancelled() => anyhow::bail!("stopped while waiting for the external token signer"),
+        };
         let pki = isopod_pki::ensure(&pki_config(config), SystemClock.now())
             .context("failed to set up certificates")?;
         let (mut parts, mut store_services) = (JoinSet::new(), Services::default());
         let (store, member) = store(config, &pki, &mut parts, &mut store_services, shutdown).await?;
         let served = ServedCertificates::new(&pki, member)?;
-        let mut api_config = api_config(config, &pki, &served)?;
+        let mut api_config = api_config(config, &pki, &served, signer)?;
         let flags = &config.flags;
         let (ca, cert, key) = (&flags.etcd_cafile, &flags.etcd_certfile, &flags.etcd_keyfile);
         let client = async |servers: &[String]| {
@@ -432,7 +446,7 @@ impl ControlPlane {
 }
 
 fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_manager::Config> {
-    let signer = Signer::new(tokens(config, pki)?);
+    let signer = Signer::new(tokens(config, key_files(config, pki)?)?);
     let fixed =
         |ca: &Arc<isopod_pki::Authority>| Some(Arc::new(isopod_pki::reload::Reloading::fixed(ca.clone())));
     let signing_cas = SigningCas {

@@ -103,7 +103,7 @@ pub(crate) fn is_token_request(info: &RequestInfo) -> bool {
 ///
 /// Only the CLI may request one. A browser presents the certificate for every page of this origin, and pods serve some
 /// of them: a token would let such a page act as the user after it is closed.
-pub(crate) fn token(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
+pub(crate) async fn token(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
     // Browsers add these headers automatically, and a page cannot suppress them.
     if ctx.parts.headers.contains_key(header::ORIGIN) || ctx.parts.headers.contains_key("sec-fetch-site") {
         return Err(Status::bad_request("pages get no tokens: `isopod console` does"));
@@ -119,9 +119,9 @@ pub(crate) fn token(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
     if !(1..=TOKEN_SECONDS_MAX).contains(&seconds) {
         return Err(Status::bad_request(format!("seconds must be between 1 and {TOKEN_SECONDS_MAX}")));
     }
-    let end = end.min(ctx.now.as_second() + seconds);
+    let end = end.min(ctx.now.as_second() + seconds.min(tokens.signer_seconds_max()));
     let id = uuid::Uuid::new_v4().to_string();
-    let token = console_token::issue(tokens, &ctx.user, &id, ctx.now, end).map_err(Status::internal)?;
+    let token = console_token::issue(tokens, &ctx.user, &id, ctx.now, end).await.map_err(Status::internal)?;
     let end = jiff::Timestamp::from_second(end).map_err(Status::internal)?;
     let mut response =
         respond::json_value(201, &json!({"token": token, "expirationTimestamp": end.to_string()}));

@@ -50,7 +50,7 @@ const ISSUER_KEYS: [&str; 12] = [
 /// Serves a non-resource request.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
     if console::is_token_request(&ctx.info) && server.config.console {
-        return console::token(server, ctx);
+        return console::token(server, ctx).await;
     }
     if ctx.info.path == tunnel::reverse::PATH && ctx.info.verb == Verb::Post {
         return tunnel::nodes::open(server, ctx).await;
@@ -91,7 +91,8 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
             };
             let mut response =
                 respond::with_body(200, kind, Body::full(respond::json_in_order(&document, &ISSUER_KEYS)));
-            let cached = http::HeaderValue::from_static("public, max-age=3600");
+            let cached = format!("public, max-age={}", tokens.cache_seconds());
+            let cached = http::HeaderValue::try_from(cached).map_err(Status::internal)?;
             response.headers_mut().insert(http::header::CACHE_CONTROL, cached);
             Ok(response)
         }

@@ -19,7 +19,8 @@ fn node_mask_ipv6(cluster: &[IpNet]) -> u8 {
 impl Config {
     /// Fails for the settings that a component would refuse.
     pub(super) fn check_components(&self) -> Result<()> {
-        self.signing_key()?;
+        let has_key_files = self.signing_key()?.is_some() || !self.service_account_keys()?.is_empty();
+        self.flags.api.service_accounts.check_key_source(has_key_files)?;
         self.controller_manager()?;
         self.scheduler()?;
         self.proxy()?;

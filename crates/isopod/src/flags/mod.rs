@@ -59,6 +59,7 @@ pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
 pub(crate) use proxy::ProxyFlags;
 pub(crate) use rootless::RootlessFlags;
 pub(crate) use server::{ServerArgs, port_range};
+pub(crate) use service_accounts::TokenKeys;
 pub(crate) use sni::SniFlags;
 pub(crate) use tls::TlsFlags;
 

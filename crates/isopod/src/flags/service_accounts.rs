@@ -3,11 +3,22 @@
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_api::duration;
-use isopod_apiserver::authn::ServiceAccountTokens;
+use isopod_apiserver::authn::{ExternalSigner, ServiceAccountTokens};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Upstream's bounds for `--service-account-max-token-expiration`, in seconds.
 const EXPIRATION_SECONDS: std::ops::RangeInclusive<u64> = 3600..=1 << 32;
+
+/// What signs and verifies service account tokens.
+pub(crate) enum TokenKeys {
+    /// A private key, and more keys that verify, in PEM.
+    Files {
+        signing: String,
+        verifying: Vec<String>,
+    },
+    Signer(Arc<ExternalSigner>),
+}
 
 /// The issuer, audiences and lifetime of service account tokens.
 #[derive(Args, Debug, Clone)]
@@ -28,6 +39,9 @@ pub(crate) struct ServiceAccountFlags {
     #[arg(long, default_value = "0s", value_parser = duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Authentication")]
     service_account_max_token_expiration: Duration,
+    /// Unix socket of an external signer of service account tokens, as a path or @NAME; replaces all key files
+    #[arg(long, value_name = "SOCKET", help_heading = "Authentication")]
+    service_account_signing_endpoint: Option<String>,
 }
 
 impl ServiceAccountFlags {
@@ -49,17 +63,44 @@ impl ServiceAccountFlags {
             self.service_account_max_token_expiration.is_zero() || EXPIRATION_SECONDS.contains(&seconds),
             "--service-account-max-token-expiration must be between 1 hour and 2^32 seconds"
         );
+        if let Some(name) = self.signing_endpoint().and_then(|endpoint| endpoint.strip_prefix('@')) {
+            let is_word = |word: &str| {
+                !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'))
+            };
+            ensure!(
+                name.split('.').all(is_word),
+                "--service-account-signing-endpoint: {name:?} is not a valid name of an abstract socket"
+            );
+        }
         Ok(())
+    }
+
+    /// Fails if there are both key files and an external signer.
+    pub(crate) fn check_key_source(&self, has_key_files: bool) -> Result<()> {
+        ensure!(
+            !has_key_files || self.signing_endpoint().is_none(),
+            "--service-account-signing-endpoint cannot be used with --service-account-signing-key-file or \
+             --service-account-key-file"
+        );
+        Ok(())
+    }
+
+    /// Waits for the external signer, if there is one.
+    pub(crate) async fn connect_signer(&self) -> Result<Option<TokenKeys>> {
+        let Some(endpoint) = self.signing_endpoint() else { return Ok(None) };
+        self.check()?;
+        tracing::info!(endpoint, "waiting for the external token signer");
+        let signer = ExternalSigner::connect(endpoint).await;
+        Ok(Some(TokenKeys::Signer(signer.context("--service-account-signing-endpoint")?)))
+    }
+
+    fn signing_endpoint(&self) -> Option<&str> {
+        self.service_account_signing_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty())
     }
 
     /// The token issuer with these keys. `built_in` is the default issuer. It stays a valid issuer and audience
     /// whatever the flags say, since running pods hold tokens that name it.
-    pub(crate) fn tokens(
-        &self,
-        built_in: Option<&str>,
-        signing_key_pem: &str,
-        verifying_keys_pem: &[String],
-    ) -> Result<ServiceAccountTokens> {
+    pub(crate) fn tokens(&self, built_in: Option<&str>, keys: TokenKeys) -> Result<ServiceAccountTokens> {
         self.check()?;
         let with_built_in = |names: &[String]| -> Vec<String> {
             let missing = built_in.map(str::to_owned).filter(|name| !names.contains(name));
@@ -69,11 +110,26 @@ impl ServiceAccountFlags {
         let (issuer, former) = issuers.split_first().context("--service-account-issuer is required")?;
         let audiences =
             with_built_in(if self.api_audiences.is_empty() { &issuers } else { &self.api_audiences });
-        let tokens = ServiceAccountTokens::new(issuer, &audiences, signing_key_pem, verifying_keys_pem);
-        let mut tokens = tokens.context("failed to load the service account keys")?.also_of(former);
+        let asked = i64::try_from(self.service_account_max_token_expiration.as_secs())?;
+        let tokens = match keys {
+            TokenKeys::Files { signing, verifying } => {
+                ServiceAccountTokens::new(issuer, &audiences, &signing, &verifying)
+                    .context("failed to load the service account keys")?
+            }
+            TokenKeys::Signer(signer) => {
+                let supported = signer.token_seconds_max();
+                ensure!(
+                    asked <= supported,
+                    "--service-account-max-token-expiration is {asked}s, but the external signer supports at most \
+                     {supported}s"
+                );
+                ServiceAccountTokens::with_signer(issuer, &audiences, signer)
+            }
+        };
+        let mut tokens = tokens.also_of(former);
         tokens.jwks_uri = self.jwks_uri().map(str::to_owned);
-        if !self.service_account_max_token_expiration.is_zero() {
-            tokens.max_seconds = i64::try_from(self.service_account_max_token_expiration.as_secs())?;
+        if asked != 0 {
+            tokens.max_seconds = asked;
         }
         Ok(tokens)
     }
@@ -95,7 +151,9 @@ mod tests {
             Leaf::self_signed(&identity, Duration::from_secs(60), "2026-05-01T00:00:00Z".parse().unwrap())
                 .unwrap();
         let flags = parse::<ServiceAccountFlags>(&line.split_whitespace().collect::<Vec<_>>()).args;
-        match flags.tokens(built_in, &leaf.key_pem, &[]) {
+        match flags
+            .tokens(built_in, TokenKeys::Files { signing: leaf.key_pem.clone(), verifying: Vec::new() })
+        {
             Ok(tokens) => format!("{} {:?} {}", tokens.issuer(), tokens.audiences(), tokens.max_seconds),
             Err(error) => error.to_string(),
         }
@@ -110,6 +168,7 @@ mod tests {
             (None, "--service-account-issuer=a --service-account-max-token-expiration=2h", r#"a ["a"] 7200"#),
             (None, "", "--service-account-issuer is required"),
             (None, "--service-account-issuer=a,a", "--service-account-issuer: \"a\" is already specified"),
+            (Some("own"), "--service-account-signing-endpoint=@a..b", "--service-account-signing-endpoint: "),
             (Some("own"), "--service-account-jwks-uri=http://a", "--service-account-jwks-uri: "),
             (
                 Some("own"),

@@ -74,7 +74,7 @@ impl BearerTokens {
             return Ok(Some(found));
         }
         let found = match &self.service_accounts {
-            Some(tokens) => console_token::authenticate(tokens, token, now)?,
+            Some(tokens) => console_token::authenticate(tokens, token, now).await?,
             None => None,
         };
         if let Some(user) = found {
@@ -177,7 +177,7 @@ mod tests {
             secret: None,
             node: None,
         };
-        let token = tokens.issue(&spec, "id", now).expect("token");
+        let token = tokens.issue(&spec, "id", now).await.expect("token");
         let clock = Arc::new(isopod_client::ManualClock::new(now));
         let config = Config {
             service_accounts: Some(Arc::new(tokens)),

@@ -16,7 +16,7 @@ use crate::layers::AuthenticationError;
 const NAME: &str = "isopod:console";
 
 /// Issues a token for a user that expires at `end`, in Unix seconds.
-pub(crate) fn issue(
+pub(crate) async fn issue(
     tokens: &ServiceAccountTokens,
     user: &UserInfo,
     id: &str,
@@ -27,11 +27,11 @@ pub(crate) fn issue(
         "iss": NAME, "aud": [NAME], "sub": user.name, "jti": id, "iat": now.as_second(), "exp": end,
         "isopod": {"uid": user.uid, "groups": user.groups},
     });
-    jwt::sign(tokens.signing_key(), &claims)
+    tokens.sign(&claims).await
 }
 
 /// Returns the token's user; `None` if it is not a console token.
-pub(super) fn authenticate(
+pub(super) async fn authenticate(
     tokens: &ServiceAccountTokens,
     token: &str,
     now: Timestamp,
@@ -39,7 +39,7 @@ pub(super) fn authenticate(
     let Some(claims) = jwt::unverified_claims(token).filter(|claims| claims["iss"] == NAME) else {
         return Ok(None);
     };
-    tokens.check_signature(token)?;
+    tokens.check_signature(token).await?;
     let end = claims["exp"].as_i64().unwrap_or_default();
     if now.as_second() >= end || claims["aud"] != json!([NAME]) {
         return Err(service_account::refused("token of the console has expired"));
@@ -60,27 +60,27 @@ mod tests {
     use super::*;
     use crate::authn::tests_support::pki;
 
-    #[test]
-    fn console_token_carries_the_certificate_identity_until_it_expires() {
+    #[tokio::test]
+    async fn console_token_carries_the_certificate_identity_until_it_expires() {
         let (pki, now) = pki();
         let tokens = ServiceAccountTokens::new("i", &[], &pki.service_account_key_pem, &[]).expect("tokens");
         let mut user = UserInfo::authenticated("jane", &["devs"]);
         user.extra.insert(x509::CREDENTIAL.to_owned(), vec!["X509SHA256=00".to_owned()]);
         assert!(x509::has_named(&user));
-        let token = issue(&tokens, &user, "7", now, now.as_second() + 60).expect("token");
+        let token = issue(&tokens, &user, "7", now, now.as_second() + 60).await.expect("token");
         let at = |seconds| Timestamp::from_second(now.as_second() + seconds).expect("in range");
-        let found = authenticate(&tokens, &token, at(59)).expect("good").expect("ours");
+        let found = authenticate(&tokens, &token, at(59)).await.expect("good").expect("ours");
         assert_eq!((&found.name, &found.groups), (&user.name, &user.groups));
         // Otherwise a token could be renewed with itself indefinitely.
         assert!(!x509::has_named(&found), "{found:?}");
-        assert!(authenticate(&tokens, &token, at(60)).is_err(), "at its end");
+        assert!(authenticate(&tokens, &token, at(60)).await.is_err(), "at its end");
         let others = ServiceAccountTokens::new(
             "i",
             &[],
             &crate::authn::tests_support::pki().0.service_account_key_pem,
             &[],
         );
-        assert!(authenticate(&others.expect("tokens"), &token, now).is_err(), "of another cluster");
-        assert!(authenticate(&tokens, "a.b.c", now).expect("no error").is_none());
+        assert!(authenticate(&others.expect("tokens"), &token, now).await.is_err(), "of another cluster");
+        assert!(authenticate(&tokens, "a.b.c", now).await.expect("no error").is_none());
     }
 }

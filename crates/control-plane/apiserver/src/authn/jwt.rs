@@ -6,7 +6,7 @@
 use isopod_api::{Value, json};
 use isopod_jwt::Jws;
 
-use super::keys::{KeyError, SigningKey, VerifyingKey};
+use super::keys::{KeyError, SigningKey};
 
 /// Creates a signed token.
 pub(super) fn sign(key: &SigningKey, claims: &Value) -> Result<String, KeyError> {
@@ -19,7 +19,7 @@ pub(super) fn unverified_claims(token: &str) -> Option<Value> {
     serde_json::from_slice(&isopod_jwt::unverified_payload(token).ok()?).ok()
 }
 
-/// Whether one of the keys signed the token.
-pub(super) fn verify<'a>(token: &str, mut keys: impl Iterator<Item = &'a VerifyingKey>) -> bool {
-    Jws::parse(token).is_ok_and(|jws| keys.any(|key| key.verifies(&jws)))
+/// The ID of the key that a token names.
+pub(super) fn key_id(token: &str) -> Option<String> {
+    Jws::parse(token).ok()?.key_id().map(str::to_owned)
 }

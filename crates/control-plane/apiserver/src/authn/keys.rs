@@ -1,15 +1,22 @@
 //! Keys that sign and verify service account tokens: ECDSA P-256 (ES256), P-384 (ES384) and P-521 (ES512), and RSA (RS256).
 
+use std::collections::HashSet;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_api::{Value, json};
 use isopod_jwt::Algorithm;
 use isopod_pki::key::{self, PrivateKey};
 use isopod_pki::pem;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 /// Each type of key has one of these.
-const ALGORITHMS: [Algorithm; 4] = [Algorithm::Es256, Algorithm::Es384, Algorithm::Es512, Algorithm::Rs256];
+pub(super) const ALGORITHMS: [Algorithm; 4] =
+    [Algorithm::Es256, Algorithm::Es384, Algorithm::Es512, Algorithm::Rs256];
+
+/// The size of the cache of verified signatures, which is cleared when full.
+const CACHE_ENTRIES_MAX: usize = 4096;
 
 /// A service account key that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -29,14 +36,70 @@ pub enum KeyError {
     /// A token could not be signed.
     #[error("service account key: {0}")]
     Sign(isopod_jwt::SignError),
+    /// The external signer did not sign a token.
+    #[error("external token signer: {0}")]
+    External(Box<dyn std::error::Error + Send + Sync>),
+    /// A token that never expires needs a key file.
+    #[error("an external token signer signs no legacy tokens")]
+    NoKeyFile,
 }
 
 /// A public key with its key ID and its only algorithm.
+#[derive(Clone)]
 pub(super) struct VerifyingKey {
     pub(super) id: String,
     pub(super) algorithm: Algorithm,
+    /// Whether OIDC discovery lists it.
+    pub(super) is_published: bool,
     key: isopod_jwt::VerifyingKey,
     jwk: Value,
+}
+
+impl PartialEq for VerifyingKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.jwk == other.jwk && self.is_published == other.is_published
+    }
+}
+
+/// The keys that verify tokens.
+pub(super) struct KeySet {
+    keys: Vec<VerifyingKey>,
+    /// Digests of tokens that one of these keys has signed, until they expire. Bound objects are still checked on every
+    /// use.
+    verified: Mutex<HashSet<[u8; 32]>>,
+}
+
+impl KeySet {
+    pub(super) fn new(keys: Vec<VerifyingKey>) -> Self {
+        Self { keys, verified: Mutex::default() }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &VerifyingKey> {
+        self.keys.iter()
+    }
+
+    /// Whether one of the keys signed the token, which is cached if so.
+    pub(super) fn verifies(&self, token: &str) -> bool {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        if self.verified.lock().contains(&digest) {
+            return true;
+        }
+        if !isopod_jwt::Jws::parse(token).is_ok_and(|jws| self.iter().any(|key| key.verifies(&jws))) {
+            return false;
+        }
+        let mut verified = self.verified.lock();
+        if verified.len() >= CACHE_ENTRIES_MAX {
+            verified.clear();
+        }
+        verified.insert(digest);
+        true
+    }
+
+    /// Removes an expired token from the cache.
+    pub(super) fn forget(&self, token: &str) {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        self.verified.lock().remove(&digest);
+    }
 }
 
 /// A private key with its public key.
@@ -69,6 +132,14 @@ impl VerifyingKey {
         Self::new(isopod_jwt::VerifyingKey::from_block(block).map_err(KeyError::InvalidPublicKey)?)
     }
 
+    /// Loads a DER SubjectPublicKeyInfo, whose ID an external signer has chosen.
+    pub(super) fn from_spki(id: &str, spki: &[u8], is_published: bool) -> Result<Self, KeyError> {
+        let mut key =
+            Self::new(isopod_jwt::VerifyingKey::from_spki(spki).map_err(KeyError::InvalidPublicKey)?)?;
+        key.jwk["kid"] = json!(id);
+        Ok(Self { id: id.to_owned(), is_published, ..key })
+    }
+
     fn new(key: isopod_jwt::VerifyingKey) -> Result<Self, KeyError> {
         let spki = key.to_spki().ok_or(KeyError::UnsupportedType)?;
         let algorithm = ALGORITHMS.into_iter().find(|a| key.supports(*a)).ok_or(KeyError::UnsupportedType)?;
@@ -81,7 +152,7 @@ impl VerifyingKey {
         jwk["use"] = json!("sig");
         jwk["alg"] = json!(algorithm.name());
         jwk["kid"] = json!(id);
-        Ok(Self { id, algorithm, key, jwk })
+        Ok(Self { id, algorithm, is_published: true, key, jwk })
     }
 
     pub(super) fn verifies(&self, token: &isopod_jwt::Jws<'_>) -> bool {

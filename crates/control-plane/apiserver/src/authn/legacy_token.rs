@@ -45,7 +45,7 @@ impl ServiceAccountTokens {
             (claim("service-account.name")): account,
             (claim("service-account.uid")): account_uid,
         });
-        jwt::sign(self.signing_key(), &claims)
+        jwt::sign(self.signing_key()?, &claims)
     }
 
     /// Returns the user of a legacy Secret-based token.
@@ -57,7 +57,7 @@ impl ServiceAccountTokens {
         objects: &dyn Objects,
         now: Timestamp,
     ) -> Result<Accepted, AuthenticationError> {
-        self.check_signature(token)?;
+        self.check_signature(token).await?;
         let text = |name: &str| claims[&claim(name)].as_str().unwrap_or_default();
         let (namespace, secret) = (text("namespace"), text("secret.name"));
         let (account, uid) = (text("service-account.name"), text("service-account.uid"));

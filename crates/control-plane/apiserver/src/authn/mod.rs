@@ -8,6 +8,7 @@ mod bearer;
 mod bootstrap_token;
 pub(crate) mod console_token;
 mod extended;
+mod external_signer;
 mod foreign_page;
 mod groups;
 mod jwt;
@@ -30,6 +31,7 @@ use isopod_client::Clock;
 use isopod_pki::tls::ClientTrust;
 
 pub use bearer::BearerTokens;
+pub use external_signer::{ExternalSigner, SignerError};
 pub use keys::KeyError;
 pub use request_header::IdentityHeaders;
 pub use service_account::ServiceAccountTokens;

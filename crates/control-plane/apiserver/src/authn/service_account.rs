@@ -3,15 +3,14 @@
 //! Claims match upstream's. A token bound to a pod, Secret or node becomes invalid at most 60 seconds after deletion of
 //! the object was requested, and immediately once the object is gone or replaced by another of the same name.
 
-use std::collections::HashSet;
+use std::sync::Arc;
 
 use isopod_api::identity::UserInfo;
 use isopod_api::{Value, json};
 use jiff::Timestamp;
-use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 
-use super::keys::{KeyError, SigningKey, VerifyingKey};
+use super::external_signer::ExternalSigner;
+use super::keys::{KeyError, KeySet, SigningKey, VerifyingKey};
 use super::{extended, jwt, legacy_token};
 use crate::layers::{AuthenticationError, Objects};
 
@@ -19,8 +18,18 @@ use crate::layers::{AuthenticationError, Objects};
 const NOT_BEFORE_LEEWAY_SECONDS: i64 = 60;
 /// How long a token stays valid after its bound object's `deletionTimestamp`, to allow a graceful shutdown.
 const DELETION_GRACE_SECONDS: i64 = 60;
-/// The size of the cache of verified signatures, which is cleared when full.
-const CACHE_ENTRIES_MAX: usize = 4096;
+/// How long clients may cache the public keys of key files.
+const KEY_FILES_CACHE_SECONDS: u64 = 3600;
+
+/// What signs and verifies tokens.
+enum Keys {
+    /// `verifying` starts with the public key of `signing`.
+    Files {
+        signing: Box<SigningKey>,
+        verifying: Arc<KeySet>,
+    },
+    External(Arc<ExternalSigner>),
+}
 
 /// The keys and names of the cluster's token issuer.
 pub struct ServiceAccountTokens {
@@ -28,14 +37,11 @@ pub struct ServiceAccountTokens {
     /// Former issuer names, whose tokens are still accepted.
     former: Vec<String>,
     audiences: Vec<String>,
-    signing: SigningKey,
-    verifying: Vec<VerifyingKey>,
+    keys: Keys,
     /// The maximum token lifetime in seconds. Longer requests are shortened to it.
     pub max_seconds: i64,
     /// The URL of the public keys in the discovery document; `None` is `/openid/v1/jwks` under the issuer's URL.
     pub jwks_uri: Option<String>,
-    /// Digests of tokens with a valid signature, until they expire. Bound objects are still checked on every use.
-    good: Mutex<HashSet<[u8; 32]>>,
 }
 
 impl std::fmt::Debug for ServiceAccountTokens {
@@ -105,23 +111,31 @@ impl ServiceAccountTokens {
         signing_key_pem: &str,
         verifying_keys_pem: &[String],
     ) -> Result<Self, KeyError> {
-        let audiences = if audiences.is_empty() { vec![issuer.to_owned()] } else { audiences.to_vec() };
-        Ok(Self {
-            issuer: issuer.to_owned(),
-            former: Vec::new(),
+        let signing = Box::new(SigningKey::from_pem(signing_key_pem)?);
+        let mut verifying = vec![signing.public.clone()];
+        for pem in verifying_keys_pem {
+            verifying.extend(
+                VerifyingKey::all_from_pem(pem)?.into_iter().filter(|key| key.id != signing.public.id),
+            );
+        }
+        Ok(Self::with_keys(
+            issuer,
             audiences,
-            signing: SigningKey::from_pem(signing_key_pem)?,
-            verifying: verifying_keys_pem
-                .iter()
-                .map(|pem| VerifyingKey::all_from_pem(pem))
-                .collect::<Result<Vec<_>, _>>()?
-                .into_iter()
-                .flatten()
-                .collect(),
-            max_seconds: i64::from(u32::MAX),
-            jwks_uri: None,
-            good: Mutex::default(),
-        })
+            Keys::Files { signing, verifying: Arc::new(KeySet::new(verifying)) },
+        ))
+    }
+
+    /// An issuer whose tokens an external signer signs. Only that signer's keys verify tokens.
+    pub fn with_signer(issuer: &str, audiences: &[String], signer: Arc<ExternalSigner>) -> Self {
+        let mut tokens = Self::with_keys(issuer, audiences, Keys::External(signer));
+        tokens.max_seconds = tokens.max_seconds.min(tokens.signer_seconds_max());
+        tokens
+    }
+
+    fn with_keys(issuer: &str, audiences: &[String], keys: Keys) -> Self {
+        let audiences = if audiences.is_empty() { vec![issuer.to_owned()] } else { audiences.to_vec() };
+        let max_seconds = i64::from(u32::MAX);
+        Self { issuer: issuer.to_owned(), former: Vec::new(), audiences, keys, max_seconds, jwks_uri: None }
     }
 
     /// Also accepts tokens with these former issuer names.
@@ -152,7 +166,9 @@ impl ServiceAccountTokens {
 
     /// The OpenID Connect discovery document, served at `/.well-known/openid-configuration`.
     pub fn discovery_document(&self) -> Value {
-        let mut algorithms: Vec<&str> = self.keys().map(|key| key.algorithm.name()).collect();
+        let keys = self.verifying_keys();
+        let mut algorithms: Vec<&str> =
+            keys.iter().filter(|key| key.is_published).map(|key| key.algorithm.name()).collect();
         algorithms.sort_unstable();
         algorithms.dedup();
         let below_issuer = || format!("{}/openid/v1/jwks", self.issuer.trim_end_matches('/'));
@@ -167,16 +183,29 @@ impl ServiceAccountTokens {
 
     /// The public keys as a JSON web key set, served at `/openid/v1/jwks` as `application/jwk-set+json`.
     pub fn key_set(&self) -> Value {
-        json!({"keys": self.keys().map(VerifyingKey::jwk).collect::<Vec<_>>()})
+        let keys = self.verifying_keys();
+        let published: Vec<&Value> =
+            keys.iter().filter(|key| key.is_published).map(VerifyingKey::jwk).collect();
+        json!({"keys": published})
     }
 
-    fn keys(&self) -> impl Iterator<Item = &VerifyingKey> {
-        let own = &self.signing.public;
-        std::iter::once(own).chain(self.verifying.iter().filter(move |key| key.id != own.id))
+    /// How long clients may cache the discovery document and the keys.
+    pub(crate) fn cache_seconds(&self) -> u64 {
+        match &self.keys {
+            Keys::Files { .. } => KEY_FILES_CACHE_SECONDS,
+            Keys::External(signer) => signer.refresh_in().as_secs(),
+        }
+    }
+
+    fn verifying_keys(&self) -> Arc<KeySet> {
+        match &self.keys {
+            Keys::Files { verifying, .. } => Arc::clone(verifying),
+            Keys::External(signer) => signer.keys(),
+        }
     }
 
     /// Issues a token.
-    pub(super) fn issue(&self, spec: &TokenSpec, id: &str, now: Timestamp) -> Result<String, KeyError> {
+    pub(super) async fn issue(&self, spec: &TokenSpec, id: &str, now: Timestamp) -> Result<String, KeyError> {
         let now = now.as_second();
         let reference = |bound: &Bound| json!({"name": bound.name, "uid": bound.uid});
         let mut private = json!({"namespace": spec.namespace, "serviceaccount": reference(&spec.account)});
@@ -194,9 +223,10 @@ impl ServiceAccountTokens {
         if spec.extended {
             private[extended::WARN_AFTER] = json!(now + spec.seconds);
         }
+        let extended_seconds = extended::EXTENDED_SECONDS.min(self.signer_seconds_max());
         let claims = json!({
             "aud": spec.audiences,
-            "exp": now + if spec.extended { extended::EXTENDED_SECONDS } else { spec.seconds },
+            "exp": now + if spec.extended { extended_seconds } else { spec.seconds },
             "iat": now,
             "iss": self.issuer,
             "jti": id,
@@ -204,7 +234,7 @@ impl ServiceAccountTokens {
             "nbf": now,
             "sub": format!("system:serviceaccount:{}:{}", spec.namespace, spec.account.name),
         });
-        jwt::sign(&self.signing, &claims)
+        self.sign(&claims).await
     }
 
     /// Authenticates a token for these audiences. Returns `None` if it is from another issuer.
@@ -223,7 +253,8 @@ impl ServiceAccountTokens {
         if !issuer.is_some_and(|name| name == self.issuer || self.former.iter().any(|known| known == name)) {
             return Ok(None);
         }
-        self.verify(token, &claims, now)?;
+        self.check_signature(token).await?;
+        self.check_times(token, &claims, now)?;
         let for_us = intersection(&claims, audiences);
         if for_us.is_empty() {
             return Err(refused("token audiences are not ours"));
@@ -232,34 +263,52 @@ impl ServiceAccountTokens {
         Ok(Some(Accepted { overdue_seconds: extended::overdue(&claims, now), ..Accepted::new(user, for_us) }))
     }
 
-    /// The key that signs.
-    pub(super) fn signing_key(&self) -> &SigningKey {
-        &self.signing
-    }
-
-    /// Verifies a signature, caching success. Returns the token's digest.
-    pub(super) fn check_signature(&self, token: &str) -> Result<[u8; 32], AuthenticationError> {
-        let digest: [u8; 32] = Sha256::digest(token).into();
-        if !self.good.lock().contains(&digest) {
-            if !jwt::verify(token, self.keys()) {
-                return Err(refused("bad signature"));
-            }
-            let mut good = self.good.lock();
-            if good.len() >= CACHE_ENTRIES_MAX {
-                good.clear();
-            }
-            good.insert(digest);
+    /// Signs claims with the key file, or has the external signer do it.
+    pub(super) async fn sign(&self, claims: &Value) -> Result<String, KeyError> {
+        match &self.keys {
+            Keys::Files { signing, .. } => jwt::sign(signing, claims),
+            Keys::External(signer) => Box::pin(signer.sign(&claims.to_string()))
+                .await
+                .map_err(|error| KeyError::External(error.into())),
         }
-        Ok(digest)
     }
 
-    fn verify(&self, token: &str, claims: &Value, now: Timestamp) -> Result<(), AuthenticationError> {
+    /// The key that signs, unless an external signer has it.
+    pub(super) fn signing_key(&self) -> Result<&SigningKey, KeyError> {
+        match &self.keys {
+            Keys::Files { signing, .. } => Ok(signing),
+            Keys::External(_) => Err(KeyError::NoKeyFile),
+        }
+    }
+
+    /// The longest lifetime of a token that can be signed, in seconds, whatever `max_seconds` says.
+    pub(crate) fn signer_seconds_max(&self) -> i64 {
+        match &self.keys {
+            Keys::Files { .. } => i64::MAX,
+            Keys::External(signer) => signer.token_seconds_max(),
+        }
+    }
+
+    /// Verifies a signature.
+    pub(super) async fn check_signature(&self, token: &str) -> Result<(), AuthenticationError> {
+        let is_valid = match &self.keys {
+            Keys::Files { verifying, .. } => verifying.verifies(token),
+            Keys::External(signer) if signer.keys().verifies(token) => true,
+            // The signer may have a new key.
+            Keys::External(signer) => match jwt::key_id(token) {
+                Some(id) => signer.keys_with(&id).await.verifies(token),
+                None => false,
+            },
+        };
+        if is_valid { Ok(()) } else { Err(refused("bad signature")) }
+    }
+
+    fn check_times(&self, token: &str, claims: &Value, now: Timestamp) -> Result<(), AuthenticationError> {
         let now = now.as_second();
         let time = |claim: &str| claims.get(claim).and_then(Value::as_i64);
-        let digest = self.check_signature(token)?;
         // Tokens of this issuer expire. Those that do not are stored in Secrets and checked against them.
         if time("exp").is_none_or(|end| now >= end) {
-            self.good.lock().remove(&digest);
+            self.verifying_keys().forget(token);
             return Err(refused("token has expired"));
         }
         let start = time("nbf").unwrap_or(0).max(time("iat").unwrap_or(0));
@@ -397,7 +446,7 @@ mod tests {
     async fn token_validity_period_issuer_and_audience_are_checked() {
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
-        let token = tokens.issue(&spec(), "id", now).expect("token");
+        let token = tokens.issue(&spec(), "id", now).await.expect("token");
         let at = |seconds: i64| Timestamp::from_second(now.as_second() + seconds).expect("in range");
         let name = "system:serviceaccount:ns:sa";
         assert_eq!(verdict(&tokens, &token, &objects(), now).await, name);
@@ -426,7 +475,7 @@ mod tests {
     async fn extended_token_is_valid_for_a_year_and_reported_as_overdue() {
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
-        let token = tokens.issue(&TokenSpec { extended: true, ..spec() }, "id", now).expect("token");
+        let token = tokens.issue(&TokenSpec { extended: true, ..spec() }, "id", now).await.expect("token");
         for (after, overdue) in
             [(600, None), (601, Some(1)), (extended::EXTENDED_SECONDS - 1, Some(31_535_399))]
         {
@@ -442,7 +491,7 @@ mod tests {
     async fn bound_token_is_invalid_once_its_pod_or_account_is_gone() {
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
-        let token = tokens.issue(&spec(), "id", now).expect("token");
+        let token = tokens.issue(&spec(), "id", now).await.expect("token");
         let mut objects = objects();
         objects.set("pods", "ns", "pod", Some(json!({"metadata": {"uid": "other"}})));
         assert_eq!(verdict(&tokens, &token, &objects, now).await, "pods \"pod\" is gone or another");
@@ -468,7 +517,7 @@ mod tests {
         use base64::engine::general_purpose::URL_SAFE_NO_PAD;
         let (pki, now) = pki();
         let tokens = tokens(&pki.service_account_key_pem);
-        let token = tokens.issue(&spec(), "id", now).expect("token");
+        let token = tokens.issue(&spec(), "id", now).await.expect("token");
         let parts: Vec<&str> = token.split('.').collect();
         let encode = |text: &str| URL_SAFE_NO_PAD.encode(text);
         let mut claims = jwt::unverified_claims(&token).expect("claims");
@@ -478,7 +527,8 @@ mod tests {
         let none = encode("{\"alg\":\"none\"}");
         let mac = encode("{\"alg\":\"HS256\"}");
         let critical = encode("{\"alg\":\"ES256\",\"crit\":[\"x\"]}");
-        let foreign = super::tests::tokens(&signing_key_pem()).issue(&spec(), "id", now).expect("token");
+        let foreign =
+            super::tests::tokens(&signing_key_pem()).issue(&spec(), "id", now).await.expect("token");
         let cases = [
             format!("{}.{claims}.{}", parts[0], parts[2]),
             format!("{none}.{}.", parts[1]),

@@ -275,7 +275,7 @@ impl VirtualResource for TokenRequest {
             && spec.audiences.iter().all(|audience| self.tokens.audiences().contains(audience));
         let now = self.clock.now();
         let id = uuid::Uuid::new_v4().to_string();
-        let token = self.tokens.issue(&spec, &id, now).map_err(Status::internal)?;
+        let token = self.tokens.issue(&spec, &id, now).await.map_err(Status::internal)?;
         let end = Timestamp::from_second(now.as_second() + seconds).map_err(Status::internal)?;
         object["metadata"]["creationTimestamp"] = json!(whole_seconds(now));
         object["spec"]["audiences"] = json!(spec.audiences);

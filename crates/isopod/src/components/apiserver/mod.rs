@@ -8,6 +8,7 @@ pub(crate) use settings::Settings;
 
 use super::envtest::Components;
 use super::serving_certificate::CertificateSource;
+use crate::flags::TokenKeys;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_apiserver::authn::ServiceAccountTokens;
@@ -79,9 +80,9 @@ pub(crate) struct Flags {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Authentication")]
     anonymous_auth: Option<bool>,
-    /// Private key that signs service account tokens
+    /// Private key that signs service account tokens; required without --service-account-signing-endpoint
     #[arg(long, value_name = "FILE", help_heading = "Authentication")]
-    service_account_signing_key_file: PathBuf,
+    service_account_signing_key_file: Option<PathBuf>,
     /// Files with additional keys that verify service account tokens: public keys, private keys or certificates
     #[arg(long, value_delimiter = ',', value_name = "FILE", help_heading = "Authentication")]
     service_account_key_file: Vec<PathBuf>,
@@ -114,19 +115,33 @@ pub(crate) struct Flags {
     api: crate::flags::ApiFlags,
 }
 
-fn tokens(flags: &Flags, external_address: &str) -> Result<ServiceAccountTokens> {
-    let signing = super::read("service-account-signing-key-file", &flags.service_account_signing_key_file)?;
+fn key_files(flags: &Flags) -> Result<TokenKeys> {
+    let path = flags.service_account_signing_key_file.as_ref();
+    let path =
+        path.context("--service-account-signing-key-file or --service-account-signing-endpoint is required")?;
+    let signing = super::read("service-account-signing-key-file", path)?;
     let verifying: Vec<String> = flags
         .service_account_key_file
         .iter()
         .map(|p| super::read("service-account-key-file", p))
         .collect::<Result<_>>()?;
-    let mut tokens = flags.api.service_accounts.tokens(None, &signing, &verifying)?;
+    Ok(TokenKeys::Files { signing, verifying })
+}
+
+async fn token_keys(flags: &Flags) -> Result<TokenKeys> {
+    let has_files =
+        flags.service_account_signing_key_file.is_some() || !flags.service_account_key_file.is_empty();
+    flags.api.service_accounts.check_key_source(has_files)?;
+    flags.api.service_accounts.connect_signer().await?.map_or_else(|| key_files(flags), Ok)
+}
+
+fn tokens(flags: &Flags, keys: TokenKeys, external_address: &str) -> Result<ServiceAccountTokens> {
+    let mut tokens = flags.api.service_accounts.tokens(None, keys)?;
     tokens.jwks_uri.get_or_insert_with(|| format!("https://{external_address}/openid/v1/jwks"));
     Ok(tokens)
 }
 
-fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
+fn config(flags: &Flags, keys: TokenKeys, address: IpAddr) -> Result<isopod_apiserver::Config> {
     let first = *flags.service_cluster_ip_range.first().context("--service-cluster-ip-range is empty")?;
     let mut config = isopod_apiserver::Config::new(address, flags.secure_port, first);
     config.service_cidrs.clone_from(&flags.service_cluster_ip_range);
@@ -146,7 +161,7 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
         let key = TlsFile::new("proxy-client-key-file", key);
         config.proxy_client = Some(TlsFile::new("proxy-client-cert-file", cert).certificate(key)?);
     }
-    let tokens = Arc::new(tokens(flags, &config.external_address())?);
+    let tokens = Arc::new(tokens(flags, keys, &config.external_address())?);
     config.authentication.service_accounts = Some(Arc::clone(&tokens));
     config.authentication.bootstrap_tokens = true;
     if let (Some(cert), Some(key)) = (&flags.kubelet_client_certificate, &flags.kubelet_client_key) {
@@ -204,7 +219,9 @@ async fn start(
 ) -> Result<JoinSet<Result<()>>> {
     api.start().await.context("failed to start the API server")?;
     let Some(components) = &flags.envtest else { return Ok(JoinSet::new()) };
-    Ok(components.start(api, config, tokens(flags, &config.external_address())?, shutdown).await)
+    let keys = flags.service_account_signing_key_file.as_ref().map(|_| key_files(flags)).transpose()?;
+    let tokens = keys.map(|keys| tokens(flags, keys, &config.external_address())).transpose()?;
+    Ok(components.start(api, config, tokens, shutdown).await)
 }
 
 /// Runs the component.
@@ -222,7 +239,8 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
             flags.bind_address
         }
     });
-    let mut config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
+    let keys = token_keys(&flags).await?;
+    let mut config = isopod_apiserver::Config { flags: published, ..config(&flags, keys, advertised)? };
     config.authentication.merges_published_cas = true;
     let cas = config.authentication.client_cas();
     let clients = if cas.is_empty() { Clients::Anonymous } else { Clients::JudgedByAny(cas) };

@@ -97,7 +97,7 @@ impl Components {
         &self,
         api: &Arc<ApiServer>,
         api_config: &isopod_apiserver::Config,
-        tokens: ServiceAccountTokens,
+        tokens: Option<ServiceAccountTokens>,
         shutdown: &CancellationToken,
     ) -> JoinSet<Result<()>> {
         let mut tasks = JoinSet::new();
@@ -111,7 +111,9 @@ impl Components {
                 controllers: self.controllers.clone(),
                 standalone: true,
                 local_volumes: self.nodes.is_some(),
-                token_signer: Some(Arc::new(Signer::new(tokens))),
+                token_signer: tokens.map(|tokens| {
+                    Arc::new(Signer::new(tokens)) as Arc<dyn isopod_controller_manager::TokenSigner>
+                }),
                 max_unavailable_stateful_set: api_config.gates.has(Gate::MaxUnavailableStatefulSet),
                 ..isopod_controller_manager::Config::default()
             };
