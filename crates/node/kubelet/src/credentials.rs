@@ -1,9 +1,10 @@
-//! Registry credentials from `imagePullSecrets` and credential provider plugins, matched to images like upstream's
-//! keyring.
+//! Registry credentials from `imagePullSecrets`, the node's Docker configuration file and credential provider plugins,
+//! matched to images like upstream's keyring.
 //!
 //! Credentials never appear in logs or errors: [`Keyring`] has no `Debug` that shows them.
 
 mod error;
+mod node;
 mod plugin;
 mod providers;
 mod settings;
@@ -11,7 +12,7 @@ mod settings;
 use std::collections::BTreeMap;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use isopod_cri::Reference;
 use isopod_cri::v1::AuthConfig;
 use k8s_openapi::api::core::v1::Secret;
@@ -21,6 +22,7 @@ use sha2::{Digest, Sha256};
 use crate::images::{ImagePullSecret, Source};
 use crate::tokens::Tokens;
 pub use error::{ProviderConfigError, ProviderFieldError};
+pub(crate) use node::node_keyring;
 pub(crate) use providers::Providers;
 pub use settings::CredentialProviders;
 
@@ -44,18 +46,22 @@ const DEFAULT_REGISTRY: &str = "docker.io";
 
 #[derive(Deserialize)]
 struct DockerConfigJson {
-    #[serde(default)]
+    #[serde(default, alias = "Auths")]
     auths: BTreeMap<String, Entry>,
 }
 
 #[derive(Deserialize, Clone, Default)]
 #[serde(default)]
 struct Entry {
-    username: String,
-    password: String,
-    auth: String,
-    identitytoken: String,
-    registrytoken: String,
+    // Go matches field names in any case, and its programs write these by default.
+    #[serde(alias = "Username")]
+    username: Option<String>,
+    #[serde(alias = "Password")]
+    password: Option<String>,
+    #[serde(alias = "Auth")]
+    auth: Option<String>,
+    identitytoken: Option<String>,
+    registrytoken: Option<String>,
 }
 
 /// Registry credentials and their source.
@@ -109,15 +115,17 @@ impl Keyring {
 }
 
 fn auth(e: &Entry) -> AuthConfig {
+    let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let mut out = AuthConfig {
-        username: e.username.clone(),
-        password: e.password.clone(),
-        identity_token: e.identitytoken.clone(),
-        registry_token: e.registrytoken.clone(),
+        username: text(&e.username),
+        password: text(&e.password),
+        identity_token: text(&e.identitytoken),
+        registry_token: text(&e.registrytoken),
         ..AuthConfig::default()
     };
-    if out.username.is_empty()
-        && let Ok(bytes) = STANDARD.decode(e.auth.trim())
+    // As upstream, `auth` overrides the two, and may be wrapped or lack its padding.
+    let encoded: String = text(&e.auth).split_whitespace().collect();
+    if let Ok(bytes) = STANDARD_NO_PAD.decode(encoded.trim_end_matches('='))
         && let Some((user, password)) = String::from_utf8_lossy(&bytes).split_once(':')
     {
         out.username = user.to_owned();
@@ -224,6 +232,21 @@ mod tests {
             ("127.0.0.1:5000/x:1", "c"),
         ] {
             assert_eq!(user(image), users, "{image}");
+        }
+    }
+
+    #[test]
+    fn entries_are_read_as_go_reads_them() {
+        for entry in [
+            r#"{"auth": "dXM6cHc="}"#,
+            r#"{"auth": "dXM6cHc"}"#,
+            r#"{"auth": "dXM6\ncHc=\n"}"#,
+            r#"{"username": "old", "password": "old", "auth": "dXM6cHc="}"#,
+            r#"{"username": "us", "password": "pw", "auth": null}"#,
+            r#"{"Username": "us", "Password": "pw", "Auth": ""}"#,
+        ] {
+            let read = auth(&serde_json::from_str(entry).unwrap());
+            assert_eq!((read.username.as_str(), read.password.as_str()), ("us", "pw"), "{entry}");
         }
     }
 

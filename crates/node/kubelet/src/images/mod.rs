@@ -297,6 +297,9 @@ async fn pull(
 /// The credentials for a pull, in the order to try them: the pod's image pull Secrets, then the credential providers'.
 async fn credentials_for(cx: &Context, pod: &Pod, image: &Reference) -> Vec<Credential> {
     let mut found = keyring(cx, pod).await.find(image);
+    let well_known = cx.config.host_paths.as_ref().map(|host| host.kubelet_root.as_path());
+    let roots: Vec<_> = [cx.config.data_dir.as_path()].into_iter().chain(well_known).collect();
+    found.extend(credentials::node_keyring(&roots).find(image));
     let for_providers = credentials::Context { client: &cx.client, tokens: &cx.tokens, clock: &*cx.clock };
     found.extend(cx.credential_providers.find(&for_providers, pod, image).await);
     found

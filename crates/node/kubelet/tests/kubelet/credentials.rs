@@ -86,3 +86,16 @@ async fn credential_provider_plugins_supply_pull_credentials() {
     assert!(told.iter().any(|text| text.starts_with(found)), "{told:?}");
     node.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_docker_configuration_in_the_root_directory_supplies_pull_credentials() {
+    let node = Node::start_with(|config| {
+        let auths = json!({"auths": {"reg.example.com": {"auth": "dTpw"}}});
+        std::fs::create_dir_all(&config.data_dir).unwrap();
+        std::fs::write(config.data_dir.join("config.json"), auths.to_string()).unwrap();
+    })
+    .await;
+    node.pod("own", json!({"containers": [{"name": "c", "image": "reg.example.com/private/app:1"}]})).await;
+    node.until("own", "/status/phase", "Running").await;
+    node.end().await;
+}
