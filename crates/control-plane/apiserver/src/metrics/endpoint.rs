@@ -33,10 +33,11 @@ pub(crate) async fn render(server: &ApiServer) -> String {
     server.flow.write_metrics(&mut out);
     server.aggregator.write_metrics(&mut out);
     let id = server.config.hostname.as_deref().map(lease_name);
-    reload::write_metrics(
-        &mut out,
-        &id.map(|id| format!("sha256:{:x}", Sha256::digest(id))).unwrap_or_default(),
-    );
+    let id_hash = id.map(|id| format!("sha256:{:x}", Sha256::digest(id))).unwrap_or_default();
+    reload::write_metrics(&mut out, &id_hash);
+    if let Some(issuers) = &server.config.authentication.issuers {
+        issuers.write_metrics(&mut out, &id_hash);
+    }
     out.finish()
 }
 

@@ -7,6 +7,7 @@
 mod distributed;
 mod form;
 mod identity;
+mod metrics;
 mod provider;
 mod settings;
 
@@ -147,6 +148,14 @@ impl Issuers {
             own: own.to_vec(),
             file: Some(WatchedFile::new(file)),
         })
+    }
+
+    /// Writes the metrics of the issuers' keys, for the API server whose identity has the hash `id_hash`.
+    pub(crate) fn write_metrics(&self, out: &mut isopod_metrics::Exposition, id_hash: &str) {
+        let issuers = self.current.load_full();
+        let fetches: Vec<_> =
+            issuers.iter().map(|issuer| (issuer.url.as_str(), issuer.provider.fetches())).collect();
+        metrics::write(out, &fetches, id_hash);
     }
 
     /// Reloads the file if it has changed, unless it was checked recently.

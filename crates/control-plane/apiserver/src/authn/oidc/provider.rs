@@ -10,12 +10,15 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use http::header::AUTHORIZATION;
 use http::{Method, StatusCode};
+use isopod_client::{Clock, SystemClock};
 use isopod_http_connection::client::{self, Client, Proxies, Request, Settings};
 use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+
+use super::metrics::KeyFetches;
 
 /// The timeout for requests to an issuer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,6 +77,7 @@ pub(super) struct Provider {
     cached: ArcSwap<CachedKeys>,
     /// When keys were last fetched. Locked during a fetch.
     last_fetch: Mutex<Option<Instant>>,
+    fetches: parking_lot::Mutex<KeyFetches>,
 }
 
 fn well_known(issuer: &str) -> String {
@@ -102,6 +106,7 @@ impl Provider {
             client,
             cached: ArcSwap::default(),
             last_fetch: Mutex::default(),
+            fetches: parking_lot::Mutex::default(),
         }
     }
 
@@ -119,7 +124,12 @@ impl Provider {
             client: self.client.clone(),
             cached: ArcSwap::default(),
             last_fetch: Mutex::default(),
+            fetches: parking_lot::Mutex::default(),
         }
+    }
+
+    pub(super) fn fetches(&self) -> KeyFetches {
+        self.fetches.lock().clone()
     }
 
     pub(super) fn issuer(&self) -> &str {
@@ -193,7 +203,11 @@ impl Provider {
             });
         }
         let keys = document["jwks_uri"].as_str().ok_or(FetchError::NoJwksUri)?;
-        Ok(isopod_jwt::parse_key_set(&self.get(keys).await?))
+        let body = self.download(keys, None).await;
+        self.fetches.lock().record(body.as_deref().ok(), SystemClock.now());
+        let set = serde_json::from_slice(&body?)
+            .map_err(|error| FetchError::Json { url: keys.to_owned(), error })?;
+        Ok(isopod_jwt::parse_key_set(&set))
     }
 
     async fn get(&self, url: &str) -> Result<Value, FetchError> {
