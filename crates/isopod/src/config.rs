@@ -255,8 +255,8 @@ impl Config {
     /// Applies the flags to the API server's configuration.
     pub(crate) fn configure_api(&self, api: &mut isopod_apiserver::Config) -> Result<()> {
         let settings = &self.control_plane.api_server.settings;
-        settings.apply(api).map_err(|error| component_args::error_of("kube-apiserver", &error))?;
         api.node_ports = self.flags.service_node_port_range.clone();
+        settings.apply(api).map_err(|error| component_args::error_of("kube-apiserver", &error))?;
         let own = api.authentication.service_accounts.as_ref().map(|tokens| tokens.issuers());
         if let Some(issuers) = self.flags.oidc.issuers(&own.unwrap_or_default())? {
             let has_file = self.flags.api.identity.authentication_config.is_some();

@@ -25,6 +25,8 @@ pub struct Config {
     pub service_cidrs: Vec<IpNet>,
     /// The port range for NodePort Services.
     pub node_ports: RangeInclusive<u16>,
+    /// The node port with which the `kubernetes` Service is created, if any.
+    pub service_node_port: Option<u16>,
     /// TLS towards kubelets: our client certificate and the CA of their serving certificates; without it
     /// log, exec, attach, portforward and the node proxy answer 503.
     pub kubelet_tls: Option<Arc<isopod_pki::tls::ClientTls>>,
@@ -136,6 +138,7 @@ impl Config {
             advertise_port,
             service_cidrs: vec![service_cidr],
             node_ports: 30_000..=32_767,
+            service_node_port: None,
             kubelet_tls: None,
             proxy_client: None,
             egress: crate::egress::Egress::default(),

@@ -44,17 +44,16 @@ pub struct Accounts {
     shutdown: CancellationToken,
 }
 
-/// A client for the server that a kubeconfig names, without the credentials in it.
+/// A client for the server that a kubeconfig names, or for `server`, without the credentials in it.
 ///
 /// # Errors
 /// The file is unreadable or names no server.
-pub async fn without_credentials(kubeconfig: &Path) -> Result<kube::Client, ConnectError> {
+pub async fn without_credentials(
+    kubeconfig: &Path,
+    server: Option<&str>,
+) -> Result<kube::Client, ConnectError> {
     let tls = KubeconfigTls::of(kubeconfig).map(KubeconfigTls::without_credentials);
-    let file = isopod_client::read_kubeconfig(kubeconfig)?;
-    let options = kube::config::KubeConfigOptions::default();
-    let config = kube::Config::from_custom_kubeconfig(file, &options).await;
-    let mut config =
-        config.map_err(|source| ConnectError::Kubeconfig { path: kubeconfig.to_owned(), source })?;
+    let mut config = isopod_client::load_kubeconfig(kubeconfig, server).await?;
     config.auth_info = kube::config::AuthInfo::default();
     isopod_client::Component::ControllerManager.identify(&mut config);
     Ok(Servers::new(config)?.following(tls).client())

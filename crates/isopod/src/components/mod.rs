@@ -23,9 +23,13 @@ use anyhow::{Context, Result};
 use isopod_cli::flag_file::text as read;
 use std::path::Path;
 
-/// A client from the kubeconfig named by a flag.
-pub(crate) async fn client(path: &Path, component: isopod_client::Component) -> Result<kube::Client> {
-    isopod_client::from_kubeconfig_as(path, component)
+/// A client from the flags `--kubeconfig` and `--master`.
+pub(crate) async fn client(
+    path: &Path,
+    master: Option<&str>,
+    component: isopod_client::Component,
+) -> Result<kube::Client> {
+    isopod_client::from_kubeconfig_at(path, master, component)
         .await
         .with_context(|| format!("--kubeconfig: {}", path.display()))
 }

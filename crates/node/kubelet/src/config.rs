@@ -115,6 +115,10 @@ pub struct Config {
     pub tracing: Option<isopod_traces::Config>,
     /// Whether the HTTPS server runs.
     pub enable_server: bool,
+    /// Whether that server has the endpoints for logs, exec, attach, port-forward and checkpoints.
+    pub enable_debugging_handlers: bool,
+    /// Whether the kubelet creates its Node, or waits for someone else to.
+    pub register_node: bool,
     /// Address that the HTTPS server listens on.
     pub bind_address: IpAddr,
     /// Port of the HTTPS server; zero picks a free one.
@@ -266,6 +270,8 @@ impl Config {
             upstream_root_dirs: Vec::new(),
             run_dir: PathBuf::from("/run/isopod"),
             enable_server: true,
+            enable_debugging_handlers: true,
+            register_node: true,
             bind_address: IpAddr::from([0, 0, 0, 0]),
             port: 10250,
             connections_max: 8192,

@@ -81,12 +81,42 @@ pub fn from_kubeconfig_as(
     path: &Path,
     component: Component,
 ) -> BoxFuture<'_, Result<kube::Client, ConnectError>> {
+    from_kubeconfig_at(path, None, component)
+}
+
+/// The settings of a kubeconfig's current context. `server`, a URL or `HOST:PORT`, replaces its address unless empty.
+///
+/// # Errors
+/// When the file is unreadable or incomplete, or `server` is invalid.
+pub fn load_kubeconfig<'a>(
+    path: &'a Path,
+    server: Option<&'a str>,
+) -> BoxFuture<'a, Result<kube::Config, ConnectError>> {
     Box::pin(async move {
         let fail = |source| ConnectError::Kubeconfig { path: path.to_owned(), source };
-        let tls = if component == Component::Command { None } else { KubeconfigTls::of(path) };
         let options = KubeConfigOptions::default();
         let mut config =
             kube::Config::from_custom_kubeconfig(read_kubeconfig(path)?, &options).await.map_err(fail)?;
+        if let Some(server) = server.filter(|server| !server.is_empty()) {
+            let url = if server.contains("://") { server.to_owned() } else { format!("https://{server}") };
+            config.cluster_url = url.parse().map_err(|_| ConnectError::Url { url: server.to_owned() })?;
+        }
+        Ok(config)
+    })
+}
+
+/// As [`from_kubeconfig_as`], with the address of [`load_kubeconfig`].
+///
+/// # Errors
+/// As both.
+pub fn from_kubeconfig_at<'a>(
+    path: &'a Path,
+    server: Option<&'a str>,
+    component: Component,
+) -> BoxFuture<'a, Result<kube::Client, ConnectError>> {
+    Box::pin(async move {
+        let tls = if component == Component::Command { None } else { KubeconfigTls::of(path) };
+        let mut config = load_kubeconfig(path, server).await?;
         // Connect to the API server directly, ignoring proxy environment variables.
         config.proxy_url = None;
         component.identify(&mut config);

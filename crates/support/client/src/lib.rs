@@ -95,7 +95,9 @@ pub mod workqueue;
 mod workqueue_metrics;
 
 pub use clock::{Clock, ManualClock, SystemClock};
-pub use connect::{from_config, from_kubeconfig, from_kubeconfig_as, from_tls};
+pub use connect::{
+    from_config, from_kubeconfig, from_kubeconfig_as, from_kubeconfig_at, from_tls, load_kubeconfig,
+};
 pub use event_recorder::{EventRecorder, EventType, object_reference};
 pub use expectations::Expectations;
 pub use in_process::{InProcessIdentity, in_process};

@@ -48,12 +48,16 @@ pub(super) async fn create(tools: &Tools) -> Result<(), Status> {
     };
     tools.objects.update("networking.k8s.io", "servicecidrs", "", NAME, &mut mark).await?;
     let ip = first_address(tools.config.service_cidrs[0]).to_string();
-    let service = json!({
+    let mut service = json!({
         "metadata": {"name": NAME, "labels": {"component": "apiserver", "provider": "kubernetes"}},
         "spec": {"clusterIP": ip, "clusterIPs": [ip], "type": "ClusterIP", "sessionAffinity": "None",
             "ipFamilyPolicy": "SingleStack",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": tools.config.advertise_port}]},
     });
+    if let Some(port) = tools.config.service_node_port {
+        service["spec"]["type"] = json!("NodePort");
+        service["spec"]["ports"][0]["nodePort"] = json!(port);
+    }
     // An earlier start may have reserved the address and stopped before storing the Service.
     if tools.objects.get_latest("", "services", NAMESPACE, NAME).await?.is_none() {
         tools.allocator.release(&ip, NAMESPACE, NAME).await;

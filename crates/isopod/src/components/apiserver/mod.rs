@@ -80,6 +80,10 @@ pub(crate) struct Flags {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Authentication")]
     anonymous_auth: Option<bool>,
+    /// Accept bootstrap tokens [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(value_name = "BOOL", help_heading = "Authentication")]
+    enable_bootstrap_token_auth: Option<bool>,
     /// Private key that signs service account tokens; required without --service-account-signing-endpoint
     #[arg(long, value_name = "FILE", help_heading = "Authentication")]
     service_account_signing_key_file: Option<PathBuf>,
@@ -145,10 +149,10 @@ fn config(flags: &Flags, keys: TokenKeys, address: IpAddr) -> Result<isopod_apis
     let first = *flags.service_cluster_ip_range.first().context("--service-cluster-ip-range is empty")?;
     let mut config = isopod_apiserver::Config::new(address, flags.secure_port, first);
     config.service_cidrs.clone_from(&flags.service_cluster_ip_range);
+    config.node_ports = flags.service_node_port_range.clone();
     flags.settings.apply(&mut config)?;
     let hostname = nix::unistd::gethostname().context("failed to read the hostname")?;
     config.hostname = Some(hostname.to_string_lossy().into_owned());
-    config.node_ports = flags.service_node_port_range.clone();
     let file = |flag, path: &Option<PathBuf>| path.as_deref().map(|path| TlsFile::new(flag, path));
     let trust = |flag, path: &Option<PathBuf>| {
         let path = path.as_deref().filter(|path| !super::is_empty(path));
@@ -163,7 +167,7 @@ fn config(flags: &Flags, keys: TokenKeys, address: IpAddr) -> Result<isopod_apis
     }
     let tokens = Arc::new(tokens(flags, keys, &config.external_address())?);
     config.authentication.service_accounts = Some(Arc::clone(&tokens));
-    config.authentication.bootstrap_tokens = true;
+    config.authentication.bootstrap_tokens = flags.enable_bootstrap_token_auth != Some(false);
     if let (Some(cert), Some(key)) = (&flags.kubelet_client_certificate, &flags.kubelet_client_key) {
         let ca = file("kubelet-certificate-authority", &flags.kubelet_certificate_authority)
             .or_else(|| file("client-ca-file", &flags.client_ca_file))

@@ -48,6 +48,9 @@ pub(crate) struct Settings {
     /// [default: direct connections]
     #[arg(long, value_name = "FILE", help_heading = "Networking")]
     egress_selector_config_file: Option<PathBuf>,
+    /// Node port of the `kubernetes` Service, when that is created; with 0 it has the type ClusterIP
+    #[arg(long, default_value_t = 0, value_name = "PORT", help_heading = "Networking")]
+    kubernetes_service_node_port: u16,
     /// Accepted for compatibility; requests to extension API servers are always routed to Service endpoints
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(default_value_t = true, action = clap::ArgAction::Set)]
@@ -80,6 +83,14 @@ impl Settings {
         if !self.allow_privileged {
             tracing::warn!(
                 "--allow-privileged=false has no effect: label namespaces for Pod Security instead"
+            );
+        }
+        config.service_node_port = Some(self.kubernetes_service_node_port).filter(|port| *port != 0);
+        if let Some(port) = config.service_node_port {
+            let is_in_range = config.node_ports.contains(&port);
+            anyhow::ensure!(
+                is_in_range,
+                "--kubernetes-service-node-port: {port} is not in the node port range"
             );
         }
         let external = self.external_hostname.as_deref().filter(|host| !host.is_empty());

@@ -4,7 +4,6 @@
 
 use anyhow::{Context, Result};
 use isopod_controller_manager::{HostLookup, SignerError};
-use kube::config::KubeConfigOptions;
 use rustls::pki_types::ServerName;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -17,20 +16,19 @@ use x509_parser::extensions::GeneralName;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects at each call, so that a renewed certificate counts.
-pub(super) fn lookup(kubeconfig: PathBuf) -> HostLookup {
+pub(super) fn lookup(kubeconfig: PathBuf, master: Option<String>) -> HostLookup {
     Arc::new(move || {
-        let kubeconfig = kubeconfig.clone();
+        let (kubeconfig, master) = (kubeconfig.clone(), master.clone());
         Box::pin(async move {
-            let names = tokio::time::timeout(TIMEOUT, names(&kubeconfig)).await?;
+            let names = tokio::time::timeout(TIMEOUT, names(&kubeconfig, master.as_deref())).await?;
             names.map_err(|error| SignerError::from(format!("{error:#}")))
         })
     })
 }
 
 /// The host of the kubeconfig's server, and the DNS names and IP addresses in its certificate.
-async fn names(kubeconfig: &Path) -> Result<Vec<String>> {
-    let file = isopod_client::read_kubeconfig(kubeconfig)?;
-    let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+async fn names(kubeconfig: &Path, master: Option<&str>) -> Result<Vec<String>> {
+    let config = isopod_client::load_kubeconfig(kubeconfig, master).await?;
     let url = &config.cluster_url;
     let host = url.host().context("the server's URL has no host")?.trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, url.port_u16().unwrap_or(443))).await;
@@ -82,7 +80,7 @@ mod tests {
         let server = tokio::spawn(async move {
             tokio_rustls::TlsAcceptor::from(tls).accept(listener.accept().await?.0).await
         });
-        let mut found = names(&path).await?;
+        let mut found = names(&path, None).await?;
         found.sort();
         found.dedup();
         assert_eq!(found, ["127.0.0.1", "2001:db8::1", "api.example"]);

@@ -32,6 +32,9 @@ pub(crate) struct Flags {
     /// Kubeconfig for connecting to the API server
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
+    /// Address of the API server, instead of the one in --kubeconfig
+    #[arg(long, value_name = "URL")]
+    master: Option<String>,
     /// Controllers to run, by their upstream names or aliases: * for those that are on by default, NAME to enable one,
     /// -NAME to disable one
     #[arg(long, value_delimiter = ',', default_value = "*", allow_hyphen_values = true, value_name = "LIST")]
@@ -152,7 +155,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let mut config = Config {
         controllers: flags.controllers,
         standalone: true,
-        api_server_lookup: Some(api_server_names::lookup(flags.kubeconfig.clone())),
+        api_server_lookup: Some(api_server_names::lookup(flags.kubeconfig.clone(), flags.master.clone())),
         leader_elect: flags.settings.election.config(ElectionSettings::default(), leader_election)?,
         cluster_cidrs: flags.cluster_cidr,
         service_cidrs: flags.service_cluster_ip_range,
@@ -168,7 +171,12 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     flags.settings.apply(&mut config);
     config.validate()?;
     feature_gates::warn_about_ignored(&flags.feature_gates);
-    let client = super::client(&flags.kubeconfig, isopod_client::Component::ControllerManager).await?;
+    let client = super::client(
+        &flags.kubeconfig,
+        flags.master.as_deref(),
+        isopod_client::Component::ControllerManager,
+    )
+    .await?;
     let own = flags.use_service_account_credentials;
     let path = flags.kubeconfig.clone();
     until_signal(async |shutdown| {
@@ -176,7 +184,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         let serving = &flags.settings.serving;
         serving.start(serving::CONTROLLER_MANAGER, page, None, client.clone(), shutdown.clone()).await?;
         let clients: isopod_controller_manager::Clients = if own {
-            let bare = without_credentials(&path).await.context("--kubeconfig")?;
+            let bare = without_credentials(&path, flags.master.as_deref()).await.context("--kubeconfig")?;
             let accounts = Accounts::new(client.clone(), bare, Arc::new(SystemClock), shutdown.clone());
             Arc::new(move |name: &str| accounts.client(name))
         } else {

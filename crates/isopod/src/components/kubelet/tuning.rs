@@ -52,6 +52,14 @@ pub(crate) struct Tuning {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Serving and certificates")]
     enable_server: Option<bool>,
+    /// Serve logs, exec, attach, port-forward and checkpoints [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(value_name = "BOOL", help_heading = "Serving and certificates")]
+    enable_debugging_handlers: Option<bool>,
+    /// Create the Node; with false, wait until someone else has [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(value_name = "BOOL", help_heading = "Node")]
+    register_node: Option<bool>,
     /// Serve the node's logs at /logs/; upstream's enableSystemLogHandler [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Node")]
@@ -164,6 +172,8 @@ impl Tuning {
         set(&mut config.pod_pids_limit, &self.pod_max_pids);
         set(&mut config.resolv_conf, &self.resolv_conf);
         set(&mut config.seccomp_default, &self.seccomp_default);
+        set(&mut config.enable_debugging_handlers, &self.enable_debugging_handlers);
+        set(&mut config.register_node, &self.register_node);
         set(&mut config.pods_per_core, &self.pods_per_core);
         let images = self.node_status_max_images.map(|count| usize::try_from(count).unwrap_or(usize::MAX));
         set(&mut config.node_status_max_images, &images);

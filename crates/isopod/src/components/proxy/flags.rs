@@ -13,6 +13,9 @@ pub(crate) struct Flags {
     /// Kubeconfig for connecting to the API server
     #[arg(long, value_name = "FILE")]
     pub(super) kubeconfig: PathBuf,
+    /// Address of the API server, instead of the one in --kubeconfig
+    #[arg(long, value_name = "URL")]
+    pub(super) master: Option<String>,
     /// KubeProxyConfiguration file; command-line flags take precedence
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,

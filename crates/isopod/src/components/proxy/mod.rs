@@ -22,7 +22,8 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         serve_flags: true,
         ..flags.settings.over(flags.proxy.config(&node_name)?)
     };
-    let client = super::client(&flags.kubeconfig, isopod_client::Component::Proxy).await?;
+    let client =
+        super::client(&flags.kubeconfig, flags.master.as_deref(), isopod_client::Component::Proxy).await?;
     until_signal(async |shutdown| {
         let mut parts = tokio::task::JoinSet::new();
         // Routes to other nodes' pods only need to read Nodes, which kube-proxy may. WireGuard needs more permissions.

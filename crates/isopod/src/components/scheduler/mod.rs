@@ -16,6 +16,9 @@ pub(crate) struct Flags {
     /// Kubeconfig for connecting to the API server
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
+    /// Address of the API server, instead of the one in --kubeconfig
+    #[arg(long, value_name = "URL")]
+    master: Option<String>,
     /// Feature gates to enable or disable, e.g. GangScheduling=true
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     feature_gates: Vec<String>,
@@ -56,7 +59,9 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     config.gang_scheduling = gangs(&flags.feature_gates)?;
     feature_gates::warn_about_ignored(&flags.feature_gates);
     config.leader_elect = flags.settings.election.config(config.election.clone(), leader_election)?;
-    let client = super::client(&flags.kubeconfig, isopod_client::Component::Scheduler).await?;
+    let client =
+        super::client(&flags.kubeconfig, flags.master.as_deref(), isopod_client::Component::Scheduler)
+            .await?;
     until_signal(async |shutdown| {
         let informers = Informers::new(client.clone(), shutdown.clone());
         let page = isopod_monitoring::server::resources(informers.clone());

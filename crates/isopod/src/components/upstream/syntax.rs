@@ -122,8 +122,9 @@ mod tests {
                 }
             }
         }
-        check("kube-apiserver", "--profiling=0 --enable-bootstrap-token-auth=t", "");
-        assert!(translated("kube-apiserver", &["--enable-bootstrap-token-auth=0"]).is_err());
+        check("kube-apiserver", "--profiling=0 --enable-garbage-collector=t", "");
+        check("kubelet", "--runonce=f", "");
+        assert!(translated("kubelet", &["--runonce=1"]).is_err());
         for unchanged in ["--secure-port=1", "--etcd-prefix=T", "--anonymous-auth=yes"] {
             check("kube-apiserver", unchanged, unchanged);
         }

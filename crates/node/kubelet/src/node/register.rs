@@ -76,6 +76,12 @@ pub(crate) async fn initial(kubelet: &Kubelet) -> Node {
 pub(crate) async fn register(kubelet: &Arc<Kubelet>) {
     let api: Api<Node> = Api::all(kubelet.client.clone());
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+    if !kubelet.config.register_node {
+        tracing::info!(
+            node = kubelet.config.node_name,
+            "registerNode is false: waiting until the Node exists"
+        );
+    }
     loop {
         match once(kubelet, &api).await {
             Ok(node) => {
@@ -95,11 +101,13 @@ pub(crate) async fn register(kubelet: &Arc<Kubelet>) {
 }
 
 async fn once(kubelet: &Kubelet, api: &Api<Node>) -> Result<Node, kube::Error> {
-    let node = initial(kubelet).await;
-    match api.create(&PostParams::default(), &node).await {
-        // An administrator may have created the Node, and not allow the kubelet to.
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 409) => {}
-        result => return result,
+    if kubelet.config.register_node {
+        let node = initial(kubelet).await;
+        match api.create(&PostParams::default(), &node).await {
+            // An administrator may have created the Node, and not allow the kubelet to.
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 409) => {}
+            result => return result,
+        }
     }
     let name = &kubelet.config.node_name;
     let have = api.get(name).await?;

@@ -68,14 +68,8 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
 
 /// Switches that cannot be changed. A client would take a missing one for `false`.
 fn fixed() -> Vec<(&'static str, Value)> {
-    let enabled = [
-        "cgroupsPerQOS",
-        "enableControllerAttachDetach",
-        "enableDebuggingHandlers",
-        "enableServer",
-        "localStorageCapacityIsolation",
-        "registerNode",
-    ];
+    let enabled =
+        ["cgroupsPerQOS", "enableControllerAttachDetach", "enableServer", "localStorageCapacityIsolation"];
     enabled.into_iter().map(|name| (name, json!(true))).collect()
 }
 
@@ -165,6 +159,8 @@ fn limits(config: &Config) -> Vec<(&'static str, Value)> {
         ("cpuCFSQuotaPeriod", json!(time(config.cpu_quota_period.unwrap_or(Duration::from_millis(100))))),
         ("nodeLeaseDurationSeconds", json!(config.lease_duration_seconds)),
         ("nodeStatusMaxImages", json!(i32::try_from(config.node_status_max_images).unwrap_or(-1))),
+        ("enableDebuggingHandlers", json!(config.enable_debugging_handlers)),
+        ("registerNode", json!(config.register_node)),
         ("podsPerCore", json!(config.pods_per_core)),
         ("enableSystemLogHandler", json!(config.system_logs != SystemLogs::Disabled)),
         ("enableSystemLogQuery", json!(config.system_logs == SystemLogs::Query)),

@@ -229,6 +229,13 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET || request.method() == Method::HEAD;
     match parts[..] {
+        [
+            "run" | "exec" | "attach" | "portForward" | "containerLogs" | "runningpods" | "logs"
+            | "checkpoint",
+            ..,
+        ] if !kubelet.config.enable_debugging_handlers => {
+            plain(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.")
+        }
         ["healthz"] | ["healthz", _] if get => {
             let (status, text) = kubelet.config.health.respond(parts.get(1).copied());
             plain(status, &text)
