@@ -27,6 +27,7 @@ mod product;
 mod reexec;
 pub mod sandbox;
 mod shared;
+pub mod token_signer;
 mod wait;
 mod yaml_variants;
 
