@@ -7,6 +7,8 @@
 use crate::device_plugin::{CdiDevice, TopologyInfo};
 
 pub const LIST: &str = "/v1.PodResourcesLister/List";
+/// The only call of v1alpha1, whose messages have a subset of the fields of v1.
+pub const LIST_V1ALPHA1: &str = "/v1alpha1.PodResourcesLister/List";
 pub const GET: &str = "/v1.PodResourcesLister/Get";
 pub const GET_ALLOCATABLE: &str = "/v1.PodResourcesLister/GetAllocatableResources";
 

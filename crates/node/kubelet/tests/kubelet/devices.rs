@@ -86,3 +86,34 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
     assert!(calls.ends_with("w2 pre-start"), "{calls}");
     node.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_versions_of_the_pod_resources_api_report_only_active_pods() {
+    use isopod_plugin_api::pod_resources::{
+        GET, GetPodResourcesRequest, GetPodResourcesResponse, LIST, LIST_V1ALPHA1, ListPodResourcesResponse,
+    };
+    let node = Node::start().await;
+    for name in ["on", "done"] {
+        node.pod(
+            name,
+            json!({"restartPolicy": "Never", "containers": [{"name": name, "image": "public:1"}]}),
+        )
+        .await;
+        node.until(name, "/status/phase", "Running").await;
+    }
+    node.fake.exit("done", 0);
+    node.until("done", "/status/phase", "Succeeded").await;
+    let socket = isopod_plugin_api::Socket::new(&node.dir.path().join("kubelet/pod-resources/kubelet.sock"));
+    let limit = Duration::from_secs(60);
+    for method in [LIST, LIST_V1ALPHA1] {
+        let list: ListPodResourcesResponse = socket.call(method, &(), limit).await.unwrap();
+        let names: Vec<_> = list.pod_resources.iter().map(|pod| pod.name.as_str()).collect();
+        assert_eq!(names, ["on"], "{method}");
+    }
+    for (name, is_found) in [("on", true), ("done", false)] {
+        let request = GetPodResourcesRequest { pod_name: name.into(), pod_namespace: "default".into() };
+        let found = socket.call::<_, GetPodResourcesResponse>(GET, &request, limit).await;
+        assert_eq!(found.is_ok(), is_found, "{name}");
+    }
+    node.end().await;
+}

@@ -9,7 +9,7 @@ use isopod_plugin_api::device_plugin::{CdiDevice, NumaNode, TopologyInfo};
 use isopod_plugin_api::pod_resources::{
     AllocatableResourcesResponse, ClaimResource, ContainerDevices, ContainerMemory, ContainerResources,
     DynamicResource, GET, GET_ALLOCATABLE, GetPodResourcesRequest, GetPodResourcesResponse, LIST,
-    ListPodResourcesResponse, PodResources,
+    LIST_V1ALPHA1, ListPodResourcesResponse, PodResources,
 };
 use isopod_plugin_api::{Status, UnaryHandler};
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -33,7 +33,7 @@ pub(super) async fn serve(cx: &Arc<Context>) {
 fn handle_call(cx: &Context, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     let devices = &cx.registry;
     match call {
-        LIST => {
+        LIST | LIST_V1ALPHA1 => {
             let pods = cx.pods.active("");
             let pod_resources = pods.iter().map(|pod| devices.of_pod(pod, &cx.placement)).collect();
             Ok(ListPodResourcesResponse { pod_resources }.encode_to_vec())
@@ -42,7 +42,7 @@ fn handle_call(cx: &Context, call: &str, message: &[u8]) -> Result<Vec<u8>, Stat
             let request = GetPodResourcesRequest::decode(message);
             let request = request.map_err(|error| Status::invalid_argument(error.to_string()))?;
             let (namespace, name) = (&request.pod_namespace, &request.pod_name);
-            let pod = cx.pods.find(namespace, name, None).map(|shared| shared.pod());
+            let pod = cx.pods.find(namespace, name, None).filter(|p| p.holds_resources()).map(|p| p.pod());
             let pod = pod
                 .ok_or_else(|| Status::not_found(format!("pod {name} in namespace {namespace} not found")))?;
             let pod_resources = Some(devices.of_pod(&pod, &cx.placement));
