@@ -170,7 +170,12 @@ impl Ctx {
     }
 
     /// Returns the request context for the strategies of kinds.
-    pub fn rules<'c>(&'c self, group: &'c str, subresource: &'c str) -> kinds::Context<'c> {
+    pub fn rules<'c>(
+        &'c self,
+        group: &'c str,
+        subresource: &'c str,
+        gates: kinds::gates::Gates,
+    ) -> kinds::Context<'c> {
         kinds::Context {
             now: self.now,
             user: &self.user.name,
@@ -179,6 +184,7 @@ impl Ctx {
             extra: &self.user.extra,
             group,
             subresource,
+            gates,
         }
     }
 }

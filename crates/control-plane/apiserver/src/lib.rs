@@ -86,6 +86,8 @@ pub fn validate_pod(pod: &isopod_api::Value) -> isopod_api::field::ErrorList {
         extra: &std::collections::BTreeMap::new(),
         group: "",
         subresource: "",
+        // The API server decides that for the mirror pod.
+        gates: Gates::DEFAULT.with(Gate::StrictIPCIDRValidation, false),
     };
     (isopod_apiserver_core::kinds::strategy("", "Pod").validate)(pod, &context)
 }

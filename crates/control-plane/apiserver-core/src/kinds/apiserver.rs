@@ -27,7 +27,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate_status_update: |service, _, _| {
             check(service, |service| {
                 for condition in service.field("status.conditions").items() {
-                    condition.field("status").one_of(&["True", "False", "Unknown"]);
+                    condition.field("status").always_one_of(&["True", "False", "Unknown"]);
                 }
             })
         },

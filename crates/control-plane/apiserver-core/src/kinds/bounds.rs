@@ -1,7 +1,5 @@
 //! Validation of numbers, percentages and other formats that several kinds share.
 
-use std::net::IpAddr;
-
 use isopod_api::Value;
 use isopod_api::field::Error;
 use isopod_api::names;
@@ -34,36 +32,19 @@ pub(super) fn amount(bound: &Cursor<'_>) -> i64 {
     bound.int().or_else(|| percent(bound)).unwrap_or(0)
 }
 
-/// Validates an IP address that other hosts can reach: not loopback or link-local.
-pub(super) fn reachable_ip(text: &str) -> Vec<String> {
-    let malformed = super::ip::ip_address(text);
-    let Some(ip) = text.parse::<IpAddr>().ok().filter(|_| malformed.is_empty()) else { return malformed };
-    let (link_local, link_multicast) = match ip {
-        IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
-        IpAddr::V6(v6) => (v6.segments()[0] & 0xffc0 == 0xfe80, v6.segments()[0] == 0xff02),
-    };
-    let faults = [
-        (ip.is_unspecified(), format!("may not be unspecified ({text})")),
-        (ip.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)".to_owned()),
-        (link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)".to_owned()),
-        (link_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned()),
-    ];
-    faults.into_iter().filter(|(wrong, _)| *wrong).map(|(_, message)| message).collect()
-}
-
 /// A domain, a slash and a path: `example.com/controller`.
-pub(super) fn domain_prefixed_path(text: &str) -> Vec<String> {
-    let Some((domain, path)) = text.split_once('/').filter(|(d, p)| !d.is_empty() && !p.is_empty()) else {
-        return vec![r#"must be a domain-prefixed path (such as "acme.io/foo")"#.to_owned()];
-    };
-    let mut faults: Vec<String> =
-        names::is_dns1123_subdomain(domain).into_iter().map(|m| format!("prefix part {m}")).collect();
-    if path.bytes().any(|b| !(b.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/%".contains(&b))) {
-        faults.push(format!(
-            "Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+'): {path:?}"
-        ));
+pub(super) fn domain_prefixed_path(at: &Cursor<'_>) {
+    if !at.needs_text() {
+        return;
     }
-    faults
+    let Some((domain, path)) = at.str().split_once('/').filter(|(d, p)| !d.is_empty() && !p.is_empty())
+    else {
+        return at.invalid(r#"must be a domain-prefixed path (such as "acme.io/foo")"#);
+    };
+    names::is_dns1123_subdomain(domain).into_iter().for_each(|why| at.invalid_as(domain, why));
+    if path.bytes().any(|b| !(b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b))) {
+        at.invalid_as(path, names::regex_error("Invalid path", r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+", &[]));
+    }
 }
 
 /// Maximum length of a driver name.
@@ -73,7 +54,7 @@ const DRIVER_BYTES_MAX: usize = 63;
 pub(super) fn driver_name(name: &Cursor<'_>) {
     let text = name.str();
     if text.is_empty() {
-        name.required("");
+        return name.required("");
     }
     if text.len() > DRIVER_BYTES_MAX {
         name.report(Error::too_long(&name.path(), DRIVER_BYTES_MAX));
@@ -91,23 +72,11 @@ pub(super) fn positive(number: &Cursor<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kinds::check::check;
 
     #[test]
-    fn special_purpose_ips_and_unprefixed_paths_are_refused() {
-        assert_eq!(reachable_ip("10.0.0.1"), Vec::<String>::new());
-        for ip in [
-            "127.0.0.1",
-            "0.0.0.0",
-            "::1",
-            "169.254.0.1",
-            "fe80::1",
-            "224.0.0.1",
-            "ff02::1",
-            "::ffff:127.0.0.1",
-            "x",
-        ] {
-            assert_eq!(reachable_ip(ip).len(), 1, "{ip}");
-        }
-        assert!(domain_prefixed_path("a.b/c").is_empty() && !domain_prefixed_path("a.b").is_empty());
+    fn unprefixed_paths_are_refused() {
+        let faults = |text: &str| check(&text.into(), |at| domain_prefixed_path(&at)).len();
+        assert_eq!(["a.b/c", "a.b", "", "A/c@d"].map(faults), [0, 1, 1, 2]);
     }
 }

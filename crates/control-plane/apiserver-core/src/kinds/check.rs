@@ -10,6 +10,8 @@ use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::quantity::Quantity;
 
+use super::Context;
+use super::gates::{Gate, Gates};
 use super::shared::at;
 
 pub(super) const IMMUTABLE: &str = "field is immutable";
@@ -65,6 +67,7 @@ pub(super) struct Cursor<'v> {
     value: Option<&'v Value>,
     place: Location<'v>,
     errors: &'v RefCell<ErrorList>,
+    gates: Gates,
 }
 
 /// Runs validation rules over an object and returns their errors.
@@ -72,6 +75,25 @@ pub(super) fn check(object: &Value, rules: impl for<'a> FnOnce(Cursor<'a>)) -> E
     let errors = RefCell::default();
     rules(Cursor::root(object, &errors));
     errors.into_inner()
+}
+
+/// [`check`] for rules that depend on the request's feature gates.
+pub(super) fn check_gated(
+    object: &Value,
+    context: &Context<'_>,
+    rules: impl for<'a> FnOnce(Cursor<'a>),
+) -> ErrorList {
+    check(object, |object| rules(Cursor { gates: context.gates, ..object }))
+}
+
+/// [`check_update`] for rules that depend on the request's feature gates.
+pub(super) fn check_update_gated(
+    new: &Value,
+    old: &Value,
+    context: &Context<'_>,
+    rules: impl for<'a> FnOnce(Cursor<'a>, Cursor<'a>),
+) -> ErrorList {
+    check_update(new, old, |new, old| rules(Cursor { gates: context.gates, ..new }, old))
 }
 
 /// Runs validation rules over an updated object and the stored one.
@@ -87,7 +109,7 @@ pub(super) fn check_update(
 
 impl<'v> Cursor<'v> {
     fn root(value: &'v Value, errors: &'v RefCell<ErrorList>) -> Cursor<'v> {
-        Cursor { value: Some(value), place: Location::Root, errors }
+        Cursor { value: Some(value), place: Location::Root, errors, gates: Gates::DEFAULT }
     }
     fn below(&self, value: Option<&'v Value>, part: Part<'v>) -> Cursor<'v> {
         let value = value.filter(|v| !v.is_null());
@@ -96,7 +118,7 @@ impl<'v> Cursor<'v> {
             Some(Value::Object(_) | Value::Array(_)) => Location::Inner(Rc::new(Step { above, part })),
             _ => Location::Leaf(above, part),
         };
-        Cursor { value, place, errors: self.errors }
+        Cursor { value, place, errors: self.errors, gates: self.gates }
     }
     /// The field at a dotted path below this value.
     pub(super) fn field(&self, path: &'v str) -> Cursor<'v> {
@@ -111,7 +133,7 @@ impl<'v> Cursor<'v> {
     where
         'v: 'a,
     {
-        Cursor { value: Some(value), place: self.place.clone(), errors: self.errors }
+        Cursor { value: Some(value), place: self.place.clone(), errors: self.errors, gates: self.gates }
     }
     /// The items of a list.
     pub(super) fn items(&self) -> impl Iterator<Item = Cursor<'v>> + use<'v> {
@@ -173,7 +195,19 @@ impl<'v> Cursor<'v> {
         self.place.step().map_or_else(Path::root, |step| step.path())
     }
 
+    /// Whether a feature gate is on: in the request under [`check_gated`], and otherwise by default.
+    pub(super) fn is_on(&self, gate: Gate) -> bool {
+        self.gates.has(gate)
+    }
+
     // Reporting errors.
+
+    /// Runs rules, and returns whether they reported no error.
+    pub(super) fn passes(&self, rules: impl FnOnce()) -> bool {
+        let before = self.errors.borrow().len();
+        rules();
+        self.errors.borrow().len() == before
+    }
 
     /// Reports an error.
     pub(super) fn report(&self, error: Error) {
@@ -194,6 +228,10 @@ impl<'v> Cursor<'v> {
     /// Reports that the value is invalid, with `shown` as the bad value.
     pub(super) fn invalid_as(&self, shown: impl Into<Value>, detail: impl Into<String>) {
         self.report(Error::invalid(&self.path(), shown, detail));
+    }
+    /// Reports that the value is invalid, without showing it.
+    pub(super) fn invalid_unshown(&self, detail: impl Into<String>) {
+        self.report(Error { value: None, ..Error::invalid(&self.path(), Value::Null, detail) });
     }
     /// Reports that the field is forbidden.
     pub(super) fn forbidden(&self, detail: impl Into<String>) {
@@ -233,6 +271,13 @@ impl<'v> Cursor<'v> {
     pub(super) fn must_follow(&self, rule: fn(&str) -> Vec<String>) {
         rule(self.str()).into_iter().for_each(|message| self.invalid_as(self.str(), message));
     }
+    /// Validates a string with `rule`, and reports all its messages as one error.
+    pub(super) fn must_follow_joined(&self, rule: fn(&str) -> Vec<String>, separator: &str) {
+        let messages = rule(self.str());
+        if !messages.is_empty() {
+            self.invalid_as(self.str(), messages.join(separator));
+        }
+    }
     /// Requires a string, and validates it with `rule`.
     pub(super) fn needs(&self, rule: fn(&str) -> Vec<String>) {
         if self.needs_text() {
@@ -243,6 +288,12 @@ impl<'v> Cursor<'v> {
     pub(super) fn one_of(&self, supported: &[&str]) {
         if self.is_set() && !supported.contains(&self.str()) {
             self.report(Error::not_supported(&self.path(), self.value().clone(), supported));
+        }
+    }
+    /// The string must be a supported value, even if it is absent.
+    pub(super) fn always_one_of(&self, supported: &[&str]) {
+        if !supported.contains(&self.str()) {
+            self.report(Error::not_supported(&self.path(), self.str(), supported));
         }
     }
     /// Requires a string that is a supported value.
@@ -293,6 +344,19 @@ impl<'v> Cursor<'v> {
     pub(super) fn unchanged(&self, old: &Cursor<'_>) {
         if self.value != old.value {
             self.invalid(IMMUTABLE);
+        }
+    }
+    /// The string is immutable, and empty if absent.
+    pub(super) fn text_unchanged(&self, old: &Cursor<'_>) {
+        if self.str() != old.str() {
+            self.invalid_as(self.str(), IMMUTABLE);
+        }
+    }
+    /// The field `key` of this list item must not be in `seen`, and is added to it.
+    pub(super) fn unique_by(&self, key: &'v str, seen: &mut BTreeSet<&'v str>) {
+        let key = self.field(key).str();
+        if !seen.insert(key) {
+            self.report(Error::duplicate(&self.path(), key));
         }
     }
     /// The value must not be in `seen`, and is added to it.

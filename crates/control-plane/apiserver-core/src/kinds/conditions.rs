@@ -15,7 +15,7 @@ pub(super) fn conditions(list: &Cursor<'_>) {
     for condition in list.items() {
         condition.field("type").unique(&mut seen);
         condition.field("type").must_follow(names::is_qualified_name);
-        condition.field("status").must_be_one_of(&["False", "True", "Unknown"]);
+        condition.field("status").always_one_of(&["False", "True", "Unknown"]);
         let generation = condition.field("observedGeneration");
         if generation.int().is_some_and(|n| n < 0) {
             generation.invalid("must be greater than or equal to zero");

@@ -44,7 +44,7 @@ fn validate(object: &Value, _: &Context<'_>) -> ErrorList {
         }
     }
     if size > DATA_BYTES_MAX {
-        errors.push(Error::too_long(&Path::new(""), DATA_BYTES_MAX));
+        errors.push(Error::too_long(&Path::root().key(""), DATA_BYTES_MAX));
     }
     errors
 }

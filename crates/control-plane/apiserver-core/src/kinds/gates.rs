@@ -1,12 +1,13 @@
-//! Feature gates that upstream disables by default.
+//! The feature gates that can be switched: those that upstream disables by default, and those that only validation reads.
 //!
 //! Fields of a disabled feature are dropped from new objects or rejected, as by upstream's `DropDisabled…` functions
 //! and validation options. Unlike upstream, dropping a field returns a warning. Fields that the stored object already
 //! uses are kept and may be changed, so disabling a gate does not block updates.
 //!
-//! Some of these gates are enabled by default here ([`Gates::DEFAULT`]), because isopod implements their features.
+//! Some of the former are enabled by default here ([`Gates::DEFAULT`]), because isopod implements their features.
 //!
-//! Each gated field is one line in a table. Rules on values are functions at the end of the file.
+//! Each gated field is one line in a table. Rules on values are functions at the end of the file, except where a gate
+//! changes a rule of a kind, which then reads it from its [`Context`](super::Context).
 
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
@@ -41,8 +42,11 @@ gates! {
     GenericWorkload
     ImageVolumeWithDigest
     MaxUnavailableStatefulSet
+    MutablePodResourcesForSuspendedJobs
     PodCertificateRequest
+    RelaxedServiceNameValidation
     SELinuxMount
+    StrictIPCIDRValidation
     TaintTolerationComparisonOperators
     TopologyAwareWorkloadScheduling
     VolumeLimitScaling
@@ -69,8 +73,11 @@ impl Gates {
     /// No gate is on.
     pub const NONE: Gates = Gates(0);
 
-    /// The gates that isopod enables by default. Upstream disables these.
+    /// The gates that isopod enables by default. Upstream enables only the first three.
     pub const DEFAULT: Gates = Gates::NONE
+        .with(Gate::MutablePodResourcesForSuspendedJobs, true)
+        .with(Gate::RelaxedServiceNameValidation, true)
+        .with(Gate::StrictIPCIDRValidation, true)
         .with(Gate::ContainerStopSignals, true)
         .with(Gate::GenericWorkload, true)
         .with(Gate::SELinuxMount, true)
@@ -236,7 +243,7 @@ pub fn faults((group, kind): (&str, &str), new: &Value, old: Option<&Value>, gat
             let operator = str_at(toleration, "operator");
             if COMPARISONS.contains(&operator) {
                 let place = path.child("tolerations").index(index).child("operator");
-                errors.push(Error::not_supported(&place, operator, &["Equal", "Exists"]));
+                errors.push(Error::not_supported(&place, operator, &["Equal", "Exists", "Lt", "Gt"]));
             }
         }
     }
@@ -381,7 +388,7 @@ mod tests {
                 job("Gt"),
                 job("Equal"),
                 Gate::TaintTolerationComparisonOperators,
-                "spec.template.spec.tolerations[1].operator: Unsupported value: \"Gt\": supported values: \"Equal\", \"Exists\"",
+                "spec.template.spec.tolerations[1].operator: Unsupported value: \"Gt\": supported values: \"Equal\", \"Exists\", \"Lt\", \"Gt\"",
             ),
             (
                 ("", "Pod"),

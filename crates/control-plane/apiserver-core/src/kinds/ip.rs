@@ -1,32 +1,69 @@
 //! Strict validation of IP addresses and CIDRs (KEP-4858), and warnings about unusual spellings.
 //!
 //! Programs disagree on what `010.0.0.1`, `::ffff:1.2.3.4` and `10.0.0.5/24` mean, so a policy with such a value could
-//! apply to other addresses than its author intended.
+//! apply to other addresses than its author intended. Fields that predate the KEP accept them while the gate
+//! `StrictIPCIDRValidation` is off; newer ones never do.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use isopod_api::Value;
 use isopod_api::field::Path;
+use isopod_api::{Value, ip};
 
+use super::check::Cursor;
+use super::gates::Gate;
 use super::shared::list_at;
 
-/// Parses an address, reading IPv4 octets with leading zeros as decimal.
-fn parse_lenient(text: &str) -> Option<IpAddr> {
-    text.parse().ok().or_else(|| {
-        let (head, dotted) = text.split_at(text.rfind(':').map_or(0, |colon| colon + 1));
-        let octets: Option<Vec<String>> = dotted.split('.').map(|n| Some(decimal(n)?.to_string())).collect();
-        format!("{head}{}", octets?.join(".")).parse().ok().filter(|_| dotted.contains('.'))
-    })
+/// Validates a string, and returns error messages.
+type Rule = fn(&str) -> Vec<String>;
+
+const MALFORMED_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+const MALFORMED_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+
+/// The rule for an address in a field that is older than strict validation.
+pub(super) fn legacy_ip(at: &Cursor<'_>) -> Rule {
+    if at.is_on(Gate::StrictIPCIDRValidation) {
+        return ip_address;
+    }
+    |text| Vec::from_iter(ip::parse(text).is_none().then(|| MALFORMED_IP.to_owned()))
 }
 
-fn decimal(digits: &str) -> Option<u8> {
-    digits.parse().ok().filter(|_| !digits.starts_with('+'))
+/// The rule for a CIDR in a field that is older than strict validation.
+pub(super) fn legacy_cidr(at: &Cursor<'_>) -> Rule {
+    if at.is_on(Gate::StrictIPCIDRValidation) {
+        return cidr;
+    }
+    |text| Vec::from_iter(ip::parse_cidr(text).is_none().then(|| MALFORMED_CIDR.to_owned()))
 }
 
-fn parse_cidr_lenient(text: &str) -> Option<IpNet> {
-    let (address, length) = text.split_once('/')?;
-    IpNet::new(parse_lenient(address)?, decimal(length)?).ok()
+/// Whether addresses or CIDRs are not one of each IP family at most.
+pub(super) fn repeats_a_family(list: &[&str]) -> bool {
+    match list {
+        [] | [_] => false,
+        [one, other] => ip::is_ipv6(one) == ip::is_ipv6(other),
+        _ => true,
+    }
+}
+
+/// Validates that other hosts can reach an address: it is not loopback or link-local.
+pub(super) fn reachable_ip(text: &str) -> Vec<String> {
+    let Some(ip) = ip::parse(text) else { return vec!["must be a valid IP address".to_owned()] };
+    let (link_local, link_multicast) = match ip {
+        IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
+        IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] & 0xff0f == 0xff02),
+    };
+    let fault = if ip.is_unspecified() {
+        format!("may not be unspecified ({text})")
+    } else if ip.is_loopback() {
+        "may not be in the loopback range (127.0.0.0/8, ::1/128)".to_owned()
+    } else if link_local {
+        "may not be in the link-local range (169.254.0.0/16, fe80::/10)".to_owned()
+    } else if link_multicast {
+        "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned()
+    } else {
+        return Vec::new();
+    };
+    vec![fault]
 }
 
 fn is_mapped(ip: IpAddr) -> bool {
@@ -34,12 +71,12 @@ fn is_mapped(ip: IpAddr) -> bool {
 }
 
 /// Validates an IP address.
-pub(super) fn ip_address(text: &str) -> Vec<String> {
+fn ip_address(text: &str) -> Vec<String> {
     let fault = match text.parse::<IpAddr>() {
         Ok(ip) if is_mapped(ip) => "must not be an IPv4-mapped IPv6 address",
         Ok(_) => return Vec::new(),
-        Err(_) if parse_lenient(text).is_some() => "must not have leading 0s",
-        Err(_) => "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+        Err(_) if ip::parse(text).is_some() => "must not have leading 0s",
+        Err(_) => MALFORMED_IP,
     };
     vec![fault.to_owned()]
 }
@@ -55,38 +92,50 @@ pub(super) fn canonical_ip(text: &str) -> Vec<String> {
 }
 
 /// Validates a CIDR.
-pub(super) fn cidr(text: &str) -> Vec<String> {
-    let (address, length) = text.split_once('/').unwrap_or_default();
-    let fault = match parse_cidr_lenient(text) {
-        None => "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-        Some(net) if address.parse::<IpAddr>().is_err() || net.prefix_len().to_string() != length => {
-            "must not have leading 0s in IP or prefix length"
-        }
-        Some(net) if is_mapped(net.addr()) => "must not have an IPv4-mapped IPv6 address",
-        Some(net) if net != net.trunc() => "must not have bits set beyond the prefix length",
-        Some(_) => return Vec::new(),
+fn cidr(text: &str) -> Vec<String> {
+    let fault = match ip::parse_with_prefix(text) {
+        None => MALFORMED_CIDR,
+        Some(net) => match misspelling(text) {
+            Some(fault) => fault,
+            None if net != net.trunc() => "must not have bits set beyond the prefix length",
+            None => return Vec::new(),
+        },
     };
     vec![fault.to_owned()]
 }
 
+/// Validates a CIDR that must be spelt as RFC 5952 says.
+pub(super) fn canonical_cidr(text: &str) -> Vec<String> {
+    let faults = cidr(text);
+    match ip::parse_cidr(text) {
+        Some(net) if faults.is_empty() && net.to_string() != text => {
+            vec![format!("must be in canonical form (\"{net}\")")]
+        }
+        _ => faults,
+    }
+}
+
 /// Validates the address of a network interface with its prefix length.
 pub(super) fn interface_address(text: &str) -> Vec<String> {
-    match parse_cidr_lenient(text).map(unmapped) {
+    match ip::parse_with_prefix(text) {
         None => vec!["must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)".to_owned()],
         Some(net) if net.to_string() != text => vec![format!("must be in canonical form (\"{net}\")")],
         Some(_) => Vec::new(),
     }
 }
 
-/// An IPv4-mapped CIDR as IPv4.
-fn unmapped(net: IpNet) -> IpNet {
-    let length = net.prefix_len().checked_sub(96).filter(|_| is_mapped(net.addr()));
-    length.and_then(|length| IpNet::new(net.addr().to_canonical(), length).ok()).unwrap_or(net)
+/// Why programs could read a well-formed CIDR as another address or prefix length.
+fn misspelling(text: &str) -> Option<&'static str> {
+    let (address, length) = text.split_once('/')?;
+    match address.parse::<IpAddr>().ok().filter(|_| length == "0" || !length.starts_with('0')) {
+        None => Some("must not have leading 0s in IP or prefix length"),
+        Some(ip) => is_mapped(ip).then_some("must not have an IPv4-mapped IPv6 address"),
+    }
 }
 
 /// The warning about an address that is not in canonical form.
 pub(super) fn ip_warning(path: &Path, text: &str) -> Option<String> {
-    let ip = parse_lenient(text)?.to_canonical();
+    let ip = ip::parse(text)?;
     if !ip_address(text).is_empty() {
         return Some(format!("{path}: non-standard IP address {text:?} is invalid: use \"{ip}\""));
     }
@@ -94,33 +143,35 @@ pub(super) fn ip_warning(path: &Path, text: &str) -> Option<String> {
         .then(|| format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{ip}\")"))
 }
 
-/// The warning about a CIDR that is not in canonical form.
-pub(super) fn cidr_warning(path: &Path, text: &str) -> Option<String> {
-    let net = unmapped(parse_cidr_lenient(text)?);
-    let (network, single) = (net.trunc(), IpNet::from(net.addr()));
-    let warning = if net != network {
-        format!("CIDR value {text:?} is ambiguous in this context (should be \"{network}\" or \"{single}\"?)")
-    } else if !cidr(text).is_empty() {
-        format!("non-standard CIDR value {text:?} is invalid: use \"{net}\"")
-    } else if net.to_string() != text {
-        format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{net}\")")
-    } else {
-        return None;
-    };
-    Some(format!("{path}: {warning}"))
+/// The warnings about a CIDR that is not in canonical form.
+pub(super) fn cidr_warnings(path: &Path, text: &str) -> Vec<String> {
+    let Some(address) = ip::parse_with_prefix(text) else { return Vec::new() };
+    let (net, single) = (address.trunc(), IpNet::from(address.addr()));
+    let mut warnings = Vec::new();
+    if address != net {
+        warnings.push(format!(
+            "CIDR value {text:?} is ambiguous in this context (should be \"{net}\" or \"{single}\"?)"
+        ));
+    }
+    if misspelling(text).is_some() {
+        warnings.push(format!("non-standard CIDR value {text:?} is invalid: use \"{net}\""));
+    } else if address == net && net.to_string() != text {
+        warnings.push(format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{net}\")"));
+    }
+    warnings.into_iter().map(|warning| format!("{path}: {warning}")).collect()
 }
 
 /// The warnings about each address or CIDR in the list at a dotted path.
-pub(super) fn list_warnings(
+pub(super) fn list_warnings<W: IntoIterator<Item = String>>(
     object: &Value,
     list: &str,
     path: &Path,
-    warning: fn(&Path, &str) -> Option<String>,
+    warning: impl Fn(&Path, &str) -> W,
 ) -> Vec<String> {
     list_at(object, list)
         .iter()
         .enumerate()
-        .filter_map(|(i, item)| warning(&path.index(i), item.as_str()?))
+        .flat_map(|(i, item)| warning(&path.index(i), item.as_str().unwrap_or_default()))
         .collect()
 }
 
@@ -136,7 +187,8 @@ pub(super) fn item_warnings(object: &Value, list: &str, shown: &Path) -> Vec<Str
 /// The warnings about the load balancer's addresses in the status of a Service or an Ingress.
 pub(super) fn load_balancer_warnings(object: &Value) -> Vec<String> {
     let list = "status.loadBalancer.ingress";
-    item_warnings(object, list, &Path::new(list))
+    let items = list_at(object, list).iter().enumerate();
+    items.filter_map(|(i, item)| ip_warning(&Path::new(list).index(i), item["ip"].as_str()?)).collect()
 }
 
 #[cfg(test)]
@@ -145,7 +197,6 @@ mod tests {
 
     #[test]
     fn ambiguous_spellings_are_refused() {
-        type Rule = fn(&str) -> Vec<String>;
         let cases: &[(Rule, &str, &str)] = &[
             (ip_address, "10.0.0.1", ""),
             (ip_address, "FD00:0::1", ""),
@@ -162,12 +213,22 @@ mod tests {
             (cidr, "::ffff:1.2.3.0/120", "IPv4-mapped"),
             (cidr, "10.0.0.0/33", "valid CIDR"),
             (cidr, "10.0.0.0", "valid CIDR"),
+            (canonical_cidr, "FD00::/64", "canonical form (\"fd00::/64\")"),
             (interface_address, "10.0.0.5/24", ""),
             (interface_address, "::ffff:1.2.3.4/120", "canonical form (\"1.2.3.4/24\")"),
         ];
         for (rule, text, want) in cases {
             let faults = rule(text).concat();
             assert!(faults.contains(want) && faults.is_empty() == want.is_empty(), "{text}: {faults}");
+        }
+    }
+
+    #[test]
+    fn special_purpose_ips_are_unreachable_in_any_spelling() {
+        assert_eq!(reachable_ip("10.0.0.1"), Vec::<String>::new());
+        let all = "127.0.0.1 0127.0.0.1 ::ffff:127.0.0.1 0.0.0.0 ::1 169.254.0.1 fe80::1 224.0.0.1 ff02::1 ff12::1 x";
+        for ip in all.split(' ') {
+            assert_eq!(reachable_ip(ip).len(), 1, "{ip}");
         }
     }
 }

@@ -44,6 +44,11 @@ pub fn subdomain(name: &str, prefix: bool) -> Vec<String> {
     names::is_dns1123_subdomain(&masked(name, prefix))
 }
 
+/// Name rule: DNS-1123 subdomain, for kinds that upstream validates declaratively. Only the generated name counts.
+pub(super) fn long_name(name: &str, prefix: bool) -> Vec<String> {
+    if prefix { Vec::new() } else { names::is_long_name(name) }
+}
+
 /// Name rule: DNS-1123 label.
 pub fn label(name: &str, prefix: bool) -> Vec<String> {
     names::is_dns1123_label(&masked(name, prefix))
@@ -140,8 +145,8 @@ fn validate_owners(meta: &Map, path: &Path, errors: &mut ErrorList) {
     for owner in owners {
         let field = |key: &str| owner.get(key).and_then(Value::as_str).unwrap_or_default();
         let api_version = field("apiVersion");
-        let version = api_version.rsplit('/').next().unwrap_or_default();
-        if version.is_empty() {
+        let version = api_version.split_once('/').map_or(api_version, |(_, version)| version);
+        if version.is_empty() || version.contains('/') {
             errors.push(Error::invalid(&path.child("apiVersion"), api_version, "version must not be empty"));
         }
         for key in ["kind", "name", "uid"] {
@@ -184,7 +189,7 @@ fn validate_finalizers(meta: &Map, path: &Path, errors: &mut ErrorList) {
     }
     if finalizers.contains(&FINALIZER_FOREGROUND) && finalizers.contains(&FINALIZER_ORPHAN) {
         let detail = format!("finalizer {FINALIZER_ORPHAN} and {FINALIZER_FOREGROUND} cannot be both set");
-        errors.push(Error::invalid(path, finalizers.join(","), detail));
+        errors.push(Error::invalid(path, meta["finalizers"].clone(), detail));
     }
 }
 
@@ -212,8 +217,10 @@ pub fn validate_update(new: &Value, old: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     if old.contains_key("deletionTimestamp") {
         let before = finalizers(old);
-        let extra: Vec<String> =
+        let mut extra: Vec<String> =
             finalizers(new).into_iter().filter(|f| !before.contains(f)).map(|f| format!("{f:?}")).collect();
+        extra.sort();
+        extra.dedup();
         if !extra.is_empty() {
             let detail = format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",

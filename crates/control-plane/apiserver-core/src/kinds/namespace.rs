@@ -24,9 +24,8 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
         set_name_label(new);
     },
     keep_status_on_create: true,
-    validate: |namespace, _| check(namespace, |namespace| finalizers(&namespace)),
-    validate_update: |namespace, _, _| check(namespace, |namespace| finalizers(&namespace)),
-    validate_subresource: |namespace, _, _| check(namespace, |namespace| finalizers(&namespace)),
+    validate: |namespace, _| check(namespace, |namespace| finalizers(&namespace, false)),
+    validate_subresource: |namespace, _, _| check(namespace, |namespace| finalizers(&namespace, true)),
     validate_status_update: |new, old, _| check_update(new, old, |new, _| phase(&new)),
     selectable: &[("status.phase", "status.phase"), ("name", "metadata.name")],
     columns: &[Column::text("Status", "Phase of the namespace.")],
@@ -52,18 +51,21 @@ fn set_name_label(namespace: &mut Value) {
     }
 }
 
-fn finalizers(namespace: &Cursor<'_>) {
-    for finalizer in namespace.field("spec.finalizers").items() {
+/// Upstream's errors have the index of a finalizer only in the `finalize` subresource.
+fn finalizers(namespace: &Cursor<'_>, indexed: bool) {
+    let list = namespace.field("spec.finalizers");
+    for item in list.items() {
+        let finalizer = if indexed { item } else { list.reading(item.value()) };
+        finalizer.must_follow(isopod_api::names::is_qualified_name);
         if !finalizer.str().contains('/')
             && ![FINALIZER_KUBERNETES, meta::FINALIZER_ORPHAN, meta::FINALIZER_FOREGROUND]
                 .contains(&finalizer.str())
         {
-            namespace.field("spec.finalizers").invalid_as(
+            finalizer.invalid_as(
                 finalizer.str(),
                 "name is neither a standard finalizer name nor is it fully qualified",
             );
         }
-        finalizer.must_follow(isopod_api::names::is_qualified_name);
     }
 }
 

@@ -110,7 +110,9 @@ fn json_object(data: Option<&Map>, key: &str, errors: &mut ErrorList) {
             errors.push(Error::invalid(&path, REDACTED, "unexpected end of JSON input"));
             return;
         }
-        Some(bytes) => serde_json::from_slice::<Map>(&bytes).err().map(|e| format!("line {}", e.line())),
+        Some(bytes) => {
+            serde_json::from_slice::<Option<Map>>(&bytes).err().map(|e| format!("line {}", e.line()))
+        }
         None => Some("not base64".to_owned()),
     };
     if let Some(why) = wrong {

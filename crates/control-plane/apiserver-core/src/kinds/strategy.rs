@@ -6,6 +6,7 @@ use isopod_api::Value;
 use isopod_api::field::ErrorList;
 
 use super::columns::Column;
+use super::gates::Gates;
 use super::meta::{self, NameRule};
 use super::shared;
 
@@ -26,6 +27,8 @@ pub struct Context<'a> {
     pub group: &'a str,
     /// Subresource written, empty for the object itself.
     pub subresource: &'a str,
+    /// The enabled feature gates.
+    pub gates: Gates,
 }
 
 #[cfg(test)]
@@ -39,6 +42,7 @@ impl Context<'static> {
         extra: &BTreeMap::new(),
         group: "",
         subresource: "",
+        gates: Gates::DEFAULT,
     };
 }
 

@@ -112,7 +112,8 @@ impl Write<'_> {
             .await?;
         let (name, mut object) = (name_of(&current.object).to_owned(), current.object.clone());
         if object["metadata"]["deletionTimestamp"].is_null() {
-            let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
+            let rules =
+                self.ctx.rules(&self.resource.facts.group, self.subresource, self.writer.config.gates);
             (stored.form.strategy.prepare_for_delete)(&mut object, &rules);
         }
         let waits = self.mark(&mut object, options);

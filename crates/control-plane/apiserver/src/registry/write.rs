@@ -150,7 +150,7 @@ impl Write<'_> {
     /// Prepares and validates a new object.
     pub fn prepare_create(&self, object: &mut Value) -> Result<(), Status> {
         let stored = &self.resource.stored;
-        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
+        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource, self.writer.config.gates);
         let strategy = stored.form.strategy;
         if self.resource.has_status() && !strategy.keep_status_on_create {
             put_or_remove(object, "status", stored.empty.get("status").cloned());
@@ -173,7 +173,7 @@ impl Write<'_> {
     pub fn prepare_update(&self, new: &mut Value, old: &Value, part: Part) -> Result<(), Status> {
         let stored = &self.resource.stored;
         let strategy = stored.form.strategy;
-        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
+        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource, self.writer.config.gates);
         let has_quantities = part != Part::Status && stored.form.definition().is_none();
         let respelt =
             has_quantities.then(|| respell_quantities(stored.form.schema.root(), old, new)).flatten();

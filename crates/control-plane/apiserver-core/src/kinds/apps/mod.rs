@@ -55,6 +55,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         group: "",
         orphan_by_default: true,
+        name: super::meta::long_name,
         validate: validate::replication_controller,
         validate_update: validate::replication_controller_update,
         ..replicas("ReplicationController")

@@ -3,6 +3,8 @@
 //! The pod template is validated as the controller will complete it: with a volume for each claim template, and with
 //! hostname and subdomain replaced. Invalid immutable fields of a stored object do not block updates.
 
+use std::collections::BTreeSet;
+
 use isopod_api::field::{ErrorList, Path};
 use isopod_api::object::child_mut;
 use isopod_api::{Map, Value, json, names};
@@ -10,13 +12,13 @@ use isopod_api::{Map, Value, json, names};
 use super::validate::{always_restarts, not_negative, selected, selector};
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
-use crate::kinds::check::{Cursor, check, check_update};
+use crate::kinds::check::{Cursor, check_gated, check_update_gated};
 use crate::kinds::pod;
 use crate::kinds::podspec::{self, claim_spec};
 use crate::kinds::shared::{int_at, list_at, str_at};
 
-pub(super) fn create(set: &Value, _: &Context<'_>) -> ErrorList {
-    check(set, |set| {
+pub(super) fn create(set: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(set, context, |set| {
         let spec = set.field("spec");
         for claim in spec.field("volumeClaimTemplates").items() {
             claim_spec(&claim.field("spec"));
@@ -36,9 +38,9 @@ const MUTABLE: [&str; 7] = [
     "minReadySeconds",
 ];
 
-pub(super) fn update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    let was_valid = check(old, |old| changeable(&old.field("spec"), true)).is_empty();
-    check_update(new, old, |new, old| {
+pub(super) fn update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    let was_valid = check_gated(old, context, |old| changeable(&old.field("spec"), true)).is_empty();
+    check_update_gated(new, old, context, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         changeable(&spec, was_valid);
         let fixed = |spec: &Cursor<'_>| {
@@ -70,26 +72,27 @@ fn changeable(spec: &Cursor<'_>, judge_pods: bool) {
     if !template.is_set() {
         return template.required("");
     }
+    let is_selector_valid = selector.is_some();
+    if !is_selector_valid {
+        spec.field("selector").invalid("");
+    }
     selected(&template, selector);
-    if judge_pods {
+    if judge_pods && is_selector_valid {
         let completed = completed(template.value(), spec.field("volumeClaimTemplates").list());
         podspec::template(&template.reading(&completed));
     }
     always_restarts(&template, "StatefulSet");
 }
 
-/// The template as the StatefulSet's pods receive it, keeping the original field paths.
+/// The template as the StatefulSet's pods receive it, with the volumes of the claims first.
 fn completed(template: &Value, claims: &[Value]) -> Value {
     let mut template = template.clone();
-    let mut volumes = list_at(&template, "spec.volumes").to_vec();
-    for claim in claims {
-        let name = str_at(claim, "metadata.name");
-        let volume = json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-        match volumes.iter_mut().find(|volume| str_at(volume, "name") == name) {
-            Some(hidden) => *hidden = volume,
-            None => volumes.push(volume),
-        }
-    }
+    let names: BTreeSet<&str> = claims.iter().map(|claim| str_at(claim, "metadata.name")).collect();
+    let claimed =
+        names.iter().map(|name| json!({"name": *name, "persistentVolumeClaim": {"claimName": *name}}));
+    let own =
+        list_at(&template, "spec.volumes").iter().filter(|volume| !names.contains(str_at(volume, "name")));
+    let volumes: Vec<Value> = claimed.chain(own.cloned()).collect();
     let spec = child_mut(&mut template, "spec");
     spec.remove("hostname");
     spec.remove("subdomain");
@@ -170,7 +173,7 @@ mod tests {
             (json!({"template": {"spec": {"hostname": "a.b", "subdomain": "a.b"}}}), vec![]),
             (
                 json!({"template": {"spec": {"volumes": nameless}}}),
-                vec!["spec.template.spec.volumes[1].name: Required value"],
+                vec!["spec.template.spec.volumes[2].name: Required value"],
             ),
             (json!({"volumeClaimTemplates": null}), vec![VOLUME_NOT_FOUND]),
             (

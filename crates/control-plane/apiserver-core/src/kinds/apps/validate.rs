@@ -1,20 +1,20 @@
 //! Validation of workloads, worded as upstream's `pkg/apis/apps/validation`.
 
+use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::selector::LabelSelector;
-use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
-use crate::kinds::check::{Cursor, check, check_update};
+use crate::kinds::check::{Cursor, check, check_gated, check_update, check_update_gated};
 use crate::kinds::podspec::{self, label_selector};
 use crate::kinds::shared::text_map;
 
 /// Runs a rule over `spec`.
 macro_rules! of_spec {
     ($name:ident, $rule:expr) => {
-        pub(super) fn $name(object: &Value, _: &Context<'_>) -> ErrorList {
-            check(object, |object| $rule(&object.field("spec")))
+        pub(super) fn $name(object: &Value, context: &Context<'_>) -> ErrorList {
+            check_gated(object, context, |object| $rule(&object.field("spec")))
         }
     };
 }
@@ -26,8 +26,8 @@ of_spec!(daemon_set, daemon_set_spec);
 /// Runs a rule over the new `spec`, and checks that the selector is unchanged.
 macro_rules! of_spec_update {
     ($name:ident, $rule:expr) => {
-        pub(super) fn $name(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-            check_update(new, old, |new, old| {
+        pub(super) fn $name(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+            check_update_gated(new, old, context, |new, old| {
                 $rule(&new.field("spec"));
                 new.field("spec.selector").unchanged(&old.field("spec.selector"));
             })
@@ -75,34 +75,19 @@ pub(super) fn always_restarts(template: &Cursor<'_>, kind: &str) {
     }
 }
 
-/// The selector must be present, valid and not empty.
+/// The selector must be present, valid and not empty. `None` if it is invalid.
 pub(super) fn selector(spec: &Cursor<'_>, kind: &str) -> Option<LabelSelector> {
     let selector = spec.field("selector");
     if !selector.is_set() {
         selector.required("");
         return Some(LabelSelector::nothing());
     }
-    label_selector(&selector);
-    match LabelSelector::from_value(selector.value()) {
-        Ok(parsed) if has_label_values(&selector) => {
-            if parsed.is_everything() {
-                selector.invalid(format!("empty selector is invalid for {kind}"));
-            }
-            Some(parsed)
-        }
-        _ => {
-            selector.invalid("invalid label selector");
-            None
-        }
+    let is_valid = selector.passes(|| label_selector(&selector));
+    let parsed = LabelSelector::from_value(selector.value()).ok().filter(|_| is_valid)?;
+    if parsed.is_everything() {
+        selector.invalid(format!("empty selector is invalid for {kind}"));
     }
-}
-
-/// Whether all values of a selector are valid label values.
-fn has_label_values(selector: &Cursor<'_>) -> bool {
-    let is_value = |value: &Cursor<'_>| names::is_label_value(value.str()).is_empty();
-    let expressions = selector.field("matchExpressions");
-    let mut listed = expressions.items().flat_map(|requirement| requirement.field("values").items());
-    selector.field("matchLabels").entries().all(|(_, value)| is_value(&value)) && listed.all(|v| is_value(&v))
+    Some(parsed)
 }
 
 pub(super) fn not_negative(spec: &Cursor<'_>, fields: &[&'static str]) {
@@ -111,8 +96,7 @@ pub(super) fn not_negative(spec: &Cursor<'_>, fields: &[&'static str]) {
 
 fn deployment_spec(spec: &Cursor<'_>) {
     not_negative(spec, &["replicas"]);
-    let selector = selector(spec, "deployment");
-    template(spec, selector, "ReplicaSet");
+    replica_template(spec);
     deployment_strategy(&spec.field("strategy"));
     not_negative(spec, &["minReadySeconds", "revisionHistoryLimit"]);
     let deadline = spec.field("progressDeadlineSeconds");
@@ -139,7 +123,6 @@ fn deployment_strategy(strategy: &Cursor<'_>) {
             }
             at_most_all(&unavailable);
         }
-        "" => strategy.field("type").required(""),
         _ => {
             let supported = &["Recreate", "RollingUpdate"];
             strategy.report(Error::not_supported(&strategy.path(), strategy.value().clone(), supported));
@@ -149,8 +132,15 @@ fn deployment_strategy(strategy: &Cursor<'_>) {
 
 fn replica_set_spec(spec: &Cursor<'_>) {
     not_negative(spec, &["replicas", "minReadySeconds"]);
-    let selector = selector(spec, "deployment");
-    template(spec, selector, "ReplicaSet");
+    replica_template(spec);
+}
+
+/// Validates the selector and, if that is valid, the template of a Deployment or ReplicaSet.
+fn replica_template(spec: &Cursor<'_>) {
+    match selector(spec, "deployment") {
+        Some(selector) => template(spec, Some(selector), "ReplicaSet"),
+        None => spec.field("selector").invalid("invalid label selector"),
+    }
 }
 
 fn controller_spec(spec: &Cursor<'_>) {
@@ -163,12 +153,19 @@ fn controller_spec(spec: &Cursor<'_>) {
 }
 
 fn daemon_set_spec(spec: &Cursor<'_>) {
-    let selector = selector(spec, "daemonset");
+    // An absent selector is reported as one that matches nothing.
+    let selector = if spec.field("selector").is_set() {
+        selector(spec, "daemonset")
+    } else {
+        Some(LabelSelector::nothing())
+    };
     template(spec, selector, "DaemonSet");
     not_negative(spec, &["minReadySeconds", "revisionHistoryLimit"]);
     let strategy = spec.field("updateStrategy");
-    let kind = strategy.field("type");
-    kind.needs_one_of(&["RollingUpdate", "OnDelete"]);
+    let (kind, supported) = (strategy.field("type"), ["RollingUpdate", "OnDelete"]);
+    if !supported.contains(&kind.str()) {
+        strategy.report(Error::not_supported(&strategy.path(), strategy.value().clone(), &supported));
+    }
     if kind.str() != "RollingUpdate" {
         return;
     }
@@ -207,7 +204,7 @@ fn status(new: &Value, old: &Value, counts: Counts) -> ErrorList {
         let (collisions, before) = (status.field("collisionCount"), old.field("status.collisionCount"));
         collisions.not_negative();
         if before.int().is_some_and(|b| collisions.int().unwrap_or(0) < b) {
-            collisions.invalid("cannot be decremented");
+            collisions.invalid_as(collisions.int().unwrap_or(0), "cannot be decremented");
         }
     })
 }

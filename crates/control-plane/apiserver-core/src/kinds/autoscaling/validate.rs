@@ -12,13 +12,13 @@ const STABILIZATION_SECONDS_MAX: i64 = 3600;
 /// Maximum period of a scaling policy, in seconds.
 const PERIOD_SECONDS_MAX: i64 = 1800;
 
-/// Types of metrics and the fields that hold them.
-const SOURCES: &[(&str, &str)] = &[
-    ("ContainerResource", "containerResource"),
-    ("External", "external"),
+/// Types of metrics and the fields that hold them. Of several that are set, the first is validated.
+const SOURCES: [(&str, &str); 5] = [
     ("Object", "object"),
+    ("External", "external"),
     ("Pods", "pods"),
     ("Resource", "resource"),
+    ("ContainerResource", "containerResource"),
 ];
 
 /// References whose `apiVersion` is not validated, because the stored object already has them.
@@ -79,7 +79,15 @@ fn all(object: &Value, accepted: Grandfathered) -> ErrorList {
         if !accepted.target {
             api_version(&target, target.field("kind").str() == "ReplicationController");
         }
-        spec.field("metrics").items().for_each(|m| metric(&m, accepted));
+        let metrics = spec.field("metrics");
+        metrics.items().for_each(|m| metric(&m, accepted));
+        if min.int() == Some(0)
+            && !metrics.list().iter().any(|m| m["type"] == "Object" || m["type"] == "External")
+        {
+            metrics.forbidden(
+                "must specify at least one Object or External metric to support scaling to zero replicas",
+            );
+        }
         for direction in ["scaleUp", "scaleDown"] {
             let rules = spec.field("behavior").field(direction);
             if rules.is_set() {
@@ -108,16 +116,20 @@ fn metric(metric: &Cursor<'_>, accepted: Grandfathered) {
     let kind = metric.field("type");
     if kind.is_empty() {
         kind.required("must specify a metric source type");
-    } else {
-        kind.one_of(&SOURCES.iter().map(|(kind, _)| *kind).collect::<Vec<_>>());
+    }
+    kind.always_one_of(&["ContainerResource", "External", "Object", "Pods", "Resource"]);
+    let present = || SOURCES.into_iter().filter(|(_, field)| metric.field(field).is_set());
+    if let Some((name, field)) = present().next() {
+        metric_source(&metric.field(field), name, accepted);
     }
     for (name, field) in SOURCES {
         let source = metric.field(field);
-        match (*name == kind.str(), source.is_set()) {
+        match (name == kind.str(), source.is_set()) {
             (true, false) => source.required("must populate information for the given metric source"),
-            (false, true) => source.forbidden("must populate the given metric source only"),
-            (true, true) => metric_source(&source, name, accepted),
-            (false, false) => {}
+            (false, true) if present().count() > 1 => {
+                source.forbidden("must populate the given metric source only")
+            }
+            _ => {}
         }
     }
 }
@@ -190,8 +202,9 @@ fn metric_target(target: &Cursor<'_>) {
     let kind = target.field("type");
     if kind.is_empty() {
         kind.required("must specify a metric target type");
-    } else if !matches!(kind.str(), "Utilization" | "Value" | "AverageValue") {
-        kind.invalid("must be either Utilization, Value, or AverageValue");
+    }
+    if !matches!(kind.str(), "Utilization" | "Value" | "AverageValue") {
+        kind.invalid_as(kind.str(), "must be either Utilization, Value, or AverageValue");
     }
     for amount in ["value", "averageValue"].map(|field| target.field(field)) {
         if amount.quantity().is_some_and(|q| q.signum() != 1) {
@@ -218,7 +231,7 @@ fn scaling_rules(rules: &Cursor<'_>) {
         rules.field("policies").required("must specify at least one Policy");
     }
     for policy in rules.field("policies").items() {
-        policy.field("type").needs_one_of(&["Percent", "Pods"]);
+        policy.field("type").always_one_of(&["Percent", "Pods"]);
         for number in ["value", "periodSeconds"].map(|field| policy.field(field)) {
             if number.int().unwrap_or(0) <= 0 {
                 number.invalid_as(number.int().unwrap_or(0), "must be greater than zero");
@@ -244,17 +257,17 @@ mod tests {
     #[test]
     fn invalid_hpas_are_refused_with_field_paths() {
         let object = json!({"spec": {"minReplicas": 3, "maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment"},
-            "metrics": [{"type": "Resource"}, {"type": "Pods", "pods": {"target": {"type": "X"}}, "object": {}}]}});
+            "metrics": [{"type": "Resource"}, {"type": "Pods", "pods": {"target": {"type": "X"}}, "resource": {}}]}});
         assert_eq!(
             texts(&autoscaler(&object, &Context::TEST)),
             [
                 "spec.maxReplicas: Invalid value: 2: must be greater than or equal to `minReplicas`",
                 "spec.scaleTargetRef.name: Required value",
                 "spec.metrics[0].resource: Required value: must populate information for the given metric source",
-                "spec.metrics[1].object: Forbidden: must populate the given metric source only",
                 "spec.metrics[1].pods.target.type: Invalid value: \"X\": must be either Utilization, Value, or AverageValue",
                 "spec.metrics[1].pods.target.averageValue: Required value: must specify a positive target averageValue",
                 "spec.metrics[1].pods.metric.name: Required value: must specify a metric name",
+                "spec.metrics[1].resource: Forbidden: must populate the given metric source only",
             ]
         );
     }

@@ -17,7 +17,7 @@ pub(super) fn failure_policy(spec: &Cursor<'_>) {
     if !policy.is_set() {
         return;
     }
-    if spec.field("template.spec.restartPolicy").str() != "Never" {
+    if spec.field("template.spec.restartPolicy").str() == "OnFailure" {
         let at = spec.field("template.spec.restartPolicy");
         at.invalid("only \"Never\" is supported when podFailurePolicy is specified");
     }
@@ -25,14 +25,18 @@ pub(super) fn failure_policy(spec: &Cursor<'_>) {
     rules.at_most(RULES_MAX);
     for rule in rules.items() {
         let action = rule.field("action");
-        action.needs_one_of(&["Count", "FailIndex", "FailJob", "Ignore"]);
+        needs_listed(&action, &["Count", "FailIndex", "FailJob", "Ignore"]);
         if action.str() == "FailIndex" && !spec.field("backoffLimitPerIndex").is_set() {
             action.invalid("requires the backoffLimitPerIndex to be set");
         }
         let (codes, conditions) = (rule.field("onExitCodes"), rule.field("onPodConditions"));
         match (codes.is_set(), !conditions.is_empty()) {
-            (true, true) => rule.invalid("specifying both OnExitCodes and OnPodConditions is not supported"),
-            (false, false) => rule.invalid("specifying one of OnExitCodes and OnPodConditions is required"),
+            (true, true) => {
+                rule.invalid_unshown("specifying both OnExitCodes and OnPodConditions is not supported")
+            }
+            (false, false) => {
+                rule.invalid_unshown("specifying one of OnExitCodes and OnPodConditions is required")
+            }
             _ => {}
         }
         if codes.is_set() {
@@ -41,15 +45,24 @@ pub(super) fn failure_policy(spec: &Cursor<'_>) {
         conditions.at_most(RULES_MAX);
         for condition in conditions.items() {
             condition.field("type").must_follow(names::is_qualified_name);
-            condition.field("status").needs_one_of(&["False", "True", "Unknown"]);
+            needs_listed(&condition.field("status"), &["False", "True", "Unknown"]);
         }
+    }
+}
+
+/// Requires a supported value, and lists them also if it is missing.
+fn needs_listed(text: &Cursor<'_>, supported: &[&str]) {
+    if text.is_empty() {
+        text.required(&format!("valid values: [\"{}\"]", supported.join("\" \"")));
+    } else {
+        text.one_of(supported);
     }
 }
 
 fn exit_codes(codes: &Cursor<'_>, spec: &Cursor<'_>) {
     let (operator, values, container) =
         (codes.field("operator"), codes.field("values"), codes.field("containerName"));
-    operator.needs_one_of(&["In", "NotIn"]);
+    needs_listed(&operator, &["In", "NotIn"]);
     if values.is_empty() {
         values.invalid("at least one value is required");
     }
@@ -83,7 +96,7 @@ pub(super) fn success_policy(spec: &Cursor<'_>) {
         return;
     }
     if spec.field("completionMode").str() != "Indexed" {
-        policy.invalid("requires indexed completion mode");
+        return policy.invalid("requires indexed completion mode");
     }
     let rules = policy.field("rules");
     if rules.is_empty() {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use isopod_api::Value;
-use isopod_api::field::{Error, ErrorKind, ErrorList};
+use isopod_api::field::ErrorList;
 use jiff::Timestamp;
 
 use super::indexes;
@@ -67,9 +67,7 @@ impl Change<'_> {
     }
 
     fn wrong_conditions(&self, detail: impl Into<String>) {
-        let conditions = self.now.field("conditions");
-        let path = conditions.path();
-        conditions.report(Error { kind: ErrorKind::Invalid, path, value: None, detail: detail.into() });
+        self.now.field("conditions").invalid_unshown(detail);
     }
 
     fn uncounted(&self) {

@@ -8,7 +8,8 @@ use super::policies::{failure_policy, success_policy};
 use super::schedule;
 use crate::kinds::Context;
 use crate::kinds::bounds::domain_prefixed_path;
-use crate::kinds::check::{Cursor, IMMUTABLE, check, check_update};
+use crate::kinds::check::{Cursor, IMMUTABLE, check_gated, check_update_gated};
+use crate::kinds::gates::Gate;
 use crate::kinds::podspec::{self, label_selector};
 use crate::kinds::shared::{bool_at, int_at, list_at, text_map};
 
@@ -24,8 +25,8 @@ const CRON_NAME_BYTES_MAX: usize = 52;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
-pub(super) fn job(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |job| {
+pub(super) fn job(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |job| {
         generated_selector(&job);
         job_with_selector(&job.field("spec"));
         indexed_names(&job);
@@ -47,7 +48,7 @@ fn indexed_names(job: &Cursor<'_>) {
 
 /// Without `manualSelector`, the labels and selector must be those generated from the Job's UID.
 fn generated_selector(job: &Cursor<'_>) {
-    if job.field("spec.manualSelector").is_true() {
+    if job.field("spec.manualSelector").is_true() || !job.field("spec.selector").is_set() {
         return;
     }
     let (uid, name) = (job.field("metadata.uid"), job.field("metadata.name").str());
@@ -70,9 +71,7 @@ fn generated_selector(job: &Cursor<'_>) {
     let selector = job.field("spec.selector");
     let generated =
         std::collections::BTreeMap::from(generated.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    if selector.is_set()
-        && LabelSelector::from_value(selector.value()).is_ok_and(|parsed| !parsed.matches(&generated))
-    {
+    if LabelSelector::from_value(selector.value()).is_ok_and(|parsed| !parsed.matches(&generated)) {
         selector.invalid("`selector` not auto-generated");
     }
 }
@@ -81,13 +80,12 @@ fn job_with_selector(spec: &Cursor<'_>) {
     job_spec(spec);
     let selector = spec.field("selector");
     if !selector.is_set() {
-        return selector.required("");
+        selector.required("");
     }
-    label_selector(&selector);
+    let is_valid = selector.passes(|| label_selector(&selector));
     let labels = spec.field("template.metadata.labels");
-    if let Ok(parsed) = LabelSelector::from_value(selector.value())
-        && !parsed.matches(&text_map(labels.value()))
-    {
+    let matches = |parsed: LabelSelector| parsed.matches(&text_map(labels.value()));
+    if is_valid && !(selector.is_set() && LabelSelector::from_value(selector.value()).is_ok_and(matches)) {
         labels.invalid("`selector` does not match template `labels`");
     }
 }
@@ -105,7 +103,7 @@ fn job_spec(spec: &Cursor<'_>) {
         spec.field(field).not_negative();
     }
     let (mode, per_index) = (spec.field("completionMode"), spec.field("backoffLimitPerIndex"));
-    mode.one_of(&["Indexed", "NonIndexed"]);
+    mode.one_of(&["NonIndexed", "Indexed"]);
     if mode.str() == "Indexed" {
         if !spec.field("completions").is_set() {
             spec.field("completions").required("when completion mode is Indexed");
@@ -117,7 +115,7 @@ fn job_spec(spec: &Cursor<'_>) {
                 .invalid(format!("must be less than or equal to {max} when completion mode is Indexed"));
         }
         failed_indexes(spec);
-    } else {
+    } else if !mode.is_set() || mode.str() == "NonIndexed" {
         for field in [&per_index, &spec.field("maxFailedIndexes")].into_iter().filter(|field| field.is_set())
         {
             field.invalid("requires indexed completion mode");
@@ -132,7 +130,9 @@ fn job_spec(spec: &Cursor<'_>) {
         &["Failed", "TerminatingOrFailed"]
     };
     spec.field("podReplacementPolicy").one_of(replacements);
-    spec.field("managedBy").follows_if_set(domain_prefixed_path);
+    if spec.field("managedBy").is_set() {
+        domain_prefixed_path(&spec.field("managedBy"));
+    }
     spec.field("managedBy").at_most_bytes(63);
     failure_policy(spec);
     success_policy(spec);
@@ -170,13 +170,9 @@ fn failed_indexes(spec: &Cursor<'_>) {
     }
 }
 
-pub(super) fn job_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    let mut errors = check(new, |job| {
-        generated_selector(&job);
-        job_with_selector(&job.field("spec"));
-        indexed_names(&job);
-    });
-    errors.extend(check_update(new, old, |new, old| {
+pub(super) fn job_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    let mut errors = job(new, context);
+    errors.extend(check_update_gated(new, old, context, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         completions(&spec, &before);
         spec.field("selector").unchanged(&before.field("selector"));
@@ -215,6 +211,7 @@ fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
         && int_at(old.value(), "status.active") == 0
         && (!old.field("status.startTime").is_set()
             || list_at(old.value(), "status.conditions").iter().any(is_stopped));
+    let can_resize = is_idle && new.is_on(Gate::MutablePodResourcesForSuspendedJobs);
     let mut masked = template.value().clone();
     if is_idle {
         for field in ["labels", "annotations"] {
@@ -224,6 +221,8 @@ fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
             take(&mut masked["spec"], &before.value()["spec"], field);
         }
         take_node_affinity(&mut masked["spec"], &before.value()["spec"]);
+    }
+    if can_resize {
         for list in ["containers", "initContainers"] {
             let olds = before.value()["spec"][list].as_array().cloned().unwrap_or_default();
             let news = masked["spec"].get_mut(list).and_then(Value::as_array_mut);
@@ -231,7 +230,7 @@ fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
         }
     }
     if masked != *before.value() {
-        let changed = if is_idle { template.field("spec") } else { template };
+        let changed = if can_resize { template.field("spec") } else { template };
         changed.invalid(IMMUTABLE);
     }
 }
@@ -255,8 +254,8 @@ fn take(to: &mut Value, from: &Value, key: &str) {
     };
 }
 
-pub(super) fn cron_job(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |object| {
+pub(super) fn cron_job(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |object| {
         let name = object.field("metadata.name");
         if name.str().len() > CRON_NAME_BYTES_MAX {
             name.invalid(format!("must be no more than {CRON_NAME_BYTES_MAX} characters"));
@@ -266,8 +265,8 @@ pub(super) fn cron_job(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 /// Names that are too long, and time zones in schedules, are accepted if they are already stored.
-pub(super) fn cron_job_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    check_update(new, old, |new, old| cron_spec(&new.field("spec"), Some(&old.field("spec"))))
+pub(super) fn cron_job_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    check_update_gated(new, old, context, |new, old| cron_spec(&new.field("spec"), Some(&old.field("spec"))))
 }
 
 fn cron_spec(spec: &Cursor<'_>, old: Option<&Cursor<'_>>) {
@@ -279,7 +278,8 @@ fn cron_spec(spec: &Cursor<'_>, old: Option<&Cursor<'_>>) {
             when.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead");
         } else if zoned && spec.field("timeZone").is_set() {
             when.invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule");
-        } else if let Some(fault) = schedule::fault(without_zone(when.str())) {
+        }
+        if let Some(fault) = schedule::fault(without_zone(when.str())) {
             when.invalid(fault);
         }
     }
@@ -327,7 +327,7 @@ fn is_zone(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::check::texts;
+    use crate::kinds::check::{check, texts};
     use isopod_api::json;
 
     const CONTEXT: Context<'_> = Context::TEST;

@@ -68,13 +68,9 @@ fn slice_warnings(slice: &Value, old: Option<&Value>) -> Vec<String> {
             old.is_none().then(|| "spec.addressType: FQDN endpoints are deprecated".to_owned()),
         );
     }
-    // Only a stored address can be unusual, and the controllers write none.
+    // The controllers write no unusual addresses.
     let manager = slice["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"].as_str();
-    if old.is_none()
-        || matches!(
-            manager,
-            Some("endpointslice-controller.k8s.io" | "endpointslicemirroring-controller.k8s.io")
-        )
+    if matches!(manager, Some("endpointslice-controller.k8s.io" | "endpointslicemirroring-controller.k8s.io"))
     {
         return Vec::new();
     }

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
-use isopod_api::{Value, names};
+use isopod_api::{Value, ip, names};
 
 use crate::kinds::Context;
-use crate::kinds::bounds::reachable_ip;
-use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::ip::{canonical_ip, ip_address};
+use crate::kinds::check::{Cursor, check_gated, check_update};
+use crate::kinds::ip::{canonical_ip, legacy_ip, reachable_ip};
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
@@ -16,15 +15,17 @@ const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
-pub(super) fn endpoints(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |endpoints| {
+pub(super) fn endpoints(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |endpoints| {
         for subset in endpoints.field("subsets").items() {
             let lists = ["addresses", "notReadyAddresses"].map(|list| subset.field(list));
             if lists.iter().all(|list| list.is_empty()) {
                 subset.required("must specify `addresses` or `notReadyAddresses`");
             }
             for address in lists.iter().flat_map(|list| list.items()) {
-                address.field("ip").must_follow(reachable_ip);
+                let ip = address.field("ip");
+                ip.must_follow(legacy_ip(&ip));
+                ip.must_follow(reachable_ip);
                 address.field("hostname").follows(names::is_dns1123_label);
                 address.field("nodeName").follows_if_set(names::is_dns1123_subdomain);
             }
@@ -46,8 +47,8 @@ pub(super) fn endpoints(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |slice| {
+pub(super) fn slice(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |slice| {
         let kind = slice.field("addressType");
         kind.needs_one_of(&["FQDN", "IPv4", "IPv6"]);
         let endpoints = slice.field("endpoints");
@@ -67,14 +68,15 @@ fn one_endpoint(endpoint: &Cursor<'_>, kind: &str) {
         _ => {}
     }
     for address in addresses.items() {
-        let format = if kind == "IPv6" { canonical_ip } else { ip_address };
+        let format = if kind == "IPv6" { canonical_ip } else { legacy_ip(endpoint) };
         match kind {
-            "FQDN" => address.needs(domain_name),
-            "IPv4" | "IPv6" if !format(address.str()).is_empty() => address.must_follow(format),
-            "IPv4" | "IPv6" if address.str().contains(':') == (kind == "IPv6") => {
-                address.must_follow(reachable_ip)
+            "FQDN" => domain_name(&address),
+            "IPv4" | "IPv6" if address.passes(|| address.must_follow(format)) => {
+                if ip::is_ipv6(address.str()) != (kind == "IPv6") {
+                    addresses.invalid_as(address.str(), format!("must be an {kind} address"));
+                }
+                address.must_follow(reachable_ip);
             }
-            "IPv4" | "IPv6" => addresses.invalid_as(address.str(), format!("must be an {kind} address")),
             _ => {}
         }
     }
@@ -85,15 +87,18 @@ fn one_endpoint(endpoint: &Cursor<'_>, kind: &str) {
 }
 
 /// A fully qualified domain name, with or without the final dot.
-fn domain_name(text: &str) -> Vec<String> {
-    let name = text.strip_suffix('.').unwrap_or(text);
+fn domain_name(at: &Cursor<'_>) {
+    if !at.needs_text() {
+        return;
+    }
+    let name = at.str().strip_suffix('.').unwrap_or(at.str());
     let faults = names::is_dns1123_subdomain(name);
     if !faults.is_empty() {
-        faults
-    } else if name.contains('.') {
-        name.split('.').flat_map(names::is_dns1123_label).collect()
-    } else {
-        vec!["should be a domain with at least two segments separated by dots".to_owned()]
+        at.invalid_as(name, faults.join(","));
+    } else if !name.contains('.') {
+        at.invalid_as(name, "should be a domain with at least two segments separated by dots");
+    } else if let Some(label) = name.split('.').find(|label| label.len() > names::DNS1123_LABEL_MAX) {
+        at.invalid_as(label, names::max_len_error(names::DNS1123_LABEL_MAX));
     }
 }
 
@@ -180,11 +185,11 @@ mod tests {
                 "subsets[1]: Required value: must specify `addresses` or `notReadyAddresses`",
             ]
         );
-        let object = json!({"addressType": "IPv4", "endpoints": [{"addresses": ["::1"]}, {"addresses": []}], "ports": [{"protocol": "TCP"}, {"name": "", "protocol": "TCP"}]});
+        let object = json!({"addressType": "IPv4", "endpoints": [{"addresses": ["fd00::1"]}, {"addresses": []}], "ports": [{"protocol": "TCP"}, {"name": "", "protocol": "TCP"}]});
         assert_eq!(
             texts(&slice(&object, &context)),
             [
-                "endpoints[0].addresses: Invalid value: \"::1\": must be an IPv4 address",
+                "endpoints[0].addresses: Invalid value: \"fd00::1\": must be an IPv4 address",
                 "endpoints[1].addresses: Required value: must contain at least 1 address",
                 "ports[1].name: Duplicate value: \"\"",
             ]

@@ -70,7 +70,12 @@ pub(super) fn update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorLi
             series(&new);
         }
         for field in IMMUTABLE {
-            new.field(field).unchanged(&old.field(field));
+            let (now, was) = (new.field(field), old.field(field));
+            if was.value().is_string() && !field.contains("Time") {
+                now.text_unchanged(&was);
+            } else {
+                now.unchanged(&was);
+            }
         }
         if new.field(REPORTER.0).str() != old.field(REPORTER.0).str() {
             let fault = new.field(REPORTER.0).value().clone();

@@ -28,7 +28,14 @@ pub(super) fn flow_schema(object: &Value, _: &Context<'_>) -> ErrorList {
             }
             _ => {}
         }
-        spec.field("distinguisherMethod.type").one_of(&["ByNamespace", "ByUser"]);
+        let (method, methods) = (spec.field("distinguisherMethod"), ["ByNamespace", "ByUser"]);
+        if method.is_set() && !methods.contains(&method.field("type").str()) {
+            method.report(Error::not_supported(
+                &method.field("type").path(),
+                method.value().clone(),
+                &methods,
+            ));
+        }
         let level = spec.field("priorityLevelConfiguration.name");
         if level.is_empty() {
             level.required("must reference a priority level");
@@ -74,7 +81,7 @@ pub(super) fn status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
 fn subject(subject: &Cursor<'_>) {
     let (kind, known) = (subject.field("kind"), ["Group", "ServiceAccount", "User"]);
     if !known.contains(&kind.str()) {
-        return require_supported(&kind, &known);
+        return kind.always_one_of(&known);
     }
     for (name, field) in [("Group", "group"), ("ServiceAccount", "serviceAccount"), ("User", "user")] {
         let value = subject.field(field);
@@ -97,13 +104,6 @@ fn subject(subject: &Cursor<'_>) {
             }
             (false, false) => {}
         }
-    }
-}
-
-/// The string must be a supported value, even if it is absent.
-fn require_supported(text: &Cursor<'_>, known: &[&str]) {
-    if !known.contains(&text.str()) {
-        text.report(Error::not_supported(&text.path(), text.str(), known));
     }
 }
 
@@ -216,7 +216,7 @@ pub(super) fn priority_level(object: &Value, _: &Context<'_>) -> ErrorList {
                     limited.required("must not be empty when type is Limited");
                 }
             }
-            _ => require_supported(&kind, &["Exempt", "Limited"]),
+            _ => kind.always_one_of(&["Exempt", "Limited"]),
         }
     })
 }
@@ -246,7 +246,7 @@ fn limited_level(limited: &Cursor<'_>) {
             queuing.required("must not be empty if limited.limitResponse.type is Limited");
         }
         "Queue" => queues(&queuing),
-        _ => require_supported(&kind, &["Queue", "Reject"]),
+        _ => kind.always_one_of(&["Queue", "Reject"]),
     }
 }
 

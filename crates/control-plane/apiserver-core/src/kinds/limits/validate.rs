@@ -89,8 +89,8 @@ fn compatible(list: &Cursor<'_>, scopes: &[&str], hard: &Cursor<'_>) {
 
 fn scopes(spec: &Cursor<'_>) {
     let scopes = spec.field("scopes");
-    for scope in scopes.texts().filter(|scope| !SCOPES.contains(scope)) {
-        scopes.invalid_as(scope, "unsupported scope");
+    if scopes.texts().any(|scope| !SCOPES.contains(&scope)) {
+        scopes.invalid("unsupported scope");
     }
     compatible(&scopes, &scopes.texts().collect::<Vec<_>>(), &spec.field("hard"));
     let expressions = spec.field("scopeSelector.matchExpressions");
@@ -116,7 +116,9 @@ fn scopes(spec: &Cursor<'_>) {
             "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
             _ => operator.invalid("not a valid selector operator"),
         }
-        if !matches!(scope.str(), "PriorityClass" | "VolumeAttributesClass") && operator.str() != "Exists" {
+        let takes_no_values = SCOPES.contains(&scope.str())
+            && !matches!(scope.str(), "PriorityClass" | "VolumeAttributesClass");
+        if takes_no_values && operator.str() != "Exists" {
             operator.invalid("must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity");
         }
     }
@@ -148,8 +150,8 @@ pub(super) fn limit_range(object: &Value, _: &Context<'_>) -> ErrorList {
         let mut seen = BTreeSet::new();
         for limit in range.field("spec.limits").items() {
             let kind = limit.field("type");
-            kind.must_follow(names::is_qualified_name);
-            if !kind.str().contains('/')
+            if kind.passes(|| kind.must_follow(names::is_qualified_name))
+                && !kind.str().contains('/')
                 && !matches!(kind.str(), "Pod" | "Container" | "PersistentVolumeClaim")
             {
                 kind.invalid("must be a standard limit type or fully qualified");
@@ -168,8 +170,9 @@ fn one_limit(limit: &Cursor<'_>, kind: &str) {
             }
         }
     }
+    let is_ignored = |field: &str| kind == "Pod" && field.starts_with("default");
     let bound = |field: &'static str, name: &str| -> Option<Quantity> {
-        limit.value().get(field)?.get(name)?.as_str()?.parse().ok()
+        limit.value().get(field).filter(|_| !is_ignored(field))?.get(name)?.as_str()?.parse().ok()
     };
     if kind == "PersistentVolumeClaim"
         && bound("min", "storage").is_none()
@@ -180,14 +183,13 @@ fn one_limit(limit: &Cursor<'_>, kind: &str) {
             .required("either minimum or maximum storage value is required, but neither was provided");
     }
     let fields = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
-    for field in fields {
+    for field in fields.into_iter().filter(|field| !is_ignored(field)) {
         for (name, amount) in limit.field(field).entries() {
             if matches!(kind, "Pod" | "Container") {
                 container_resource_name(name, &amount);
             } else {
                 known_resource(name, &amount);
             }
-            resource_quantity(name, &amount);
         }
     }
     for (name, request) in limit.field("defaultRequest").entries().filter(|(name, _)| !overcommitted(name)) {
@@ -216,7 +218,8 @@ fn one_limit(limit: &Cursor<'_>, kind: &str) {
             if let (Some(l), Some(h)) = (bound(low, name), bound(high, name))
                 && l > h
             {
-                let shown = if blamed == low { l } else { h };
+                // For a default, upstream shows the bound that it violates.
+                let shown = if (blamed == low) == (blamed != "default") { l } else { h };
                 let detail = format!(
                     "{} value {l} is greater than {} value {h}",
                     words(low),

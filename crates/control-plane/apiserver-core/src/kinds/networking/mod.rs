@@ -7,7 +7,7 @@ use isopod_api::Value;
 use isopod_api::field::Path;
 
 use super::Strategy;
-use super::ip::{cidr_warning, list_warnings};
+use super::ip::{cidr_warnings, list_warnings};
 use super::shared::{annotation, at, keep_metadata, list_at, str_at};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
@@ -30,8 +30,8 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..networking("IngressClass", true)
     },
     &Strategy {
-        validate: validate::network_policy,
-        validate_update: |new, _, context| validate::network_policy(new, context),
+        validate: |policy, context| validate::network_policy(policy, &Value::Null, context),
+        validate_update: validate::network_policy,
         warnings: |policy, _| policy_warnings(policy),
         columns: columns::NETWORK_POLICY,
         row: columns::network_policy,
@@ -81,8 +81,8 @@ fn policy_warnings(policy: &Value) -> Vec<String> {
         for (i, rule) in list_at(policy, rules).iter().enumerate() {
             for (j, peer) in list_at(rule, peers).iter().enumerate() {
                 let block = Path::new(rules).index(i).child(peers).index(j).child("ipBlock");
-                warnings.extend(cidr_warning(&block.child("cidr"), str_at(peer, "ipBlock.cidr")));
-                warnings.extend(list_warnings(peer, "ipBlock.except", &block.child("except"), cidr_warning));
+                warnings.extend(cidr_warnings(&block.child("cidr"), str_at(peer, "ipBlock.cidr")));
+                warnings.extend(list_warnings(peer, "ipBlock.except", &block.child("except"), cidr_warnings));
             }
         }
     }

@@ -1,19 +1,20 @@
 //! Validation of Ingresses, IngressClasses, NetworkPolicies, IPAddresses and ServiceCIDRs.
 
-use isopod_api::field::{Error, ErrorList};
-use isopod_api::{Value, names};
+use isopod_api::field::ErrorList;
+use isopod_api::{Value, ip, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::domain_prefixed_path;
-use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::ip::{canonical_ip, cidr};
+use crate::kinds::check::{Cursor, check, check_gated, check_update};
+use crate::kinds::ip::{canonical_cidr, canonical_ip, legacy_cidr, repeats_a_family};
 use crate::kinds::podspec::{label_selector, port_or_name};
-use crate::kinds::service::load_balancer_ingress;
+use crate::kinds::service::{load_balancer_ingress, name_rule};
+use crate::kinds::shared::list_at;
 
 pub(super) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
-pub(super) fn ingress(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |ingress| {
+pub(super) fn ingress(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |ingress| {
         ingress_spec(&ingress.field("spec"));
         let annotation = ingress.field("metadata.annotations").entry(CLASS_ANNOTATION);
         let class = ingress.field("spec.ingressClassName");
@@ -25,12 +26,12 @@ pub(super) fn ingress(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-pub(super) fn ingress_update(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
-    check(new, |ingress| ingress_spec(&ingress.field("spec")))
+pub(super) fn ingress_update(new: &Value, _: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(new, context, |ingress| ingress_spec(&ingress.field("spec")))
 }
 
-pub(super) fn ingress_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
-    check(new, |ingress| load_balancer_ingress(&ingress.field("status.loadBalancer.ingress")))
+pub(super) fn ingress_status(new: &Value, _: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(new, context, |ingress| load_balancer_ingress(&ingress.field("status.loadBalancer.ingress")))
 }
 
 fn ingress_spec(spec: &Cursor<'_>) {
@@ -71,9 +72,10 @@ fn host(host: &Cursor<'_>) {
     if host.is_empty() {
         return;
     }
-    if host.str().parse::<std::net::IpAddr>().is_ok() {
+    if ip::parse(host.str()).is_some() {
         host.invalid("must be a DNS name, not an IP address");
-    } else if host.str().contains('*') {
+    }
+    if host.str().contains('*') {
         host.must_follow(names::is_wildcard_dns1123_subdomain);
     } else {
         host.must_follow(names::is_dns1123_subdomain);
@@ -120,7 +122,7 @@ fn backend(backend: &Cursor<'_>) {
             resource.field("name").needs(names::is_path_segment_name);
         }
         (true, false) => {
-            service.field("name").needs(names::is_dns1123_label);
+            service.field("name").needs(name_rule(backend));
             let (name, number) = (service.field("port.name"), service.field("port.number"));
             match (name.is_empty(), number.int().unwrap_or(0)) {
                 (false, n) if n != 0 => backend.invalid_as("", "cannot set both port name & port number"),
@@ -138,10 +140,8 @@ pub(super) fn ingress_class(object: &Value, _: &Context<'_>) -> ErrorList {
 
 fn class_spec(spec: &Cursor<'_>) {
     let controller = spec.field("controller");
-    controller.needs(domain_prefixed_path);
-    if controller.str().len() > 250 {
-        controller.report(Error::too_long(&controller.path(), 250));
-    }
+    controller.at_most_bytes(250);
+    domain_prefixed_path(&controller);
     let parameters = spec.field("parameters");
     if !parameters.is_set() {
         return;
@@ -163,18 +163,22 @@ fn class_spec(spec: &Cursor<'_>) {
 pub(super) fn ingress_class_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
         class_spec(&new.field("spec"));
-        new.field("spec.controller").unchanged(&old.field("spec.controller"));
+        new.field("spec.controller").text_unchanged(&old.field("spec.controller"));
     })
 }
 
-pub(super) fn network_policy(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |policy| {
+/// The lists of rules of a NetworkPolicy, each with the name of a rule's peers.
+const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
+
+/// `old` is the stored policy, or null.
+pub(super) fn network_policy(object: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |policy| {
         let spec = policy.field("spec");
         label_selector(&spec.field("podSelector"));
-        for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
+        for (direction, peers) in DIRECTIONS {
             for rule in spec.field(direction).items() {
                 rule.field("ports").items().for_each(|port| policy_port(&port));
-                rule.field(peers).items().for_each(|peer| policy_peer(&peer));
+                rule.field(peers).items().for_each(|peer| policy_peer(&peer, old));
             }
         }
         let types = spec.field("policyTypes");
@@ -195,18 +199,22 @@ fn policy_port(port: &Cursor<'_>) {
     match first.int() {
         None if first.is_set() => last.invalid("may not be specified when `port` is non-numeric"),
         None => last.invalid("may not be specified when `port` is not specified"),
-        Some(start) if end < start => last.invalid("must be greater than or equal to `port`"),
-        Some(_) => last.within(1, 65535),
+        Some(start) => {
+            if end < start {
+                last.invalid_as(start, "must be greater than or equal to `port`");
+            }
+            last.within(1, 65535);
+        }
     }
 }
 
-fn policy_peer(peer: &Cursor<'_>) {
+fn policy_peer(peer: &Cursor<'_>, old: &Value) {
     let (block, selectors) =
         (peer.field("ipBlock"), ["podSelector", "namespaceSelector"].map(|s| peer.field(s)));
     let selects = selectors.iter().any(Cursor::is_set);
     selectors.iter().for_each(label_selector);
     if block.is_set() {
-        ip_block(&block);
+        ip_block(&block, old);
     }
     match (block.is_set(), selects) {
         (false, false) => peer.required("must specify a peer"),
@@ -215,18 +223,34 @@ fn policy_peer(peer: &Cursor<'_>) {
     }
 }
 
-fn ip_block(block: &Cursor<'_>) {
+fn ip_block(block: &Cursor<'_>, old: &Value) {
+    let rule = legacy_cidr(block);
+    let validate = |range: &Cursor<'_>| {
+        // A stored CIDR may be used anywhere in the policy.
+        if !rule(range.str()).is_empty() && !has_cidr(old, range.value()) {
+            range.must_follow(rule);
+        }
+        ip::parse_cidr(range.str())
+    };
     let range = block.field("cidr");
-    range.needs(cidr);
-    let Ok(net) = range.str().parse::<ipnet::IpNet>() else { return };
+    if !range.needs_text() {
+        return;
+    }
+    let Some(net) = validate(&range) else { return };
     for except in block.field("except").items() {
-        except.must_follow(cidr);
-        if let Ok(inner) = except.str().parse::<ipnet::IpNet>()
-            && (!net.contains(&inner) || net.prefix_len() >= inner.prefix_len())
+        if validate(&except)
+            .is_some_and(|inner| !net.contains(&inner) || net.prefix_len() >= inner.prefix_len())
         {
             except.invalid("must be a strict subset of `cidr`");
         }
     }
+}
+
+fn has_cidr(policy: &Value, range: &Value) -> bool {
+    DIRECTIONS.into_iter().any(|(direction, peers)| {
+        let mut peers = list_at(&policy["spec"], direction).iter().flat_map(|rule| list_at(rule, peers));
+        peers.any(|peer| peer["ipBlock"]["cidr"] == *range || list_at(peer, "ipBlock.except").contains(range))
+    })
 }
 
 pub(super) fn ip_name(name: &str, _: bool) -> Vec<String> {
@@ -259,33 +283,25 @@ pub(super) fn service_cidr(object: &Value, _: &Context<'_>) -> ErrorList {
         let ranges = object.field("spec.cidrs");
         match ranges.len() {
             0 => return ranges.required("at least one CIDR required"),
-            1 => {}
-            2 => {
-                let families: Vec<bool> = ranges.texts().map(|r| r.contains(':')).collect();
-                if families.first() == families.last() {
-                    ranges.invalid("may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64");
-                }
-            }
+            1 | 2 => ranges.items().for_each(|range| range.must_follow(canonical_cidr)),
             _ => return ranges.invalid("may only hold up to 2 values"),
         }
-        for range in ranges.items() {
-            range.must_follow(cidr);
-            if let Ok(net) = range.str().parse::<ipnet::IpNet>()
-                && cidr(range.str()).is_empty()
-                && net.to_string() != range.str()
-            {
-                range.invalid(format!("must be in canonical form ({:?})", net.to_string()));
-            }
+        let valid: Vec<&str> = ranges.texts().filter(|range| ip::parse_cidr(range).is_some()).collect();
+        if repeats_a_family(&valid) {
+            ranges.invalid(
+                "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64",
+            );
         }
     })
 }
 
 pub(super) fn service_cidr_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    let mut errors = service_cidr(new, context);
+    // A CIDR of the second IP family can be added.
+    let adds = [old, new].map(|object| list_at(object, "spec.cidrs").len()) == [1, 2];
+    let mut errors = if adds { service_cidr(new, context) } else { ErrorList::new() };
     errors.extend(check_update(new, old, |new, old| {
         let (now, was) = (new.field("spec.cidrs"), old.field("spec.cidrs"));
-        // A CIDR of the second IP family can be added.
-        if now.len() == was.len() || (was.len(), now.len()) == (1, 2) {
+        if adds || now.len() == was.len() {
             now.items().zip(was.items()).for_each(|(now, was)| now.unchanged(&was));
         } else {
             now.unchanged(&was);
@@ -368,7 +384,7 @@ mod tests {
         let object = json!({"spec": {"podSelector": {}, "ingress": [{"ports": [{"port": 80, "endPort": 70}],
             "from": [{}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}}]}]}});
         assert_eq!(
-            texts(&network_policy(&object, &CONTEXT)),
+            texts(&network_policy(&object, &Value::Null, &CONTEXT)),
             [
                 "spec.ingress[0].ports[0].endPort: Invalid value: 70: must be greater than or equal to `port`",
                 "spec.ingress[0].from[0]: Required value: must specify a peer",

@@ -7,7 +7,7 @@ use isopod_api::Value;
 use isopod_api::field::Path;
 
 use super::deprecated::NODE_LABELS;
-use super::ip::{cidr_warning, list_warnings};
+use super::ip::{cidr_warnings, list_warnings};
 use super::shared::{at, remove, str_at};
 use super::{Absent, Strategy};
 
@@ -59,7 +59,7 @@ fn drop_dynamic_config(new: &mut Value, old: &Value) {
 }
 
 fn warnings(node: &Value) -> Vec<String> {
-    let mut warnings = list_warnings(node, "spec.podCIDRs", &Path::new("spec.podCIDRs"), cidr_warning);
+    let mut warnings = list_warnings(node, "spec.podCIDRs", &Path::new("spec.podCIDRs"), cidr_warnings);
     if at(node, "spec.configSource").is_some() {
         warnings.push("spec.configSource: the feature is removed".to_owned());
     }

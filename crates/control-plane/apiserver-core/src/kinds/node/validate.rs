@@ -6,8 +6,8 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Map, Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::ip::cidr;
+use crate::kinds::check::{Cursor, check, check_gated, check_update, check_update_gated};
+use crate::kinds::ip::{legacy_cidr, repeats_a_family};
 use crate::kinds::podspec::{json_annotation, resource_quantity};
 use crate::kinds::{meta, podspec};
 
@@ -15,8 +15,8 @@ const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 const AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 const FEATURE_BYTES_MAX: usize = 253;
 
-pub(super) fn node(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |node| rules(&node))
+pub(super) fn node(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |node| rules(&node))
 }
 
 fn taints(taints: &Cursor<'_>) {
@@ -24,7 +24,7 @@ fn taints(taints: &Cursor<'_>) {
     for taint in taints.items() {
         let (key, effect) = (taint.field("key"), taint.field("effect"));
         key.must_follow(names::is_qualified_name);
-        taint.field("value").follows(names::is_label_value);
+        taint.field("value").must_follow_joined(names::is_label_value, ";");
         effect.needs_one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
         if !seen.insert((key.str(), effect.str())) {
             let duplicate = Error::duplicate(&taint.path(), taint.value().clone());
@@ -86,21 +86,19 @@ fn rules(node: &Cursor<'_>) {
     }
     declared_features(&node.field("status.declaredFeatures"));
     let ranges = spec.field("podCIDRs");
-    ranges.items().for_each(|range| range.must_follow(cidr));
+    ranges.items().for_each(|range| range.must_follow(legacy_cidr(node)));
     let list: Vec<&str> = ranges.texts().collect();
-    let one_family = list.len() == 2 && list[0].contains(':') == list[1].contains(':');
-    if list.len() > 2 || one_family {
+    if repeats_a_family(&list) {
         ranges.invalid("may specify no more than one CIDR for each IP family");
     }
-    let mut ranges_seen = BTreeSet::new();
-    ranges.items().for_each(|range| range.unique(&mut ranges_seen));
     resources(&node.field("status"));
 }
 
 fn resources(status: &Cursor<'_>) {
     for list in ["capacity", "allocatable"] {
         for (name, amount) in status.field(list).entries() {
-            resource_quantity(name, &amount);
+            // Upstream's errors have the name as a field, not as a key.
+            resource_quantity(name, &status.field(list).field(name).reading(amount.value()));
         }
     }
 }
@@ -114,8 +112,8 @@ fn addresses(status: &Cursor<'_>) {
     }
 }
 
-pub(super) fn node_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    check_update(new, old, |new, old| {
+pub(super) fn node_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    check_update_gated(new, old, context, |new, old| {
         rules(&new);
         addresses(&new.field("status"));
         if new.field("spec.externalID").str() != old.field("spec.externalID").str() {
@@ -141,7 +139,7 @@ pub(super) fn node_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList 
 
 pub(super) fn runtime_class(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |class| {
-        class.field("handler").must_follow(names::is_dns1123_label);
+        class.field("handler").needs(names::is_dns1123_label);
         podspec::overhead(&class.field("overhead").reading(class.field("overhead.podFixed").value()));
         let selector = class.field("scheduling.nodeSelector");
         class.report_all(meta::validate_labels(Some(selector.value()), &selector.path()));
@@ -189,7 +187,7 @@ mod tests {
                 "metadata.taints[1]: Duplicate value: {\"effect\":\"NoSchedule\",\"key\":\"a\"}: taints must be unique by key and effect pair",
                 "metadata.taints[2].effect: Unsupported value: \"X\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\"",
                 "spec.podCIDRs: Invalid value: [\"10.0.0.0/24\",\"10.0.1.0/24\"]: may specify no more than one CIDR for each IP family",
-                "status.capacity[pods]: Invalid value: \"-1\": must be greater than or equal to 0",
+                "status.capacity.pods: Invalid value: \"-1\": must be greater than or equal to 0",
             ]
         );
         let twice = json!({"type": "InternalIP", "address": "10.0.0.1"});

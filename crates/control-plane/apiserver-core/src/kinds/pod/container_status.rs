@@ -98,7 +98,7 @@ fn health(resource: &Cursor<'_>, container: Option<&Value>) {
     }
     let mut seen = BTreeSet::new();
     for device in resource.field("resources").items() {
-        device.field("health").must_be_one_of(&["Healthy", "Unhealthy", "Unknown"]);
+        device.field("health").always_one_of(&["Healthy", "Unhealthy", "Unknown"]);
         let message = device.field("message");
         if message.is_set() && message.is_empty() {
             message.required("must be non-empty if specified");

@@ -18,7 +18,7 @@ use isopod_rules::pod::untyped::is_terminal;
 use isopod_rules::qos::QosClass;
 use isopod_rules::volumes::ephemeral_claim_name;
 
-use super::check::{Cursor, check};
+use super::check::{Cursor, check_gated};
 use super::podspec::{self, Owner};
 use super::shared::{at, list_at, str_at};
 use super::{Absent, Context, Strategy};
@@ -65,8 +65,12 @@ const POD_TEMPLATE: Strategy = Strategy {
     group: "",
     kind: "PodTemplate",
     generation: true,
-    validate: |object, _| check(object, |object| podspec::template(&object.field("template"))),
-    validate_update: |new, _, _| check(new, |new| podspec::template(&new.field("template"))),
+    validate: |object, context| {
+        check_gated(object, context, |object| podspec::template(&object.field("template")))
+    },
+    validate_update: |new, _, context| {
+        check_gated(new, context, |new| podspec::template(&new.field("template")))
+    },
     warnings: |new, old| template_warnings(new, old, "template"),
     columns: columns::POD_TEMPLATE,
     row: columns::pod_template,
@@ -106,8 +110,8 @@ fn graceful_seconds(pod: &Value, asked: Option<i64>) -> Option<i64> {
     Some(if seconds < 0 { 1 } else { seconds })
 }
 
-fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
-    check(pod, |pod| {
+fn validate(pod: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(pod, context, |pod| {
         rules(&pod);
         podspec::annotations(&pod.field("metadata.annotations"), &pod.field("spec"), true);
         podspec::deletion_cost(&pod.field("metadata.annotations"));
@@ -126,7 +130,7 @@ fn rules(pod: &Cursor<'_>) {
     podspec::spec_rules(&pod.field("spec"), Owner::Pod);
     let (annotations, spec) = (pod.field("metadata.annotations"), pod.field("spec"));
     if annotations.entry(MIRROR).is_set() && !spec.field("resourceClaims").is_empty() {
-        spec.field("resourceClaims").forbidden("static pods do not support resource claims");
+        pod.entry("").forbidden("static pods do not support resource claims");
     }
     ephemeral_claims(pod);
     if !spec.field("serviceAccountName").is_empty() {
@@ -145,7 +149,10 @@ fn ephemeral_claims(pod: &Cursor<'_>) {
     let (volumes, name) = (pod.field("spec.volumes"), pod.field("metadata.name").str());
     for volume in volumes.items().filter(|volume| volume.field("ephemeral").is_set() && !name.is_empty()) {
         let claim = ephemeral_claim_name(name, volume.field("name").str());
-        for why in isopod_api::names::is_dns1123_subdomain(&claim) {
+        for why in isopod_api::names::is_dns1123_subdomain(&claim)
+            .into_iter()
+            .filter(|_| !volume.field("name").is_empty())
+        {
             volume.field("name").invalid(format!("PVC name {claim:?}: {why}"));
         }
         for other in volumes.items().map(|other| other.field("persistentVolumeClaim.claimName")) {

@@ -7,8 +7,8 @@ use isopod_api::object::child_mut;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_update};
-use crate::kinds::ip::ip_address;
+use crate::kinds::check::{Cursor, check_update_gated};
+use crate::kinds::ip::{legacy_ip, repeats_a_family};
 use crate::kinds::shared::{at, int_at, items_mut, list_at, str_at};
 
 /// A status update from a kubelet cannot change the owner references, the deletion timestamp or the QoS class.
@@ -54,8 +54,8 @@ fn observed_generation(owner: &Cursor<'_>) {
     }
 }
 
-pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    check_update(new, old, |new, old| {
+pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    check_update_gated(new, old, context, |new, old| {
         let (status, before) = (new.field("status"), old.field("status"));
         super::annotations::changes(&new, &old);
         conditions(&status);
@@ -101,7 +101,7 @@ fn claims(pod: &Cursor<'_>) {
             name.invalid("must match the name of an entry in `spec.resourceClaims`");
         }
         name.unique(&mut seen);
-        status.field("resourceClaimName").follows(names::is_dns1123_subdomain);
+        status.field("resourceClaimName").follows_if_set(names::is_dns1123_subdomain);
     }
 }
 
@@ -147,16 +147,11 @@ fn addresses(status: &Cursor<'_>) {
         let list = status.field(list);
         for item in list.items() {
             let ip = item.field("ip").str();
-            ip_address(ip).into_iter().for_each(|message| item.invalid_as(ip, message));
+            legacy_ip(status)(ip).into_iter().for_each(|message| item.invalid_as(ip, message));
         }
         let ips: Vec<&str> = list.list().iter().map(|item| str_at(item, "ip")).collect();
-        let one_family = ips.len() == 2 && ips[0].contains(':') == ips[1].contains(':');
-        if ips.len() > 2 || one_family {
+        if repeats_a_family(&ips) {
             list.invalid("may specify no more than one IP for each IP family");
-        }
-        let mut seen = BTreeSet::new();
-        for item in list.items().filter(|item| !seen.insert(item.field("ip").str())) {
-            item.duplicate();
         }
     }
 }

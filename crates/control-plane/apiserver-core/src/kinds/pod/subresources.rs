@@ -8,11 +8,11 @@ use isopod_rules::qos::QosClass;
 
 use super::annotations;
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_update};
+use crate::kinds::check::{Cursor, check_update_gated};
 
 /// Validates the pod that results from a subresource request. Errors about the whole pod have upstream's path `[]`.
 pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update(new, old, |new, old| match context.subresource {
+    check_update_gated(new, old, context, |new, old| match context.subresource {
         "ephemeralcontainers" => {
             super::rules(&new);
             annotations::changes(&new, &old);

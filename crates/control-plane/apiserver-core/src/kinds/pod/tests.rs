@@ -56,7 +56,8 @@ fn invalid_pod_specs_are_refused_on_create() {
 #[test]
 fn invalid_containers_and_volumes_are_refused() {
     create(
-        json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}, "hostPath": {"path": "/x"}}, {"name": "v"}], "containers": [
+        json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}, "hostPath": {"path": "/x"}}, {"name": "v"},
+            {"name": "v", "emptyDir": {}}, {"name": "v", "emptyDir": {}}], "containers": [
             container(json!({"name": "A", "image": "", "ports": [{"containerPort": 0, "protocol": "X"}],
                 "env": [{"name": "a", "value": "x", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.x"}}}],
                 "volumeMounts": [{"name": "w", "mountPath": "/a", "subPath": "../b"}, {"name": "v", "mountPath": "/a"}],
@@ -68,8 +69,9 @@ fn invalid_containers_and_volumes_are_refused() {
         expect![[r#"
             spec.volumes[0].hostPath: Forbidden: may not specify more than 1 volume type
             spec.volumes[1]: Required value: must specify a volume type
-            spec.volumes[1].name: Duplicate value: "v"
+            spec.volumes[3].name: Duplicate value: "v"
             spec.containers[0].name: Invalid value: "A": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')
+            spec.containers[0].image: Required value
             spec.containers[0].ports[0].containerPort: Required value
             spec.containers[0].ports[0].protocol: Unsupported value: "X": supported values: "SCTP", "TCP", "UDP"
             spec.containers[0].env[0].valueFrom.fieldRef.fieldPath: Invalid value: "spec.x": error converting fieldPath: field label not supported: spec.x
@@ -83,7 +85,6 @@ fn invalid_containers_and_volumes_are_refused() {
             spec.containers[0].resources.requests: Invalid value: "2": must be less than or equal to cpu limit of 1
             spec.containers[0].securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive
             spec.containers[0].securityContext: Invalid value: {"allowPrivilegeEscalation":false,"privileged":true,"runAsUser":-1}: cannot set `allowPrivilegeEscalation` to false and `privileged` to true
-            spec.containers[0].image: Required value
             spec.containers[0].livenessProbe.httpGet: Forbidden: may not specify more than 1 handler type
             spec.containers[0].livenessProbe.successThreshold: Invalid value: 2: must be 1
             spec.containers[1].name: Invalid value: "A": a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')
@@ -210,7 +211,6 @@ fn host_and_pod_ips_in_status_are_validated() {
         status(json!({"podIPs": [{"ip": "1.2.3.4"}, {"ip": "1.2.3.4"}]})),
         [
             "status.podIPs: Invalid value: [{\"ip\":\"1.2.3.4\"},{\"ip\":\"1.2.3.4\"}]: may specify no more than one IP for each IP family",
-            "status.podIPs[1]: Duplicate value: {\"ip\":\"1.2.3.4\"}",
         ]
     );
 }

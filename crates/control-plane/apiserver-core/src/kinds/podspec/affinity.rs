@@ -103,6 +103,7 @@ pub(super) fn label_keys(term: &Cursor<'_>) {
     for keys in ["matchLabelKeys", "mismatchLabelKeys"].map(|k| term.field(k)) {
         if !keys.is_empty() && !term.field("labelSelector").is_set() {
             keys.forbidden("must not be specified when labelSelector is not set");
+            continue;
         }
         keys.items().for_each(|key| key.must_follow(names::is_qualified_name));
     }

@@ -16,7 +16,7 @@ const NOT_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 const RESTART_RULES_MAX: usize = 20;
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
 
-/// The pod's volumes by name.
+/// The pod's valid volumes by name.
 pub(in crate::kinds) type Volumes<'v> = BTreeMap<&'v str, &'v Value>;
 
 /// Validates `containers`.
@@ -29,9 +29,6 @@ pub(super) fn containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     for container in containers.items() {
         common(&container, spec, volumes);
         container.field("name").unique(&mut names);
-        if container.field("image").is_empty() {
-            container.field("image").required("");
-        }
         lifecycle_and_probes(&container, spec);
         restart_rules(&container);
     }
@@ -44,9 +41,6 @@ pub(super) fn init_containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     for container in spec.field("initContainers").items() {
         common(&container, spec, volumes);
         container.field("name").unique(&mut names);
-        if container.field("image").is_empty() {
-            container.field("image").required("");
-        }
         if is_sidecar(container.value()) {
             lifecycle_and_probes(&container, spec);
         } else {
@@ -80,9 +74,6 @@ pub(in crate::kinds) fn ephemeral_containers(spec: &Cursor<'_>, volumes: &Volume
     for container in ephemeral.items() {
         common(&container, spec, volumes);
         container.field("name").unique(&mut names);
-        if container.field("image").is_empty() {
-            container.field("image").required("");
-        }
         let target = container.field("targetContainerName");
         if !target.is_empty() && !targets.contains(target.str()) {
             target.not_found();
@@ -131,10 +122,11 @@ fn container_names(containers: &Cursor<'_>) -> BTreeSet<String> {
 /// Validation common to all types of container.
 fn common(container: &Cursor<'_>, spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     container.field("name").needs(names::is_dns1123_label);
+    container.field("image").needs_text();
     container.field("terminationMessagePolicy").needs_one_of(&["File", "FallbackToLogsOnError"]);
     ports(&container.field("ports"));
     env::variables(&container.field("env"));
-    env::files(&container.field("env"), volumes);
+    env::files(&container.field("env"), &spec.field("volumes"));
     env::sources(&container.field("envFrom"));
     mounts(container, volumes);
     devices(container, volumes);
@@ -172,7 +164,7 @@ fn stop_signal(signal: &Cursor<'_>, spec: &Cursor<'_>) {
     match spec.field("os.name").str() {
         "" => signal.forbidden("may not be set for containers with empty `spec.os.name`"),
         "windows" => signal.one_of(&["SIGKILL", "SIGTERM"]),
-        _ => {
+        "linux" => {
             let mut all: Vec<String> = SIGNALS.split(' ').map(|name| format!("SIG{name}")).collect();
             all.extend(
                 (1..=15).map(|n| format!("SIGRTMIN+{n}")).chain((1..=14).map(|n| format!("SIGRTMAX-{n}"))),
@@ -180,6 +172,7 @@ fn stop_signal(signal: &Cursor<'_>, spec: &Cursor<'_>) {
             all.sort();
             signal.one_of(&all.iter().map(String::as_str).collect::<Vec<_>>());
         }
+        _ => {}
     }
 }
 
@@ -194,13 +187,13 @@ fn restart_rules(container: &Cursor<'_>) {
         rules.report(Error::too_many(&rules.path(), rules.len(), RESTART_RULES_MAX));
     }
     for rule in rules.items() {
-        rule.field("action").needs_one_of(&["Restart", "RestartAllContainers"]);
+        rule.field("action").always_one_of(&["Restart", "RestartAllContainers"]);
         let codes = rule.field("exitCodes");
         if !codes.is_set() {
             codes.required("must be specified");
             continue;
         }
-        codes.field("operator").needs_one_of(&["In", "NotIn"]);
+        codes.field("operator").always_one_of(&["In", "NotIn"]);
         let values = codes.field("values");
         if values.len() > 255 {
             values.report(Error::too_many(&values.path(), values.len(), 255));
@@ -326,6 +319,9 @@ fn recursive_read_only(mount: &Cursor<'_>) {
 
 fn devices(container: &Cursor<'_>, volumes: &Volumes<'_>) {
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    let has_mount = |key: &str, value: &str| {
+        container.field("volumeMounts").list().iter().any(|m| str_at(m, key) == value)
+    };
     for device in container.field("volumeDevices").items() {
         let (name, path) = (device.field("name"), device.field("devicePath"));
         name.needs_text();
@@ -347,6 +343,12 @@ fn devices(container: &Cursor<'_>, volumes: &Volumes<'_>) {
         }
         if path.str().split('/').any(|step| step == "..") {
             path.invalid("can not contain backsteps ('..')");
+        }
+        if has_mount("name", name.str()) {
+            name.invalid("must not already exist in volumeMounts");
+        }
+        if has_mount("mountPath", path.str()) {
+            path.invalid("must not already exist as a path in volumeMounts");
         }
     }
 }

@@ -3,7 +3,7 @@
 use isopod_api::names;
 
 use crate::kinds::check::Cursor;
-use crate::kinds::ip::ip_address;
+use crate::kinds::ip::legacy_ip;
 
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
@@ -20,14 +20,14 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
         }
         if config.field("nameservers").is_empty() {
             let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-            config.field("nameservers").required(detail);
+            return config.field("nameservers").required(detail);
         }
     }
     let nameservers = config.field("nameservers");
     if nameservers.len() > NAMESERVERS_MAX {
         nameservers.invalid(format!("must not have more than {NAMESERVERS_MAX} nameservers"));
     }
-    nameservers.items().for_each(|server| server.must_follow(ip_address));
+    nameservers.items().for_each(|server| server.must_follow(legacy_ip(spec)));
     let searches = config.field("searches");
     if searches.len() > SEARCHES_MAX {
         searches.invalid(format!("must not have more than {SEARCHES_MAX} search paths"));
@@ -42,7 +42,9 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
         // Underscores, a lone dot and a trailing dot are fine in a search path.
         let domain = search.str().strip_suffix('.').unwrap_or(search.str());
         if search.str() != "." {
-            names::is_dns1123_subdomain_with_underscore(domain).into_iter().for_each(|m| search.invalid(m));
+            names::is_dns1123_subdomain_with_underscore(domain)
+                .into_iter()
+                .for_each(|m| search.invalid_as(domain, m));
         }
     }
     for option in config.field("options").items() {
@@ -55,7 +57,7 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
 /// Validates `hostAliases`.
 pub(super) fn host_aliases(aliases: &Cursor<'_>) {
     for alias in aliases.items() {
-        alias.field("ip").must_follow(ip_address);
+        alias.field("ip").must_follow(legacy_ip(aliases));
         alias.field("hostnames").items().for_each(|name| name.must_follow(names::is_dns1123_subdomain));
     }
 }

@@ -3,7 +3,6 @@
 use isopod_api::field::Error;
 use isopod_api::names;
 
-use super::container::Volumes;
 use crate::kinds::check::Cursor;
 use crate::kinds::meta;
 
@@ -80,12 +79,14 @@ fn value_from(variable: &Cursor<'_>) {
 }
 
 /// Environment files must be in an `emptyDir` volume, which containers can write.
-pub(super) fn files(variables: &Cursor<'_>, volumes: &Volumes<'_>) {
+pub(super) fn files(variables: &Cursor<'_>, volumes: &Cursor<'_>) {
     for variable in variables.items() {
         let file = variable.field("valueFrom").field("fileKeyRef");
         let volume = file.field("volumeName");
-        match volumes.get(volume.str()) {
-            _ if !file.is_set() => {}
+        if !file.is_set() {
+            continue;
+        }
+        match volumes.list().iter().rfind(|known| known["name"] == volume.str()) {
             None => volume.not_found(),
             Some(source) if source["emptyDir"].is_null() => {
                 volume.invalid("referenced volume must be of type emptyDir");
@@ -181,8 +182,8 @@ fn resource_selector(selector: &Cursor<'_>, in_volume: bool) {
 }
 
 /// Items of a downward API volume.
-pub(super) fn downward_items(items: &Cursor<'_>) {
-    for item in items.items() {
+pub(super) fn downward_items(source: &Cursor<'_>) {
+    for item in source.field("items").items() {
         if item.field("path").needs_text() {
             super::volume::file_path(&item.field("path"));
         }
@@ -190,11 +191,12 @@ pub(super) fn downward_items(items: &Cursor<'_>) {
         match (field.is_set(), resource.is_set()) {
             (true, true) => {
                 let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
-                items.invalid_as("resource", detail);
+                field_selector(&field, VOLUME_FIELDS);
+                source.invalid_as("resource", detail);
             }
             (true, false) => field_selector(&field, VOLUME_FIELDS),
             (false, true) => resource_selector(&resource, true),
-            (false, false) => items.required("one of fieldRef and resourceFieldRef is required"),
+            (false, false) => source.required("one of fieldRef and resourceFieldRef is required"),
         }
         super::volume::mode(&item.field("mode"));
     }
@@ -242,13 +244,12 @@ mod tests {
 
     #[test]
     fn env_file_key_refs_are_validated() {
-        let (empty, secret) = (json!({"emptyDir": {}}), json!({"secret": {}}));
-        let volumes = Volumes::from([("work", &empty), ("secret", &secret)]);
         let of = |reference: Value| {
-            let env = json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": reference}}]});
+            let env = json!({"env": [{"name": "A", "valueFrom": {"fileKeyRef": reference}}],
+                "volumes": [{"name": "work", "emptyDir": {}}, {"name": "secret", "secret": {}}]});
             texts(&check(&env, |object| {
                 variables(&object.field("env"));
-                files(&object.field("env"), &volumes);
+                files(&object.field("env"), &object.field("volumes"));
             }))
             .join("\n")
             .replace("env[0].valueFrom.fileKeyRef.", "")

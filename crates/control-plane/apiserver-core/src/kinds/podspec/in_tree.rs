@@ -21,13 +21,19 @@ const TENANT_BYTES_MAX: usize = 64;
 /// Validates a source of type `kind` in the volume `name`. Secret references of a PersistentVolume have a namespace.
 pub(in crate::kinds) fn in_tree_source(kind: &str, source: &Cursor<'_>, name: &str, persistent: bool) {
     match kind {
-        "awsElasticBlockStore" | "gcePersistentDisk" => source.field("partition").within(0, 255),
+        "awsElasticBlockStore" | "gcePersistentDisk" => partition(&source.field("partition")),
+        "azureFile" if source.field("secretNamespace").value() == "" => {
+            source.field("secretNamespace").required("")
+        }
         "azureDisk" => azure_disk(source),
         "cephfs" | "rbd" if source.field("monitors").is_empty() => source.field("monitors").required(""),
         "cinder" => secret(source, persistent),
         "fc" => fibre_channel(source),
         "flexVolume" => flex_options(&source.field("options")),
         "flocker" => flocker(source),
+        "glusterfs" if source.field("endpointsNamespace").value() == "" => source
+            .field("endpointsNamespace")
+            .invalid("if the endpointnamespace is set, it must be a valid namespace name"),
         "glusterfs" => source.field("endpointsNamespace").follows_if_set(names::is_dns1123_label),
         "iscsi" => iscsi(source, name, persistent),
         "quobyte" => quobyte(source),
@@ -37,6 +43,13 @@ pub(in crate::kinds) fn in_tree_source(kind: &str, source: &Cursor<'_>, name: &s
             secret(source, persistent);
         }
         _ => {}
+    }
+}
+
+/// Zero stands for the whole disk.
+fn partition(number: &Cursor<'_>) {
+    if number.int().is_some_and(|n| !(0..=255).contains(&n)) {
+        number.invalid(names::range_error(1, 255));
     }
 }
 
@@ -105,7 +118,8 @@ fn flocker(source: &Cursor<'_>) {
 }
 
 fn iscsi(source: &Cursor<'_>, volume: &str, persistent: bool) {
-    source.field("iqn").follows(iscsi_name);
+    let name_rule: fn(&str) -> Vec<String> = if persistent { persistent_iscsi_name } else { iscsi_name };
+    source.field("iqn").follows(name_rule);
     source.field("lun").within(0, 255);
     let uses_chap = source.field("chapAuthDiscovery").is_true() || source.field("chapAuthSession").is_true();
     if uses_chap && !source.field("secretRef").is_set() {
@@ -117,7 +131,7 @@ fn iscsi(source: &Cursor<'_>, volume: &str, persistent: bool) {
     let (initiator, portal) = (source.field("initiatorName"), source.field("targetPortal").str());
     if initiator.is_set() {
         // Upstream's errors spell these fields in lower case.
-        source.field("initiatorname").reading(initiator.value()).must_follow(iscsi_name);
+        source.field("initiatorname").reading(initiator.value()).must_follow(name_rule);
         if volume.len() + 1 + portal.len() > INTERFACE_BYTES_MAX {
             let detail = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
             source.field("targetportal").invalid_as(portal, detail);
@@ -128,11 +142,13 @@ fn iscsi(source: &Cursor<'_>, volume: &str, persistent: bool) {
 fn iscsi_name(text: &str) -> Vec<String> {
     if !["iqn", "eui", "naa"].iter().any(|prefix| text.starts_with(prefix)) {
         vec!["must be valid format starting with iqn, eui, or naa".to_owned()]
-    } else if ISCSI_NAME.is_match(text) {
-        Vec::new()
     } else {
-        vec!["must be valid format".to_owned()]
+        persistent_iscsi_name(text)
     }
+}
+
+fn persistent_iscsi_name(text: &str) -> Vec<String> {
+    Vec::from_iter((!ISCSI_NAME.is_match(text)).then(|| "must be valid format".to_owned()))
 }
 
 fn quobyte(source: &Cursor<'_>) {
@@ -141,9 +157,12 @@ fn quobyte(source: &Cursor<'_>) {
         pair.rsplit_once(':')
             .is_some_and(|(host, _)| !host.contains(':') || host.starts_with('[') && host.ends_with(']'))
     };
-    if tenant.str().len() > TENANT_BYTES_MAX {
+    let pairs = "must be a host:port pair or multiple pairs separated by commas";
+    if registry.is_empty() {
+        registry.required(pairs);
+    } else if tenant.str().len() > TENANT_BYTES_MAX {
         tenant.required("must be a UUID and may not exceed a length of 64 characters");
-    } else if !registry.is_empty() && !registry.str().split(',').all(is_pair) {
-        registry.invalid("must be a host:port pair or multiple pairs separated by commas");
+    } else if !registry.str().split(',').all(is_pair) {
+        registry.invalid(pairs);
     }
 }

@@ -102,7 +102,9 @@ pub(super) fn spec_rules(spec: &Cursor<'_>, owner: Owner) {
     dns::host_aliases(&spec.field("hostAliases"));
     spec.field("priorityClassName").follows(names::is_dns1123_subdomain);
     spec.field("runtimeClassName").follows_if_set(names::is_dns1123_subdomain);
-    spec.field("preemptionPolicy").one_of(&["Never", "PreemptLowerPriority"]);
+    if spec.field("preemptionPolicy").is_set() {
+        spec.field("preemptionPolicy").needs_one_of(&["PreemptLowerPriority", "Never"]);
+    }
     overhead(&spec.field("overhead"));
     resources::pod_level(spec);
     resource_claims(&spec.field("resourceClaims"));
@@ -151,8 +153,9 @@ fn resource_claims(claims: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for claim in claims.items() {
         let name = claim.field("name");
-        name.needs(names::is_dns1123_label);
-        name.unique(&mut seen);
+        if name.needs_text() && name.passes(|| name.unique(&mut seen)) {
+            name.must_follow(names::is_dns1123_label);
+        }
         let sources = ["resourceClaimName", "resourceClaimTemplateName"].map(|key| claim.field(key));
         match sources.iter().filter(|s| s.is_set()).count() {
             0 => claim.invalid("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"),

@@ -76,17 +76,22 @@ pub(in crate::kinds) fn container_name(name: &str, amount: &Cursor<'_>) {
     }
 }
 
-/// Validates the name and quantity of a container resource.
-fn container_resource(name: &str, amount: &Cursor<'_>) {
-    container_name(name, amount);
+/// Validates a request or limit. Huge pages come in whole pages.
+fn amount_rules(name: &str, amount: &Cursor<'_>) {
     quantity(name, amount);
-    let size = name.strip_prefix(HUGE_PAGES).and_then(|size| size.parse::<Quantity>().ok());
-    if let (Some(size), Some(quantity)) = (size, amount.quantity())
-        && size.value() > 0
-        && quantity.value() % size.value() != 0
-    {
+    let (Some(size), Some(quantity)) = (name.strip_prefix(HUGE_PAGES), amount.quantity()) else { return };
+    let size =
+        size.parse::<Quantity>().ok().filter(|size| size.signum() > 0 && size.milli_value() % 1000 == 0);
+    if size.is_none_or(|size| quantity.value() % size.value() != 0) {
         let detail = format!("{quantity} is not positive integer multiple of {name}");
         amount.invalid_as(quantity.to_string(), detail);
+    }
+}
+
+/// Validates the name of a pod-level resource.
+fn pod_name(name: &str, amount: &Cursor<'_>) {
+    if amount.passes(|| known_name(name, amount)) && !is_pod_level(name) {
+        amount.report(Error::not_supported(&amount.path(), name, &["cpu", "hugepages-", "memory"]));
     }
 }
 
@@ -95,7 +100,7 @@ pub(in crate::kinds) fn requirements(resources: &Cursor<'_>, pod_claims: &Cursor
     if !resources.is_set() {
         return;
     }
-    bounds(resources);
+    bounds(resources, container_name);
     let mut seen: Vec<(&str, &str)> = Vec::new();
     for claim in resources.field("claims").items() {
         let (name, request) = (claim.field("name").str(), claim.field("request").str());
@@ -128,15 +133,16 @@ pub(in crate::kinds) fn requirements(resources: &Cursor<'_>, pod_claims: &Cursor
 /// The overhead follows the rules of a container's limits.
 pub(in crate::kinds) fn overhead(overhead: &Cursor<'_>) {
     if !overhead.is_empty() {
-        bounds(&overhead.reading(&isopod_api::json!({"limits": overhead.value()})));
+        bounds(&overhead.reading(&isopod_api::json!({"limits": overhead.value()})), container_name);
     }
 }
 
-fn bounds(resources: &Cursor<'_>) {
+fn bounds(resources: &Cursor<'_>, name_rule: fn(&str, &Cursor<'_>)) {
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
     let all = || limits.entries().chain(requests.entries());
     for (name, amount) in all() {
-        container_resource(name, &amount);
+        name_rule(name, &amount);
+        amount_rules(name, &amount);
     }
     for (name, amount) in requests.entries() {
         let Some(request) = amount.quantity() else { continue };
@@ -170,13 +176,7 @@ pub(super) fn pod_level(spec: &Cursor<'_>) {
         return resources.forbidden("may not be set for a windows pod");
     }
     resources.field("claims").must_be_unset("claims may not be set for Resources at pod-level");
-    for (name, amount) in resources.field("limits").entries().chain(resources.field("requests").entries()) {
-        if !is_pod_level(name) {
-            let supported = ["cpu", "hugepages-", "memory"];
-            amount.report(Error::not_supported(&amount.path(), name, &supported));
-        }
-    }
-    bounds(&resources);
+    bounds(&resources, pod_name);
     for list in [Kind::Requests, Kind::Limits] {
         let kind = list.name();
         let sums = of_containers(spec.value(), list, &Options::default());

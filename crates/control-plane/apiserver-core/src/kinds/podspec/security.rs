@@ -91,8 +91,9 @@ fn sysctls(sysctls: &Cursor<'_>, spec: &Cursor<'_>) {
             name.invalid(format!(
                 "must have at most {SYSCTL_BYTES_MAX} characters and match regex {SYSCTL_FORMAT}"
             ));
+        } else {
+            name.unique(&mut seen);
         }
-        name.unique(&mut seen);
         if let Some(flag) = host_flag(name.str()).filter(|flag| spec.field(flag).is_true()) {
             name.invalid(format!("may not be specified when '{flag}' is true"));
         }
@@ -142,10 +143,14 @@ fn profiles(context: &Cursor<'_>) {
                 local.invalid("must not be padded with whitespace")
             }
             (true, true) => local.at_most_bytes(APPARMOR_BYTES_MAX),
-            (false, true) => local.invalid_as(
-                if field == "seccompProfile" { profile.value() } else { local.value() }.clone(),
-                format!("can only be set when {name} type is Localhost"),
-            ),
+            (false, true)
+                if field == "seccompProfile" || matches!(kind.str(), "RuntimeDefault" | "Unconfined") =>
+            {
+                local.invalid_as(
+                    if field == "seccompProfile" { profile.value() } else { local.value() }.clone(),
+                    format!("can only be set when {name} type is Localhost"),
+                )
+            }
             _ => {}
         }
     }

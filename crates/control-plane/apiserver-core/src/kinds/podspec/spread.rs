@@ -1,9 +1,7 @@
 //! Tolerations and topology spread constraints.
 
-use std::collections::BTreeSet;
-
 use isopod_api::field::Error;
-use isopod_api::names;
+use isopod_api::{Value, names};
 
 use super::affinity::{label_keys, label_selector};
 use crate::kinds::check::Cursor;
@@ -26,10 +24,7 @@ pub(in crate::kinds) fn tolerations(tolerations: &Cursor<'_>) {
             effect.invalid_as(effect.str(), "effect must be 'NoExecute' when `tolerationSeconds` is set");
         }
         match operator.str() {
-            "" | "Equal" => {
-                let messages = names::is_label_value(value.str());
-                messages.into_iter().for_each(|message| operator.invalid_as(value.str(), message));
-            }
+            "" | "Equal" => operator.reading(value.value()).must_follow_joined(names::is_label_value, ";"),
             "Exists" if !value.is_empty() => {
                 let detail = "value must be empty when `operator` is 'Exists'";
                 operator.invalid_as(value.str(), detail);
@@ -50,8 +45,7 @@ pub(in crate::kinds) fn tolerations(tolerations: &Cursor<'_>) {
 
 /// Validates `topologySpreadConstraints`.
 pub(super) fn topology(constraints: &Cursor<'_>) {
-    let mut seen = BTreeSet::new();
-    for constraint in constraints.items() {
+    for (i, constraint) in constraints.items().enumerate() {
         let (skew, key) = (constraint.field("maxSkew"), constraint.field("topologyKey"));
         if skew.int().unwrap_or(0) <= 0 {
             skew.invalid_as(skew.int().unwrap_or(0), "must be greater than zero");
@@ -60,9 +54,14 @@ pub(super) fn topology(constraints: &Cursor<'_>) {
             key.required("can not be empty");
         }
         let unsatisfiable = constraint.field("whenUnsatisfiable");
-        unsatisfiable.one_of(UNSATISFIABLE);
-        let pair = format!("{{{}, {}}}", key.str(), unsatisfiable.str());
-        if !seen.insert(pair.clone()) {
+        unsatisfiable.always_one_of(UNSATISFIABLE);
+        let is_same = |other: &Value| {
+            ["topologyKey", "whenUnsatisfiable"]
+                .iter()
+                .all(|field| other[*field] == constraint.value()[*field])
+        };
+        if constraints.list()[i + 1..].iter().any(is_same) {
+            let pair = format!("{{{}, {}}}", key.str(), unsatisfiable.str());
             let path = constraint.field("{topologyKey, whenUnsatisfiable}").path();
             constraint.report(Error::duplicate(&path, pair));
         }

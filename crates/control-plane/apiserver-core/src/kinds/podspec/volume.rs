@@ -6,6 +6,7 @@ use isopod_api::names;
 
 use super::container::{Volumes, descending_path, no_backsteps};
 use super::{Owner, affinity, env, in_tree_source, resources};
+use crate::kinds::bounds::driver_name;
 use crate::kinds::certificates::{bundle_name, pod_certificate_seconds, signer_name, user_annotations};
 use crate::kinds::check::Cursor;
 use crate::kinds::meta;
@@ -32,7 +33,7 @@ const SOURCES: &[(&str, &[&str], SourceRule)] = &[
     ("rbd", &["image"], nothing),
     ("cinder", &["volumeID"], nothing),
     ("cephfs", &[], nothing),
-    ("quobyte", &["registry", "volume"], nothing),
+    ("quobyte", &["volume"], nothing),
     ("downwardAPI", &[], downward_api),
     ("fc", &[], nothing),
     ("persistentVolumeClaim", &["claimName"], nothing),
@@ -46,27 +47,32 @@ const SOURCES: &[(&str, &[&str], SourceRule)] = &[
     ("storageos", &[], nothing),
     ("projected", &[], projected),
     ("scaleIO", &["gateway", "system", "volumeName"], nothing),
-    ("csi", &["driver"], csi),
+    ("csi", &[], csi),
     ("ephemeral", &[], ephemeral),
-    ("image", &[], |image| image.field("pullPolicy").one_of(&["Always", "IfNotPresent", "Never"])),
+    ("image", &[], |image| image.field("pullPolicy").needs_one_of(&["Always", "IfNotPresent", "Never"])),
 ];
 
 fn nothing(_: &Cursor<'_>) {}
 
-/// Validates `volumes` and returns them by name.
+/// Validates `volumes` and returns the valid ones by name.
 pub(super) fn volumes<'v>(volumes: &Cursor<'v>, owner: Owner) -> Volumes<'v> {
     let mut by_name = BTreeMap::new();
-    let mut seen = BTreeSet::new();
     for volume in volumes.items() {
-        source(&volume);
-        // In a template, a controller may fill in the reference.
-        if owner == Owner::Pod && volume.field("image").is_set() {
-            volume.field("image.reference").needs_text();
-        }
         let name = volume.field("name");
-        name.needs(names::is_dns1123_label);
-        name.unique(&mut seen);
-        by_name.insert(name.str(), volume.value());
+        let is_valid = volume.passes(|| {
+            source(&volume);
+            // In a template, a controller may fill in the reference.
+            if owner == Owner::Pod && volume.field("image").is_set() {
+                volume.field("image.reference").needs_text();
+            }
+            name.needs(names::is_dns1123_label);
+            if by_name.contains_key(name.str()) {
+                name.duplicate();
+            }
+        });
+        if is_valid {
+            by_name.insert(name.str(), volume.value());
+        }
     }
     by_name
 }
@@ -106,6 +112,9 @@ const HOST_PATHS: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
 pub(in crate::kinds) fn host_path(source: &Cursor<'_>) {
+    if source.field("path").is_empty() {
+        return;
+    }
     no_backsteps(&source.field("path"));
     let kind = source.field("type");
     if !kind.is_empty() {
@@ -115,8 +124,8 @@ pub(in crate::kinds) fn host_path(source: &Cursor<'_>) {
 
 fn nfs(source: &Cursor<'_>) {
     let path = source.field("path");
-    if !path.is_empty() && !path.str().starts_with('/') {
-        path.invalid("must be an absolute path");
+    if !path.str().starts_with('/') {
+        path.invalid_as(path.str(), "must be an absolute path");
     }
 }
 
@@ -130,7 +139,7 @@ pub(super) fn mode(mode: &Cursor<'_>) {
 /// Validates the path of a file in a volume.
 pub(super) fn file_path(path: &Cursor<'_>) {
     descending_path(path);
-    if path.str().starts_with("..") && !path.str().starts_with("../") && path.str() != ".." {
+    if path.str().starts_with("..") && !path.str().starts_with("../") {
         path.invalid("must not start with '..'");
     }
 }
@@ -148,7 +157,7 @@ fn key_files(source: &Cursor<'_>) {
 
 fn downward_api(source: &Cursor<'_>) {
     mode(&source.field("defaultMode"));
-    env::downward_items(&source.field("items"));
+    env::downward_items(source);
 }
 
 fn projected(projected: &Cursor<'_>) {
@@ -169,12 +178,11 @@ fn projected(projected: &Cursor<'_>) {
                 continue;
             }
             found += 1;
-            if found > 1 {
-                source.forbidden(format!("{ONE_SOURCE} per source"));
-                continue;
-            }
             projected_source(kind, &part);
             projected_paths(projected, kind, &part, &mut paths);
+        }
+        if found > 1 {
+            source.forbidden(format!("{ONE_SOURCE} per source"));
         }
     }
 }
@@ -185,7 +193,7 @@ fn projected_source(kind: &str, part: &Cursor<'_>) {
             part.field("name").needs_text();
             key_files(part);
         }
-        "downwardAPI" => env::downward_items(&part.field("items")),
+        "downwardAPI" => env::downward_items(part),
         "serviceAccountToken" => {
             let seconds = part.field("expirationSeconds");
             if seconds.int().is_some_and(|s| s < 10 * 60) {
@@ -289,17 +297,11 @@ fn projected_paths<'v>(volume: &Cursor<'_>, kind: &str, part: &Cursor<'v>, seen:
 }
 
 fn csi(source: &Cursor<'_>) {
-    let driver = source.field("driver");
-    if driver.str().len() > 63 {
-        driver.report(isopod_api::field::Error::too_long(&driver.path(), 63));
-    }
-    if !driver.is_empty() {
-        let lower = driver.str().to_lowercase();
-        names::is_dns1123_subdomain(&lower).into_iter().for_each(|message| driver.invalid(message));
-    }
+    driver_name(&source.field("driver"));
     let secret = source.field("nodePublishSecretRef");
-    if secret.is_set() {
-        secret.field("name").needs_text();
+    if secret.is_set() && secret.field("name").needs_text() {
+        // Upstream's error has this path.
+        source.field("name").reading(secret.field("name").value()).must_follow(names::is_dns1123_subdomain);
     }
 }
 
@@ -339,7 +341,9 @@ pub(in crate::kinds) fn access_modes(modes: &Cursor<'_>, if_none: &str) {
         }
     });
     let is_of_one_pod = |mode: &str| mode == "ReadWriteOncePod";
-    if modes.texts().any(is_of_one_pod) && !modes.texts().all(is_of_one_pod) {
+    if modes.texts().any(is_of_one_pod)
+        && modes.texts().any(|mode| ACCESS_MODES.contains(&mode) && !is_of_one_pod(mode))
+    {
         modes.forbidden("may not use ReadWriteOncePod with other access modes");
     }
 }

@@ -23,7 +23,11 @@ pub(super) fn cluster_role(object: &Value, _: &Context<'_>) -> ErrorList {
         if aggregation.is_set() && selectors.is_empty() {
             selectors.required("at least one clusterRoleSelector required if aggregationRule is non-nil");
         }
-        selectors.items().for_each(|selector| label_selector(&selector));
+        for selector in selectors.items() {
+            if !selector.passes(|| label_selector(&selector)) {
+                selector.invalid_as(Value::Null, "invalid label selector.");
+            }
+        }
     })
 }
 

@@ -32,15 +32,16 @@ pub(super) fn of_device(device: &Cursor<'_>) {
         device.invalid_as(count, why);
     }
     for (name, attribute) in attributes.entries() {
-        qualified(&attribute, name);
+        qualified(&attributes, name);
         value(&attribute);
     }
-    capacity.entries().for_each(|(name, amount)| qualified(&amount, name));
+    capacity.entries().for_each(|(name, _)| qualified(&capacity, name));
 }
 
 fn value(attribute: &Cursor<'_>) {
     if attribute.len() != 1 {
-        attribute.invalid("exactly one value must be specified");
+        let shown = if attribute.is_empty() { "".into() } else { attribute.value().clone() };
+        attribute.invalid_as(shown, "exactly one value must be specified");
     }
     let (text, version) = (attribute.field("string"), attribute.field("version"));
     if version.is_set() && !VERSION.is_match(version.str()) {
@@ -56,7 +57,7 @@ fn value(attribute: &Cursor<'_>) {
 /// The name must have a domain.
 pub(super) fn fully_qualified(at: &Cursor<'_>) {
     qualified(at, at.str());
-    if !at.is_empty() && !at.str().contains('/') {
+    if !at.str().contains('/') {
         at.invalid_as(at.str(), "a fully qualified name must be a domain and a name separated by a slash");
     }
 }
@@ -69,26 +70,25 @@ fn qualified(at: &Cursor<'_>, name: &str) {
         return;
     }
     if domain.is_empty() {
-        at.required("the domain must not be empty");
+        at.invalid_as("", "the domain must not be empty");
     } else {
         driver_name(&at.reading(&Value::from(domain)));
     }
     if rest.is_empty() {
-        at.required("the name must not be empty");
+        at.invalid_as("", "the name must not be empty");
     } else {
         identifier(at, rest);
     }
 }
 
 fn identifier(at: &Cursor<'_>, text: &str) {
-    if text.is_empty() {
-        return at.required("name required");
-    }
     if text.len() > IDENTIFIER_BYTES_MAX {
         at.report(Error::too_long(&at.path(), IDENTIFIER_BYTES_MAX));
     }
     let is_letter = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
-    if !is_letter(text.as_bytes()[0]) || !text.bytes().all(|byte| is_letter(byte) || byte.is_ascii_digit()) {
+    if !text.bytes().next().is_some_and(is_letter)
+        || !text.bytes().all(|byte| is_letter(byte) || byte.is_ascii_digit())
+    {
         let why = names::regex_error(
             "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'",
             "[A-Za-z_][A-Za-z0-9_]*",
@@ -110,18 +110,14 @@ mod tests {
         for (name, attribute, want) in [
             ("a", text.clone(), ""),
             ("A.example/model", json!({"version": "1.2.3-rc.1+b.5"}), ""),
-            ("a b", text.clone(), "attributes[a b]: Invalid value: \"a b\": a valid C identifier"),
-            ("1a", text.clone(), "attributes[1a]: Invalid value: \"1a\": a valid C identifier"),
-            ("/a", text.clone(), "attributes[/a]: Required value: the domain must not be empty"),
-            ("a/", text.clone(), "attributes[a/]: Required value: the name must not be empty"),
+            ("a b", text.clone(), "attributes: Invalid value: \"a b\": a valid C identifier"),
+            ("1a", text.clone(), "attributes: Invalid value: \"1a\": a valid C identifier"),
+            ("/a", text.clone(), "attributes: Invalid value: \"\": the domain must not be empty"),
+            ("a/", text.clone(), "attributes: Invalid value: \"\": the name must not be empty"),
             ("a/b/c", text.clone(), ""),
-            (
-                "a b/c",
-                text.clone(),
-                "attributes[a b/c]: Invalid value: \"a b\": a lowercase RFC 1123 subdomain",
-            ),
+            ("a b/c", text.clone(), "attributes: Invalid value: \"a b\": a lowercase RFC 1123 subdomain"),
             (long.as_str(), text, "Too long: may not be more than 32 bytes"),
-            ("a", json!({}), "attributes[a]: Invalid value: {}: exactly one value must be specified"),
+            ("a", json!({}), "attributes[a]: Invalid value: \"\": exactly one value must be specified"),
             (
                 "a",
                 json!({"string": "x".repeat(65)}),

@@ -29,6 +29,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
     &Strategy {
         generation: true,
+        name: super::meta::long_name,
         validate: validate::device_class,
         validate_update: validate::device_class_update,
         ..resource("DeviceClass")

@@ -91,7 +91,7 @@ fn devices(devices: &Cursor<'_>, select_nodes: bool) {
     let mut seen = BTreeSet::new();
     for device in devices.items() {
         device.field("name").must_follow(names::is_dns1123_label);
-        device.field("name").unique(&mut seen);
+        device.unique_by("name", &mut seen);
         attributes::of_device(&device);
         capacity::request_policies(&device);
         device.field("taints").at_most(TAINTS_MAX);
@@ -108,7 +108,7 @@ fn counter_sets(sets: &Cursor<'_>, key: &'static str, max: usize) {
     let mut seen = BTreeSet::new();
     for set in sets.items() {
         set.field(key).needs(names::is_dns1123_label);
-        set.field(key).unique(&mut seen);
+        set.unique_by(key, &mut seen);
         let counters = set.field("counters");
         if counters.is_empty() {
             counters.required("");
@@ -123,7 +123,11 @@ fn counter_sets(sets: &Cursor<'_>, key: &'static str, max: usize) {
 /// A device selects its nodes with exactly one field if the slice leaves that to it, and otherwise with none.
 fn device_nodes(device: &Cursor<'_>, select_nodes: bool) {
     let fields = ["nodeName", "nodeSelector", "allNodes"].into_iter();
-    let set: Vec<String> = fields.filter(|f| device.field(f).is_set()).map(|f| format!("`{f}`")).collect();
+    let selects = |name: &&'static str| {
+        let field = device.field(name);
+        field.is_set() && !(select_nodes && (field.value() == "" || field.value() == false))
+    };
+    let set: Vec<String> = fields.filter(selects).map(|f| format!("`{f}`")).collect();
     let flag = "`perDeviceNodeSelection` is set to true in the ResourceSlice spec";
     let one = format!("exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when {flag}");
     match (select_nodes, set.len()) {
@@ -135,7 +139,13 @@ fn device_nodes(device: &Cursor<'_>, select_nodes: bool) {
         (true, 0) => device.required(&one),
         (true, _) => device.invalid_as(format!("{{{}}}", set.join(", ")), one),
     }
-    device.field("nodeName").follows_if_set(names::is_dns1123_subdomain);
+    if !select_nodes {
+        return;
+    }
+    if device.field("nodeName").value() == "" {
+        device.field("nodeName").invalid("must not be empty");
+    }
+    device.field("nodeName").follows(names::is_dns1123_subdomain);
     if device.field("nodeSelector").is_set() {
         node_selector(&device.field("nodeSelector"));
     }
@@ -164,7 +174,7 @@ pub(super) fn binding_conditions(owner: &Cursor<'_>) {
 }
 
 fn taint(taint: &Cursor<'_>) {
-    taint.field("key").needs(names::is_qualified_name);
+    taint.field("key").must_follow(names::is_qualified_name);
     taint.field("value").follows(names::is_label_value);
     taint.field("effect").needs_one_of(EFFECTS);
 }

@@ -56,8 +56,9 @@ pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
             let id = device_id(device.value());
             let shown = id.join("/").trim_end_matches('/').to_owned();
             if !allocated.contains(&id) {
-                device.invalid_as(shown, "must be an allocated device in the claim");
-            } else if !seen.insert(id) {
+                device.invalid_as(shown.as_str(), "must be an allocated device in the claim");
+            }
+            if !seen.insert(id) {
                 device.report(Error::duplicate(&device.path(), shown));
             }
             device_status(&device);
@@ -90,10 +91,7 @@ fn consumers(new: &Cursor<'_>, old: &Cursor<'_>) {
         for field in ["resource", "name", "uid"] {
             consumer.field(field).needs_text();
         }
-        let uid = consumer.field("uid").str();
-        if !seen.insert(uid) {
-            consumer.report(Error::duplicate(&consumer.path(), uid));
-        }
+        consumer.unique_by("uid", &mut seen);
     }
     let is_new = |consumer: &Value| !old.field("status.reservedFor").list().contains(consumer);
     if !consumers.is_empty() && !new.field("status.allocation").is_set() {
@@ -110,10 +108,7 @@ fn allocation(allocation: &Cursor<'_>, requests: &Requests<'_>) {
     results.at_most(RESULTS_MAX);
     for result in results.items() {
         reference(&result.field("request"), requests);
-        driver_name(&result.field("driver"));
-        pool_name(&result.field("pool"));
-        result.field("device").must_follow(names::is_dns1123_label);
-        result.field("shareID").follows_if_set(uuid);
+        device_name(&result);
         binding_conditions(&result);
     }
     configs.at_most(CONFIGS_MAX);
@@ -127,15 +122,25 @@ fn allocation(allocation: &Cursor<'_>, requests: &Requests<'_>) {
     }
 }
 
+/// Validates the fields of a [`SharedDeviceId`].
+fn device_name(device: &Cursor<'_>) {
+    driver_name(&device.field("driver"));
+    pool_name(&device.field("pool"));
+    device.field("device").must_follow(names::is_dns1123_label);
+    device.field("shareID").follows_if_set(uuid);
+}
+
 fn uuid(text: &str) -> Vec<String> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-');
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.bytes().all(is_digit) {
         return Vec::new();
     }
-    vec!["must be a lowercase UUID in 8-4-4-4-12 format".to_owned()]
+    let fault = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase hexadecimal characters";
+    vec![fault.to_owned()]
 }
 
 fn device_status(device: &Cursor<'_>) {
+    device_name(device);
     device.field("conditions").at_most(CONDITIONS_MAX);
     conditions(&device.field("conditions"));
     if device.field("data").is_set() {

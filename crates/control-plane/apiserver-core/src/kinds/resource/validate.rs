@@ -51,13 +51,13 @@ fn claim_spec(spec: &Cursor<'_>) {
     requests.at_most(REQUESTS_MAX);
     let mut seen = BTreeSet::new();
     for request in requests.items() {
-        let name = request.field("name");
-        name.must_follow(names::is_dns1123_label);
-        name.unique(&mut seen);
+        request.field("name").must_follow(names::is_dns1123_label);
+        request.unique_by("name", &mut seen);
         let (exactly, first) = (request.field("exactly"), request.field("firstAvailable"));
         match (exactly.is_set(), !first.is_empty()) {
             (false, false) => request.required("exactly one of `exactly` or `firstAvailable` is required"),
-            (true, true) => request.invalid(
+            (true, true) => request.invalid_as(
+                Value::Null,
                 "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set",
             ),
             (true, false) => device_request(&exactly),
@@ -66,7 +66,7 @@ fn claim_spec(spec: &Cursor<'_>) {
                 let mut seen = BTreeSet::new();
                 first.items().for_each(|sub| {
                     sub.field("name").must_follow(names::is_dns1123_label);
-                    sub.field("name").unique(&mut seen);
+                    sub.unique_by("name", &mut seen);
                     device_request(&sub);
                 });
             }
@@ -189,12 +189,11 @@ fn selectors(selectors: &Cursor<'_>) {
     for selector in selectors.items() {
         if selector.field("cel").is_set() {
             let expression = selector.field("cel.expression");
-            expression.needs_text();
             if expression.str().len() > EXPRESSION_MAX {
                 expression.report(Error::too_long(&expression.path(), EXPRESSION_MAX));
-            } else if !expression.is_empty() {
+            } else {
                 match Selector::max_cost(expression.str()) {
-                    Err(fault) => expression.invalid(fault.to_string()),
+                    Err(fault) => expression.invalid_as(expression.str(), fault.to_string()),
                     Ok(cost) if cost > COST_MAX => expression.forbidden("too complex, exceeds cost limit"),
                     Ok(_) => {}
                 }
@@ -270,7 +269,7 @@ mod tests {
             texts(&claim(&object, &Context::TEST)),
             [
                 "spec.devices.requests[0]: Required value: exactly one of `exactly` or `firstAvailable` is required",
-                "spec.devices.requests[1].name: Duplicate value: \"a\"",
+                "spec.devices.requests[1]: Duplicate value: \"a\"",
                 "spec.devices.requests[1].exactly.deviceClassName: Required value",
                 "spec.devices.requests[1].exactly.count: Invalid value: 0: must be greater than zero",
                 "spec.devices.constraints[0].requests[1]: Invalid value: \"c\": must be the name of a request in the claim or the name of a request and a subrequest separated by '/'",

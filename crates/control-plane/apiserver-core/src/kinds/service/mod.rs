@@ -13,12 +13,12 @@ use super::shared::{list_at, str_at};
 use super::{Context, Strategy};
 
 pub(super) use columns::load_balancer;
-pub(super) use validate::load_balancer_ingress;
+pub(super) use validate::{load_balancer_ingress, name_rule};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     group: "",
     kind: "Service",
-    // Since 1.36 a name may begin with a digit (RelaxedServiceNameValidation).
+    // Validation refuses a leading digit while `RelaxedServiceNameValidation` is off.
     name: super::meta::label,
     create_on_update: true,
     prepare_for_update,
@@ -35,7 +35,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
 
 /// Whether Services of this type have cluster IPs.
 pub fn needs_cluster_ip(service: &Value) -> bool {
-    matches!(str_at(service, "spec.type"), "" | "ClusterIP" | "NodePort" | "LoadBalancer")
+    str_at(service, "spec.type") != "ExternalName"
 }
 
 /// Whether Services of this type may have NodePorts, allocated or chosen by the client.
@@ -100,10 +100,13 @@ fn prepare_for_update(new: &mut Value, old: &Value, _: &Context<'_>) {
 /// Keeps allocated cluster IPs and IP families that an update omits, and derives `clusterIPs` from a lone `clusterIP`.
 /// A downgrade to single-stack need not remove the second IP.
 fn keep_addresses(spec: &mut Map, old: &Map) {
-    for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+    for key in ["clusterIP", "clusterIPs", "ipFamilies"] {
         if is_empty(spec.get(key)) {
             copy(spec, old, &[key]);
         }
+    }
+    if spec.get("ipFamilyPolicy").is_none_or(Value::is_null) {
+        copy(spec, old, &["ipFamilyPolicy"]);
     }
     if spec.get("clusterIP") != old.get("clusterIP")
         && spec.get("clusterIPs") == old.get("clusterIPs")

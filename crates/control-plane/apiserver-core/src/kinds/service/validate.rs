@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
-use isopod_api::{Value, json, names};
+use isopod_api::{Value, ip, json, names};
 
 use super::needs_health_check_port;
 use crate::kinds::Context;
-use crate::kinds::bounds::reachable_ip;
-use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::ip::{cidr, ip_address};
+use crate::kinds::check::{Cursor, check_gated, check_update_gated};
+use crate::kinds::gates::Gate;
+use crate::kinds::ip::{legacy_cidr, legacy_ip, reachable_ip, repeats_a_family};
 use crate::kinds::meta;
 use crate::kinds::podspec::port_or_name;
 
@@ -24,8 +24,13 @@ const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ran
 /// Maximum session affinity timeout, in seconds.
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
 
-pub(super) fn service(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |service| {
+pub(super) fn service(object: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(object, context, |service| {
+        // Other invalid names are reported with the metadata.
+        let name = service.field("metadata.name");
+        if names::is_dns1123_label(name.str()).is_empty() {
+            name.must_follow(name_rule(&service));
+        }
         let spec = service.field("spec");
         annotations(&service);
         rules(&spec);
@@ -34,6 +39,15 @@ pub(super) fn service(object: &Value, _: &Context<'_>) -> ErrorList {
             load_balancer_class(&class, &spec);
         }
     })
+}
+
+/// The rule for the name of a Service.
+pub(in crate::kinds) fn name_rule(at: &Cursor<'_>) -> fn(&str) -> Vec<String> {
+    if at.is_on(Gate::RelaxedServiceNameValidation) {
+        names::is_dns1123_label
+    } else {
+        names::is_dns1035_label
+    }
 }
 
 /// Annotations that are older or newer names of fields.
@@ -51,7 +65,7 @@ fn annotations(service: &Cursor<'_>) {
         ranges.forbidden(LOAD_BALANCER_ONLY);
     }
     for range in ranges.str().split(',').map(str::trim).filter(|_| !ranges.str().trim().is_empty()) {
-        cidr(range).into_iter().for_each(|message| ranges.invalid_as(range, message));
+        legacy_cidr(service)(range).into_iter().for_each(|message| ranges.invalid_as(range, message));
     }
 }
 
@@ -69,31 +83,31 @@ fn rules(spec: &Cursor<'_>) {
         "ExternalName" => external_name(spec),
         "LoadBalancer" | "NodePort" if headless => {
             let detail = format!("may not be set to 'None' for {} services", kind.str());
-            let addresses = spec.field("clusterIPs");
-            match addresses.items().next() {
-                Some(first) => first.invalid_as("None", detail),
-                None => addresses.invalid_as("None", detail),
-            }
+            spec.report(Error::invalid(&spec.field("clusterIPs").path().index(0), "None", detail));
         }
         _ => {}
     }
     kind.needs_one_of(&["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"]);
-    ports(spec, headless);
+    ports(spec);
     let selector = spec.field("selector");
     spec.report_all(meta::validate_labels(Some(selector.value()), &selector.path()));
     affinity(spec);
     if kind.str() != "ExternalName" {
         addresses(spec);
     }
-    spec.field("externalIPs").items().for_each(|ip| ip.must_follow(reachable_ip));
+    for ip in spec.field("externalIPs").items() {
+        if ip.passes(|| ip.must_follow(legacy_ip(spec))) {
+            ip.must_follow(reachable_ip);
+        }
+    }
     load_balancer(spec);
     traffic(spec);
 }
 
 fn external_name(spec: &Cursor<'_>) {
-    for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-        let field = spec.field(field);
-        if !field.is_empty() {
+    for name in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+        let field = spec.field(name);
+        if !field.is_empty() || name == "clusterIPs" && !spec.field("clusterIP").is_empty() {
             field.forbidden("may not be set for ExternalName services");
         }
     }
@@ -102,11 +116,11 @@ fn external_name(spec: &Cursor<'_>) {
     if host.is_empty() {
         name.required("");
     } else {
-        names::is_dns1123_subdomain(host).into_iter().for_each(|message| name.invalid(message));
+        names::is_dns1123_subdomain(host).into_iter().for_each(|message| name.invalid_as(host, message));
     }
 }
 
-fn ports(spec: &Cursor<'_>, headless: bool) {
+fn ports(spec: &Cursor<'_>) {
     let (mut seen, mut numbers, mut node_ports) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let all = spec.field("ports");
     let kind = spec.field("type");
@@ -122,7 +136,7 @@ fn ports(spec: &Cursor<'_>, headless: bool) {
         names::is_port_number(number).into_iter().for_each(|m| port.field("port").invalid_as(number, m));
         let protocol = port.field("protocol");
         protocol.needs_one_of(&["SCTP", "TCP", "UDP"]);
-        if port.field("targetPort").is_set() && !(headless && port.field("targetPort").int() == Some(0)) {
+        if port.field("targetPort").is_set() {
             port_or_name(&port.field("targetPort"));
         }
         port.field("appProtocol").follows_if_set(names::is_qualified_name);
@@ -176,18 +190,21 @@ fn addresses(spec: &Cursor<'_>) {
         };
         all.invalid(detail);
     }
-    if list.is_empty() && !matches!(first.str(), "" | "None") {
-        first.must_follow(ip_address);
-    }
-    for ip in all.items().filter(|ip| ip.str() != "None") {
-        ip.must_follow(ip_address);
-    }
-    if list.len() > 1 && list.contains(&"None") {
-        all.invalid("'None' must be the first and only value");
-    }
+    // A lone `clusterIP` is the first of `clusterIPs`.
+    let list = if list.is_empty() && !first.is_empty() { vec![first.str()] } else { list };
+    let is_valid = all.passes(|| {
+        for (i, ip) in list.iter().enumerate().filter(|at| *at != (0, &"None")) {
+            legacy_ip(spec)(ip)
+                .into_iter()
+                .for_each(|why| all.report(Error::invalid(&all.path().index(i), *ip, why)));
+        }
+        if list.len() > 1 && list[0] == "None" {
+            all.invalid("'None' must be the first and only value");
+        }
+    });
     if list.len() > 2 {
         all.invalid("may only hold up to 2 values");
-    } else if list.len() == 2 && list[0].contains(':') == list[1].contains(':') {
+    } else if is_valid && repeats_a_family(&list) {
         all.invalid("may specify no more than one IP for each IP family");
     }
     let (families, policy) = (spec.field("ipFamilies"), spec.field("ipFamilyPolicy"));
@@ -207,7 +224,7 @@ fn addresses(spec: &Cursor<'_>) {
         }
     }
     for (i, (ip, family)) in list.iter().zip(families.texts()).enumerate() {
-        if *ip != "None" && (family == "IPv6") != ip.contains(':') {
+        if is_valid && *ip != "None" && family == if ip::is_ipv6(ip) { "IPv4" } else { "IPv6" } {
             let at = all.path().index(i);
             all.report(Error::invalid(
                 &at,
@@ -227,7 +244,7 @@ fn load_balancer(spec: &Cursor<'_>) {
         ranges.report(Error::forbidden(&path, LOAD_BALANCER_ONLY));
     }
     for (i, range) in ranges.texts().enumerate() {
-        for message in cidr(range.trim()) {
+        for message in legacy_cidr(spec)(range.trim()) {
             ranges.report(Error::invalid(&path.index(i), range.trim(), message));
         }
     }
@@ -264,11 +281,11 @@ fn traffic(spec: &Cursor<'_>) {
         health.within(1, 65535);
     }
     spec.field("internalTrafficPolicy").one_of(&["Cluster", "Local"]);
-    spec.field("trafficDistribution").one_of(&["PreferClose", "PreferSameNode", "PreferSameZone"]);
+    spec.field("trafficDistribution").one_of(&["PreferClose", "PreferSameZone", "PreferSameNode"]);
 }
 
-pub(super) fn service_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    check_update(new, old, |new, old| {
+pub(super) fn service_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
+    check_update_gated(new, old, context, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         annotations(&new);
         rules(&spec);
@@ -324,16 +341,17 @@ fn class_unchanged(new: &Cursor<'_>, old: &Cursor<'_>) {
     let balanced = |spec: &Cursor<'_>| spec.field("type").str() == "LoadBalancer";
     if balanced(new) && balanced(old) && class.value() != before.value() {
         class.invalid(ONCE_SET);
-    } else if class.is_set() {
+    }
+    if class.is_set() {
         load_balancer_class(&class, new);
     }
 }
 
-pub(super) fn service_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    check_update(new, old, |new, _| {
+pub(super) fn service_status(new: &Value, _: &Value, context: &Context<'_>) -> ErrorList {
+    check_gated(new, context, |new| {
         let ingress = new.field("status.loadBalancer.ingress");
         if new.field("spec.type").str() != "LoadBalancer" && !ingress.is_empty() {
-            ingress.forbidden("may only be used when `spec.type` is 'LoadBalancer'");
+            return ingress.forbidden("may only be used when `spec.type` is 'LoadBalancer'");
         }
         load_balancer_ingress(&ingress);
     })
@@ -342,16 +360,17 @@ pub(super) fn service_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
 /// Validates the IPs and hostnames of a load balancer.
 pub(in crate::kinds) fn load_balancer_ingress(ingress: &Cursor<'_>) {
     for point in ingress.items() {
-        point.field("ip").follows(ip_address);
+        point.field("ip").follows(legacy_ip(ingress));
         let host = point.field("hostname");
         host.follows(names::is_dns1123_subdomain);
-        if host.str().parse::<std::net::IpAddr>().is_ok() {
+        if ip::parse(host.str()).is_some() {
             host.invalid("must be a DNS name, not an IP address");
         }
         if point.field("ip").is_empty() {
             point.field("ipMode").must_be_unset("may not be specified when `ip` is not set");
+        } else {
+            point.field("ipMode").one_of(&["Proxy", "VIP"]);
         }
-        point.field("ipMode").one_of(&["Proxy", "VIP"]);
     }
 }
 

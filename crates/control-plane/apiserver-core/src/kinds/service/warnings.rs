@@ -4,7 +4,7 @@ use isopod_api::Value;
 use isopod_api::field::Path;
 
 use super::validate::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
-use crate::kinds::ip::{cidr_warning, ip_warning, list_warnings};
+use crate::kinds::ip::{cidr_warnings, ip_warning, list_warnings};
 use crate::kinds::shared::{annotation, list_at, str_at};
 
 pub(super) fn service(service: &Value) -> Vec<String> {
@@ -45,6 +45,6 @@ pub(super) fn service(service: &Value) -> Vec<String> {
     }
     warnings.extend(ip_warning(&Path::new("spec.loadBalancerIP"), balancer_ip));
     let ranges = "spec.loadBalancerSourceRanges";
-    warnings.extend(list_warnings(service, ranges, &Path::new(ranges), cidr_warning));
+    warnings.extend(list_warnings(service, ranges, &Path::new(ranges), cidr_warnings));
     warnings
 }

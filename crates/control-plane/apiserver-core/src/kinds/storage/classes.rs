@@ -12,14 +12,13 @@ use crate::kinds::check::{Cursor, check, check_update};
 const PARAMETERS_MAX: usize = 512;
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 
-fn qualified_lower(text: &str) -> Vec<String> {
-    names::is_qualified_name(&text.to_lowercase())
+fn provisioner(name: &Cursor<'_>) {
+    name.reading(&name.str().to_lowercase().into()).needs(names::is_qualified_name);
 }
 
 fn parameters(parameters: &Cursor<'_>) {
     if parameters.len() > PARAMETERS_MAX {
-        let path = parameters.path().child("Provisioner Parameters");
-        parameters.report(Error::too_long(&path, PARAMETERS_MAX));
+        return parameters.report(Error::too_long(&parameters.path(), PARAMETERS_MAX));
     }
     let mut size = 0;
     for (key, value) in parameters.entries() {
@@ -38,7 +37,7 @@ pub(super) fn storage_class(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 fn storage_class_rules(class: &Cursor<'_>) {
-    class.field("provisioner").needs(qualified_lower);
+    provisioner(&class.field("provisioner"));
     parameters(&class.field("parameters"));
     if !class.field("reclaimPolicy").is_empty() {
         class.field("reclaimPolicy").one_of(&["Delete", "Retain"]);
@@ -85,7 +84,7 @@ pub(super) fn attributes_class(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 fn attributes_class_rules(class: &Cursor<'_>) {
-    class.field("driverName").needs(qualified_lower);
+    provisioner(&class.field("driverName"));
     if class.field("parameters").is_empty() {
         class.field("parameters").required("must contain at least one key/value pair");
     }

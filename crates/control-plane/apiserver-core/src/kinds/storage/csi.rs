@@ -54,7 +54,7 @@ pub(super) fn attachment(object: &Value, _: &Context<'_>) -> ErrorList {
         if volume.is_set() && volume.str().is_empty() {
             volume.required("must specify non empty persistentVolumeName");
         }
-        if inline.is_set() {
+        if inline.is_set() && !volume.is_set() {
             inline_volume(&inline);
         }
         volume.follows_if_set(names::is_dns1123_subdomain);
@@ -145,6 +145,7 @@ pub(super) fn csi_driver(object: &Value, _: &Context<'_>) -> ErrorList {
             if !seen.insert(token.field("audience").str()) {
                 let audience = token.field("audience");
                 audience.report(Error::duplicate(&audience.path(), audience.str()));
+                continue;
             }
             let seconds = token.field("expirationSeconds");
             if seconds.int().is_some_and(|s| s < 600) {
@@ -169,9 +170,11 @@ pub(super) fn csi_driver_update(new: &Value, old: &Value, context: &Context<'_>)
     let mut errors = csi_driver(new, context);
     errors.extend(check_update(new, old, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
-        for field in ["attachRequired", "volumeLifecycleModes"] {
-            spec.field(field).unchanged(&before.field(field));
-        }
+        // Upstream's error misspells this field.
+        spec.field("attachedRequired")
+            .reading(spec.field("attachRequired").value())
+            .unchanged(&before.field("attachRequired"));
+        spec.field("volumeLifecycleModes").unchanged(&before.field("volumeLifecycleModes"));
     }));
     errors
 }
@@ -180,9 +183,7 @@ pub(super) fn capacity(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |capacity| {
         capacity.field("storageClassName").must_follow(names::is_dns1123_subdomain);
         label_selector(&capacity.field("nodeTopology"));
-        for field in ["capacity", "maximumVolumeSize"] {
-            resource_quantity("storage", &capacity.field(field));
-        }
+        resource_quantity("storage", &capacity.field("capacity"));
     })
 }
 

@@ -8,9 +8,7 @@ use super::csi::volume_source;
 use super::warnings::MOUNT_OPTIONS;
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, IMMUTABLE, check, check_update};
-use crate::kinds::podspec::{
-    access_modes, claim_spec, host_path, in_tree_source, node_selector, resource_quantity,
-};
+use crate::kinds::podspec::{access_modes, claim_spec, host_path, in_tree_source, node_selector};
 use crate::kinds::shared::{items_mut, str_at};
 
 /// The volume sources, each with its required string fields.
@@ -22,7 +20,7 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("flocker", &[]),
     ("nfs", &["server", "path"]),
     ("rbd", &["image"]),
-    ("quobyte", &["registry", "volume"]),
+    ("quobyte", &["volume"]),
     ("cephfs", &[]),
     ("iscsi", &["targetPortal", "iqn"]),
     ("cinder", &["volumeID"]),
@@ -63,6 +61,13 @@ pub(super) fn volume(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
+/// A size must not be negative.
+fn size(amount: &Cursor<'_>) {
+    if let Some(negative) = amount.quantity().filter(|q| q.signum() < 0) {
+        amount.invalid_as(negative.value(), "must be a valid resource quantity");
+    }
+}
+
 fn attributes_need_a_driver(spec: &Cursor<'_>) {
     if spec.field("volumeAttributesClassName").is_set() && !spec.field("csi").is_set() {
         spec.field("csi").required("has to be specified when using volumeAttributesClassName");
@@ -79,9 +84,9 @@ fn volume_rules(volume: &Cursor<'_>) {
     if !capacity.entry("storage").is_set() || capacity.len() > 1 {
         capacity.report(Error::not_supported(&capacity.path(), capacity.value().clone(), &["storage"]));
     }
-    for (name, amount) in capacity.entries() {
-        resource_quantity(name, &amount);
-        if amount.quantity().is_some_and(|q| q.is_zero()) {
+    for (_, amount) in capacity.entries() {
+        size(&amount);
+        if amount.quantity().is_some_and(|q| q.signum() <= 0) {
             amount.invalid("must be greater than zero");
         }
     }
@@ -103,7 +108,10 @@ fn volume_rules(volume: &Cursor<'_>) {
         options.field(MOUNT_OPTIONS).forbidden("may not specify mount options for this volume type");
     }
     let host_path = spec.field("hostPath.path").str();
-    if host_path.starts_with('/') && host_path.trim_matches('/').is_empty() && policy.str() == "Recycle" {
+    if host_path.starts_with('/')
+        && host_path.split('/').all(|step| matches!(step, "" | "."))
+        && policy.str() == "Recycle"
+    {
         policy.forbidden("may not be 'recycle' for a hostPath mount of '/'");
     }
     spec.field("storageClassName").follows(names::is_dns1123_subdomain);
@@ -322,10 +330,8 @@ fn shrink(new: &Cursor<'_>, old: &Cursor<'_>, stored: &Cursor<'_>) {
     let storage = new.field("resources.requests").entry("storage");
     let before = old.field("resources.requests").entry("storage").quantity();
     let capacity = stored.field("status.capacity").entry("storage").quantity();
-    if let (Some(now), Some(before)) = (storage.quantity(), before)
-        && now < before
-        && capacity.is_some_and(|capacity| now <= capacity)
-    {
+    let [now, before, capacity] = [storage.quantity(), before, capacity].map(Option::unwrap_or_default);
+    if now < before && now <= capacity {
         let at = new.field("resources.requests.storage");
         at.forbidden("field can not be less than status.capacity");
     }
@@ -334,9 +340,7 @@ fn shrink(new: &Cursor<'_>, old: &Cursor<'_>, stored: &Cursor<'_>) {
 pub(super) fn claim_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
     check(new, |claim| {
         let status = claim.field("status");
-        for (name, amount) in status.field("capacity").entries() {
-            resource_quantity(name, &amount);
-        }
+        status.field("capacity").entries().for_each(|(_, amount)| size(&amount));
         let statuses = status.field("allocatedResourceStatuses");
         for (name, step) in statuses.entries() {
             resizable(&statuses, name);
@@ -347,7 +351,7 @@ pub(super) fn claim_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList
         let allocated = status.field("allocatedResources");
         for (name, amount) in allocated.entries() {
             if resizable(&allocated, name) {
-                resource_quantity(name, &amount);
+                size(&amount);
             }
         }
     })
