@@ -46,6 +46,7 @@ impl Peer {
         assert!(built.expect("Go, which `scripts/install-deps compat` installs").success());
         let listener = UnixListener::bind(&socket).unwrap();
         let mut command = Command::new(program);
+        command.env("GODEBUG", "x509negativeserial=1");
         let mut process =
             command.arg(socket).current_dir(&cases.directory).stdout(Stdio::piped()).spawn().unwrap();
         let answers = BufReader::new(process.stdout.take().unwrap()).lines();

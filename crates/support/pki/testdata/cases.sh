@@ -146,7 +146,7 @@ add self-expired none self-expired self-expired
 cert self-server self p256 "$SAN|$CA|extendedKeyUsage=serverAuth"
 add self-server server self-server self-server
 leaf leaf-is-ca both p256 "$SAN|$CA"
-SERIAL=-7 leaf negative-serial unusable p256 "$SAN"
+SERIAL=-7 leaf negative-serial both p256 "$SAN"
 SERIAL=0 leaf zero-serial both p256 "$SAN"
 leaf until-9000 both p256 "$SAN" -days 2600000
 

@@ -60,7 +60,8 @@ impl<'a> Certificate<'a> {
         let signed = Signed::parse(der).ok_or(Malformed("certificate"))?;
         let mut fields = Reader(signed.body).nested(SEQUENCE).ok_or(Malformed("certificate"))?;
         let version = version(&mut fields).ok_or(Malformed("version"))?;
-        fields.unsigned().ok_or(Malformed("or negative serial number"))?;
+        // It may be negative, as in OpenSSL, and in Go before 1.23 or with `x509negativeserial=1`.
+        fields.integer(INTEGER).ok_or(Malformed("serial number"))?;
         if fields.content(SEQUENCE) != Some(signed.algorithm) || Reader(signed.algorithm).oid().is_none() {
             return Err(Malformed("signature algorithm identifier"));
         }
