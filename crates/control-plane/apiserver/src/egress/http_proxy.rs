@@ -1,11 +1,16 @@
 //! The HTTP proxy of `HTTPS_PROXY` or of a kubeconfig's `proxy-url`, for webhooks that have a URL.
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use isopod_http_connection::client::{Proxies, Url};
 use percent_encoding::percent_decode_str;
 
 use super::{DialError, Proxy, Stream, tcp};
+
+/// How long an optional proxy is tried alone. One that cannot reach an internal host may be silent for a minute.
+const HEAD_START: Duration = Duration::from_millis(500);
 
 /// A proxy that is asked for a tunnel with CONNECT.
 pub(crate) struct HttpProxy {
@@ -47,10 +52,27 @@ impl HttpProxy {
 
     /// Connects to `host:port`. If that fails in both ways, the error is the proxy's.
     pub(crate) async fn connect(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
-        match self.proxy.connect(address, &self.authorization).await {
-            Err(error) if self.is_optional => Ok(Box::new(tcp(address).await.map_err(|_| error)?)),
-            connected => connected,
+        let mut proxied = std::pin::pin!(self.proxy.connect(address, &self.authorization));
+        if !self.is_optional {
+            return proxied.await;
         }
+        let direct = async { tcp(address).await.map(|stream| Box::new(stream) as Box<dyn Stream>) };
+        let mut direct = std::pin::pin!(direct);
+        let refusal = match tokio::time::timeout(HEAD_START, &mut proxied).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => error,
+            Err(_) => tokio::select! {
+                connected = &mut proxied => match connected {
+                    Ok(stream) => return Ok(stream),
+                    Err(error) => error,
+                },
+                connected = &mut direct => return match connected {
+                    Ok(stream) => Ok(stream),
+                    Err(_) => proxied.await,
+                },
+            },
+        };
+        direct.await.map_err(|_| refusal)
     }
 }
 
@@ -91,5 +113,7 @@ mod tests {
             assert_eq!(connected.is_ok(), is_connected, "{response}");
             assert!(request.ends_with("\r\nProxy-Authorization: Basic dTpwQA==\r\n\r\n"), "{request}");
         }
+        // The proxy's port accepts the connection, and nobody answers.
+        assert!(optional.connect(&address).await.is_ok());
     }
 }
