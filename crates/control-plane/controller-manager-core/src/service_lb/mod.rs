@@ -7,6 +7,7 @@
 //! - With `externalTrafficPolicy: Local`, only nodes with a serving endpoint are listed, because no external load
 //!   balancer runs health checks against them. While a Service's selector yields none, all nodes are listed, so that
 //!   it is not pending for lack of pods.
+//! - `loadBalancerIP` selects one of the nodes' addresses. Any other value causes a warning, and all are listed.
 //! - A Service whose addresses another load balancer sets is left to it.
 
 mod ownership;
@@ -93,7 +94,8 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
         return yield_to_other(service, view);
     }
     let taken = view.others.iter().find_map(|other| Some((other, taken_by(service, other)?)));
-    let addresses = if taken.is_some() { Vec::new() } else { addresses(service, view) };
+    let mut addresses = if taken.is_some() { Vec::new() } else { addresses(service, view) };
+    let unmet = select_requested(service, &mut addresses, &nodes).filter(|_| taken.is_none());
     let current = current(service);
     let mut plan = Plan::nothing();
     if !held || addresses != current || ownership::recorded(service) != Some(ownership) {
@@ -124,7 +126,33 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
         plan.note(Event::warning(reference(service), "SyncLoadBalancerFailed", text));
         plan.requeue(RETRY);
     }
+    if let Some(text) = unmet {
+        plan.note(Event::warning(reference(service), "LoadBalancerIPNotAssigned", text));
+        plan.requeue(RETRY);
+    }
     plan
+}
+
+/// Keeps only the `loadBalancerIP` of the addresses in its IP family. Returns why not, if it is not among them.
+fn select_requested(
+    service: &Service,
+    addresses: &mut Vec<IpAddr>,
+    nodes: &BTreeSet<IpAddr>,
+) -> Option<String> {
+    let text = service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())?;
+    let why = match text.trim().parse::<IpAddr>() {
+        Ok(requested) if addresses.contains(&requested) => {
+            addresses.retain(|ip| *ip == requested || ip.is_ipv4() != requested.is_ipv4());
+            return None;
+        }
+        Ok(requested) if !has_family(service, requested) => "the Service does not have its IP family",
+        Ok(requested) if nodes.contains(&requested) => {
+            "its node is not ready, is excluded from load balancers, or has no endpoint that the traffic policy allows"
+        }
+        Ok(_) => "it is not the address of a node, and the built-in load balancer has no others",
+        Err(_) => "it is not an IP address",
+    };
+    Some(format!("spec.loadBalancerIP {text:?} is not assigned: {why}"))
 }
 
 /// Removes the addresses and the finalizer of a Service that no longer needs a load balancer.
@@ -384,6 +412,28 @@ mod tests {
         ] {
             let wanted = wanted.map(|ips| ips.iter().map(ToString::to_string).collect());
             assert_eq!(addresses_and_events(&service(change), view), (wanted, events), "{what}");
+        }
+    }
+
+    #[test]
+    fn load_balancer_ip_selects_a_node_address_or_causes_a_warning() {
+        let view = View { nodes: nodes(), ..View::default() };
+        let all = "10.0.0.1 10.0.0.2 192.0.2.3 10.0.0.3";
+        for (requested, families, expected, why) in [
+            ("10.0.0.2", json!(["IPv4"]), "10.0.0.2", None),
+            ("192.0.2.3", json!(["IPv4", "IPv6"]), "2001:db8::2 192.0.2.3", None),
+            ("", json!(["IPv4"]), all, None),
+            ("198.51.100.7", json!(["IPv4"]), all, Some("it is not the address of a node")),
+            ("10.0.0.4", json!(["IPv4"]), all, Some("its node is not ready")),
+            ("2001:db8::2", json!(["IPv4"]), all, Some("does not have its IP family")),
+            ("auto", json!(["IPv4"]), all, Some("it is not an IP address")),
+        ] {
+            let mut service = service(json!({"spec": {"loadBalancerIP": requested, "ipFamilies": families}}));
+            let (addresses, events) = addresses_and_events(&service, &view);
+            assert_eq!(addresses.unwrap().join(" "), expected);
+            assert_eq!(events.contains(&"LoadBalancerIPNotAssigned"), why.is_some(), "{requested}");
+            assert!(why.is_none_or(|why| describe(&reconcile(&service, &view)).contains(why)), "{requested}");
+            assert!(sync(&mut service, &view) && !sync(&mut service, &view), "{requested}");
         }
     }
 
