@@ -33,7 +33,8 @@ pub struct ImageArgs {
 pub(crate) enum ImageCommand {
     /// Import images from a Docker or OCI archive
     Import {
-        /// Archive from `docker save` or of an OCI image layout, uncompressed or with gzip or zstd; - for standard input
+        /// Archive from `docker save` or of an OCI image layout, uncompressed or with gzip, zstd, bzip2 or LZ4; - for
+        /// standard input
         file: PathBuf,
         /// Name for the image of a single-image archive, e.g. if the archive has none
         #[arg(long, value_name = "NAME")]

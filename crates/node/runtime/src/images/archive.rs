@@ -1,5 +1,6 @@
 //! Importing archives: `docker save` (`manifest.json`) and OCI layouts (`index.json`), plain or compressed.
 
+mod compression;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
 mod layout;

@@ -7,8 +7,8 @@ use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::compression::decompressed;
 use crate::error::{Context, Error};
-use crate::images::layers::{decompress, is_compressed};
 use crate::images::{DOCUMENT_BYTES_MAX, ImageStore};
 
 /// Limit on the files in an archive; an image has a few per layer.
@@ -19,10 +19,6 @@ const HEADERS_BYTES_MAX: usize = 64 << 20;
 
 /// Limit on the decompressed size of an archive, which may hold several images.
 const ARCHIVE_BYTES_MAX: u64 = 512 << 30;
-
-/// The magic bytes of compressions that neither containerd nor this store reads.
-const OTHER_COMPRESSIONS: [(&str, &[u8]); 3] =
-    [("xz", b"\xfd7zXZ\0"), ("bzip2", b"BZh9"), ("lz4", b"\x04\x22\x4d\x18")];
 
 /// A tar file with an index of its members.
 pub(super) struct Archive {
@@ -42,26 +38,21 @@ enum Member {
 impl Archive {
     pub(super) fn open(store: &ImageStore, path: &Path) -> Result<Self, Error> {
         let what = || format!("read {}", path.display());
-        let mut file = File::open(path).what(|| format!("open {}", path.display()))?;
-        let mut start = [0; 8];
-        file.read_at(&mut start, 0).what(what)?;
-        if let Some((name, _)) = OTHER_COMPRESSIONS.iter().find(|(_, magic)| start.starts_with(magic)) {
-            let message =
-                format!("{} is compressed with {name}: only gzip and zstd are read", path.display());
-            return Err(Error::Invalid(message));
-        }
-        if is_compressed(&file).what(what)? {
-            let mut plain = store.temporary()?;
-            let mut content = decompress(&file)?.take(ARCHIVE_BYTES_MAX + 1);
-            if std::io::copy(&mut content, &mut plain).what(what)? > ARCHIVE_BYTES_MAX {
-                return Err(Error::TooLarge(format!(
-                    "{} unpacks to more than {ARCHIVE_BYTES_MAX} bytes",
-                    path.display()
-                )));
+        let file = File::open(path).what(|| format!("open {}", path.display()))?;
+        let plain = match decompressed(&file, path)? {
+            Some(content) => {
+                let mut plain = store.temporary()?;
+                let bytes = std::io::copy(&mut content.take(ARCHIVE_BYTES_MAX + 1), &mut plain).what(what)?;
+                if bytes > ARCHIVE_BYTES_MAX {
+                    let message =
+                        format!("{} unpacks to more than {ARCHIVE_BYTES_MAX} bytes", path.display());
+                    return Err(Error::TooLarge(message));
+                }
+                Some(plain)
             }
-            drop(content);
-            file = plain;
-        }
+            None => None,
+        };
+        let mut file = plain.unwrap_or(file);
         file.seek(SeekFrom::Start(0)).what(what)?;
         let mut members = HashMap::new();
         let left = Cell::new(HEADERS_BYTES_MAX);

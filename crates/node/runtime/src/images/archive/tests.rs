@@ -78,9 +78,35 @@ fn the_index_gives_the_digests_and_manifest_json_what_it_lacks() {
 }
 
 #[test]
+fn archives_in_bzip2_and_lz4_are_read_also_in_several_streams() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open_for(&dir.path().join("store"), None).unwrap();
+    let (mut builder, content) = (tar::Builder::new(Vec::new()), "0123456789".repeat(500));
+    append(&mut builder, EntryType::Regular, &[("path", &b"a"[..])], content.as_bytes());
+    std::fs::write(dir.path().join("plain"), builder.into_inner().unwrap()).unwrap();
+    for script in [
+        "bzip2 -1 < plain",
+        "head -c 999 plain | bzip2; tail -c +1000 plain | bzip2",
+        "lz4 -BD -BX < plain",
+        "lz4 -l < plain",
+        "head -c 999 plain | lz4; tail -c +1000 plain | lz4",
+    ] {
+        let made = std::process::Command::new("sh").args(["-ec", script]).current_dir(&dir).output().unwrap();
+        assert!(made.status.success(), "{script}");
+        let path = dir.path().join("archive");
+        std::fs::write(&path, &made.stdout).unwrap();
+        let archive = super::members::Archive::open(&store, &path).expect(script);
+        assert_eq!(archive.document("a").unwrap(), content.as_bytes(), "{script}");
+        std::fs::write(&path, &made.stdout[..made.stdout.len() / 2]).unwrap();
+        let cut = super::members::Archive::open(&store, &path).and_then(|archive| archive.document("a"));
+        assert!(!cut.is_ok_and(|read| read == content.as_bytes()), "{script}");
+    }
+}
+
+#[test]
 fn an_unknown_compression_is_named() {
     let error = import_error(|file| file.write_all_at(b"\xfd7zXZ\0\0\x04", 0).unwrap());
-    assert!(error.ends_with("is compressed with xz: only gzip and zstd are read"), "{error}");
+    assert!(error.ends_with("is compressed with xz: only gzip, zstd, bzip2 and LZ4 are read"), "{error}");
 }
 
 #[test]
