@@ -112,7 +112,7 @@ impl Config {
     }
 
     fn new(
-        flags: ServerArgs,
+        mut flags: ServerArgs,
         published_flags: BTreeMap<String, String>,
         kubelet: KubeletFile,
         kube_proxy: ProxySettings,
@@ -143,6 +143,8 @@ impl Config {
             );
         }
         let tokens = ServerTokens::new(flags.token.as_deref(), flags.agent_token.as_deref())?;
+        flags.snapshots.shared_token = tokens.shared_text().map(Into::into);
+        notes.extend(flags.snapshots.notes());
         let config = Config {
             bind_address: flags.bind_address.unwrap_or_else(|| everywhere(&node_ips)),
             node_ips,

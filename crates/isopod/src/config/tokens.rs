@@ -66,6 +66,11 @@ impl ServerTokens {
         (shared(self.token.as_ref()), shared(self.agent_token.as_ref()))
     }
 
+    /// The text of the secret for servers and agents.
+    pub(super) fn shared_text(&self) -> Option<String> {
+        self.token.as_ref().filter(|token| matches!(token, JoinToken::Shared(_))).map(JoinToken::expose)
+    }
+
     /// The tokens that are set, by flag.
     pub(crate) fn by_flag(&self) -> impl Iterator<Item = (&'static str, &JoinToken)> {
         let all = [("token", &self.token), ("agent-token", &self.agent_token)];

@@ -268,6 +268,42 @@ fn values_are_read_as_loosely_as_in_k3s() -> Result<()> {
 }
 
 #[test]
+fn the_s3_settings_of_k3s_define_the_snapshot_schedule() -> Result<()> {
+    use isopod_snapshot::s3::Identity;
+    use isopod_snapshot::{Protection, SnapshotLocation};
+    let text = "etcd-s3: true\netcd-s3-endpoint: s3.test:9000\netcd-s3-insecure: true\netcd-s3-bucket: backups\n\
+                etcd-s3-folder: /a/\netcd-s3-region: r\netcd-s3-access-key: A\netcd-s3-secret-key: hunter2\n\
+                etcd-s3-bucket-lookup-type: auto\netcd-s3-retention: 9\netcd-snapshot-retention: 3\n\
+                etcd-s3-skip-ssl-verify: false\netcd-snapshot-dir: /d\n";
+    let token = "--token=a-secret-of-your-own";
+    let config = Config::load(with_file(text, &[token])?)?;
+    let schedule = config.flags.snapshots.schedule(Path::new("/d"))?.expect("a schedule");
+    let SnapshotLocation::S3(location) = &schedule.place else { panic!("{schedule:?}") };
+    assert_eq!(
+        format!("{location} {} {}", location.endpoint, location.region),
+        "s3://backups/a http://s3.test:9000 r"
+    );
+    assert!(matches!(&location.credentials, Identity::Keys(keys) if keys.secret_key.reveal() == "hunter2"));
+    let passphrase = Protection::Passphrase("a-secret-of-your-own".to_owned().into());
+    assert_eq!((schedule.keep, &schedule.protection), (9, &passphrase));
+    assert!(matches!(&config.notes[..], [note] if note.starts_with("--etcd-snapshot-dir has no effect")));
+    assert_eq!(config.published_flags["etcd-s3-secret-key"], "CLASSIFIED");
+
+    let error = Config::load(with_file(text, &[])?).expect_err("no secret").to_string();
+    assert!(error.contains("set --token"), "{error}");
+    let config = Config::load(with_file(text, &["--etcd-s3=false"])?)?;
+    let schedule = config.flags.snapshots.schedule(Path::new("/"))?.expect("a schedule");
+    assert_eq!((schedule.keep, schedule.place.to_string()), (3, "/d".to_owned()));
+    assert_eq!(config.notes, ["the --etcd-s3-… flags have no effect without --etcd-s3"]);
+    let flags = with_file("", &["--etcd-s3-secret-key=hunter2", "--etcd-s3-session-token=@/t"])?;
+    assert_eq!(
+        crate::last_start::of(&flags)?.words().filter(|word| word.contains("s3")).collect::<Vec<_>>(),
+        ["--etcd-s3-session-token=@/t"]
+    );
+    Ok(())
+}
+
+#[test]
 fn drop_ins_replace_keys_unless_these_end_in_a_plus() -> Result<()> {
     let directory = tempfile::tempdir()?;
     std::fs::create_dir(directory.path().join("config.yaml.d"))?;

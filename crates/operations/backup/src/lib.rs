@@ -9,6 +9,8 @@
 extern crate isopod_cli;
 
 pub mod command;
+mod credentials;
+mod k3s_flags;
 mod location_flags;
 pub mod restored;
 mod server_flags;

@@ -1,17 +1,14 @@
 //! Flags for the snapshot location and for protecting the cluster's keys in a snapshot.
 //!
-//! Secrets are best passed in files, since every local user can read a command line. The standard AWS environment
-//! variables are read only by these commands, never by the server.
+//! Secrets are best passed in files, since every local user can read a command line.
 
+use crate::credentials::{self, DEFAULT_PROFILE, Variable};
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use isopod_cli::flag_file;
 use isopod_cli::tls_files::TlsFile;
-use isopod_snapshot::s3::{Credentials, Location, Lookup};
+use isopod_snapshot::s3::{Credentials, Identity, Location, Lookup};
 use isopod_snapshot::{Protection, SnapshotLocation, default_directory};
 use std::path::{Path, PathBuf};
-
-const DEFAULT_PROFILE: &str = "default";
 
 /// Flags for the snapshot location.
 #[derive(Args, Debug, Clone, Default)]
@@ -109,69 +106,25 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn place(self, credentials: Credentials) -> Result<SnapshotLocation> {
-        let region = self.region.unwrap_or_else(|| "us-east-1".to_owned());
-        let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
+    pub(super) fn region(&self) -> &str {
+        self.region.as_deref().unwrap_or("us-east-1")
+    }
+
+    pub(super) fn place(self, identity: Identity) -> Result<SnapshotLocation> {
+        let region = self.region().to_owned();
+        let domain = credentials::aws_domain(&region);
         let read = |path: PathBuf| TlsFile::new("s3-endpoint-ca", &path).bundle();
         let location = Location {
             endpoint: self.endpoint.unwrap_or_else(|| format!("https://s3.{region}.{domain}")),
             bucket: self.bucket,
             folder: self.folder.unwrap_or_default(),
             lookup: self.lookup.unwrap_or_default(),
-            credentials,
+            credentials: identity,
             endpoint_ca: self.endpoint_ca.map(read).transpose()?,
             region,
         };
         Ok(SnapshotLocation::S3(location.checked(self.insecure)?))
     }
-}
-
-/// Reads the `default` profile of an AWS credentials file, or the entries before any profile.
-pub(super) fn credentials_file(path: &Path) -> Result<Credentials> {
-    profile_file(path, DEFAULT_PROFILE)
-}
-
-/// A file without this profile gives its `default` one.
-fn profile_file(path: &Path, profile: &str) -> Result<Credentials> {
-    let text = flag_file::text("s3-credentials-file", path)?;
-    let has_profile = text.lines().any(|line| section(line) == Some(profile));
-    credentials(&text, if has_profile { profile } else { DEFAULT_PROFILE })
-        .with_context(|| format!("--s3-credentials-file: {}", path.display()))
-}
-
-/// The profile that a line begins, as `[NAME]` or, in the form of AWS's config file, as `[profile NAME]`.
-fn section(line: &str) -> Option<&str> {
-    let name = line.trim().strip_prefix('[')?.split(']').next()?.trim();
-    Some(name.strip_prefix("profile ").unwrap_or(name).trim())
-}
-
-/// Reads a profile as the AWS SDK for Go does: names in any case, `=` or `:`, quotes, and comments after a space.
-fn credentials(text: &str, profile: &str) -> Result<Credentials> {
-    let mut applies = profile == DEFAULT_PROFILE;
-    let (mut access, mut secret, mut session) = (None, None, None);
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = section(line) {
-            applies = name == profile;
-        } else if applies && let Some((name, value)) = line.split_once(['=', ':']) {
-            let comment = [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
-            let value = value[..comment.unwrap_or(value.len())].trim();
-            let unquoted =
-                ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-            let value = Some(unquoted.unwrap_or(value).to_owned()).filter(|value| !value.is_empty());
-            match name.trim().to_ascii_lowercase().as_str() {
-                "aws_access_key_id" => access = value,
-                "aws_secret_access_key" => secret = value,
-                "aws_session_token" => session = value,
-                _ => {}
-            }
-        }
-    }
-    let missing = |name: &str| format!("no {name} in profile {profile:?}");
-    Ok(Credentials {
-        access_key: access.with_context(|| missing("aws_access_key_id"))?,
-        secret_key: secret.with_context(|| missing("aws_secret_access_key"))?.into(),
-        session_token: session.map(Into::into),
-    })
 }
 
 impl LocationFlags {
@@ -195,41 +148,23 @@ impl LocationFlags {
             endpoint_ca: self.s3_endpoint_ca.clone(),
             insecure: self.s3_insecure,
         };
-        bucket.place(self.credentials(|name| std::env::var(name).ok())?)
+        let identity = self.identity(&credentials::of_process, bucket.region())?;
+        bucket.place(identity)
     }
 
-    fn credentials(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Credentials> {
-        // CI systems set the variables that they have no value for to the empty string.
-        let variable = |name: &str| {
-            variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-        };
-        let profile = variable("AWS_PROFILE").unwrap_or_else(|| DEFAULT_PROFILE.to_owned());
+    fn identity(&self, variable: Variable<'_>, region: &str) -> Result<Identity> {
         if let Some(path) = &self.s3_credentials_file {
-            return profile_file(path, &profile);
+            let profile = credentials::profile(variable);
+            return Ok(credentials::from_file(path, profile.as_deref().unwrap_or(DEFAULT_PROFILE))?.into());
         }
         if let (Some(access_key), Some(secret)) = (&self.s3_access_key, &self.s3_secret_key) {
             let secret_key = secret.clone().into();
-            return Ok(Credentials { access_key: access_key.clone(), secret_key, session_token: None });
+            return Ok(Credentials { access_key: access_key.clone(), secret_key, session_token: None }.into());
         }
-        if let (Some(access_key), Some(secret)) =
-            (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
-        {
-            let session_token = variable("AWS_SESSION_TOKEN").map(Into::into);
-            return Ok(Credentials { access_key, secret_key: secret.into(), session_token });
-        }
-        let at_home = || {
-            variable("HOME")
-                .map(|home| Path::new(&home).join(".aws/credentials"))
-                .filter(|path| path.exists())
-        };
-        let Some(path) = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from).or_else(at_home) else {
-            bail!(
-                "--s3 needs credentials: --s3-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in \
-                 the environment"
-            );
-        };
-        credentials(&flag_file::text("s3-credentials-file", &path)?, &profile)
-            .with_context(|| path.display().to_string())
+        credentials::find(variable, region)?.context(
+            "--s3 needs credentials: --s3-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the \
+             environment",
+        )
     }
 }
 
@@ -261,6 +196,17 @@ impl ProtectionFlags {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::credentials::keys as credentials;
+
+    impl LocationFlags {
+        fn credentials(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Credentials> {
+            let variable = |name: &str| variable(name).as_deref().and_then(crate::credentials::non_empty);
+            match self.identity(&variable, "us-east-1")? {
+                Identity::Keys(keys) => Ok(keys),
+                Identity::Role(role) => bail!("{role:?}"),
+            }
+        }
+    }
 
     #[test]
     fn s3_credentials_come_from_a_file_the_environment_or_flags() {
@@ -297,7 +243,7 @@ mod tests {
         };
         let found = LocationFlags::default().credentials(variable).expect("the profile");
         assert_eq!((found.access_key.as_str(), found.secret_key.reveal()), ("A", "s#:k"));
-        let variable = |name: &str| Some(if name == "AWS_SESSION_TOKEN" { "" } else { "a" }.to_owned());
+        let variable = |name: &str| Some(if name.ends_with("_TOKEN") { "" } else { "a" }.to_owned());
         assert!(
             LocationFlags::default().credentials(variable).expect("the variables").session_token.is_none()
         );
@@ -309,7 +255,8 @@ mod tests {
         assert_eq!(protection(None, None, &directory).expect("fine"), Protection::Plain);
         let keys =
             Credentials { access_key: "A".into(), secret_key: "S".to_owned().into(), session_token: None };
-        let bucket = Bucket { bucket: "bucket".into(), ..Bucket::default() }.place(keys).expect("a place");
+        let bucket =
+            Bucket { bucket: "bucket".into(), ..Bucket::default() }.place(keys.into()).expect("a place");
         assert_eq!(bucket.to_string(), "s3://bucket/");
         let error = protection(None, None, &bucket).expect_err("not said").to_string();
         assert!(error.contains("--passphrase-file"), "{error}");

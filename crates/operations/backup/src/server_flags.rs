@@ -1,10 +1,14 @@
 //! The snapshot schedule flags of `isopod server`, which can also be set in its configuration file.
 
-use crate::location_flags::{Bucket, KeysFlag, LookupFlag, credentials_file, protection};
+use crate::credentials::{self, DEFAULT_PROFILE, Variable};
+use crate::k3s_flags::K3sBucketFlags;
+use crate::location_flags::{Bucket, KeysFlag, LookupFlag, protection};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_cli::flags::Switch;
-use isopod_snapshot::{DEFAULT_EVERY, DEFAULT_KEEP, Schedule, SnapshotLocation, default_directory};
+use isopod_snapshot::{
+    DEFAULT_EVERY, DEFAULT_KEEP, Protection, Schedule, Secret, SnapshotLocation, default_directory,
+};
 use std::path::{Path, PathBuf};
 
 /// The snapshot schedule. Every field is optional, since any of them makes the flags define the schedule.
@@ -35,7 +39,7 @@ pub struct SnapshotFlags {
     /// Bucket addressing style [default: path]
     #[arg(long, value_name = "STYLE", help_heading = "Scheduled snapshots")]
     snapshot_s3_bucket_lookup: Option<LookupFlag>,
-    /// AWS credentials file; the "default" profile is used
+    /// AWS credentials file; the "default" profile is used [default: the AWS variables and files]
     #[arg(long, value_name = "FILE", help_heading = "Scheduled snapshots")]
     snapshot_s3_credentials_file: Option<PathBuf>,
     /// CA bundle that verifies the endpoint's certificate [default: the system's CAs]
@@ -58,50 +62,100 @@ pub struct SnapshotFlags {
         help_heading = "Scheduled snapshots"
     )]
     pub(crate) disable_default_snapshots: bool,
+    #[command(flatten)]
+    k3s: K3sBucketFlags,
+    /// The secret in `--token`, which encrypts the cluster's keys with `--etcd-s3`.
+    #[arg(skip)]
+    pub shared_token: Option<Secret>,
 }
 
 impl SnapshotFlags {
     /// The schedule from the flags, if any.
     pub fn schedule(&self, data_dir: &Path) -> Result<Option<Schedule>> {
-        if *self == (Self { disable_default_snapshots: self.disable_default_snapshots, ..Self::default() }) {
+        self.schedule_with(data_dir, &credentials::of_process)
+    }
+
+    /// Warnings about flags that have no effect, or another one than in k3s.
+    pub fn notes(&self) -> Vec<String> {
+        let notes = [
+            (self.k3s.are_unused(), "the --etcd-s3-… flags have no effect without --etcd-s3"),
+            (
+                self.k3s.etcd_s3 && self.snapshot_dir.is_some(),
+                "--etcd-snapshot-dir has no effect: with --etcd-s3, snapshots are stored only in the bucket",
+            ),
+        ];
+        notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect()
+    }
+
+    fn schedule_with(&self, data_dir: &Path, variable: Variable<'_>) -> Result<Option<Schedule>> {
+        let (disable_default_snapshots, k3s) = (self.disable_default_snapshots, self.k3s.clone());
+        let shared_token = self.shared_token.clone();
+        let is_unset = *self == Self { disable_default_snapshots, k3s, shared_token, ..Self::default() };
+        if is_unset && (!self.k3s.etcd_s3 || disable_default_snapshots) {
             return Ok(None);
         }
-        let every = self.snapshot_schedule.clone().unwrap_or_else(|| DEFAULT_EVERY.to_owned());
-        let place = self.place(data_dir)?;
-        let keys = protection(self.snapshot_passphrase_file.as_deref(), self.snapshot_keys, &place);
+        let place = self.place(data_dir, variable)?;
         let schedule = Schedule {
-            every,
-            keep: self.snapshot_keep.unwrap_or(DEFAULT_KEEP),
-            protection: keys.context("--snapshot-passphrase-file, --snapshot-keys")?,
+            every: self.snapshot_schedule.clone().unwrap_or_else(|| DEFAULT_EVERY.to_owned()),
+            keep: self
+                .k3s
+                .etcd_s3_retention
+                .filter(|_| self.k3s.etcd_s3)
+                .or(self.snapshot_keep)
+                .unwrap_or(DEFAULT_KEEP),
+            protection: self.protection(&place)?,
             place,
         };
         schedule.check().context("--snapshot-schedule")?;
         Ok(Some(schedule))
     }
 
-    fn place(&self, data_dir: &Path) -> Result<SnapshotLocation> {
-        let Some(bucket) = self.snapshot_s3_bucket.clone() else {
-            let directory = self.snapshot_dir.clone().unwrap_or_else(|| default_directory(data_dir));
-            return Ok(SnapshotLocation::Directory(
-                std::path::absolute(directory).context("--snapshot-dir")?,
-            ));
-        };
-        if self.snapshot_dir.is_some() {
-            bail!("--snapshot-dir and --snapshot-s3-bucket are mutually exclusive");
+    fn protection(&self, place: &SnapshotLocation) -> Result<Protection> {
+        if self.k3s.etcd_s3 && self.snapshot_passphrase_file.is_none() && self.snapshot_keys.is_none() {
+            return self.shared_token.clone().map(Protection::Passphrase).context(
+                "--etcd-s3 needs a secret that encrypts the cluster's keys in the bucket: set --token to one of your \
+                 own, or set --snapshot-passphrase-file or --snapshot-keys",
+            );
         }
-        let file = self.snapshot_s3_credentials_file.as_deref();
-        let credentials =
-            credentials_file(file.context("--snapshot-s3-bucket needs --snapshot-s3-credentials-file")?)?;
-        let bucket = Bucket {
+        protection(self.snapshot_passphrase_file.as_deref(), self.snapshot_keys, place)
+            .context("--snapshot-passphrase-file, --snapshot-keys")
+    }
+
+    fn place(&self, data_dir: &Path, variable: Variable<'_>) -> Result<SnapshotLocation> {
+        let (prefix, bucket, keys) = match (self.snapshot_s3_bucket.clone(), self.k3s.etcd_s3) {
+            (None, false) => {
+                let directory = self.snapshot_dir.clone().unwrap_or_else(|| default_directory(data_dir));
+                return Ok(SnapshotLocation::Directory(
+                    std::path::absolute(directory).context("--snapshot-dir")?,
+                ));
+            }
+            (Some(_), true) => bail!("--etcd-s3 and --snapshot-s3-bucket are mutually exclusive"),
+            (Some(_), false) if self.snapshot_dir.is_some() => {
+                bail!("--snapshot-dir and --snapshot-s3-bucket are mutually exclusive")
+            }
+            (Some(name), false) => ("--snapshot-s3", self.bucket(name), None),
+            (None, true) => ("--etcd-s3", self.k3s.bucket()?, self.k3s.credentials(variable)?),
+        };
+        let identity = match (&self.snapshot_s3_credentials_file, keys) {
+            (Some(file), _) => credentials::from_file(file, DEFAULT_PROFILE)?.into(),
+            (None, Some(keys)) => keys.into(),
+            (None, None) => credentials::find(variable, bucket.region())?.with_context(|| {
+                format!("{prefix}-bucket needs --snapshot-s3-credentials-file, or credentials in the AWS variables")
+            })?,
+        };
+        bucket.place(identity).with_context(|| format!("{prefix}-…"))
+    }
+
+    fn bucket(&self, name: String) -> Bucket {
+        Bucket {
             endpoint: self.snapshot_s3_endpoint.clone(),
-            bucket,
+            bucket: name,
             folder: self.snapshot_s3_folder.clone(),
             region: self.snapshot_s3_region.clone(),
             lookup: self.snapshot_s3_bucket_lookup.map(Into::into),
             endpoint_ca: self.snapshot_s3_endpoint_ca.clone(),
             insecure: self.snapshot_s3_insecure.unwrap_or(false),
-        };
-        bucket.place(credentials).context("--snapshot-s3-…")
+        }
     }
 }
 
@@ -137,7 +191,7 @@ mod tests {
                 "passphrase",
             ),
         ] {
-            let error = flags.schedule(data_dir).expect_err(want);
+            let error = flags.schedule_with(data_dir, &|_| None).expect_err(want);
             assert!(format!("{error:#}").contains(want), "{error:#}");
         }
     }

@@ -2,7 +2,7 @@
 
 use super::request::{Call, Retries};
 use super::route::Route;
-use super::{Error, Location, xml};
+use super::{Credentials, Error, Identity, Location, xml};
 use crate::error::Error as Failure;
 use crate::place::ListedFile;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use isopod_pki::x509::Roots;
 use parking_lot::Mutex;
 use std::io::SeekFrom;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 /// The part size of multipart uploads; smaller files take one request, and a failure repeats one part. S3 allows 10,000
@@ -21,12 +21,16 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 const PART_BYTES: usize = 8 << 20;
 /// Read timeout, which includes the time to upload a part.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
+/// How long the keys of a role are used. Its service hands out new ones at least five minutes before they expire.
+const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// A client of one location.
 pub(crate) struct Client<'a> {
     pub(super) location: &'a Location,
     pub(super) http: client::Client,
     pub(super) route: Mutex<Route>,
+    /// The keys of a role, and when they were fetched.
+    temporary: Mutex<Option<(Instant, Credentials)>>,
 }
 
 impl<'a> Client<'a> {
@@ -40,13 +44,25 @@ impl<'a> Client<'a> {
                 .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?,
             None => Roots::system(),
         };
-        let http = client::Client::new(Settings {
-            tls: Some(ServerTrust::new(roots).client_config(None, &["http/1.1"]).into()),
-            proxies: Proxies::of_process().clone(),
-            read_timeout: SILENCE_MAX,
-            ..Settings::default()
-        });
-        Ok(Client { location, http, route: Mutex::new(Route::new(location)?) })
+        let http = client::Client::new(settings(roots));
+        Ok(Client { location, http, route: Mutex::new(Route::new(location)?), temporary: Mutex::default() })
+    }
+
+    /// The keys that sign the next request.
+    pub(super) async fn credentials(&self) -> Result<Credentials, Error> {
+        let role = match &self.location.credentials {
+            Identity::Keys(keys) => return Ok(keys.clone()),
+            Identity::Role(role) => role,
+        };
+        let known = self.temporary.lock().clone();
+        if let Some((_, keys)) = known.filter(|(since, _)| since.elapsed() < TEMPORARY_AGE_MAX) {
+            return Ok(keys);
+        }
+        // STS may be AWS's or the endpoint's own.
+        let own = self.location.endpoint_ca.as_ref().and_then(|bundle| complete_roots(&bundle.pem()).ok());
+        let keys = role.credentials(settings(own.map_or_else(Roots::system, Roots::with_system))).await?;
+        *self.temporary.lock() = Some((Instant::now(), keys.clone()));
+        Ok(keys)
     }
 
     /// Lists the objects directly in the folder.
@@ -222,6 +238,15 @@ impl<'a> Client<'a> {
         let (headers, _) = self.exchange(&Call::new(Method::HEAD, key, &[])).await?;
         let length = headers.get("content-length").and_then(|length| length.to_str().ok());
         Ok(length.and_then(|length| length.parse().ok()))
+    }
+}
+
+fn settings(roots: Roots) -> Settings {
+    Settings {
+        tls: Some(ServerTrust::new(roots).client_config(None, &["http/1.1"]).into()),
+        proxies: Proxies::of_process().clone(),
+        read_timeout: SILENCE_MAX,
+        ..Settings::default()
     }
 }
 

@@ -46,6 +46,15 @@ pub enum Error {
         #[source]
         source: Box<Error>,
     },
+    /// The service of a role gave no credentials.
+    #[error("failed to get the credentials of {role}")]
+    Credentials {
+        /// Its kind.
+        role: &'static str,
+        /// The cause.
+        #[source]
+        source: Box<Error>,
+    },
     /// A flag has an invalid value.
     #[error("{0}")]
     Flag(&'static str),

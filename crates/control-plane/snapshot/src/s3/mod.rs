@@ -4,31 +4,19 @@
 
 mod client;
 mod error;
+mod identity;
 mod request;
 mod route;
 mod sign;
 pub(crate) mod xml;
 
 use crate::error::{Error as Refusal, refused};
-use crate::secret::Secret;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 pub(crate) use client::Client;
 pub use error::Error;
-
-/// S3 credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Credentials {
-    /// The access key ID.
-    pub access_key: String,
-    /// The secret access key, which signs requests and is never sent.
-    pub secret_key: Secret,
-    /// The session token of temporary credentials.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub session_token: Option<Secret>,
-}
+pub use identity::{Credentials, Identity, Role};
 
 /// The bucket addressing style of URLs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +44,8 @@ pub struct Location {
     /// The bucket addressing style.
     #[serde(default)]
     pub lookup: Lookup,
-    /// The credentials that sign requests.
-    pub credentials: Credentials,
+    /// What signs requests.
+    pub credentials: Identity,
     /// PEM bundle of CAs that verify the endpoint's certificate. Defaults to the system roots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint_ca: Option<isopod_pki::CaBundle>,
@@ -104,7 +92,8 @@ impl Location {
                 self.folder
             ));
         }
-        if self.region.is_empty() || self.credentials.access_key.is_empty() {
+        let has_no_key = matches!(&self.credentials, Identity::Keys(keys) if keys.access_key.is_empty());
+        if self.region.is_empty() || has_no_key {
             return refused("--s3-region and the access key must not be empty");
         }
         Ok(self)
@@ -137,7 +126,8 @@ mod tests {
                 access_key: "AK".into(),
                 secret_key: "sk".to_owned().into(),
                 session_token: None,
-            },
+            }
+            .into(),
             endpoint_ca: None,
         }
     }

@@ -116,13 +116,14 @@ impl Client<'_> {
             headers.push((CONTENT_TYPE.to_string(), kind.into()));
         }
         if let Some(route) = route {
+            let credentials = self.credentials().await?;
             let query: Vec<(String, String)> = url.query_pairs().into_owned().collect();
             let (method, body_hash) = (call.method.as_str(), sign::hash(&call.body));
             let request =
                 sign::Request { method, path: url.path(), query: &query, headers, body_hash: &body_hash };
             let now = SystemClock.now();
             let now = now.checked_add(route.skew).unwrap_or(now);
-            headers = sign::sign(request, &self.location.credentials, &route.region, now);
+            headers = sign::sign(request, &credentials, &route.region, now);
         }
         let mut request =
             Request { body: call.body.clone(), ..Request::new(call.method.clone(), url.clone()) };

@@ -63,7 +63,8 @@ fn place(secret_key: &str) -> SnapshotLocation {
             access_key: "key".into(),
             secret_key: secret_key.to_owned().into(),
             session_token: None,
-        },
+        }
+        .into(),
         endpoint_ca: None,
     };
     SnapshotLocation::S3(location.checked(true).unwrap())

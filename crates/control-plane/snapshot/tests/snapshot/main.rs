@@ -101,7 +101,8 @@ fn location(address: SocketAddr, folder: &str) -> SnapshotLocation {
             access_key: bucket::ACCESS_KEY.into(),
             secret_key: bucket::SECRET_KEY.to_owned().into(),
             session_token: None,
-        },
+        }
+        .into(),
         endpoint_ca: None,
     };
     SnapshotLocation::S3(location.checked(true).unwrap())

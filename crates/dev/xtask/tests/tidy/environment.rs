@@ -17,7 +17,7 @@ const ALLOWED_FILES: [&str; 14] = [
     "crates/local/rootless/src/helper.rs",
     "crates/local/rootless/src/ids.rs",
     "crates/operations/admin/src/console.rs",
-    "crates/operations/backup/src/location_flags.rs",
+    "crates/operations/backup/src/credentials.rs",
     "crates/operations/daemon/src/container/mod.rs",
     "crates/operations/daemon/src/handover.rs",
     "crates/operations/daemon/src/notify.rs",

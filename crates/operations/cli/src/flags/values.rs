@@ -14,6 +14,8 @@ use std::path::PathBuf;
 pub const TOKEN_FLAGS: [&str; 2] = ["token", "agent-token"];
 /// Starts the names of the kubelet's flags whose values may be credentials, also in a `--kubelet-arg`.
 const MANIFEST_URL: &str = "manifest-url";
+/// The flags whose values are secrets for S3.
+pub const S3_SECRET_FLAGS: [&str; 2] = ["etcd-s3-secret-key", "etcd-s3-session-token"];
 
 /// The values of the flags that were set explicitly, by long name. Defaults are not included.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -80,7 +82,7 @@ impl<A: Args> ParsedFlags<A> {
         matches.and_then(|matches| Self::from_arg_matches(&matches)).map_err(|error| one_line(&error))
     }
 
-    /// Every flag with its explicit or default value, for `/flagz`. Join tokens and URLs with credentials are hidden.
+    /// Every flag with its explicit or default value, for `/flagz`. Secrets and URLs with credentials are hidden.
     pub fn published(&self) -> BTreeMap<String, String> {
         let shown = |flag: &Arg| {
             let name = flag.get_long()?;
@@ -89,7 +91,9 @@ impl<A: Args> ParsedFlags<A> {
                 None => flag.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
             };
             let text = values.join(",");
-            let has_credentials = TOKEN_FLAGS.contains(&name) || name.starts_with(MANIFEST_URL);
+            let has_credentials = TOKEN_FLAGS.contains(&name)
+                || S3_SECRET_FLAGS.contains(&name)
+                || name.starts_with(MANIFEST_URL);
             let is_secret = has_credentials && !text.is_empty()
                 || text.contains('@')
                 || text.replace('_', "-").contains(MANIFEST_URL);
