@@ -83,11 +83,7 @@ fn parse(
     let (component, head) = called(&arguments);
     let mut arguments = match &component {
         Some(component) if component == "etcd" => components::etcd::with_environment(arguments, variables),
-        Some(name) => match upstream::k3s::COMMANDS.iter().find(|command| name == **command) {
-            Some(command) => upstream::k3s::with_environment(command, arguments, variables),
-            None => arguments,
-        },
-        None => arguments,
+        _ => arguments,
     };
     let mut command = Cli::command().multicall(head == 1);
     let own =
@@ -195,9 +191,14 @@ async fn run(command: Command) -> Result<()> {
 /// Reads the configuration file of a server or agent before logging starts, since it may set the log level.
 fn with_config_file(command: Command, notes: &mut Vec<String>) -> Result<Command> {
     use flags::config_file::{merge, merge_agent, with_default};
+    use flags::k3s_variables;
     match rootless::with_defaults(command)? {
-        Command::Server(flags) => merge(with_default(flags)).map(Command::Server),
-        Command::Agent(flags) => merge_agent(flags, notes).map(Command::Agent),
+        Command::Server(flags) => k3s_variables::add(merge(with_default(flags))?).map(Command::Server),
+        Command::Agent(flags) => {
+            let mut flags = k3s_variables::add(merge_agent(flags, notes)?)?;
+            notes.append(&mut flags.notes);
+            Ok(Command::Agent(flags))
+        }
         Command::Up(args) => args.completed().map(Command::Up),
         Command::Check(flags) => Ok(Command::Check(with_default(flags))),
         other => Ok(other),

@@ -4,11 +4,11 @@
 
 use crate::agent::command::AgentArgs;
 use crate::config::Config;
-use crate::flags::{ServerArgs, config_file};
+use crate::flags::{ServerArgs, config_file, k3s_variables};
 use crate::last_start;
 use anyhow::{Context, Result};
 use clap::Args;
-use isopod_cli::flags::{ParsedFlags, TOKEN_FLAGS};
+use isopod_cli::flags::{ParsedFlags, S3_SECRET_FLAGS, TOKEN_FLAGS};
 use isopod_installation::access::user_files;
 use isopod_installation::data_dir;
 use isopod_installation::process::Process;
@@ -62,6 +62,26 @@ fn token_file(data_dir: &Path, flag: &str) -> PathBuf {
     data_dir.join(format!("join.{flag}"))
 }
 
+/// Moves the secrets for S3 into files, to keep them off the server's command line. They stay for its restarts.
+fn store_s3_secrets(flags: &mut ParsedFlags<ServerArgs>, data_dir: &Path) -> Result<()> {
+    for flag in S3_SECRET_FLAGS {
+        let value = flags.values.0.get_mut(flag).and_then(|values| values.last_mut());
+        let Some(value) = value.filter(|value| !value.is_empty()) else { continue };
+        let path = match value.to_str().and_then(|text| text.strip_prefix('@')) {
+            Some(path) => PathBuf::from(path),
+            None => {
+                let path = data_dir.join(flag);
+                isopod_pki::write_private(&path, value.as_encoded_bytes())
+                    .with_context(|| format!("--{flag}"))?;
+                path
+            }
+        };
+        *value = "@".into();
+        value.push(std::path::absolute(path)?);
+    }
+    Ok(())
+}
+
 /// The arguments that start `isopod server` with the same flags, which must already include the configuration file's.
 pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, data_dir: &Path) -> Result<Vec<OsString>> {
     let mut values = config_file::without_default(flags.absolute_values()?);
@@ -76,7 +96,7 @@ pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, data_dir: &Path)
 /// Starts the server, or the agent in an agent's data directory, unless it runs, and waits for the node to be Ready.
 pub(crate) async fn run(args: UpArgs) -> Result<()> {
     let begin = Instant::now();
-    let flags = config_file::merge(args.server.clone())?;
+    let mut flags = k3s_variables::add(config_file::merge(args.server.clone())?)?;
     let config = Config::load(flags.clone())?;
     config.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     data_dir::require_entry(&config.data_dir)?;
@@ -109,6 +129,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
             isopod_pki::write_private(&token_file(&config.data_dir, flag), token.expose().as_bytes())
                 .context("failed to pass the token to the server")?;
         }
+        store_s3_secrets(&mut flags, &config.data_dir)?;
         let arguments = server_arguments(&flags, &config.data_dir)?;
         let remembered = Some((last_start::VARIABLE, serde_json::to_string(&last_start::of(&flags)?)?));
         let server = Background::start_with("server", arguments, remembered, &config.data_dir, begin)?;
@@ -167,7 +188,7 @@ pub(crate) async fn rejoin(args: RejoinArgs) -> Result<()> {
 
 /// Runs `isopod check`.
 pub(crate) async fn check(flags: ParsedFlags<ServerArgs>) -> Result<()> {
-    let config = Config::load(flags)?;
+    let config = Config::load(k3s_variables::add(config_file::merge(flags)?)?)?;
     config.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     check::run(&machine(&config)).await
 }

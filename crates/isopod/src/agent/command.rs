@@ -69,6 +69,10 @@ impl NodeCommand for AgentArgs {
     fn components(&self) -> &ComponentFlags {
         &self.components
     }
+
+    fn data_dir(&self) -> &std::path::Path {
+        &self.directories.data_dir
+    }
 }
 
 /// Returns the cluster that this node has already joined, or joins the one that the flags name.

@@ -3,10 +3,10 @@
 //!
 //! As in k3s, the files in `FILE.d` are read after it. A key replaces that of an earlier file, unless it ends in `+`.
 
-use super::{ComponentFlags, NodeFlags, ServerArgs};
+use super::{ComponentFlags, NodeFlags, ServerArgs, k3s_variables};
 use crate::components::upstream::k3s::{self, K3sFlags};
 use crate::components::upstream::own;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::{Arg, ArgAction, Args, Command};
 use isopod_api::Value;
 use isopod_api::boolean::parse_bool;
@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 pub(crate) trait NodeCommand: Args {
     fn node(&mut self) -> &mut NodeFlags;
     fn components(&self) -> &ComponentFlags;
+    fn data_dir(&self) -> &Path;
 }
 
 impl NodeCommand for ServerArgs {
@@ -33,11 +34,16 @@ impl NodeCommand for ServerArgs {
     fn components(&self) -> &ComponentFlags {
         &self.components
     }
+
+    fn data_dir(&self) -> &Path {
+        &self.directories.data_dir
+    }
 }
 
-/// Selects the default file for a server, unless `--config` or `--data-dir` rules it out.
+/// Selects the default file for a server, unless `--config` or `--data-dir` rules it out, and otherwise k3s's.
 pub(crate) fn with_default(mut flags: ParsedFlags<ServerArgs>) -> ParsedFlags<ServerArgs> {
-    flags.args.config = DefaultFile::default().select(&flags.values);
+    let of_k3s = k3s_variables::config_file().filter(|_| flags.merged_file.is_none());
+    flags.args.config = DefaultFile::default().select(&flags.values).or(of_k3s);
     flags
 }
 
@@ -61,10 +67,13 @@ pub(crate) fn merge_agent<A: NodeCommand>(
     flags: ParsedFlags<A>,
     notes: &mut Vec<String>,
 ) -> Result<ParsedFlags<A>> {
-    let Some(path) = DefaultFile::default().select(&flags.values) else { return Ok(flags) };
+    let selected = DefaultFile::default().select(&flags.values).or_else(k3s_variables::config_file);
+    let Some(path) = selected else { return Ok(flags) };
     let (server, agent, k3s) = (declarations::<ServerArgs>(), declarations::<A>(), K3sFlags::new());
     // A key that k3s's agent has too is meant for this agent, unless it is in the default file.
-    let is_meant = |key: &str| flags.values.0.contains_key(CONFIG) && k3s.contains(key);
+    let is_meant = |key: &str| {
+        (flags.values.0.contains_key(CONFIG) || !DefaultFile::default().is(&path)) && k3s.contains(key)
+    };
     let foreign: Vec<&str> =
         keys(&server).filter(|key| own(&agent, key).is_none() && !is_meant(key)).collect();
     let mut merged = merge_files(flags.values, &path, &foreign)?;
@@ -189,9 +198,6 @@ fn keys(command: &Command) -> impl Iterator<Item = &str> {
 
 /// Parses values that were merged from the command line and from files.
 pub(crate) fn parse<A: NodeCommand>(values: &FlagValues) -> Result<ParsedFlags<A>> {
-    // Either may come from the file, so clap cannot require them together.
-    let paired = !values.0.contains_key("server") || values.0.contains_key("token");
-    ensure!(paired, "--server and --token must be specified together");
     let mut merged = ParsedFlags::<A>::parse(values.arguments())?;
     // A list item in the file is one path, even if it contains a comma.
     if let Some(paths) = values.0.get("cni-bin-dir") {

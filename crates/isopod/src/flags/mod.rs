@@ -34,6 +34,7 @@ mod disable;
 mod identity;
 mod images;
 mod ingress;
+pub(crate) mod k3s_variables;
 mod kubeconfig;
 mod node;
 mod node_network;

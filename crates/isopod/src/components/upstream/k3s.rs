@@ -11,7 +11,7 @@ use std::ffi::OsString;
 
 const FLAGS: &str = include_str!("k3s.txt");
 /// The commands that take the flags of a server or an agent.
-pub(crate) const COMMANDS: [&str; 4] = ["server", "agent", "up", "check"];
+pub(super) const COMMANDS: [&str; 4] = ["server", "agent", "up", "check"];
 const SHORT_FLAGS: [(&str, &str); 7] = [
     ("c", "config"),
     ("d", "data-dir"),
@@ -22,52 +22,9 @@ const SHORT_FLAGS: [(&str, &str); 7] = [
     ("t", "token"),
 ];
 
-/// k3s's variables for servers and agents. Each has the flag that it sets, and the others that override it.
-const NODE_VARIABLES: [(&str, &[&str]); 7] = [
-    ("K3S_CONFIG_FILE", &["config"]),
-    ("K3S_DEBUG", &["debug", "log-level"]),
-    ("K3S_NODE_NAME", &["node-name"]),
-    ("K3S_RESOLV_CONF", &["resolv-conf"]),
-    ("K3S_TOKEN", &["token", "token-file"]),
-    ("K3S_TOKEN_FILE", &["token-file", "token"]),
-    ("K3S_URL", &["server"]),
-];
-/// The same for servers alone.
-const SERVER_VARIABLES: [(&str, &[&str]); 10] = [
-    ("K3S_AGENT_TOKEN", &["agent-token", "agent-token-file"]),
-    ("K3S_AGENT_TOKEN_FILE", &["agent-token-file", "agent-token"]),
-    ("K3S_CLUSTER_INIT", &["cluster-init"]),
-    ("K3S_DATASTORE_CAFILE", &["datastore-cafile", "etcd-cafile"]),
-    ("K3S_DATASTORE_CERTFILE", &["datastore-certfile", "etcd-certfile"]),
-    ("K3S_DATASTORE_ENDPOINT", &["datastore-endpoint", "etcd-servers"]),
-    ("K3S_DATASTORE_KEYFILE", &["datastore-keyfile", "etcd-keyfile"]),
-    ("K3S_KUBECONFIG_GROUP", &["write-kubeconfig-group"]),
-    ("K3S_KUBECONFIG_MODE", &["write-kubeconfig-mode"]),
-    ("K3S_KUBECONFIG_OUTPUT", &["write-kubeconfig"]),
-];
-
 /// The long name for a short one; any other name stays.
 pub(crate) fn long_name(name: &str) -> &str {
     SHORT_FLAGS.iter().find(|(letter, _)| *letter == name).map_or(name, |(_, long)| *long)
-}
-
-/// Adds the flags that k3s's variables set, unless the command line has them. Its second word is the `command`.
-pub(crate) fn with_environment(
-    command: &str,
-    mut arguments: Vec<OsString>,
-    variables: impl Iterator<Item = (OsString, OsString)>,
-) -> Vec<OsString> {
-    let known = NODE_VARIABLES.iter().chain(SERVER_VARIABLES.iter().filter(|_| command != "agent"));
-    let given: Vec<&str> = arguments.iter().filter_map(|word| Some(split(word.to_str()?)?.0)).collect();
-    let setting = |(variable, value): (OsString, OsString)| {
-        let (_, flags) = known.clone().find(|(name, _)| variable == *name)?;
-        let mut setting = OsString::from(format!("--{}=", flags[0]));
-        setting.push(&value);
-        (!value.is_empty() && !flags.iter().any(|flag| given.contains(flag))).then_some(setting)
-    };
-    let settings: Vec<OsString> = variables.filter_map(setting).collect();
-    arguments.splice(2..2, settings);
-    arguments
 }
 
 /// A flag of isopod, and its value.
@@ -249,24 +206,5 @@ mod tests {
             let error = line(command, given).expect_err(given);
             assert!(error.contains(want) && !error.contains("hunter2"), "{error}");
         }
-    }
-
-    #[test]
-    fn variables_supply_the_flags_that_are_not_given() {
-        let line = |line: &str| {
-            let variables = [
-                ("K3S_URL", "u"),
-                ("K3S_TOKEN", "t"),
-                ("K3S_CLUSTER_INIT", "1"),
-                ("K3S_NODE_NAME", ""),
-                ("X", "x"),
-            ];
-            let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-            let words: Vec<&str> = line.split(' ').collect();
-            with_environment(words[1], words.iter().map(OsString::from).collect(), variables)
-                .join(" ".as_ref())
-        };
-        assert_eq!(line("isopod agent"), "isopod agent --server=u --token=t");
-        assert_eq!(line("isopod up -s a --token-file f"), "isopod up --cluster-init=1 -s a --token-file f");
     }
 }
