@@ -2,6 +2,7 @@
 
 use crate::{binary, sandbox};
 use anyhow::{Context, Result, ensure};
+use isopod_testkit::token_signer::TokenSigner;
 use isopod_testkit::{Cluster, ClusterOptions, eventually, run, run_ok};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -88,13 +89,17 @@ impl<'a> Parts<'a> {
             &clients,
             "--service-account-issuer",
             "https://kubernetes.default.svc.cluster.local",
-            "--service-account-signing-key-file",
-            &private,
-            "--service-account-key-file",
-            &public,
             "--service-cluster-ip-range",
             "10.43.0.0/16",
         ];
+        if !flags.iter().any(|flag| flag.starts_with("--service-account-signing-endpoint")) {
+            arguments.extend([
+                "--service-account-signing-key-file",
+                &private,
+                "--service-account-key-file",
+                &public,
+            ]);
+        }
         arguments.extend(flags);
         self.start("kube-apiserver", &arguments)?;
         eventually("the API server is ready", MINUTE, || {
@@ -158,6 +163,62 @@ fn etcd_overrides_store_events_and_leases_in_a_second_etcd() -> Result<()> {
     cluster.kubectl(&["delete", "namespace", "split", "--timeout=2m"])?;
     ensure!(keys(first)?.is_empty() && keys(second)?.is_empty());
     Ok(())
+}
+
+#[test]
+fn an_external_signer_replaces_the_key_of_a_server_and_of_a_standalone_api_server() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
+    cluster.kubectl(&["create", "serviceaccount", "bot"])?;
+    let token = |cluster: &Cluster| cluster.kubectl(&["create", "token", "bot"]);
+    let accepts = |cluster: &Cluster, token: &str| -> Result<bool> {
+        let review = serde_json::json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
+            "spec": {"token": token}});
+        let mut create =
+            cluster.kubectl_command(&["create", "-f", "-", "-o=jsonpath={.status.authenticated}"]);
+        let reviewed = run(&mut create, Some(&review.to_string()))?;
+        ensure!(reviewed.ok, "{reviewed:?}");
+        Ok(reviewed.out == "true")
+    };
+    let of_key_file = token(&cluster)?;
+    cluster.terminate()?;
+
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let socket = cluster.directory.path().join("signer.sock");
+    let _signer = runtime.block_on(async { TokenSigner::start(&socket) })?;
+    let endpoint = format!("--service-account-signing-endpoint={}", socket.display());
+    cluster.add_flag(&endpoint);
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    ensure!(accepts(&cluster, &token(&cluster)?)? && !accepts(&cluster, &of_key_file)?);
+    cluster.terminate()?;
+
+    let mut parts = Parts::new(&cluster);
+    let public_key = format!("--service-account-key-file={}", parts.pki("sa.pub"));
+    for (flag, want) in [
+        (public_key.as_str(), "cannot be used with"),
+        ("--service-account-max-token-expiration=3h", "supports at most 7200s"),
+    ] {
+        let mut api = cluster.host.command(&binary().to_string_lossy());
+        api.args(["kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--service-account-issuer=i"]);
+        let refused = run(api.args([endpoint.as_str(), flag]), None)?;
+        ensure!(!refused.ok && refused.err.contains(want), "{refused:?}");
+    }
+    parts.start_store_and_api(None, &[&endpoint, "--enable-bootstrap-token-auth=false"])?;
+    let secret = "-n=kube-system create secret generic bootstrap-token-abcdef --type=bootstrap.kubernetes.io/token \
+        --from-literal=token-id=abcdef --from-literal=token-secret=0123456789abcdef \
+        --from-literal=usage-bootstrap-authentication=true";
+    cluster.kubectl(&secret.split_whitespace().collect::<Vec<_>>())?;
+    ensure!(!accepts(&cluster, "abcdef.0123456789abcdef")?);
+    // The controllers get their tokens from the signer, at the address in --master.
+    let kubeconfig = parts.kubeconfig("controller-manager")?;
+    std::fs::write(&kubeconfig, std::fs::read_to_string(&kubeconfig)?.replace(":6443", ":1"))?;
+    let flags =
+        ["--kubeconfig", &kubeconfig, "--master=127.0.0.1:6443", "--use-service-account-credentials=true"];
+    parts.start("kube-controller-manager", &flags)?;
+    eventually("a controller creates the default service account", MINUTE, || {
+        cluster.kubectl(&["get", "serviceaccount", "default"]).is_ok()
+    })
 }
 
 #[test]

@@ -198,6 +198,12 @@ mod tests {
     }
 
     #[test]
+    fn the_headers_of_a_static_pod_url_are_removed() {
+        let settings = json!({"kubelet-arg": ["max-pods=7", "manifest-url-header=Authorization:opensesame"]});
+        assert_eq!(Redactor::default().settings(settings), json!({"kubelet-arg": ["max-pods=7", REDACTED]}));
+    }
+
+    #[test]
     fn removed_values_are_scrubbed_unless_they_are_public() {
         let mut redactor = Redactor::default();
         let secret =

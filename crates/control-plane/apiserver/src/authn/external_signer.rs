@@ -326,3 +326,56 @@ fn key_id_of(encoded: &str) -> Result<String, SignerError> {
     }
     Ok(header.kid)
 }
+
+#[cfg(test)]
+mod tests {
+    use isopod_pki::key::{PrivateKey, PublicKey};
+
+    use super::*;
+
+    #[test]
+    fn a_header_has_exactly_a_type_a_key_id_and_a_known_algorithm() {
+        let read =
+            |json: &str| key_id_of(&URL_SAFE_NO_PAD.encode(json)).unwrap_or_else(|error| error.to_string());
+        let long = format!(r#"{{"alg":"RS256","kid":"{}","typ":"JWT"}}"#, "k".repeat(KEY_ID_BYTES_MAX + 1));
+        for (json, want) in [
+            (r#"{"alg":"ES512","kid":"my-key","typ":"JWT"}"#, "my-key"),
+            (r#"{"alg":"RS256","kid":"k","typ":"JWT","jku":"a"}"#, "unknown field `jku`"),
+            (r#"{"alg":"RS256","kid":"k"}"#, "typ is \"\""),
+            (r#"{"alg":"RS256","typ":"JWT"}"#, "a key ID must have"),
+            (long.as_str(), "a key ID must have"),
+            (r#"{"alg":"HS256","kid":"k","typ":"JWT"}"#, "algorithm \"HS256\""),
+            (r#"["RS256","k","JWT"]"#, "invalid JWT header"),
+        ] {
+            assert!(read(json).contains(want), "{json}: {}", read(json));
+        }
+        assert!(matches!(key_id_of("e30="), Err(SignerError::Header(_))));
+    }
+
+    #[tokio::test]
+    async fn a_key_set_needs_a_hint_a_time_and_a_usable_key() {
+        let pem = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let spki = PrivateKey::from_pem(pem.as_bytes()).unwrap().public().to_spki();
+        let read = |change: fn(&mut FetchKeysResponse)| {
+            let mut response = FetchKeysResponse {
+                keys: vec![api::Key {
+                    key_id: "k".into(),
+                    key: spki.clone(),
+                    exclude_from_oidc_discovery: false,
+                }],
+                data_timestamp: Some(api::Timestamp { seconds: 1, nanos: 0 }),
+                refresh_hint_seconds: i64::MAX,
+            };
+            change(&mut response);
+            read_keys(response).err()
+        };
+        assert!(read(|_| {}).is_none());
+        assert!(matches!(read(|r| r.refresh_hint_seconds = 0), Some(SignerError::RefreshHint(0))));
+        assert!(matches!(read(|r| r.data_timestamp = None), Some(SignerError::DataTimestamp)));
+        assert!(matches!(read(|r| r.keys.clear()), Some(SignerError::NoKeys)));
+        assert!(matches!(read(|r| r.keys[0].key_id.clear()), Some(SignerError::KeyId)));
+        assert!(matches!(read(|r| r.keys[0].key.truncate(9)), Some(SignerError::Key { .. })));
+        let ed25519 = read(|r| r.keys[0].key = PublicKey::Ed25519(vec![1; 32]).to_spki());
+        assert!(matches!(ed25519, Some(SignerError::NoKeys)));
+    }
+}

@@ -256,3 +256,44 @@ fn found(response: TxnResponse) -> Option<KeyValue> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use isopod_client::{Clock, SystemClock};
+    use isopod_traces::{Config, Tracer};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_traced_call_sends_a_trace_context_to_an_external_etcd() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let store = isopod_kv::grpc::connect(&[listener.local_addr().unwrap().to_string()], None).unwrap();
+        let (sender, mut parents) = tokio::sync::mpsc::channel(2);
+        let etcd = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            sender.try_send(request.headers().get("traceparent").cloned()).unwrap();
+            let unimplemented = http::Response::builder().header("grpc-status", "12");
+            std::future::ready(unimplemented.body(http_body_util::Empty::<Bytes>::new()))
+        });
+        tokio::spawn(async move {
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                .serve_connection(stream, etcd)
+                .await
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let collector = format!("unix://{}/otlp.sock", directory.path().display());
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let tracer = Tracer::start(Some(&Config::new(Some(&collector), Some(0)).unwrap()), &[], &clock);
+        let (request, mut own) = (tracer.root(Kind::Server, "GET"), http::HeaderMap::new());
+        request.inject(&mut own);
+
+        request.scope(get_kv(&*store, "/a".to_owned())).await.unwrap_err();
+        let sent = parents.recv().await.unwrap().unwrap();
+        let trace_id = |parent: &http::HeaderValue| parent.as_bytes()[3..35].to_vec();
+        assert_eq!(trace_id(&sent), trace_id(&own["traceparent"]));
+        assert_ne!(sent, own["traceparent"], "the call has a span of its own");
+        get_kv(&*store, "/a".to_owned()).await.unwrap_err();
+        assert_eq!(parents.recv().await, Some(None));
+    }
+}

@@ -25,6 +25,7 @@ mod discovery;
 mod egress;
 mod empty_values;
 mod encryption;
+mod external_signer;
 mod fairness;
 mod feature_gates;
 mod field_validation;

@@ -163,3 +163,13 @@ async fn endpoints_are_deleted_with_their_service() {
         assert_eq!(caller.get(&format!("{endpoints}/a")).await.code, code);
     }
 }
+
+#[tokio::test]
+async fn the_kubernetes_service_can_have_a_node_port() {
+    let server = crate::support::guarded_server_with(|config| config.service_node_port = Some(30_443)).await;
+    let service =
+        crate::support::Caller::new(&server).get("/api/v1/namespaces/default/services/kubernetes").await;
+    assert_eq!(service.body["spec"]["type"], "NodePort");
+    assert_eq!(service.body["spec"]["ports"][0]["nodePort"].as_i64(), Some(30_443));
+    server.stop();
+}

@@ -39,7 +39,7 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "kubeconfig and component configuration",
         "certificateAuthority cluster clusterDNS clusterDomain clusters context contexts ignoredResources imagePolicy \
-         extension extensions numaNode password \
+         extension extensions httpCheckFrequency numaNode password staticPodURL staticPodURLHeader \
          shutdownGracePeriodSeconds tokenFile tracing users",
     ),
     (

@@ -229,6 +229,19 @@ mod tests {
     }
 
     #[test]
+    fn the_fields_of_a_static_pod_url_become_flags() -> Result<()> {
+        let fields =
+            "staticPodURL: https://a/b\nhttpCheckFrequency: 5s\nstaticPodURLHeader: {Accept: ['x,y', z]}\n";
+        let (_, file) = merge(fields, &[])?;
+        let tuning = format!("{:?}", file.tuning).replace(['"', '\\'], "");
+        let want = "manifest_url: Some(https://a/b), manifest_url_header: [{Accept:[x,y,z]}], http_check_frequency: Some(5s)";
+        assert!(tuning.contains(want) && file.notes.is_empty(), "{tuning}");
+        let flags = parse::<ServerArgs>(&["--kubelet-arg=manifest-url-header=Authorization:secret"]);
+        assert_eq!(flags.published()["kubelet-arg"], "CLASSIFIED");
+        Ok(())
+    }
+
+    #[test]
     fn errors_name_the_line() {
         for (fields, want) in [
             ("kubeReserved: {cpu: x}", ": line 3: kubeReserved: "),

@@ -152,3 +152,14 @@ async fn configz_is_a_kubelet_configuration_with_the_settings_in_effect() {
     }
     node.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_debugging_handlers_nothing_reaches_a_container() {
+    let node = Node::start_with(|config| config.enable_debugging_handlers = false).await;
+    let admin = Connection::open(&node, Some("jane")).await;
+    for path in ["/exec/default/p/a", "/containerLogs/default/p/a", "/portForward/default/p", "/logs/"] {
+        assert_eq!(admin.get(path).await.status(), 405, "{path}");
+    }
+    assert_eq!(admin.get("/pods").await.status(), 200);
+    node.end().await;
+}

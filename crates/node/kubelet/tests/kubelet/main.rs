@@ -14,6 +14,7 @@ mod logind;
 mod probes;
 mod runtime;
 mod stale_view;
+mod static_pod_url;
 mod static_pods;
 mod status;
 

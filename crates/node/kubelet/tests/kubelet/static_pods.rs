@@ -67,3 +67,21 @@ fn manifest(name: &str) -> String {
     let spec = json!({"containers": [{"name": name, "image": "public:1"}]});
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}).to_string()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_register_node_static_pods_run_and_someone_else_creates_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("web.json"), manifest("web")).unwrap();
+    let node = Node::start_with(|config| {
+        (config.register_node, config.static_pod_dir) = (false, Some(dir.path().to_owned()));
+    })
+    .await;
+    node.eventually("the pod starts", || async {
+        if node.fake.count("start_container") > 0 { Ok(()) } else { Err(String::new()) }
+    })
+    .await;
+    let object: NodeObject = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
+    Api::all(node.client.clone()).create(&PostParams::default(), &object).await.unwrap();
+    node.until("web-n1", "/status/phase", "Running").await;
+    node.end().await;
+}
