@@ -279,6 +279,13 @@ mod tests {
                 json!({"name": "a", "namespace": "b", "ownerReferences": [{"apiVersion": "v1", "kind": "K", "name": "n"}]}),
                 vec!["metadata.ownerReferences.uid: Invalid value: \"\": must not be empty"],
             ),
+            (
+                json!({"name": "a", "namespace": "b",
+                    "ownerReferences": [{"apiVersion": "a/b/c", "kind": "K", "name": "n", "uid": "u"}]}),
+                vec![
+                    "metadata.ownerReferences.apiVersion: Invalid value: \"a/b/c\": version must not be empty",
+                ],
+            ),
         ] {
             assert_eq!(texts(validate(&json!({"metadata": meta}), true, subdomain)), want);
         }

@@ -1,6 +1,7 @@
 //! Runs the cases in `testdata`: an object is defaulted, prepared and validated as the API server does.
 //!
 //! - `base OBJECT` sets the object that the following cases edit.
+//! - `disable GATES` turns off these feature gates, and no others, for the following cases.
 //! - `create EDITS => EXPECTED` creates it with these edits.
 //! - `update STORED EDITS => EXPECTED` stores it with the first edits unvalidated, and then applies the second.
 //!   `status`, or the name of another subresource, may stand for `update`.
@@ -11,6 +12,7 @@
 use isopod_api::Value;
 
 use super::check::texts;
+use super::gates::{Gate, Gates};
 use super::stored::{ratchet, respell_quantities};
 use super::{Context, strategy};
 
@@ -30,12 +32,12 @@ fn edited(object: &Value, edits: &Value) -> Value {
 }
 
 /// The object to store, the errors and the warnings.
-fn write(base: &Value, verb: &str, edits: &[Value]) -> (Value, Vec<String>, Vec<String>) {
+fn write(base: &Value, verb: &str, edits: &[Value], gates: Gates) -> (Value, Vec<String>, Vec<String>) {
     let (api_version, kind) = (base["apiVersion"].as_str().unwrap(), base["kind"].as_str().unwrap());
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let rules = strategy(group, kind);
-    let context =
-        Context { subresource: if matches!(verb, "create" | "update") { "" } else { verb }, ..Context::TEST };
+    let subresource = if matches!(verb, "create" | "update") { "" } else { verb };
+    let context = Context { subresource, gates, ..Context::TEST };
     let defaulted = |mut object: Value| {
         isopod_api::defaults::apply(group, version, kind, &mut object);
         object
@@ -65,7 +67,7 @@ fn write(base: &Value, verb: &str, edits: &[Value]) -> (Value, Vec<String>, Vec<
 }
 
 fn run(script: &str) {
-    let (mut base, mut failures) = (Value::Null, Vec::new());
+    let (mut base, mut gates, mut failures) = (Value::Null, Gates::DEFAULT, Vec::new());
     for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (request, expected) = line.split_once(" => ").unwrap_or((line, ""));
         let (verb, values) = request.split_once(' ').unwrap();
@@ -75,7 +77,12 @@ fn run(script: &str) {
             base = values.remove(0);
             continue;
         }
-        let (object, errors, warnings) = write(&base, verb, &values);
+        if verb == "disable" {
+            let named = values.iter().map(|name| Gate::named(name.as_str().unwrap()).unwrap());
+            gates = named.fold(Gates::DEFAULT, |gates, gate| gates.with(gate, false));
+            continue;
+        }
+        let (object, errors, warnings) = write(&base, verb, &values, gates);
         let holds = match expected.split_once(' ').unwrap_or((expected, "")) {
             ("ok", _) => errors.is_empty(),
             ("silent", _) => errors.is_empty() && warnings.is_empty(),
@@ -130,6 +137,16 @@ fn storage_validation_matches_testdata() {
 #[test]
 fn cluster_kind_validation_matches_testdata() {
     run(include_str!("testdata/cluster.txt"));
+}
+
+#[test]
+fn validation_with_disabled_gates_matches_testdata() {
+    run(include_str!("testdata/gates.txt"));
+}
+
+#[test]
+fn error_paths_and_texts_match_testdata() {
+    run(include_str!("testdata/errors.txt"));
 }
 
 #[test]

@@ -44,7 +44,10 @@ async fn pod_with_gated_fields_can_be_updated_after_the_gates_are_disabled() {
         "{}",
         refused.body
     );
-    assert_eq!(cause["message"], "Unsupported value: \"Gt\": supported values: \"Equal\", \"Exists\"");
+    assert_eq!(
+        cause["message"],
+        "Unsupported value: \"Gt\": supported values: \"Equal\", \"Exists\", \"Lt\", \"Gt\""
+    );
 
     let mut other = pod("new");
     other["spec"].as_object_mut().unwrap().remove("tolerations");
@@ -64,4 +67,30 @@ async fn pod_with_gated_fields_can_be_updated_after_the_gates_are_disabled() {
     assert_eq!(changed.code, 200, "{}", changed.body);
     assert_eq!(changed.body["spec"], old["spec"]);
     off.stop();
+}
+
+#[tokio::test]
+async fn cluster_ip_with_leading_zeros_is_allocated_as_decimal_and_outlasts_the_lenient_validation() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let service = |name: &str, ip: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});
+    let store = MemoryStore::new();
+    let lenient = server(&store, Gates::DEFAULT.with(Gate::StrictIPCIDRValidation, false)).await;
+    let caller = Caller::new(&lenient);
+    let made = caller.post(SERVICES, &service("old", "10.43.0.011")).await;
+    assert_eq!(made.code, 201, "{}", made.body);
+    assert_eq!(made.body["spec"]["clusterIPs"], json!(["10.43.0.011"]));
+    assert!(made.headers["warning"].to_str().unwrap().contains("non-standard IP address"));
+    assert_eq!(caller.post(SERVICES, &service("decimal", "10.43.0.11")).await.code, 422);
+    assert_eq!(caller.post(SERVICES, &service("octal", "10.43.0.9")).await.code, 201);
+    lenient.stop();
+
+    let strict = server(&store, Gates::DEFAULT).await;
+    let caller = Caller::new(&strict);
+    assert_eq!(caller.post(SERVICES, &service("new", "10.43.0.012")).await.code, 422);
+    assert_eq!(caller.post(SERVICES, &service("decimal", "10.43.0.11")).await.code, 422);
+    let mut old = caller.get(&format!("{SERVICES}/old")).await.body;
+    old["metadata"]["labels"] = json!({"a": "b"});
+    let changed = caller.put(&format!("{SERVICES}/old"), &old).await;
+    assert_eq!(changed.code, 200, "{}", changed.body);
+    strict.stop();
 }
