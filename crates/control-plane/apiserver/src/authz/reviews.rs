@@ -73,9 +73,8 @@ impl AccessReview {
             errors.push(Error::invalid(&path.child("user"), text("user"), detail));
         }
         if self.whose == ReviewScope::Local {
-            let own = object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or("");
             let asked = spec.pointer("/resourceAttributes/namespace").and_then(Value::as_str).unwrap_or("");
-            if (resource && asked != namespace) || (!own.is_empty() && own != namespace) {
+            if resource && asked != namespace {
                 let path = path.child("resourceAttributes").child("namespace");
                 errors.push(Error::invalid(&path, asked, "must match metadata.namespace"));
             }
@@ -164,6 +163,12 @@ impl VirtualResource for AccessReview {
     }
 
     async fn create(&self, request: &VirtualRequest<'_>, mut object: Value) -> Result<Value, Status> {
+        let sent = object["metadata"]["namespace"].as_str().unwrap_or_default();
+        if self.whose == ReviewScope::Local && !sent.is_empty() && sent != request.namespace {
+            return Err(Status::bad_request(
+                "the namespace of the provided object does not match the namespace sent on the request",
+            ));
+        }
         let spec = object.get("spec").cloned().unwrap_or_default();
         let errors = self.validate(&object, &spec, request.namespace);
         if !errors.is_empty() {

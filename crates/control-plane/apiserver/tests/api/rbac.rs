@@ -41,6 +41,18 @@ async fn a_review_may_name_the_subresource_in_the_resource() {
 }
 
 #[tokio::test]
+async fn a_local_review_must_be_about_the_namespace_in_its_path() {
+    let server = guarded_server().await;
+    let admin = Caller::new(&server);
+    let uri = "/apis/authorization.k8s.io/v1/namespaces/default/localsubjectaccessreviews";
+    for (own, asked, code) in [("default", "default", 201), ("other", "default", 400), ("", "other", 422)] {
+        let review = json!({"metadata": {"namespace": own},
+            "spec": {"user": "alice", "resourceAttributes": {"namespace": asked}}});
+        assert_eq!(admin.post(uri, &review).await.code, code, "{own} {asked}");
+    }
+}
+
+#[tokio::test]
 async fn creating_by_update_or_apply_needs_the_verb_create() {
     let (_server, admin, alice) =
         granted(json!([{"verbs": ["update", "patch"], "apiGroups": [""], "resources": ["endpoints"]}])).await;
