@@ -2,7 +2,7 @@
 //!
 //! As with runc, a container is in `name=systemd`, without which systemd does not start in it, and in the cgroup v2
 //! hierarchy of a hybrid host, by which eBPF programs identify it. Unlike with runc, it starts even if such a hierarchy
-//! is read-only, as it may be on a node that is itself a container.
+//! is read-only, as it may be on a node that is itself a container. On cgroup v2 it gets the controllers of the same names.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -31,6 +31,23 @@ impl Cgroups {
         }
     }
 
+    /// On cgroup v2, enables `rdma` and `misc` in the ancestors of a cgroup, as runc does. libcgroups enables the others.
+    pub(crate) fn enable_tracking_v2(&self, group: &str) {
+        let Some(mount) = self.v2.as_ref().filter(|_| self.is_v2()) else { return };
+        let available = std::fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
+        let names = available.split_whitespace().filter(|name| only_tracks(name));
+        let change = names.map(|name| format!("+{name}")).collect::<Vec<_>>().join(" ");
+        if change.is_empty() {
+            return;
+        }
+        let mut dir = mount.clone();
+        for name in Path::new(group.trim_start_matches('/')) {
+            let _ = std::fs::create_dir(&dir);
+            let _ = std::fs::write(dir.join("cgroup.subtree_control"), &change);
+            dir.push(name);
+        }
+    }
+
     /// Creates and opens a container's cgroup in the cgroup v2 hierarchy, if this is a hybrid host.
     pub(crate) fn create_hybrid(&self, group: &str) -> Option<File> {
         let mount = self.v2.as_ref().filter(|mount| !self.is_v2() && is_standard(mount))?;
@@ -49,6 +66,17 @@ impl Cgroups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn controllers_without_limits_are_enabled_in_each_ancestor_on_cgroup_v2() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join("cgroup.controllers"), "cpu memory rdma misc\n").unwrap();
+        let cgroups = Cgroups { v2: Some(root.path().to_owned()), ..Cgroups::default() };
+        cgroups.enable_tracking_v2("/pod/container");
+        let enabled = ["", "pod", "pod/container"]
+            .map(|dir| std::fs::read_to_string(root.path().join(dir).join("cgroup.subtree_control")).ok());
+        assert_eq!(enabled, [Some("+rdma +misc".to_owned()), Some("+rdma +misc".to_owned()), None]);
+    }
 
     #[test]
     fn a_container_sees_each_v1_hierarchy_once_in_the_hosts_order() {

@@ -168,6 +168,7 @@ impl Container<'_> {
             |e: &dyn std::error::Error| Error::Shim(format!("failed to set up cgroup {group}: {}", chain(e)));
         let cgroups = &self.cgroups;
         cgroups.enter_tracking_v1(group);
+        cgroups.enable_tracking_v2(group);
         if cgroups.has_standard_v1()
             && let Some(resources) = self.linux.resources().as_ref().and_then(V1Resources::of)
         {
