@@ -9,6 +9,8 @@ mod compat;
 mod connector;
 mod head;
 mod pooled;
+#[cfg(test)]
+mod pooled_tests;
 mod proxy;
 mod redirect;
 mod repaired;
