@@ -35,6 +35,7 @@ use anyhow::{Context, Result};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
+use components::upstream::version::VersionRequest;
 use components::upstream::{self, TranslatedArguments};
 use isopod_cli::output;
 use isopod_daemon::{container, handover, restart};
@@ -222,7 +223,7 @@ fn log_filter(command: &Command) -> String {
 }
 
 fn main() -> ExitCode {
-    let arguments: Vec<OsString> = std::env::args_os().collect();
+    let mut arguments: Vec<OsString> = std::env::args_os().collect();
     // The shim is single-threaded and must stay small: it is dispatched before anything else exists.
     if arguments.get(1).is_some_and(|a| a == "shim") {
         let directory: Vec<String> =
@@ -239,9 +240,14 @@ fn main() -> ExitCode {
         let _ = log_to_stderr("info");
         return isopod_local_cluster::main(&arguments[2..], std::env::vars_os());
     }
-    if let Some(version) = upstream::requested_version(called(&arguments).0.as_deref(), &arguments) {
-        println!("{version}");
-        return ExitCode::SUCCESS;
+    match upstream::version::take(called(&arguments).0.as_deref(), &mut arguments) {
+        Ok(Some(VersionRequest::Print(version))) => {
+            println!("{version}");
+            return ExitCode::SUCCESS;
+        }
+        Ok(Some(VersionRequest::Report(version))) => process_info::set_version(version),
+        Ok(None) => {}
+        Err(error) => Cli::command().error(ErrorKind::InvalidValue, error).exit(),
     }
     if arguments.get(1).is_some_and(|a| a == handover::PROBE) {
         println!("{}", isopod_handover::PROTOCOL);

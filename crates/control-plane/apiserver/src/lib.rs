@@ -72,7 +72,7 @@ pub use isopod_apiserver_core::kinds::gates::{Gate, Gates};
 pub use runtime_config::RuntimeConfig;
 pub use server::{ApiServer, Error};
 pub use stores::{StoreOverride, Stores};
-pub use version::GIT_VERSION;
+pub use version::{GIT_VERSION, version_info};
 pub use webhook::KubeconfigError;
 
 /// Validates the spec and annotations of a new, defaulted pod. The kubelet checks static pods with it.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use isopod_api::Value;
 use isopod_api::codec::ordered;
-use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 
@@ -11,25 +11,8 @@ use crate::body::Body;
 use crate::context::Ctx;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::version::GIT_VERSION;
+use crate::version::{reported, version_info};
 use crate::{console, discovery, health, metrics, openapi, tunnel, zpages};
-
-/// Upstream's order of the keys of `/version`.
-const VERSION_KEYS: [&str; 13] = [
-    "major",
-    "minor",
-    "emulationMajor",
-    "emulationMinor",
-    "minCompatibilityMajor",
-    "minCompatibilityMinor",
-    "gitVersion",
-    "gitCommit",
-    "gitTreeState",
-    "buildDate",
-    "goVersion",
-    "compiler",
-    "platform",
-];
 
 /// The same for the OIDC discovery document and the JSON web keys.
 const ISSUER_KEYS: [&str; 12] = [
@@ -64,7 +47,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
             Err(Status::method_not_allowed())
         }
         ["version"] => {
-            let json = respond::json_in_order(&version(), &VERSION_KEYS);
+            let json = version();
             Ok(respond::with_body(200, "application/json", Body::full(ordered::indent(json.as_bytes(), 0))))
         }
         ["metrics"] => Ok(exposition(metrics::endpoint::render(server).await)),
@@ -108,12 +91,8 @@ fn exposition(text: String) -> http::Response<Body> {
     response
 }
 
-fn version() -> isopod_api::Value {
-    json!({
-        "major": "1", "minor": "36", "emulationMajor": "1", "emulationMinor": "36",
-        "minCompatibilityMajor": "1", "minCompatibilityMinor": "35",
-        "gitVersion": GIT_VERSION, "gitCommit": "", "gitTreeState": "clean",
-        "buildDate": "1970-01-01T00:00:00Z", "goVersion": "", "compiler": "rustc",
-        "platform": format!("linux/{}", match std::env::consts::ARCH { "x86_64" => "amd64", "aarch64" => "arm64", other => other }),
-    })
+/// The body of `/version`.
+fn version() -> String {
+    let fields = version_info(reported()).map(|(key, value)| format!("\"{key}\":{}", Value::from(value)));
+    format!("{{{}}}", fields.join(","))
 }

@@ -5,6 +5,31 @@ use std::cmp::Reverse;
 /// Version of the API that is served.
 pub const GIT_VERSION: &str = "v1.36.3+isopod";
 
+/// The version that the server reports, which `--version=VERSION` may have set.
+pub(crate) fn reported() -> &'static str {
+    isopod_metrics::ProcessInfo::get().map_or(GIT_VERSION, |info| info.git_version)
+}
+
+/// The fields of `/version`, in upstream's order.
+pub fn version_info(git_version: &str) -> [(&'static str, &str); 13] {
+    let platform = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
+    [
+        ("major", "1"),
+        ("minor", "36"),
+        ("emulationMajor", "1"),
+        ("emulationMinor", "36"),
+        ("minCompatibilityMajor", "1"),
+        ("minCompatibilityMinor", "35"),
+        ("gitVersion", git_version),
+        ("gitCommit", ""),
+        ("gitTreeState", "clean"),
+        ("buildDate", "1970-01-01T00:00:00Z"),
+        ("goVersion", ""),
+        ("compiler", "rustc"),
+        ("platform", platform),
+    ]
+}
+
 /// Rank of a version among others, the highest preferred: `v2`, `v1`, `v2beta1`, `v1alpha1`, then all other names in
 /// alphabetical order.
 pub(crate) fn priority(version: &str) -> (u8, u32, u32, Reverse<String>) {

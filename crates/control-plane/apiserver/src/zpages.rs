@@ -8,7 +8,7 @@ use crate::body::Body;
 use crate::context::Ctx;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::version::GIT_VERSION;
+use crate::version;
 
 /// The endpoints for debugging and monitoring.
 const PATHS: [&str; 7] = ["/flagz", "/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version"];
@@ -25,7 +25,7 @@ pub(crate) fn statusz(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
 
 fn subject(server: &ApiServer) -> Subject<'_> {
     let (started, flags) = (server.started, &server.config.flags);
-    Subject { name: "apiserver", git_version: GIT_VERSION, started, flags, paths: &PATHS }
+    Subject { name: "apiserver", git_version: version::reported(), started, flags, paths: &PATHS }
 }
 
 fn respond_with(ctx: &Ctx, page: Result<Page, NotAcceptable>) -> HandlerResult {

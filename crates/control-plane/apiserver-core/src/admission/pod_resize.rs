@@ -103,7 +103,7 @@ fn validate_features(request: &mut Request<'_>, view: &View) -> Result<(), Statu
 /// Every isopod kubelet resizes pod-level resources, including those that are too old to declare it.
 fn has_feature(node: &Value, feature: &str) -> bool {
     list(node, "/status/declaredFeatures").iter().any(|declared| declared == feature)
-        || (feature == POD_LEVEL && text(node, "/status/nodeInfo/kubeletVersion").ends_with("+isopod"))
+        || (feature == POD_LEVEL && text(node, "/status/nodeInfo/kubeletVersion").contains("+isopod"))
 }
 
 #[cfg(test)]

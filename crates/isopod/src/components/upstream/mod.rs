@@ -8,6 +8,7 @@ mod file;
 pub(crate) mod k3s;
 mod syntax;
 mod table;
+pub(crate) mod version;
 
 use super::feature_gates;
 use anyhow::{Result, bail};
@@ -15,7 +16,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command};
 use isopod_api::boolean::parse_bool;
 use isopod_cli::flag_file::SettingLocations;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::Path;
 use table::{Flag, Handling, Table};
 
@@ -189,19 +190,6 @@ fn check(command: &Command, place: &str, word: &str) -> Result<()> {
     }
 }
 
-/// What a component prints if its command line asks for the version. kubeadm and kwokctl parse upstream's format.
-pub(crate) fn requested_version(part: Option<&OsStr>, arguments: &[OsString]) -> Option<String> {
-    let part = COMPONENTS.into_iter().find(|name| part.is_some_and(|part| part == *name))?;
-    let asks = |word: &OsString| match word.to_str().and_then(flag) {
-        Some(("version", value)) => value.map_or(Some(true), parse_bool) == Some(true),
-        _ => false,
-    };
-    arguments.iter().any(asks).then(|| match part {
-        "etcd" => format!("etcd Version: {}\nGit SHA: {}", isopod_etcd::VERSION, env!("ISOPOD_COMMIT")),
-        _ => format!("Kubernetes {}", isopod_apiserver::GIT_VERSION),
-    })
-}
-
 /// Logs which configuration file was loaded.
 pub(crate) fn log_config_file(path: Option<&Path>) {
     if let Some(path) = path {
@@ -235,16 +223,6 @@ mod tests {
             let twice = table.names().filter(|flag| !Table::is_shared(flag) && own(&command, flag).is_some());
             assert_eq!(twice.collect::<Vec<_>>(), [""; 0], "{name} has these itself");
         }
-    }
-
-    #[test]
-    fn versions_are_in_upstreams_formats() {
-        let version = |part: &str, word: &str| requested_version(Some(part.as_ref()), &[word.into()]);
-        for word in ["--version", "-version", "--version=1"] {
-            assert!(version("etcd", word).is_some_and(|text| text.starts_with("etcd Version: 3.")), "{word}");
-        }
-        assert!(version("kubelet", "--version").is_some_and(|text| text.starts_with("Kubernetes v1.")));
-        assert_eq!([version("etcd", "--version=false"), version("upgrade", "--version")], [None, None]);
     }
 
     #[test]

@@ -220,7 +220,9 @@ pub(crate) fn system(runtime: &(String, String)) -> NodeSystemInfo {
         container_runtime_version: format!("{}://{}", runtime.0, runtime.1),
         kernel_version: kernel,
         kube_proxy_version: String::new(),
-        kubelet_version: KUBELET_VERSION.to_owned(),
+        kubelet_version: isopod_metrics::ProcessInfo::get()
+            .map_or(KUBELET_VERSION, |info| info.git_version)
+            .to_owned(),
         machine_id: machine_id.clone(),
         operating_system: "linux".to_owned(),
         os_image,
