@@ -105,6 +105,8 @@ impl ListOptions {
         };
         let resource_version = match query.get("resourceVersion") {
             "" => None,
+            // A list first checks its token, and then refuses every version but 0, even a malformed one.
+            text if !watch && !query.get("continue").is_empty() => Some(text.parse().unwrap_or(i64::MAX)),
             text => Some(parse_resource_version(text)?),
         };
         Ok(ListOptions {
