@@ -185,16 +185,18 @@ impl Hook {
                 (format!("failed calling webhook {:?}: {why}", self.name), logged)
             }
         };
-        if !self.may_fail {
+        if self.may_fail {
+            tracing::warn!(webhook = self.name, why = logged, "failed calling webhook, failing open");
+            request.annotations.push((format!("failed-open.{place}").into(), self.name.clone()));
+        } else {
             tracing::warn!(webhook = self.name, why = logged, "failed calling webhook, failing closed");
-            return Err(Status::internal(why));
         }
-        tracing::warn!(webhook = self.name, why = logged, "failed calling webhook, failing open");
-        request.annotations.push((format!("failed-open.{place}").into(), self.name.clone()));
+        // Upstream has answered with 504 by now, whatever the policy.
         if Instant::now() >= request.deadline {
-            return Err(Status::timeout("request did not complete within requested timeout"));
+            let late = "the server was unable to return a response in the time allotted";
+            return Err(Status::timeout(format!("{late}: {why}")));
         }
-        Ok(())
+        if self.may_fail { Ok(()) } else { Err(Status::internal(why)) }
     }
 }
 

@@ -72,16 +72,22 @@ async fn failed_webhook_calls_are_reported_with_upstream_messages() {
 async fn request_timeout_cuts_a_webhook_call_short() {
     let ((_server, caller), hook) = (cluster().await, Hook::start(&["127.0.0.1"], misbehave).await);
     let maps = rule(&["CREATE"], "/configmaps");
-    let patient = json!({"timeoutSeconds": 30, "failurePolicy": "Ignore"});
-    configure(&caller, VALIDATING, "one", json!([webhook("one", &hook.client("/never"), &maps, patient)]))
+    for policy in ["Ignore", "Fail"] {
+        let patient = json!({"timeoutSeconds": 30, "failurePolicy": policy});
+        configure(
+            &caller,
+            VALIDATING,
+            "one",
+            json!([webhook("one", &hook.client("/never"), &maps, patient)]),
+        )
         .await;
-    let started = Instant::now();
-    let late = caller.post(&format!("{MAPS}?timeout=1s"), &map("a", "k", "v")).await;
-    assert_eq!(
-        (late.code, message(&late)),
-        (504, "Timeout: request did not complete within requested timeout")
-    );
-    assert!(started.elapsed() < Duration::from_secs(20));
+        let started = Instant::now();
+        let late = caller.post(&format!("{MAPS}?timeout=1s"), &map("a", "k", "v")).await;
+        let start = "Timeout: the server was unable to return a response in the time allotted";
+        assert!(late.code == 504 && message(&late).starts_with(start), "{policy}: {}", late.body);
+        assert!(started.elapsed() < Duration::from_secs(20));
+        caller.delete(&format!("{GROUP}/{VALIDATING}/one"), &json!(null)).await;
+    }
 }
 
 #[tokio::test]
