@@ -178,6 +178,7 @@ impl Write<'_> {
             return;
         }
         let resource = self.resource;
+        (resource.stored.form.strategy.complete_sent)(new);
         let (api_version, time) = (resource.api_version(), timestamp(self.ctx.now));
         let who = self.manager_identity(&api_version, false, &time);
         let owns = self.writable();

@@ -75,6 +75,8 @@ pub struct Strategy {
     pub unconditional_update: bool,
     /// Computes the deletion grace period; `None` for kinds that are deleted immediately.
     pub graceful_seconds: Option<GraceRule>,
+    /// Adds what upstream's conversion adds to the object that a client sent, so that the client owns it.
+    pub complete_sent: fn(&mut Value),
     /// Sets the fields that clients may not choose, before validation of a create.
     pub prepare_for_create: fn(&mut Value, &Context<'_>),
     /// Carries over what an update may not change; `old` is the stored object.
@@ -135,6 +137,7 @@ impl Strategy {
         create_on_update: false,
         unconditional_update: true,
         graceful_seconds: None,
+        complete_sent: |_| {},
         prepare_for_create: |_, _| {},
         prepare_for_update: |_, _, _| {},
         prepare_for_status_update: |_, _, _| {},

@@ -27,11 +27,20 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         warnings: |new, old| pod::template_warnings(new, old, "spec.template"),
         validate_update: validate::daemon_set_update,
         validate_status_update: validate::daemon_set_status,
-        prepare_for_create: |new, _| template_generation(new, 1),
+        complete_sent: |new| {
+            if new["metadata"]["annotations"][TEMPLATE_GENERATION].is_null() {
+                template_generation(new, 0);
+            }
+        },
+        // The pods of a restored DaemonSet are labelled with its generation.
+        prepare_for_create: |new, _| {
+            let sent = known_template_generation(new);
+            template_generation(new, sent.max(1));
+        },
         prepare_for_status_update: |new, old, _| template_generation(new, known_template_generation(old)),
         prepare_for_update: |new, old, _| {
             let changed = at(new, "spec.template") != at(old, "spec.template");
-            template_generation(new, known_template_generation(old) + i64::from(changed));
+            template_generation(new, known_template_generation(old).saturating_add(i64::from(changed)));
         },
         columns: columns::DAEMON_SET,
         row: columns::daemon_set,
