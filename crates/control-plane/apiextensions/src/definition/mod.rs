@@ -60,12 +60,42 @@ pub fn validate(new: &Value, old: Option<&Value>, meta: MetaRule) -> ErrorList {
     let mut errors = faults(new, meta);
     if let Some(old) = old {
         if !errors.is_empty() {
-            let known = faults(old, meta);
+            let mut known = faults(old, meta);
+            // Extensions have no effect in a schema that is not structural.
+            if has_extensions(new) && !has_extensions(old) {
+                let at = Path::new("openAPIV3Schema");
+                let structural: ErrorList =
+                    schemas(old).flat_map(|schema| structure::validate(schema, &at)).collect();
+                known.retain(|known| !structural.iter().any(|error| is_same(known, error)));
+            }
             errors.retain(|error| !known.iter().any(|known| is_same(known, error)));
         }
         errors.extend(changes(new, old));
     }
     errors
+}
+
+fn schemas(definition: &Value) -> impl Iterator<Item = &Value> {
+    list(&definition["spec"], "versions")
+        .iter()
+        .filter_map(|version| part(&version["schema"], "openAPIV3Schema"))
+}
+
+/// Whether a CRD uses one of the extensions for which upstream requires structural schemas.
+fn has_extensions(definition: &Value) -> bool {
+    const EXTENSIONS: [&str; 6] = [
+        "x-kubernetes-embedded-resource",
+        "x-kubernetes-int-or-string",
+        "x-kubernetes-list-map-keys",
+        "x-kubernetes-list-type",
+        "x-kubernetes-preserve-unknown-fields",
+        "x-kubernetes-validations",
+    ];
+    let mut found = false;
+    for schema in schemas(definition) {
+        each_schema(schema, &mut |schema| found |= EXTENSIONS.iter().any(|key| part(schema, key).is_some()));
+    }
+    found
 }
 
 /// Validates an update of the status of a CRD.

@@ -256,3 +256,14 @@ fn selectable_field_paths_are_validated() {
         assert_eq!(error_messages(&definition, None), Vec::from_iter(want));
     }
 }
+
+#[test]
+fn a_stored_schema_must_become_structural_to_get_rules() {
+    let mut schema = json!({"type": "object", "properties": {"a": {}}});
+    let old = definition(schema.clone());
+    assert_eq!(error_messages(&old, Some(&old)), [""; 0]);
+    schema["x-kubernetes-validations"] = json!([{"rule": "has(self.a)"}]);
+    let want = "spec.validation.openAPIV3Schema.properties[a].type: Required value: must not be empty for specified \
+                object fields";
+    assert_eq!(error_messages(&definition(schema), Some(&old)), [want]);
+}
