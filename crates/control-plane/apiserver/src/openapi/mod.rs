@@ -6,6 +6,7 @@
 mod custom;
 mod gnostic;
 mod packed;
+mod parameters;
 mod parts;
 mod paths;
 pub(crate) mod remote;

@@ -5,6 +5,7 @@ use isopod_api::{Map, Value, json};
 use isopod_apiserver_core::verb::Verb;
 
 use super::custom;
+use super::parameters::{self, Parameter};
 use crate::registry::Resource;
 
 const PATCH_TYPES: [&str; 4] = [
@@ -53,7 +54,11 @@ pub(super) fn of(resource: &Resource, flavor: Flavor) -> Map {
     for sub in &facts.subresources {
         let path = format!("{collection}/{{name}}/{}", sub.name);
         for verb in sub.verbs.iter().copied().map(Verb::from) {
-            Operation { resource, sub: Some(sub), verb, flavor }.add(&mut paths, &path);
+            let operation = Operation { resource, sub: Some(sub), verb, flavor };
+            operation.add(&mut paths, &path);
+            if sub.name == "proxy" {
+                operation.add(&mut paths, &format!("{path}/{{path}}"));
+            }
         }
     }
     paths
@@ -70,7 +75,7 @@ impl Operation<'_> {
             _ => return,
         };
         let item = paths.get_or_insert_with(path, || json!({"parameters": self.path_parameters(path)}));
-        item[method] = self.describe(path);
+        item[method] = self.describe(path, method);
     }
 
     fn gvk(&self) -> (&str, &str, &str) {
@@ -78,20 +83,58 @@ impl Operation<'_> {
         self.sub.map_or((&facts.group, &facts.version, &facts.kind), |s| (&s.group, &s.version, &s.kind))
     }
 
-    fn describe(&self, path: &str) -> Value {
+    fn subresource(&self) -> &str {
+        self.sub.map_or("", |sub| sub.name)
+    }
+
+    /// Whether the request opens a stream or is proxied, and so has no objects.
+    fn connects(&self) -> bool {
+        matches!(self.subresource(), "attach" | "exec" | "portforward" | "proxy")
+    }
+
+    /// The v2 paths of all custom resources stay in memory, so they have no descriptions.
+    fn is_described(&self) -> bool {
+        self.flavor == Flavor::V3 || self.resource.form.definition().is_none()
+    }
+
+    fn description(&self) -> String {
+        let kind = &self.resource.facts.kind;
+        let action = match self.verb {
+            _ if self.connects() => "Connects to",
+            Verb::List => return format!("Lists or watches {kind} objects."),
+            Verb::DeleteCollection => return format!("Deletes the selected {kind} objects."),
+            Verb::Create => "Creates",
+            Verb::Update => "Replaces",
+            Verb::Patch => "Patches",
+            Verb::Delete => "Deletes",
+            _ => "Reads",
+        };
+        match self.subresource() {
+            "" => format!("{action} one {kind}."),
+            sub => format!("{action} the {sub} subresource of one {kind}."),
+        }
+    }
+
+    fn describe(&self, path: &str, method: &str) -> Value {
         let (group, version, kind) = self.gvk();
         let action = match self.verb {
+            _ if self.connects() => "connect",
             Verb::Create => "post",
             Verb::Update => "put",
             _ => self.verb.as_str(),
         };
         let mut operation = json!({
-            "operationId": self.id(path),
+            "operationId": self.id(path, method),
             "tags": [self.tag()],
             "x-kubernetes-action": action,
             "x-kubernetes-group-version-kind": {"group": group, "kind": kind, "version": version},
         });
-        let mut parameters = self.query_parameters();
+        if self.is_described() {
+            operation["description"] = self.description().into();
+        }
+        let parameters = parameters::in_query(&self.verb, self.subresource()).into_iter();
+        let mut parameters: Vec<Value> =
+            parameters.map(|parameter| self.parameter("query", parameter)).collect();
         let model_name = |kind: &str| match self.resource.form.definition() {
             Some(_) if kind != "Scale" => Some(custom::model_name(self.resource, kind)),
             _ => model_name(group, version, kind),
@@ -104,10 +147,11 @@ impl Operation<'_> {
             }
             _ => model.clone(),
         };
-        if self.sub.is_some_and(|s| s.name == "log") {
+        if self.connects() || self.subresource() == "log" {
             answer = None;
         }
         let body = match self.verb {
+            _ if self.connects() => None,
             Verb::Create | Verb::Update => model,
             Verb::Patch => Some("io.k8s.apimachinery.pkg.apis.meta.v1.Patch".to_owned()),
             Verb::Delete | Verb::DeleteCollection => {
@@ -132,7 +176,7 @@ impl Operation<'_> {
                     parameters.insert(0, parameter);
                     operation["consumes"] = json!(consumes);
                 }
-                operation["produces"] = json!(OBJECT_TYPES);
+                operation["produces"] = if self.connects() { json!(["*/*"]) } else { json!(OBJECT_TYPES) };
                 operation["schemes"] = json!(["https"]);
             }
             Flavor::V3 => {
@@ -156,9 +200,9 @@ impl Operation<'_> {
     fn responses(&self, model: Option<&str>) -> Value {
         let ok = match (self.flavor, model) {
             (Flavor::V2, Some(model)) => {
-                json!({"description": "OK", "schema": {"$ref": format!("#/definitions/{model}")}})
+                json!({"schema": {"$ref": format!("#/definitions/{model}")}})
             }
-            (Flavor::V2, None) => json!({"description": "OK", "schema": {"type": "string"}}),
+            (Flavor::V2, None) => json!({"schema": {"type": "string"}}),
             (Flavor::V3, model) => {
                 let schema = match model {
                     Some(model) => json!({"$ref": format!("#/components/schemas/{model}")}),
@@ -167,69 +211,31 @@ impl Operation<'_> {
                 let types: &[&str] = if model.is_some() { &OBJECT_TYPES } else { &["text/plain"] };
                 let content: Map =
                     types.iter().map(|t| ((*t).to_owned(), json!({"schema": schema}))).collect();
-                json!({"description": "OK", "content": content})
+                json!({"content": content})
             }
         };
-        let code = if self.verb == Verb::Create { "201" } else { "200" };
-        json!({code: ok, "401": {"description": "Unauthorized"}})
+        let others: &[(&str, &str)] = match self.verb {
+            _ if self.connects() => &[],
+            Verb::Create => &[("201", "Created"), ("202", "Accepted")],
+            Verb::Update | Verb::Patch => &[("201", "Created")],
+            Verb::Delete => &[("202", "Accepted")],
+            _ => &[],
+        };
+        let mut responses = json!({"401": {"description": "Unauthorized"}});
+        for (code, description) in others.iter().chain([&("200", "OK")]) {
+            responses[*code] = ok.clone();
+            responses[*code]["description"] = (*description).into();
+        }
+        responses
     }
 
-    fn parameter(&self, place: &str, name: &str, kind: &str) -> Value {
-        match self.flavor {
-            Flavor::V2 if place == "path" => {
-                json!({"name": name, "in": place, "type": kind, "uniqueItems": true, "required": true})
-            }
-            Flavor::V2 => json!({"name": name, "in": place, "type": kind, "uniqueItems": true}),
-            Flavor::V3 if place == "path" => {
-                json!({"name": name, "in": place, "schema": {"type": kind, "uniqueItems": true}, "required": true})
-            }
-            Flavor::V3 => json!({"name": name, "in": place, "schema": {"type": kind, "uniqueItems": true}}),
-        }
+    fn parameter(&self, place: &str, parameter: Parameter) -> Value {
+        parameter.published(place, self.flavor, self.is_described())
     }
 
     fn path_parameters(&self, path: &str) -> Vec<Value> {
-        let mut parameters = Vec::new();
-        for name in ["name", "namespace"] {
-            if path.contains(&format!("{{{name}}}")) {
-                parameters.push(self.parameter("path", name, "string"));
-            }
-        }
-        parameters.push(self.parameter("query", "pretty", "string"));
-        parameters
-    }
-
-    fn query_parameters(&self) -> Vec<Value> {
-        let names: &[(&str, &str)] = match self.verb {
-            Verb::Create | Verb::Update => {
-                &[("dryRun", "string"), ("fieldManager", "string"), ("fieldValidation", "string")]
-            }
-            Verb::Patch => &[
-                ("dryRun", "string"),
-                ("fieldManager", "string"),
-                ("fieldValidation", "string"),
-                ("force", "boolean"),
-            ],
-            Verb::Delete => &[
-                ("dryRun", "string"),
-                ("gracePeriodSeconds", "integer"),
-                ("orphanDependents", "boolean"),
-                ("propagationPolicy", "string"),
-            ],
-            Verb::List | Verb::DeleteCollection => &[
-                ("allowWatchBookmarks", "boolean"),
-                ("continue", "string"),
-                ("fieldSelector", "string"),
-                ("labelSelector", "string"),
-                ("limit", "integer"),
-                ("resourceVersion", "string"),
-                ("resourceVersionMatch", "string"),
-                ("sendInitialEvents", "boolean"),
-                ("timeoutSeconds", "integer"),
-                ("watch", "boolean"),
-            ],
-            _ => &[],
-        };
-        names.iter().map(|(name, kind)| self.parameter("query", name, kind)).collect()
+        let named = parameters::in_path(path).map(|parameter| self.parameter("path", parameter));
+        named.chain((!self.connects()).then(|| self.parameter("query", parameters::PRETTY))).collect()
     }
 
     /// `core_v1`, `rbacAuthorization_v1`.
@@ -242,9 +248,10 @@ impl Operation<'_> {
     }
 
     /// Upstream's operation id, such as `listCoreV1NamespacedPod`.
-    fn id(&self, path: &str) -> String {
+    fn id(&self, path: &str, method: &str) -> String {
         let facts = &self.resource.facts;
         let verb = match self.verb {
+            _ if self.connects() => "connect",
             Verb::Get => "read",
             Verb::Update => "replace",
             Verb::DeleteCollection => "delete",
@@ -254,8 +261,10 @@ impl Operation<'_> {
         let namespaced = if path.contains("{namespace}") { "Namespaced" } else { "" };
         let all = if facts.namespaced && !path.contains("{namespace}") { "ForAllNamespaces" } else { "" };
         let sub = self.sub.map_or(String::new(), |s| capital(s.name));
+        let method = if self.connects() { capital(method) } else { String::new() };
+        let with_path = if path.ends_with("{path}") { "WithPath" } else { "" };
         format!(
-            "{verb}{}{}{collection}{namespaced}{}{sub}{all}",
+            "{verb}{}{}{method}{collection}{namespaced}{}{sub}{all}{with_path}",
             camel_group(&facts.group),
             capital(&facts.version),
             facts.kind
