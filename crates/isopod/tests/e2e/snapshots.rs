@@ -34,7 +34,7 @@ fn refusal(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 }
 
 /// A server alone, without a node.
-fn server_without_node(flags: &[&str]) -> Result<Cluster> {
+pub(crate) fn server_without_node(flags: &[&str]) -> Result<Cluster> {
     let flags = [&["--disable-agent"], flags].concat().iter().map(|flag| (*flag).to_owned()).collect();
     Cluster::start(binary(), &ClusterOptions { flags })
 }
@@ -184,6 +184,48 @@ fn a_restore_on_a_new_machine_needs_the_snapshot_and_passphrase() -> Result<()> 
     cluster.launch()?;
     cluster.wait_ready()?;
     check_restored(&cluster, &token)
+}
+
+#[test]
+fn the_s3_settings_of_k3s_upload_snapshots_that_its_token_decrypts() -> Result<()> {
+    sandbox!();
+    let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let bucket = Bucket::serve(&cluster.host)?;
+    let text = format!(
+        "etcd-s3: true\netcd-s3-endpoint: 127.0.0.1:9000\netcd-s3-insecure: true\netcd-s3-bucket: {}\n\
+         etcd-s3-region: {}\netcd-s3-access-key: {}\netcd-s3-secret-key: {}\nnode-name: node-1\n",
+        bucket::BUCKET,
+        bucket::REGION,
+        bucket::ACCESS_KEY,
+        bucket::SECRET_KEY
+    );
+    let mut up = cluster.isopod_command(&["up"], &["--disable-agent", "--no-context", "--ignore-checks"]);
+    up.env("K3S_CONFIG_FILE", put(&cluster, "config.yaml", &text)?).env("K3S_TOKEN", PASSPHRASE);
+    run_ok(up.env("K3S_NODE_NAME", "left-over"))?;
+    let uploaded =
+        || bucket.state().objects.iter().next().map(|(key, content)| (key.clone(), content.clone()));
+    eventually("a snapshot is uploaded", MINUTE, || uploaded().is_some())?;
+    let (key, content) = uploaded().context("a snapshot")?;
+    ensure!(key.starts_with("scheduled_node-1_"), "{key}");
+    let processes = run_ok(Command::new("ps").args(["-eww", "-o", "args"]))?;
+    ensure!(
+        processes.contains("--etcd-s3-secret-key=@") && !processes.contains(bucket::SECRET_KEY),
+        "{processes}"
+    );
+
+    let [file, other] = ["snapshot.db", "restored"].map(|name| cluster.directory.path().join(name));
+    std::fs::write(&file, content)?;
+    let restore = |more: &[&str]| {
+        run_ok(
+            Command::new(binary())
+                .args(["snapshot", "restore", "--data-dir"])
+                .args([&other, &file])
+                .args(more),
+        )
+    };
+    ensure!(restore(&[]).is_err_and(|error| error.to_string().contains("passphrase")));
+    restore(&["--passphrase-file", &put(&cluster, "token", PASSPHRASE)?])?;
+    cluster.isopod(&["down"], &[]).map(drop)
 }
 
 #[test]

@@ -13,4 +13,5 @@ mod kubeadm;
 mod kubelet;
 mod manifests;
 mod prometheus;
+mod s3;
 mod sbom;
