@@ -98,3 +98,30 @@ async fn aggregated_discovery_lists_built_in_and_custom_resources() {
     assert_eq!(list["resources"][0]["storageVersionHash"], hash);
     server.stop();
 }
+
+#[tokio::test]
+async fn openapi_describes_operations_with_their_parameters_and_status_codes() {
+    let server = server().await;
+    let document = Caller::new(&server).get("/openapi/v2").await.body;
+    let pods = |rest: &str| &document["paths"][format!("/api/v1/namespaces/{{namespace}}/pods{rest}")];
+    for (rest, method, id, parameter, codes) in [
+        ("", "get", "listCoreV1NamespacedPod", "watch", "200 401"),
+        ("", "post", "createCoreV1NamespacedPod", "dryRun", "200 201 202 401"),
+        ("", "delete", "deleteCoreV1CollectionNamespacedPod", "propagationPolicy", "200 401"),
+        ("/{name}", "patch", "patchCoreV1NamespacedPod", "force", "200 201 401"),
+        ("/{name}/log", "get", "readCoreV1NamespacedPodLog", "tailLines", "200 401"),
+        ("/{name}/exec", "post", "connectCoreV1PostNamespacedPodExec", "command", "200 401"),
+    ] {
+        let operation = &pods(rest)[method];
+        assert_eq!(operation["operationId"], id);
+        let found = operation["parameters"].as_array().unwrap().iter().find(|one| one["name"] == parameter);
+        assert!(operation["description"].is_string() && found.unwrap()["description"].is_string(), "{id}");
+        let responses = operation["responses"].as_object().unwrap().keys();
+        assert_eq!(responses.map(|code| code.as_str()).collect::<Vec<_>>().join(" "), codes, "{id}");
+    }
+    assert_eq!(
+        pods("/{name}/proxy/{path}")["get"]["operationId"],
+        "connectCoreV1GetNamespacedPodProxyWithPath"
+    );
+    server.stop();
+}

@@ -108,3 +108,22 @@ async fn cluster_scoped_custom_resources_cannot_be_selected_by_namespace() {
     }
     server.stop();
 }
+
+#[tokio::test]
+async fn the_creator_of_a_daemon_set_owns_its_template_generation_and_may_choose_it() {
+    const GENERATION: &str = "deprecated.daemonset.template.generation";
+    let server = server().await;
+    let (caller, labels) = (Caller::new(&server), json!({"a": "b"}));
+    for (sent, want) in [(None, "1"), (Some("-1"), "1"), (Some("7"), "7")] {
+        let mut set = json!({"metadata": {"generateName": "a"}, "spec": {"selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}}}});
+        if let Some(sent) = sent {
+            set["metadata"]["annotations"][GENERATION] = sent.into();
+        }
+        let created = caller.post("/apis/apps/v1/namespaces/default/daemonsets", &set).await.body;
+        assert_eq!(created["metadata"]["annotations"][GENERATION], want, "{created}");
+        let owned = &created["metadata"]["managedFields"][0]["fieldsV1"]["f:metadata"]["f:annotations"];
+        assert!(owned[format!("f:{GENERATION}")].is_object(), "{created}");
+    }
+    server.stop();
+}

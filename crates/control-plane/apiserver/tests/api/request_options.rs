@@ -86,3 +86,24 @@ async fn orphan_dependents_is_read_from_the_query() {
     let deleted = caller.delete(&format!("{MAPS}/a?orphanDependents=true"), &Value::Null).await;
     assert_eq!(deleted.body["metadata"]["finalizers"], json!(["orphan"]));
 }
+
+#[tokio::test]
+async fn a_continue_token_is_checked_before_the_resource_version() {
+    let caller = with_short_watches().await;
+    let first = caller.get(&format!("{MAPS}?limit=1")).await.body;
+    for (token, want) in [
+        ("x", "continue key is not valid"),
+        (
+            first["metadata"]["continue"].as_str().unwrap(),
+            "resource version is not allowed when using continue",
+        ),
+        ("", "invalid resource version"),
+    ] {
+        let refused = caller.get(&format!("{MAPS}?continue={token}&resourceVersion=abc")).await;
+        assert!(
+            refused.code == 400 && refused.body["message"].as_str().unwrap().contains(want),
+            "{}",
+            refused.body
+        );
+    }
+}
