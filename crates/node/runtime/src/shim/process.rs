@@ -186,8 +186,18 @@ fn wanted(process: &Process, select: fn(&LinuxCapabilities) -> &Option<Capabilit
 }
 
 fn set(kind: CapSet, capabilities: &CapsHashSet) -> Result<(), Error> {
-    caps::set(None, kind, capabilities)
-        .map_err(|e| Error::Shim(format!("failed to set {kind:?} capabilities: {e}")))
+    caps::set(None, kind, capabilities).map_err(|error| {
+        // The kernel only says EPERM.
+        let held = caps::read(None, CapSet::Permitted).unwrap_or_else(|_| capabilities.clone());
+        let mut lacking: Vec<String> = capabilities.difference(&held).map(ToString::to_string).collect();
+        lacking.sort();
+        let cause = if lacking.is_empty() {
+            error.to_string()
+        } else {
+            format!("the container runtime lacks {}", lacking.join(", "))
+        };
+        Error::Shim(format!("failed to set {kind:?} capabilities: {cause}"))
+    })
 }
 
 /// Limits the bounding set, and changes user and groups while keeping the permitted set.
@@ -250,4 +260,22 @@ fn set_environment(process: &Process, sets_term: bool) -> Result<(), Error> {
         unsafe { std::env::set_var(name, value) };
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn capabilities_that_the_runtime_lacks_are_named() {
+        // Each thread has its own capabilities.
+        let refused = std::thread::spawn(|| {
+            caps::clear(None, CapSet::Permitted).unwrap();
+            set(CapSet::Effective, &[Capability::CAP_SYS_TIME, Capability::CAP_BPF].into()).unwrap_err()
+        });
+        assert_eq!(
+            refused.join().unwrap().to_string(),
+            "failed to set Effective capabilities: the container runtime lacks CAP_BPF, CAP_SYS_TIME"
+        );
+    }
 }
