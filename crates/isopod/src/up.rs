@@ -117,9 +117,9 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
         return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false, timeout).await };
     }
     let (mut started, node) = (None, config.agent.then_some(config.node_name.as_str()));
-    if let Some(server) = Process::of(&config.data_dir) {
+    let ready = if let Some(server) = Process::of(&config.data_dir) {
         step(begin, &format!("server is already running, pid {}", server.pid));
-        up_server::wait_ready(&config.kubeconfig, node, begin, args.timeout_seconds, None).await?;
+        up_server::wait_ready(&config.kubeconfig, node, begin, args.timeout_seconds, None).await
     } else {
         config.check_files()?;
         role::check_server(&config.data_dir, config.store_kind())?;
@@ -141,7 +141,11 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
         for flag in TOKEN_FLAGS {
             let _ = std::fs::remove_file(token_file(&config.data_dir, flag));
         }
-        outcome.with_context(|| format!("see {}", server.log.display()))?;
+        outcome.with_context(|| format!("see {}", server.log.display()))
+    };
+    // A node may wait for something that the user installs through the API, which takes the context.
+    if ready.as_ref().is_err_and(|error| !error.is::<up_server::NodeNotReady>()) {
+        return ready;
     }
     isopod_installation::admin::wait_for_rsa_key(&config.data_dir).await;
     if !args.no_context {
@@ -150,6 +154,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
             step(begin, &format!("context \"{}\" is in {}", user_kubeconfig::NAME, file.display()));
         }
     }
+    ready?;
     let warned = up_server::warn_of_other_virtual_ips(&config.data_dir, config.flags.api_vip);
     if config.agent && !args.ignore_checks {
         let expected =

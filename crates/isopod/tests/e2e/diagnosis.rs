@@ -118,6 +118,22 @@ fn up_succeeds_with_warnings_when_features_are_unavailable() -> Result<()> {
 }
 
 #[test]
+fn up_adds_the_context_and_gives_the_reason_while_the_node_waits_for_a_cni_plugin() -> Result<()> {
+    sandbox!();
+    let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let plugins = cluster.directory.path().join("net.d").to_string_lossy().into_owned();
+    let flags = ["--node-name=node-1", "--cni-conf-dir", &plugins, "--timeout-seconds=1"];
+    let up = until("the reason", TIMEOUT, || {
+        let up = run(&mut cluster.isopod_command(&["up"], &flags), None)?;
+        contains(&up.err, "cni plugin not initialized")?;
+        Ok(up)
+    })?;
+    ensure!(!up.ok, "{up:?}");
+    contains(&std::fs::read_to_string(cluster.directory.path().join(".kube/config"))?, "name: isopod")?;
+    cluster.isopod(&["down"], &[]).map(drop)
+}
+
+#[test]
 fn status_reports_on_healthy_degraded_and_unreachable_clusters() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--cluster-init".into()] })?;

@@ -1,6 +1,7 @@
 //! `isopod up` on the data directory of an agent: starts the agent again, with the flags of its last start.
 
 use crate::background::{Background, step};
+use crate::up_server::why_not_ready;
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
 use isopod_client::Servers;
@@ -67,8 +68,9 @@ async fn check_ready(data_dir: &Path, joined: &Joined, since: Timestamp) -> Resu
     if lease.spec.and_then(|spec| spec.renew_time).is_none_or(|renewed| renewed.0 < since) {
         bail!("the kubelet has not renewed its lease");
     }
-    if !is_ready(&Api::<Node>::all(servers.client()).get(&joined.node).await?) {
-        bail!("its Ready condition is not true");
+    let node = Api::<Node>::all(servers.client()).get(&joined.node).await?;
+    if !is_ready(&node) {
+        bail!("{}", why_not_ready(&node));
     }
     Ok(())
 }

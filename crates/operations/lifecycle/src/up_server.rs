@@ -1,19 +1,41 @@
 //! `isopod up` on the data directory of a server: waits for the API server and the node.
 
 use crate::background::{Background, step};
-use anyhow::{Result, bail};
+use anyhow::{Error, Result, bail};
 use futures::future::LocalBoxFuture;
 use isopod_installation::admin;
 use isopod_membership::VirtualIpLease;
-use isopod_rules::node::is_ready;
+use isopod_rules::node::{condition, is_ready};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
+use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long the API server has to answer, even if `--timeout-seconds` ends before that.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// The error of [`wait_ready`] when only the node is not Ready. The cluster's API can then be used, such as to install
+/// the CNI plugin that the node waits for.
+#[derive(Debug)]
+pub struct NodeNotReady {
+    timeout_seconds: u64,
+    reason: String,
+}
+
+impl fmt::Display for NodeNotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "not ready after {} s: the node is not Ready: {}", self.timeout_seconds, self.reason)
+    }
+}
+
+/// How far the server has come, with the reason why it has come no further.
+enum Progress {
+    WaitingForApi(String),
+    WaitingForNode(String),
+    Ready,
+}
 
 /// Waits until the API server of the admin `kubeconfig` is ready, and `node` too if the server runs one. Fails as soon
 /// as the process exits, if this command has `started` it.
@@ -26,55 +48,61 @@ pub fn wait_ready<'a>(
 ) -> LocalBoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let until = begin + Duration::from_secs(timeout_seconds);
-        let mut reported = 0;
+        let mut api_reported = false;
         loop {
             started.as_deref_mut().map_or(Ok(()), Background::check_running)?;
             // Without quorum, the server accepts connections and does not answer.
             let left = until.saturating_duration_since(Instant::now()).max(REQUEST_TIMEOUT_MIN);
             let probed = tokio::time::timeout(left, probe(kubeconfig, node)).await;
-            let (done, why) = probed
-                .unwrap_or_else(|_| (false, "the API server is not responding: run `isopod status`".into()));
-            let reached = match (done, why.as_str()) {
-                (true, _) => 3,
-                (_, "the node is not Ready") => 2,
-                _ => reported,
-            };
-            if reached >= 2 && reported < 2 {
+            let progress = probed.unwrap_or_else(|_| {
+                Progress::WaitingForApi("the API server is not responding: run `isopod status`".into())
+            });
+            if !api_reported && !matches!(progress, Progress::WaitingForApi(_)) {
                 step(begin, "API server is ready");
-                reported = 2;
+                api_reported = true;
             }
-            if done {
-                step(begin, if node.is_some() { "node is Ready" } else { "control plane is ready" });
-                return Ok(());
-            }
-            if Instant::now() > until {
-                bail!("not ready after {timeout_seconds} s: {why}");
+            match progress {
+                Progress::Ready => {
+                    step(begin, if node.is_some() { "node is Ready" } else { "control plane is ready" });
+                    return Ok(());
+                }
+                _ if Instant::now() <= until => {}
+                Progress::WaitingForApi(why) => bail!("not ready after {timeout_seconds} s: {why}"),
+                Progress::WaitingForNode(reason) => {
+                    return Err(Error::msg(NodeNotReady { timeout_seconds, reason }));
+                }
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
 }
 
-/// Whether the server is ready, and otherwise why not.
-async fn probe(kubeconfig: &Path, node: Option<&str>) -> (bool, String) {
+async fn probe(kubeconfig: &Path, node: Option<&str>) -> Progress {
     if !kubeconfig.exists() {
-        return (false, "the server has not written its kubeconfig".into());
+        return Progress::WaitingForApi("the server has not written its kubeconfig".into());
     }
     let client = match isopod_client::from_kubeconfig(kubeconfig).await {
         Ok(client) => client,
-        Err(error) => return (false, format!("kubeconfig: {error}")),
+        Err(error) => return Progress::WaitingForApi(format!("kubeconfig: {error}")),
     };
     match admin::text_of(&client, "/readyz").await {
         Ok(text) if text.trim() == "ok" => {}
-        Ok(text) => return (false, format!("the API server is not ready: {text}")),
-        Err(error) => return (false, format!("the API server is not responding: {error:#}")),
+        Ok(text) => return Progress::WaitingForApi(format!("the API server is not ready: {text}")),
+        Err(error) => return Progress::WaitingForApi(format!("the API server is not responding: {error:#}")),
     }
-    let Some(name) = node else { return (true, String::new()) };
+    let Some(name) = node else { return Progress::Ready };
     match Api::<Node>::all(client).get_opt(name).await {
-        Ok(Some(node)) if is_ready(&node) => (true, String::new()),
-        Ok(_) => (false, "the node is not Ready".into()),
-        Err(error) => (false, format!("the API server is not responding: {error}")),
+        Ok(Some(node)) if is_ready(&node) => Progress::Ready,
+        Ok(Some(node)) => Progress::WaitingForNode(why_not_ready(&node).into()),
+        Ok(None) => Progress::WaitingForNode("it has not registered".into()),
+        Err(error) => Progress::WaitingForApi(format!("the API server is not responding: {error}")),
     }
+}
+
+/// The message of the Ready condition.
+pub(crate) fn why_not_ready(node: &Node) -> &str {
+    let message = condition(node, "Ready").and_then(|ready| ready.message.as_deref());
+    message.unwrap_or("its Ready condition is not true")
 }
 
 /// Says which of the cluster's virtual IPs this server was started without, since clients that use one may fail.
