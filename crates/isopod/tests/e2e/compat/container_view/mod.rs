@@ -1,13 +1,14 @@
 //! What containers see with isopod's kubelet and runtime, and with upstream's kubelet on containerd and runc.
 //!
 //! Every container of `pods.yaml` prints its view with `view.sh`, on whichever cgroup version the machine has.
-//! `differences.txt` has the deliberate differences.
+//! `make test-vm` runs this test on cgroup v2. `differences.txt` has the deliberate differences.
 
 use super::kubelet::{Kubelet, Machine};
 use crate::other_runtimes::{Node, tools};
 use crate::{binary, control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, busybox, run, run_ok, until};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,25 @@ fn image(directory: &Path) -> Result<PathBuf> {
     image.write(directory)
 }
 
+/// The complete logs of the containers in `names`, whose lines are `POD CONTAINER...`. One kubectl reads them all, since
+/// each start takes seconds on an emulated CPU.
+fn logs(cluster: &Cluster, names: &str) -> Result<Views> {
+    let all =
+        cluster.kubectl(&["logs", "--selector=!unused", "--all-containers", "--prefix", "--tail=-1"])?;
+    let mut views = Views::new();
+    for line in names.lines() {
+        let (pod, containers) = line.split_once(' ').context("no containers")?;
+        for container in containers.split(' ') {
+            let prefix = format!("[pod/{pod}/{container}] ");
+            let view: Vec<String> =
+                all.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect();
+            ensure!(view.last().is_some_and(|line| line == "end"), "{pod}/{container}: {view:#?}");
+            views.insert(format!("{pod}/{container}"), view);
+        }
+    }
+    Ok(views)
+}
+
 /// Runs the pods on a node, and removes them and the node.
 fn views(cluster: &Cluster, node: Node, kubelet: Kubelet) -> Result<Views> {
     let mut machine = Machine::new(cluster, node)?;
@@ -42,17 +62,9 @@ fn views(cluster: &Cluster, node: Node, kubelet: Kubelet) -> Result<Views> {
         let ready = cluster.kubectl(&["wait", "--for=condition=Ready", "pods", "--all", "--timeout=90s"]);
         ready.with_context(|| cluster.kubectl(&["get", "events"]).unwrap_or_default())?;
         let names = r#"jsonpath={range .items[*]}{.metadata.name} {.spec.containers[*].name}{"\n"}{end}"#;
-        let mut views = Views::new();
-        for line in cluster.kubectl(&["get", "pods", "-o", names])?.lines() {
-            let (pod, containers) = line.split_once(' ').context("no containers")?;
-            for container in containers.split(' ') {
-                let text = until("the container has printed its view", MINUTE, || {
-                    let text = cluster.kubectl(&["logs", pod, "-c", container])?;
-                    ensure!(text.trim_end().ends_with("end"), "{pod}/{container}: {text}");
-                    Ok(text)
-                })?;
-                views.insert(format!("{pod}/{container}"), text.lines().map(str::to_owned).collect());
-            }
+        let names = cluster.kubectl(&["get", "pods", "-o", names])?;
+        let mut views = until("the containers have printed their views", MINUTE, || logs(cluster, &names))?;
+        for pod in names.lines().filter_map(|line| line.split(' ').next()) {
             let exec = cluster.kubectl(&["exec", pod, "--", "sh", "/view.sh", "exec"])?;
             views.insert(format!("{pod}/exec"), exec.lines().map(str::to_owned).collect());
         }
@@ -79,6 +91,11 @@ fn apply_differences(views: &mut Views) -> Result<()> {
 #[test]
 fn containers_see_what_they_see_on_containerd_with_runc() -> Result<()> {
     sandbox!();
+    // The test's runc is built with Go 1.19, whose programs pass on the soft limit that they have raised for themselves.
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
+    // As systemd mounts it, and only in the sandbox.
+    run_ok(Command::new("mount").args(["-n", "-o", "remount,bind,nosuid,nodev,noexec", "/sys"]))?;
     let cluster = control_plane()?;
     let directory = cluster.directory.path();
     let archive = image(directory)?;

@@ -56,6 +56,7 @@ spec:
   containers:
   - {name: ordinary, image: "test.local/view:1"}
   - {name: admin, image: "test.local/view:1", securityContext: {capabilities: {add: [SYS_ADMIN]}}}
+  - {name: privileged, image: "test.local/view:1", securityContext: {privileged: true}}
 ---
 apiVersion: v1
 kind: Pod

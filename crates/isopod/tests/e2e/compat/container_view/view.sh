@@ -29,11 +29,23 @@ container() {
     cat /etc/hostname /etc/hosts /etc/resolv.conf
     cd /proc/sys && grep . net/ipv4/ip_unprivileged_port_start net/ipv4/ping_group_range net/ipv4/tcp_syncookies \
         kernel/shm_rmid_forced kernel/domainname
+    # cgroup v2 does not list the device rules. These are null, kmsg, tun and a disk that does not exist.
+    for device in 'c 1 3' 'c 1 11' 'c 10 200' 'b 240 0'; do
+        echo "open $device: $( (busybox mknod /dev/probe $device && : < /dev/probe) 2>&1 | sed 's/.*: //')"
+        rm -f /dev/probe
+    done
     cd /sys/fs/cgroup || return
     grep -s . cpu/cpu.shares cpu/cpu.cfs_period_us cpu/cpu.cfs_quota_us memory/memory.limit_in_bytes \
-        memory/memory.memsw.limit_in_bytes pids/pids.max cpu.max memory.max memory.swap.max memory.oom.group pids.max
+        memory/memory.memsw.limit_in_bytes pids/pids.max
     grep -s . devices/devices.list | sort
     echo "the node's cgroups: $(find . -maxdepth 2 -name kubepods | grep -c -m1 .)"
+    # Every setting of the container's cgroup v2, which a privileged container finds below the node's.
+    own=.$(sed -n 's/^0:://p' /proc/$$/cgroup)
+    [ -e cgroup.controllers ] && cd "$own" || return
+    stat -c 'own cgroup %a %u:%g' . cgroup.procs
+    grep -s '' cgroup.controllers cgroup.subtree_control cgroup.type cgroup.max.* cpu.idle cpu.max* cpu.weight cpuset.cpus \
+        cpuset.mems io.max io.weight memory.high memory.low memory.min memory.max memory.oom.group \
+        memory.swap.high memory.swap.max pids.max
 }
 
 if [ "$1" = exec ]; then view=process; else view='process; container'; fi
