@@ -20,7 +20,7 @@ use crate::observed::{Container, ContainerState};
 use crate::phase;
 use crate::plan::{Input, Plan, has_post_start, started, usable_sandbox};
 use crate::spec::{self, Role};
-use crate::{recalled, restart_all};
+use crate::{recalled, restart, restart_all};
 
 /// The most bytes of termination messages in a pod's status, shared equally by its containers.
 const MESSAGES_BYTES_MAX: usize = 12 << 10;
@@ -190,7 +190,7 @@ impl View<'_> {
             let status = self.absent(c, old);
             return if role == Role::Init { self.assume_completed(status) } else { status };
         };
-        let (state, last) = self.states(c, o);
+        let (state, last) = self.states(role, c, o);
         let running = state.running.is_some();
         let started = running && started(c, o, self.memory);
         let succeeded = state.terminated.as_ref().is_some_and(|t| t.exit_code == 0);
@@ -228,7 +228,7 @@ impl View<'_> {
     }
 
     /// State and last state of a container that the runtime knows.
-    fn states(&self, c: &Spec, o: &Container) -> (State, Option<State>) {
+    fn states(&self, role: Role, c: &Spec, o: &Container) -> (State, Option<State>) {
         let launching = self.memory.busy(&Op::Launch(c.name.clone()));
         let previous = self.input.observed.previous(o).map(|p| self.terminated(p));
         match o.state {
@@ -238,13 +238,25 @@ impl View<'_> {
                 let started_at = o.started_at.map(Time);
                 (State { running: Some(ContainerStateRunning { started_at }), ..State::default() }, previous)
             }
-            ContainerState::Exited if self.plan.waiting.contains_key(&c.name) => {
+            ContainerState::Exited
+                if self.plan.waiting.contains_key(&c.name) || self.is_replaced(role, c, o.exit_code, o) =>
+            {
                 (self.waiting(c), Some(self.terminated(o)))
             }
             ContainerState::Exited => (self.terminated(o), previous),
             ContainerState::Created => (self.waiting(c), previous),
+            ContainerState::Unknown if self.is_replaced(role, c, recalled::LOST_EXIT_CODE, o) => {
+                (self.waiting(c), Some(lost(&self.id(o))))
+            }
             ContainerState::Unknown => (lost(&self.id(o)), previous),
         }
+    }
+
+    /// Whether an instance is replaced although its restart policy makes this exit final. It must not be reported as
+    /// terminated, or the API server would refuse every later status.
+    fn is_replaced(&self, role: Role, c: &Spec, exit_code: i32, o: &Container) -> bool {
+        let replaced = self.memory.containers.get(&c.name).and_then(|m| m.replace.as_deref());
+        replaced == Some(&o.id) && !self.plan.over && !restart::again(self.input.pod, role, c, exit_code)
     }
 
     /// Status of a container that the runtime does not know.

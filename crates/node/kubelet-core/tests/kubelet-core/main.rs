@@ -566,3 +566,32 @@ fn no_sidecar_restarts_while_the_last_container_is_killed_for_good() {
         assert_eq!(world.run("exit s 1", ""), want, "{policy}");
     }
 }
+
+/// The API server refuses a status in which a container runs after an exit that its restart policy makes final.
+#[test]
+fn a_replaced_container_is_not_reported_as_terminated_for_good() {
+    let spec = |policy: &str, image: &str| {
+        format!(
+            "spec: {{restartPolicy: {policy}, containers: [{{name: a, image: {image}, livenessProbe: {{}}}}]}}"
+        )
+    };
+    for (policy, image, cause) in [
+        ("Never", "new", "tick 5"),
+        ("OnFailure", "new", "tick 5"),
+        ("OnFailure", "old", "probe a liveness fail"),
+    ] {
+        let mut world = running(&spec(policy, "old"), &["a"]);
+        world.run("tick 5", "");
+        world.run("pod", &spec(policy, image));
+        assert!(world.run(cause, "").starts_with("stop a1"));
+        world.memory.end(&Op::Stop("a1".into()));
+        for line in ["exit a 0", "ok pull a", "ok launch a"] {
+            world.run(line, "");
+            let status = world.run("status", "");
+            let is_waiting = status.contains("a: waiting ContainerCreating last=terminated Completed 0");
+            assert!(status.starts_with("phase Running") && is_waiting, "{policy}, {line}: {status}");
+        }
+        world.run("tick 1", "");
+        assert!(world.run("status", "").contains("a: running last=terminated Completed 0 restarts=1"));
+    }
+}

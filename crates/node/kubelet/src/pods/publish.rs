@@ -15,12 +15,15 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use tokio::sync::watch;
 
+use crate::api_outage::log_api_failure;
 use crate::kubelet::Kubelet;
 use crate::pods::PodShared;
 use crate::pods::stored::StoredStatus;
 
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Failures are logged once the back-off is this long. Earlier ones are usual while a pod is deleted or replaced.
+const RETRY_LOGGED: Duration = Duration::from_secs(1);
 /// Patches for one report. A writer that keeps changing the status causes a new report through the watch.
 const PATCHES_MAX: usize = 3;
 
@@ -58,13 +61,12 @@ pub(crate) async fn run(
                 Ok(()) => break,
                 Err(error) => {
                     let pod = super::name_of(&writer.shared.pod());
-                    tracing::debug!(
-                        pod,
-                        error = &error as &dyn std::error::Error,
-                        "failed to update pod status"
-                    );
+                    let delay = backoff.next_delay();
+                    if delay >= RETRY_LOGGED {
+                        log_api_failure!(&error, pod, "failed to update pod status");
+                    }
                     // A newer report ends the back-off early.
-                    let _ = tokio::time::timeout(backoff.next_delay(), reports.changed()).await;
+                    let _ = tokio::time::timeout(delay, reports.changed()).await;
                 }
             }
         }

@@ -29,7 +29,7 @@ pub(super) fn rules(new: &Cursor<'_>, old: &Cursor<'_>) {
             let ended = was.and_then(|was| was["state"].get("terminated"));
             if let Some(ended) = ended.filter(|_| !status.field("state.terminated").is_set()) {
                 let code = ended["exitCode"].as_i64().unwrap_or(0);
-                // Unlike upstream's, the kubelet reports the exit of a container that it replaces, as for a new image.
+                // Kubelets of earlier releases report the exit of a container that they replace, as for a new image.
                 let is_replaced = container.is_some_and(|c| !str_at(c, "restartPolicy").is_empty())
                     && was.is_some_and(|was| {
                         int_at(status.value(), "restartCount") > int_at(was, "restartCount")
