@@ -209,7 +209,6 @@ fn pod(
     }
     pod.metadata.name = Some(name);
     pod.metadata.uid = Some(hash.clone());
-    pod.metadata.generation = Some(1);
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(CONFIG_HASH.into(), hash);
     annotations.insert(CONFIG_SOURCE.into(), source.into());

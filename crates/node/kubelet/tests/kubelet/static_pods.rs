@@ -18,6 +18,7 @@ async fn a_symlink_starts_a_pod_and_moving_the_directory_stops_it() {
     node.until("linked-n1", "/status/phase", "Running").await;
     let annotations = node.pods().get("linked-n1").await.unwrap().metadata.annotations.unwrap();
     assert!(annotations["kubernetes.io/config.seen"].parse::<Timestamp>().is_ok());
+    assert_eq!(node.pods().get("linked-n1").await.unwrap().status.unwrap().observed_generation, None);
     std::fs::rename(&dir, dir.with_extension("off")).unwrap();
     node.until_runtime_is_empty().await;
     node.end().await;
