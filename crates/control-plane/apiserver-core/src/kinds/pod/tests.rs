@@ -60,7 +60,8 @@ fn invalid_containers_and_volumes_are_refused() {
             {"name": "v", "emptyDir": {}}, {"name": "v", "emptyDir": {}}], "containers": [
             container(json!({"name": "A", "image": "", "ports": [{"containerPort": 0, "protocol": "X"}],
                 "env": [{"name": "a", "value": "x", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.x"}}}],
-                "volumeMounts": [{"name": "w", "mountPath": "/a", "subPath": "../b"}, {"name": "v", "mountPath": "/a"}],
+                "volumeMounts": [{"name": "w", "mountPath": "/a", "subPath": "../b"},
+                    {"name": "v", "mountPath": "/a", "recursiveReadOnly": "Enabled"}],
                 "resources": {"requests": {"cpu": "2", "foo": "1", "a.b/gpu": "1"}, "limits": {"cpu": "1"}},
                 "livenessProbe": {"successThreshold": 2, "httpGet": {"path": "", "port": 0}, "exec": {"command": ["a"]}},
                 "securityContext": {"privileged": true, "allowPrivilegeEscalation": false, "runAsUser": -1}})),
@@ -79,6 +80,7 @@ fn invalid_containers_and_volumes_are_refused() {
             spec.containers[0].volumeMounts[0].name: Not found: "w"
             spec.containers[0].volumeMounts.subPath: Invalid value: "../b": must not contain '..'
             spec.containers[0].volumeMounts[1].mountPath: Invalid value: "/a": must be unique
+            spec.containers[0].volumeMounts.recursiveReadOnly: Forbidden: may only be specified when readOnly is true
             spec.containers[0].resources.requests[foo]: Invalid value: "foo": must be a standard resource type or fully qualified
             spec.containers[0].resources.requests[foo]: Invalid value: "foo": must be a standard resource for containers
             spec.containers[0].resources.limits: Required value: Limit must be set for non overcommitable resources

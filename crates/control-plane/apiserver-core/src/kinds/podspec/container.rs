@@ -292,7 +292,7 @@ fn mounts(container: &Cursor<'_>, volumes: &Volumes<'_>) {
         if mount.field("mountPropagation").is_set() {
             propagation(&unindexed("mountPropagation"), container);
         }
-        recursive_read_only(&mount);
+        recursive_read_only(&unindexed("recursiveReadOnly"), &mount);
     }
 }
 
@@ -304,8 +304,7 @@ fn propagation(propagation: &Cursor<'_>, container: &Cursor<'_>) {
     }
 }
 
-fn recursive_read_only(mount: &Cursor<'_>) {
-    let recursive = mount.field("recursiveReadOnly");
+fn recursive_read_only(recursive: &Cursor<'_>, mount: &Cursor<'_>) {
     recursive.one_of(&["Disabled", "Enabled", "IfPossible"]);
     if matches!(recursive.str(), "Enabled" | "IfPossible") {
         if !mount.field("readOnly").is_true() {
