@@ -29,6 +29,10 @@ pub(super) async fn own(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let pods = kubelet.pods.list();
     write_pods(&mut out, &pods);
     write_volume_counts(&mut out, &pods);
+    out.family("dra_resource_claims_in_use", Type::Gauge, "[ALPHA] Prepared ResourceClaims, by driver.");
+    for (driver, count) in kubelet.devices.registry.claims_in_use() {
+        out.sample(&[("driver_name", &driver)], f64::from(count));
+    }
     let claims = volumes::stats::metrics(&claims);
     for (index, (name, help)) in volumes::stats::METRICS.iter().enumerate() {
         out.family(name, Type::Gauge, &format!("[ALPHA] {help}"));

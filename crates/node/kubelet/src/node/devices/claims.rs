@@ -68,6 +68,18 @@ impl Devices {
         ClaimGuard { asked: &self.asked, claims }
     }
 
+    /// How many prepared claims have devices of each driver, and how many there are in all, under upstream's `<any>`.
+    pub(crate) fn claims_in_use(&self) -> BTreeMap<String, u32> {
+        const ANY: &str = "<any>";
+        let mut counts = BTreeMap::from([(ANY.to_owned(), 0)]);
+        for claim in self.claims.lock().values().filter(|claim| claim.drivers.values().all(Option::is_some)) {
+            for driver in claim.drivers.keys().map(String::as_str).chain([ANY]) {
+                *counts.entry(driver.to_owned()).or_default() += 1;
+            }
+        }
+        counts
+    }
+
     fn save_claims(&self, claims: &records::Claims) -> Result<(), Error> {
         records::save(&self.dir, records::CLAIMS, claims)
     }
@@ -329,8 +341,10 @@ mod tests {
         register(&devices, driver.clone());
         let error = devices.prepare_by("x", claims.clone()).await.unwrap_err().to_string();
         assert!(error.contains("on fire"), "{error}");
+        assert_eq!(devices.claims_in_use(), [("<any>".to_owned(), 0)].into());
         fails.store(false, Ordering::SeqCst);
         devices.prepare_by("x", claims).await.unwrap();
+        assert_eq!(devices.claims_in_use(), [("<any>".to_owned(), 1), ("x".to_owned(), 1)].into());
 
         // A restarted kubelet reads the checkpoint.
         let devices = Devices::open(dir.path());
