@@ -1,6 +1,6 @@
 //! EndpointSlices, Endpoints and mirrored EndpointSlices.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
 use isopod_api::selector::LabelSelector;
@@ -172,15 +172,41 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
     let (endpoints, pacing) = (endpoints.store(), control.pacing());
     // The UIDs of the Endpoints that existed at the start, whose Services may have been deleted unnoticed.
     let at_start: OnceLock<HashSet<String>> = OnceLock::new();
+    // The Services with a selector that were seen, and whether their last pass created the Endpoints. Other Endpoints
+    // without a Service stay, whatever their labels: a restore creates them before their Service.
+    let seen: Mutex<HashMap<ObjectKey, bool>> = Mutex::default();
     Some(control.run(move |key, settled| {
         let at_start = at_start.get_or_init(|| endpoints.list().iter().map(|e| e.uid().to_owned()).collect());
         match (services.get(key), endpoints.get(key)) {
             _ if !settled => Plan::nothing(),
             (None, Some(current)) if at_start.contains(current.uid()) => endpoints::delete_leftover(&current),
-            (service, current) => {
-                let pods = service.as_ref().map(|service| selected_pods(&pods, service)).unwrap_or_default();
+            (None, Some(current)) if seen.lock().contains_key(key) => {
+                let plan = endpoints::reconcile(None, &[], Some(&current));
+                if plan.is_idle() {
+                    seen.lock().remove(key);
+                }
+                plan
+            }
+            (None, Some(_)) => Plan::nothing(),
+            (None, None) => {
+                if seen.lock().remove(key) != Some(true) {
+                    return Plan::nothing();
+                }
+                // The cache may not show yet what was created after the Service was deleted.
+                let mut created = Endpoints::default();
+                created.metadata.namespace = Some(key.namespace().to_owned());
+                created.metadata.name = Some(key.name().to_owned());
+                endpoints::delete_leftover(&created)
+            }
+            (Some(service), current) => {
+                if selector(&service).is_some() {
+                    seen.lock().insert(key.clone(), current.is_none());
+                } else {
+                    seen.lock().remove(key);
+                }
+                let pods = selected_pods(&pods, &service);
                 pacing.urgent(key, pods.len());
-                endpoints::reconcile(service.as_deref(), &pods, current.as_deref())
+                endpoints::reconcile(Some(&service), &pods, current.as_deref())
             }
         }
     }))

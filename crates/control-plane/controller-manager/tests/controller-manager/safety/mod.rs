@@ -2,6 +2,7 @@
 
 mod adoption;
 mod disruption;
+mod endpoints;
 mod garbage_collection;
 mod jobs;
 mod join_requests;
