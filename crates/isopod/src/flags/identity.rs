@@ -76,7 +76,7 @@ impl IdentityFlags {
             let own = config.authentication.service_accounts.as_ref();
             let own = own.map(|tokens| tokens.issuers()).unwrap_or_default();
             let text = flag_file::text("authentication-config", path)?;
-            let issuers = Issuers::from_file(path, text.as_bytes(), &own);
+            let issuers = Issuers::from_file(path, text.as_bytes(), &own, &config.egress);
             let issuers = issuers.with_context(|| format!("--authentication-config: {}", path.display()))?;
             config.authentication.issuers = Some(Arc::new(issuers));
             config.authentication.anonymous = oidc::anonymous_paths(text.as_bytes());

@@ -1,4 +1,5 @@
-//! Outbound connections to kubelets, pods, Services, admission and conversion webhooks and extension API servers.
+//! Outbound connections to kubelets, pods, Services, admission and conversion webhooks, extension API servers, and the
+//! OIDC issuers that ask for it.
 //!
 //! They are dialed directly or through the proxy of an `EgressSelectorConfiguration`, such as Konnectivity. The same
 //! address restrictions are applied beforehand in both cases.
@@ -8,13 +9,14 @@ mod config;
 mod error;
 mod http_proxy;
 mod konnectivity;
-mod stream;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use config::Error;
+use futures::future::BoxFuture;
+use isopod_http_connection::client::Dialer;
 use isopod_liveness::MonitoredStream;
 use isopod_plugin_api::Socket;
 use isopod_traces::{Kind, Span};
@@ -26,7 +28,7 @@ use tokio::net::{TcpStream, UnixStream};
 pub(crate) use error::DialError;
 use error::HandshakeError;
 pub(crate) use http_proxy::HttpProxy;
-pub(crate) use stream::Stream;
+pub(crate) use isopod_http_connection::client::Stream;
 
 /// Maximum size of the proxy's response to CONNECT.
 const ANSWER_BYTES_MAX: usize = 8 * 1024;
@@ -127,5 +129,11 @@ impl Egress {
             }
             DialMode::Grpc(socket) => span("grpc", "uds").end(konnectivity::connect(socket, address).await),
         }
+    }
+}
+
+impl Dialer for Egress {
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Box<dyn Stream>, tower::BoxError>> {
+        Box::pin(async move { Ok(self.connect_to(address).await?) })
     }
 }

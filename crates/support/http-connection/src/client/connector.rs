@@ -32,9 +32,16 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 const TUNNEL_HEAD_BYTES_MAX: usize = 64 << 10;
 const SOCKS_PORT: u16 = 1080;
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A connection, encrypted or not.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A way to servers other than TCP and the usual proxies.
+pub trait Dialer: std::fmt::Debug + Send + Sync {
+    /// Connects to `host:port`.
+    fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Box<dyn Stream>, BoxError>>;
+}
 
 #[derive(Clone)]
 pub(super) struct Connector(pub(super) Arc<Settings>);
@@ -65,7 +72,10 @@ async fn dial(settings: &Settings, origin: Uri) -> Result<Dialed, BoxError> {
     let url = Url::parse(&origin.to_string())?;
     let (target, mut is_proxy) = (address(&url), false);
     let stream: Box<dyn Stream> = match settings.proxies.of(&url) {
-        None => Box::new(tcp().oneshot(uri(&target)?).await?.into_inner()),
+        None => match &settings.dialer {
+            Some(dialer) => dialer.dial(&target).await?,
+            None => Box::new(tcp().oneshot(uri(&target)?).await?.into_inner()),
+        },
         Some(proxy) if is_socks(&proxy) => {
             let mut socks = SocksV5::new(uri(&address(&proxy))?, tcp());
             if !proxy.username().is_empty() {

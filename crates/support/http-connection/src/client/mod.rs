@@ -29,6 +29,7 @@ use hyper::client::conn::http1::{Builder, Connection, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+pub use connector::{Dialer, Stream};
 pub use pooled::{Client, Error, ErrorKind, Request, Response, Settings};
 pub use proxy::Proxies;
 pub use redirect::REDIRECTS_MAX;

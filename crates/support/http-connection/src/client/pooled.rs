@@ -20,7 +20,7 @@ use percent_encoding::percent_decode_str;
 use tower::BoxError;
 use url::Url;
 
-use super::connector::{Connector, is_socks};
+use super::connector::{Connector, Dialer, is_socks};
 use super::{HEAD_BYTES_MAX, HEADERS_MAX, Proxies, REDIRECTS_MAX, declare_empty_body, decoded};
 
 /// How a [`Client`] connects.
@@ -34,6 +34,8 @@ pub struct Settings {
     pub https_only: bool,
     /// None by default.
     pub proxies: Proxies,
+    /// Connects to servers that have no proxy, in place of TCP.
+    pub dialer: Option<Arc<dyn Dialer>>,
     /// Sent unless a request has its own.
     pub user_agent: &'static str,
     /// Limit on dialing, with the proxy's and the TLS handshake.
@@ -49,6 +51,7 @@ impl Default for Settings {
             server_name: None,
             https_only: false,
             proxies: Proxies::default(),
+            dialer: None,
             user_agent: concat!("isopod/", env!("CARGO_PKG_VERSION")),
             connect_timeout: Duration::from_secs(15),
             read_timeout: Duration::ZERO,

@@ -22,6 +22,7 @@ use isopod_pki::CaBundle;
 use jiff::Timestamp;
 
 use super::jwt;
+use crate::egress::Egress;
 use crate::layers::AuthenticationError;
 use crate::reload::{self, WatchedFile};
 use crate::trust::{Trust, client_config};
@@ -85,6 +86,8 @@ pub struct Issuers {
     current: ArcSwap<Vec<Issuer>>,
     /// The service account issuers, which no OIDC issuer may overlap with.
     own: Vec<String>,
+    /// The way to issuers with `egressSelectorType: cluster`.
+    egress: Egress,
     file: Option<WatchedFile>,
 }
 
@@ -110,12 +113,9 @@ impl Issuers {
     /// # Errors
     /// The configuration is invalid.
     pub fn new(configuration: &Value, own: &[String], algorithms: &[String]) -> Result<Issuers, Error> {
-        let text = configuration.to_string();
-        Ok(Issuers {
-            current: ArcSwap::from_pointee(settings::issuers(text.as_bytes(), own, algorithms)?),
-            own: own.to_vec(),
-            file: None,
-        })
+        let egress = Egress::default();
+        let issuers = settings::issuers(configuration.to_string().as_bytes(), own, algorithms, &egress)?;
+        Ok(Issuers { current: ArcSwap::from_pointee(issuers), own: own.to_vec(), egress, file: None })
     }
 
     /// Like [`Self::new`], and verifies the issuers' certificates against the current content of `ca`.
@@ -131,21 +131,23 @@ impl Issuers {
         let invalid = |error: &dyn std::fmt::Display| Error::Fields(error.to_string());
         let trust =
             client_config(Trust::Current(ca), None, &["http/1.1"]).map_err(|error| invalid(&error))?;
-        let mut issuers = settings::issuers(configuration.to_string().as_bytes(), own, algorithms)?;
+        let egress = Egress::default();
+        let mut issuers = settings::issuers(configuration.to_string().as_bytes(), own, algorithms, &egress)?;
         for issuer in &mut issuers {
             issuer.provider = Arc::new(issuer.provider.trusting(&trust));
         }
-        Ok(Issuers { current: ArcSwap::from_pointee(issuers), own: own.to_vec(), file: None })
+        Ok(Issuers { current: ArcSwap::from_pointee(issuers), own: own.to_vec(), egress, file: None })
     }
 
     /// Loads a configuration file, which is reloaded when it changes.
     ///
     /// # Errors
     /// The configuration is invalid.
-    pub fn from_file(file: &Path, content: &[u8], own: &[String]) -> Result<Issuers, Error> {
+    pub fn from_file(file: &Path, content: &[u8], own: &[String], egress: &Egress) -> Result<Issuers, Error> {
         Ok(Issuers {
-            current: ArcSwap::from_pointee(settings::issuers(content, own, &algorithms())?),
+            current: ArcSwap::from_pointee(settings::issuers(content, own, &algorithms(), egress)?),
             own: own.to_vec(),
+            egress: egress.clone(),
             file: Some(WatchedFile::new(file)),
         })
     }
@@ -162,9 +164,9 @@ impl Issuers {
     fn refresh(&self, now: Instant) {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
-        let issuers = content
-            .map_err(|e| e.to_string())
-            .and_then(|text| settings::issuers(&text, &self.own, &algorithms()).map_err(|e| e.to_string()));
+        let issuers = content.map_err(|e| e.to_string()).and_then(|text| {
+            settings::issuers(&text, &self.own, &algorithms(), &self.egress).map_err(|e| e.to_string())
+        });
         if let Some(issuers) = reload::AUTHENTICATION.ended(file, issuers) {
             self.current.store(Arc::new(issuers));
         }

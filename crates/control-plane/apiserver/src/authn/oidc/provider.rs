@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use http::header::AUTHORIZATION;
 use http::{Method, StatusCode};
 use isopod_client::{Clock, SystemClock};
-use isopod_http_connection::client::{self, Client, Proxies, Request, Settings};
+use isopod_http_connection::client::{self, Client, Dialer, Proxies, Request, Settings};
 use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::metrics::KeyFetches;
+use crate::egress::Egress;
 
 /// The timeout for requests to an issuer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,17 +86,20 @@ fn well_known(issuer: &str) -> String {
 }
 
 impl Provider {
-    /// `discovery` overrides the URL of the discovery document. Only `algorithms` are accepted.
+    /// `discovery` overrides the URL of the discovery document. Only `algorithms` are accepted. With `egress`, the
+    /// issuer is reached as endpoints in the cluster are, and not through the proxy of the environment.
     pub(super) fn new(
         issuer: &str,
         discovery: Option<&str>,
         trust: &Arc<ClientConfig>,
+        egress: Option<&Egress>,
         algorithms: Vec<String>,
     ) -> Provider {
         let client = Client::new(Settings {
             tls: Some(Arc::clone(trust)),
             https_only: true,
-            proxies: Proxies::of_process().clone(),
+            proxies: if egress.is_some() { Proxies::default() } else { Proxies::of_process().clone() },
+            dialer: egress.map(|egress| Arc::new(egress.clone()) as Arc<dyn Dialer>),
             user_agent: "kube-apiserver",
             ..Settings::default()
         });
@@ -110,9 +114,9 @@ impl Provider {
         }
     }
 
-    /// A provider for the same issuer with other TLS settings.
+    /// A provider for the same issuer, outside the cluster, with other TLS settings.
     pub(super) fn trusting(&self, trust: &Arc<ClientConfig>) -> Provider {
-        Self::new(&self.issuer, Some(&self.discovery), trust, self.algorithms.clone())
+        Self::new(&self.issuer, Some(&self.discovery), trust, None, self.algorithms.clone())
     }
 
     /// A provider for another issuer with the same TLS settings and algorithms.

@@ -12,6 +12,7 @@ use super::form::{ClaimOrExpression, ClaimRule, Document, Extra, IssuerSettings,
 use super::identity::{Condition, Mapping, Source};
 use super::provider::Provider;
 use super::{Error, Issuer};
+use crate::egress::Egress;
 use crate::webhook::trust;
 
 /// The maximum number of issuers.
@@ -31,7 +32,12 @@ pub(super) fn anonymous_paths(content: &[u8]) -> Option<Vec<String>> {
 }
 
 /// Builds the issuers of a configuration, which accept `algorithms`. `own` are the service account issuers.
-pub(super) fn issuers(content: &[u8], own: &[String], algorithms: &[String]) -> Result<Vec<Issuer>, Error> {
+pub(super) fn issuers(
+    content: &[u8],
+    own: &[String],
+    algorithms: &[String],
+    egress: &Egress,
+) -> Result<Vec<Issuer>, Error> {
     let document: Document = yaml::from_slice(content)?;
     let version = document.api_version.strip_prefix("apiserver.config.k8s.io/");
     if document.kind != "AuthenticationConfiguration" || !version.is_some_and(|v| VERSIONS.contains(&v)) {
@@ -54,7 +60,7 @@ pub(super) fn issuers(content: &[u8], own: &[String], algorithms: &[String]) -> 
     let mut issuers = Vec::new();
     for (at, jwt) in document.jwt.iter().enumerate() {
         let path = root.index(at);
-        let found = issuer(jwt, &path, own, algorithms, &mut faults);
+        let found = issuer(jwt, &path, own, algorithms, egress, &mut faults);
         let (url, discovery) = (&jwt.issuer.url, &jwt.issuer.discovery_url);
         if !urls.insert(url) {
             faults.push(Fault::duplicate(&path.child("issuer").child("url"), url.as_str()));
@@ -73,6 +79,7 @@ fn issuer(
     path: &Path,
     own: &[String],
     algorithms: &[String],
+    egress: &Egress,
     faults: &mut ErrorList,
 ) -> Option<Issuer> {
     let settings = &jwt.issuer;
@@ -84,7 +91,9 @@ fn issuer(
         faults.push(Fault::invalid(&at.child("certificateAuthority"), "<omitted>", why.to_string()))
     });
     let discovery = Some(settings.discovery_url.as_str()).filter(|url| !url.is_empty());
-    let provider = Provider::new(&settings.url, discovery, &trust.ok()?, algorithms.to_vec());
+    // The control plane is always reached directly.
+    let egress = (settings.egress_selector_type == "cluster").then_some(egress);
+    let provider = Provider::new(&settings.url, discovery, &trust.ok()?, egress, algorithms.to_vec());
     let (url, audiences) = (settings.url.clone(), settings.audiences.clone());
     Some(Issuer { url, audiences, mapping, provider: Arc::new(provider), distributed: ClaimCache::default() })
 }
@@ -129,9 +138,8 @@ fn server(settings: &IssuerSettings, path: &Path, own: &[String], faults: &mut E
         };
         faults.push(Fault::invalid(&path.child("audienceMatchPolicy"), policy, why));
     }
-    // The control plane is always reached directly.
-    if !["", "controlplane"].contains(&settings.egress_selector_type.as_str()) {
-        let why = "issuers are reached directly, as of \"controlplane\"";
+    if !["", "controlplane", "cluster"].contains(&settings.egress_selector_type.as_str()) {
+        let why = "egress selector must be either controlplane or cluster";
         let at = path.child("egressSelectorType");
         faults.push(Fault::invalid(&at, settings.egress_selector_type.as_str(), why));
     }

@@ -128,6 +128,48 @@ async fn the_issuer_is_verified_against_the_current_ca_file() {
 }
 
 #[tokio::test]
+async fn only_an_issuer_in_the_cluster_is_reached_through_the_egress_proxy() {
+    let (key, directory) = (key(), tempfile::tempdir().unwrap());
+    let server = server(set(&[&key])).await;
+    let (socket, file) = (directory.path().join("proxy"), directory.path().join("authentication"));
+    let proxy = tokio::net::UnixListener::bind(&socket).unwrap();
+    let (tunnels, address) = (Arc::new(AtomicU32::new(0)), server.url.replace("https://", ""));
+    let counted = Arc::clone(&tunnels);
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = proxy.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(client.read_u8().await.unwrap());
+            }
+            assert!(head.starts_with(format!("CONNECT {address} ").as_bytes()));
+            counted.fetch_add(1, Ordering::Relaxed);
+            let mut issuer = tokio::net::TcpStream::connect(&address).await.unwrap();
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut issuer).await });
+        }
+    });
+    let connection =
+        json!({"proxyProtocol": "HTTPConnect", "transport": {"uds": {"udsName": socket.to_str().unwrap()}}});
+    let selector = json!({"apiVersion": "apiserver.k8s.io/v1beta1", "kind": "EgressSelectorConfiguration",
+        "egressSelections": [{"name": "cluster", "connection": connection}]});
+    let egress = Egress::parse(selector.to_string().as_bytes()).unwrap();
+    let load = |selector: &str| {
+        let mut configuration = by_claims(&server);
+        configuration["jwt"][0]["issuer"]["egressSelectorType"] = json!(selector);
+        std::fs::write(&file, configuration.to_string()).unwrap();
+        Issuers::from_file(&file, configuration.to_string().as_bytes(), &[], &egress)
+    };
+    let token = token(&key, &server.url, &json!({}));
+    // One tunnel is for the discovery document, and one for the keys.
+    for (selector, expected) in [("", 0), ("controlplane", 0), ("cluster", 2)] {
+        assert!(load(selector).unwrap().authenticate(&token, now()).await.unwrap().is_some());
+        assert_eq!(tunnels.load(Ordering::Relaxed), expected, "{selector}");
+    }
+    let refusal = load("etcd").unwrap_err().to_string();
+    assert!(refusal.ends_with("egress selector must be either controlplane or cluster"), "{refusal}");
+}
+
+#[tokio::test]
 async fn a_rule_revokes_a_token_by_its_id() {
     const ID: &str = "authentication.kubernetes.io/credential-id";
     let key = key();
@@ -302,7 +344,7 @@ fn authentication_config_is_reloaded_unless_invalid() {
     };
     let first = text("https://one");
     std::fs::write(&file, &first).unwrap();
-    let issuers = Issuers::from_file(&file, first.as_bytes(), &[]).unwrap();
+    let issuers = Issuers::from_file(&file, first.as_bytes(), &[], &Egress::default()).unwrap();
     let mut now = Instant::now();
     let mut after = |content: &str| {
         std::fs::write(&file, content).unwrap();
