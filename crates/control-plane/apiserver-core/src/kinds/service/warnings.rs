@@ -40,6 +40,11 @@ pub(super) fn service(service: &Value) -> Vec<String> {
         ),
     ];
     warnings.extend(settings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()));
+    // A lone `clusterIP` becomes the first of `clusterIPs` only when it is allocated.
+    if list_at(service, "spec.clusterIPs").is_empty() {
+        let first = Path::new("spec.clusterIPs").index(0);
+        warnings.extend(ip_warning(&first, str_at(service, "spec.clusterIP")));
+    }
     for list in ["spec.clusterIPs", "spec.externalIPs"] {
         warnings.extend(list_warnings(service, list, &Path::new(list), ip_warning));
     }
