@@ -133,7 +133,8 @@ impl<'v> Cursor<'v> {
     where
         'v: 'a,
     {
-        Cursor { value: Some(value), place: self.place.clone(), errors: self.errors, gates: self.gates }
+        let value = (!value.is_null()).then_some(value);
+        Cursor { value, place: self.place.clone(), errors: self.errors, gates: self.gates }
     }
     /// The items of a list.
     pub(super) fn items(&self) -> impl Iterator<Item = Cursor<'v>> + use<'v> {
