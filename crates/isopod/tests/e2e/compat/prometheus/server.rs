@@ -100,7 +100,7 @@ impl Prometheus {
     }
 
     fn get(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Value> {
-        let url = reqwest::Url::parse_with_params(&format!("http://{}", self.address), parameters)?;
+        let url = url::Url::parse_with_params(&format!("http://{}", self.address), parameters)?;
         let mut stream = self.host.enter(|| Ok(TcpStream::connect(&self.address)?))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         let request = format!("GET /api/v1/{path}?{} HTTP/1.0\r\n\r\n", url.query().unwrap_or_default());
