@@ -39,7 +39,10 @@ impl ApiServer {
         let info = &ctx.info;
         let resource = match self.registry.resource(&info.group, &info.version, &info.resource) {
             Some(resource) => resource,
-            None => definitions::awaited(&self.registry, info).await.ok_or_else(Status::no_such_resource)?,
+            None => {
+                self.check_paths_installed()?;
+                definitions::awaited(&self.registry, info).await.ok_or_else(Status::no_such_resource)?
+            }
         };
         check_scope(&ctx, &resource)?;
         if let Some(warning) = resource.form.deprecation() {

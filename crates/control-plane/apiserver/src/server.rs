@@ -203,6 +203,17 @@ impl ApiServer {
         self.ready.load(Ordering::Acquire) && !self.shutdown.is_cancelled()
     }
 
+    /// Fails until custom resources and aggregated APIs are served. Before that, 404 would tell a client, such as a
+    /// garbage collector, that existing objects are gone.
+    pub(crate) fn check_paths_installed(&self) -> Result<(), Status> {
+        if self.ready.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let message =
+            "the request has been made before all known HTTP paths have been installed, please try again";
+        Err(Status::service_unavailable(message).retry_after(5))
+    }
+
     /// Fails `/readyz` and leaves the `kubernetes` Service, then waits for the shutdown delay while requests are still
     /// served, so that load balancers stop sending clients before the listener closes. Then drains requests and
     /// watches, if that is configured.

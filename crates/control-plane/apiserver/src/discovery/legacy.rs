@@ -113,6 +113,7 @@ pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> Resul
         }
     }
     if list.is_empty() {
+        server.check_paths_installed()?;
         return Err(Status::no_such_resource());
     }
     list.sort_by(|a, b| a.0.cmp(&b.0));

@@ -28,7 +28,7 @@ pub(crate) fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> Ha
         ["api", version] => respond::document(ctx, &legacy::resources(server, "", version)?),
         ["apis", group] => match legacy::group(server, group) {
             Some(value) => respond::document(ctx, &value),
-            None => Ok(respond::text(404, "404 page not found\n")),
+            None => server.check_paths_installed().map(|()| respond::text(404, "404 page not found\n")),
         },
         ["apis", group, version] => respond::document(ctx, &legacy::resources(server, group, version)?),
         _ => Err(Status::no_such_resource()),

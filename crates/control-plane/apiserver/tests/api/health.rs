@@ -1,7 +1,10 @@
 //! `/healthz`, `/livez` and `/readyz`, check by check.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
-use crate::support::{Caller, server};
+use isopod_apiserver::ApiServer;
+
+use crate::support::memory_store::MemoryStore;
+use crate::support::{Caller, guarded_config, server};
 
 /// The names on the lines of an answer.
 async fn checks(caller: &Caller, path: &str) -> Vec<String> {
@@ -55,5 +58,19 @@ async fn results_are_published_as_slis() {
         "\nprocess_start_time_seconds ",
     ] {
         assert!(text.contains(line), "{line} in {text}");
+    }
+}
+
+#[tokio::test]
+async fn unknown_apis_are_unavailable_until_the_server_has_started() {
+    let server = ApiServer::new(guarded_config(), MemoryStore::new()).await.unwrap();
+    let caller = Caller::new(&server);
+    let paths = ["/apis/example.com", "/apis/example.com/v1", "/apis/example.com/v1/widgets/a"];
+    for path in paths {
+        assert_eq!(caller.get(path).await.code, 503, "{path}");
+    }
+    server.start().await.unwrap();
+    for path in paths {
+        assert_eq!(caller.get(path).await.code, 404, "{path}");
     }
 }
