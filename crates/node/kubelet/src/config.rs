@@ -99,6 +99,8 @@ pub struct Config {
     pub api_server_addresses: Option<tokio::sync::mpsc::Sender<IpAddr>>,
     /// Set for a kubelet without an API server, which runs only static pods.
     pub standalone: Option<Standalone>,
+    /// The pod CIDRs that the runtime gets while the Node has none; may be empty.
+    pub initial_pod_cidrs: Vec<String>,
     /// State of pods, in upstream's layout: `<data>/kubelet`, or the root directory of upstream's kubelet.
     pub data_dir: PathBuf,
     /// PersistentVolumes of the `local` storage class: `<data>/kubelet/local-volumes`.
@@ -263,6 +265,7 @@ impl Config {
             api_server_addresses: None,
             pod_log_dir: data_dir.join("log/pods"),
             standalone: None,
+            initial_pod_cidrs: Vec::new(),
             data_dir: data_dir.join("kubelet"),
             local_volume_dir: data_dir.join(LOCAL_VOLUME_DIR),
             host_paths: None,

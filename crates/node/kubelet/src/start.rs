@@ -462,6 +462,10 @@ fn follow_node(
             }
         }
         tell.send_if_modified(|old| {
+            // Unlike upstream, not before the Node is known: a restart must not move the runtime off its allocated range.
+            if ranges.is_empty() && old.is_empty() {
+                ranges.clone_from(&k.config.initial_pod_cidrs);
+            }
             let changed = !ranges.is_empty() && *old != ranges;
             if changed {
                 old.clone_from(&ranges);

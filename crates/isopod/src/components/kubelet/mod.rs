@@ -258,6 +258,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         let mut parts = JoinSet::new();
         if let Some(endpoints) = endpoints {
             let mut config = config;
+            config.initial_pod_cidrs = flags.pod_cidr.iter().map(ToString::to_string).collect();
             // Other runtimes leave NetworkPolicies to their CNI plugins.
             if endpoints.socket() == service {
                 agent::enforce_external_policies(

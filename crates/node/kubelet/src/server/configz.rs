@@ -114,6 +114,7 @@ fn node(config: &Config) -> Vec<(&'static str, Value)> {
         ("serializeImagePulls", json!(config.parallel_image_pulls == 1)),
         ("nodeStatusUpdateFrequency", json!(time(config.node_status_update))),
         ("nodeStatusReportFrequency", json!(time(config.node_status_report))),
+        ("podCIDR", json!(Some(config.initial_pod_cidrs.join(",")).filter(|list| !list.is_empty()))),
         ("providerID", json!(config.provider_id.clone())),
         ("registerWithTaints", json!(config.register_with_taints.iter().map(value_of).collect::<Vec<_>>())),
         ("shutdownGracePeriodByPodPriority", json!(periods.collect::<Vec<_>>())),

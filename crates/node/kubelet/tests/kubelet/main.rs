@@ -11,6 +11,7 @@ mod devices;
 mod events;
 mod health;
 mod logind;
+mod pod_cidr;
 mod probes;
 mod runtime;
 mod stale_view;

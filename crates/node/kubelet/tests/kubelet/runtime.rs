@@ -286,8 +286,10 @@ impl RuntimeService for Fake {
 
     async fn update_runtime_config(
         &self,
-        _: UpdateRuntimeConfigRequest,
+        request: UpdateRuntimeConfigRequest,
     ) -> Result<UpdateRuntimeConfigResponse, Error> {
+        let network = request.runtime_config.and_then(|config| config.network_config).unwrap_or_default();
+        drop(self.call("update_runtime_config", &network.pod_cidr)?);
         Ok(UpdateRuntimeConfigResponse {})
     }
 
