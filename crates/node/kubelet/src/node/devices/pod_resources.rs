@@ -19,15 +19,62 @@ use super::Context;
 use super::{Devices, offer};
 use crate::node::placement::Placement;
 
+isopod_metrics::metrics! {
+    target = Kubelet;
+    REQUESTS: IntCounterVec = Alpha(
+        "kubelet_pod_resources_endpoint_requests_total",
+        "Requests to the PodResources API.",
+        ["server_api_version"],
+    );
+    LIST_REQUESTS: IntCounterVec = Alpha(
+        "kubelet_pod_resources_endpoint_requests_list",
+        "List requests to the PodResources API.",
+        ["server_api_version"],
+    );
+    GET_REQUESTS: IntCounterVec = Alpha(
+        "kubelet_pod_resources_endpoint_requests_get",
+        "Get requests to the PodResources API.",
+        ["server_api_version"],
+    );
+    ALLOCATABLE_REQUESTS: IntCounterVec = Alpha(
+        "kubelet_pod_resources_endpoint_requests_get_allocatable",
+        "GetAllocatableResources requests to the PodResources API.",
+        ["server_api_version"],
+    );
+    GET_ERRORS: IntCounterVec = Alpha(
+        "kubelet_pod_resources_endpoint_errors_get",
+        "Get requests to the PodResources API that failed.",
+        ["server_api_version"],
+    );
+}
+
 /// Serves until shutdown.
 pub(super) async fn serve(cx: &Arc<Context>) {
     let path = cx.registry.dir.join("pod-resources/kubelet.sock");
     let weak = Arc::downgrade(cx);
     let answer: UnaryHandler = Arc::new(move |call, message| {
         let answer = weak.upgrade().ok_or_else(|| Status::unavailable("the kubelet ends"));
-        Box::pin(std::future::ready(answer.and_then(|cx| handle_call(&cx, &call, &message))))
+        let answer = answer.and_then(|cx| handle_call(&cx, &call, &message));
+        count(&call, answer.is_ok());
+        Box::pin(std::future::ready(answer))
     });
     offer(&path, &answer, drop).await;
+}
+
+/// Counts a request. As upstream, one of v1alpha1 counts only in the total.
+fn count(call: &str, succeeded: bool) {
+    match call {
+        LIST => LIST_REQUESTS.with_label_values(&["v1"]).inc(),
+        GET => GET_REQUESTS.with_label_values(&["v1"]).inc(),
+        GET_ALLOCATABLE => ALLOCATABLE_REQUESTS.with_label_values(&["v1"]).inc(),
+        LIST_V1ALPHA1 => {}
+        _ => return,
+    }
+    let version = if call == LIST_V1ALPHA1 { "v1alpha1" } else { "v1" };
+    REQUESTS.with_label_values(&[version]).inc();
+    if call == GET && !succeeded {
+        GET_ERRORS.with_label_values(&[version]).inc();
+    }
 }
 
 fn handle_call(cx: &Context, call: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
@@ -155,6 +202,26 @@ impl Devices {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pod_resources_requests_are_counted_by_method_and_version() {
+        for call in [LIST, LIST_V1ALPHA1, GET, GET_ALLOCATABLE, "/unknown"] {
+            count(call, true);
+        }
+        count(GET, false);
+        let text = isopod_metrics::Target::Kubelet.render();
+        for (name, version, value) in [
+            ("requests_total", "v1", 4),
+            ("requests_total", "v1alpha1", 1),
+            ("requests_list", "v1", 1),
+            ("requests_get", "v1", 2),
+            ("requests_get_allocatable", "v1", 1),
+            ("errors_get", "v1", 1),
+        ] {
+            let series = format!("kubelet_pod_resources_endpoint_{name}{{server_api_version=\"{version}\"}}");
+            assert!(text.contains(&format!("{series} {value}\n")), "{series}: {text}");
+        }
+    }
 
     #[test]
     fn lists_lasting_containers_and_a_device_once_per_numa_node() {
