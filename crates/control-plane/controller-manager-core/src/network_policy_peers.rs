@@ -37,6 +37,11 @@ pub fn is_dns(slice: &EndpointSlice) -> bool {
     is_managed_by(slice, DNS_MANAGER)
 }
 
+/// Whether a slice is one that this controller publishes, or a copy of one.
+pub fn is_peers(slice: &EndpointSlice) -> bool {
+    is_managed_by(slice, NETWORK_POLICY_PEERS_MANAGER)
+}
+
 /// The cluster state that one namespace is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
@@ -73,15 +78,16 @@ pub fn reconcile(namespace: &Namespace, view: &View) -> Plan {
         }
     }
     let mut existing: BTreeMap<(String, String), Vec<Arc<EndpointSlice>>> = BTreeMap::new();
-    for slice in view
-        .slices
-        .iter()
-        .filter(|slice| is_managed_by(slice, NETWORK_POLICY_PEERS_MANAGER) && !slice.deleting())
-    {
+    let mut writes = Writes::default();
+    for slice in view.slices.iter().filter(|slice| is_peers(slice) && !slice.deleting()) {
+        if !slice.controlled_by(namespace.uid()) {
+            // Such as one that a backup tool restored: its addresses may belong to other pods by now.
+            writes.foreign.push(slice.clone());
+            continue;
+        }
         let labels = POD_LABELS.get(slice.annotations()).unwrap_or_default().to_owned();
         existing.entry((slice.address_type.clone(), labels)).or_default().push(slice.clone());
     }
-    let mut writes = Writes::default();
     for (group, desired) in groups {
         let old = existing.remove(&group).unwrap_or_default();
         writes.extend(diff::slices(&template(namespace, group), desired, &old));
@@ -245,6 +251,16 @@ mod tests {
         );
         view.wanted = false;
         assert!(reconcile(&namespace, &view).steps.is_empty());
+    }
+
+    #[test]
+    fn restored_slice_is_replaced() {
+        let mut slices = Vec::new();
+        write(&[pod("a", "web", &["10.42.0.2"])], &mut slices);
+        Arc::make_mut(&mut slices[0]).metadata.owner_references = None;
+        let pods = [pod("a", "web", &["10.42.0.3"])];
+        assert_eq!(write(&pods, &mut slices), ["create web 10.42.0.3 [80]", "delete"]);
+        assert!(write(&pods, &mut slices).is_empty());
     }
 
     #[test]

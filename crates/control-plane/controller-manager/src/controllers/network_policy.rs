@@ -2,7 +2,7 @@
 
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
-use isopod_controller_manager_core::network_policy_peers::{View, is_dns, matters, reconcile};
+use isopod_controller_manager_core::network_policy_peers::{View, is_dns, is_peers, matters, reconcile};
 use isopod_controller_manager_core::plan::Plan;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -57,7 +57,7 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
         }
     });
     control.owns::<Namespace, EndpointSlice>(&slices, |queue, slice| {
-        if is_dns(slice) {
+        if is_dns(slice) || is_peers(slice) {
             queue.add(key(slice.namespace()));
         }
     });
