@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use isopod_kubelet_core::observed::Limits;
 use isopod_metrics::{Exposition, Labels, Type};
 use jiff::Timestamp;
+use nix::unistd::{SysconfVar, sysconf};
 
 use super::super::traffic::{Column, Interface};
 use super::file_systems::{Counter, FileSystem};
@@ -131,8 +132,21 @@ const OF_INTERFACE: &[Family<Column>] = &[
     ("network_transmit_packets_total", Column::SentPackets, "Packets sent."),
 ];
 
+/// The kernel's CFS period, in microseconds, which a cgroup keeps if the runtime sets none.
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
+
+fn cpu_period(limits: &Limits) -> u64 {
+    if limits.cpu_period_us == 0 { DEFAULT_CPU_PERIOD } else { limits.cpu_period_us }
+}
+
+/// The memory limit as the cgroup has it: the kernel rounds it down to whole pages.
+fn memory_limit(limits: Limits) -> u64 {
+    let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().unwrap_or(4096).unsigned_abs();
+    limits.memory_bytes - limits.memory_bytes % page_bytes
+}
+
 const OF_LIMITS: &[Family<Field<Limits>>] = &[
-    ("spec_cpu_period", |limits| limits.cpu_period_us, "CPU quota period, in microseconds."),
+    ("spec_cpu_period", cpu_period, "CPU quota period, in microseconds."),
     ("spec_cpu_quota", |limits| limits.cpu_quota_us, "CPU time per period, in microseconds."),
     ("spec_cpu_shares", |limits| limits.cpu_shares, "CPU shares."),
 ];
@@ -268,7 +282,7 @@ fn write_specs(w: &mut Writer<'_>, subjects: &[Subject], now: Timestamp) {
         subjects.iter().for_each(|s| w.sample(s, &[], s.limits.as_ref().map(value).filter(|set| *set > 0)));
     }
     w.family("spec_memory_limit_bytes", "Memory limit; 0 if there is none.");
-    subjects.iter().for_each(|s| w.sample(s, &[], s.limits.map(|limits| limits.memory_bytes)));
+    subjects.iter().for_each(|s| w.sample(s, &[], s.limits.map(memory_limit)));
     let seconds = |at: Timestamp| at.as_second().unsigned_abs();
     w.family("start_time_seconds", "Start time of the container, in Unix seconds.");
     subjects.iter().for_each(|s| w.sample(s, &[], s.started_at.map(seconds)));
@@ -338,6 +352,13 @@ mod tests {
              fs_sector_reads_total 3, fs_sector_writes_total 7, fs_write_seconds_total 8, fs_writes_merged_total 6, \
              fs_inodes_free 20, fs_inodes_total 30, fs_limit_bytes 100, fs_usage_bytes 40 0"
         );
+    }
+
+    #[test]
+    fn limits_are_exported_as_the_cgroup_has_them() {
+        let limits = Some(Limits { memory_bytes: (1 << 16) + 1, ..Limits::default() });
+        let expected = ["spec_cpu_period{id=/c} 100000 0", "spec_memory_limit_bytes{id=/c} 65536 0"];
+        assert_eq!(samples(Subject { limits, ..Subject::default() }), expected);
     }
 
     #[test]
