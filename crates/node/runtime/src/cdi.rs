@@ -5,13 +5,17 @@
 //! spec's edits are applied on top of the container's own configuration.
 
 use std::collections::BTreeMap;
+use std::fs::{DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use isopod_cri::v1::{ContainerConfig, Device, KeyValue, Mount, MountPropagation};
+use nix::sys::stat::{Mode, SFlag, makedev, mknod, stat};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::Error;
+use crate::error::Context;
 
 /// The CDI spec directories; a later one takes precedence.
 pub(crate) const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -56,6 +60,11 @@ struct DeviceNode {
     path: String,
     host_path: Option<String>,
     permissions: Option<String>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    major: Option<u64>,
+    minor: Option<u64>,
+    file_mode: Option<u32>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -153,8 +162,38 @@ fn mount(edit: MountEdit) -> Result<Mount, Error> {
     })
 }
 
+/// The file that a container's device is copied from. A spec that gives the type and number needs no such file on the
+/// host, so one is created in `spare_dir`, which only root may enter, unless the host has it.
+fn source(node: &DeviceNode, spare_dir: &Path, index: usize) -> Result<String, Error> {
+    let on_host = node.host_path.clone().unwrap_or_else(|| node.path.clone());
+    let kind = match node.kind.as_deref() {
+        Some("b") => SFlag::S_IFBLK,
+        Some("c" | "u") => SFlag::S_IFCHR,
+        _ => return Ok(on_host),
+    };
+    let Some(major) = node.major.filter(|major| *major != 0) else { return Ok(on_host) };
+    let number = makedev(major, node.minor.unwrap_or(0));
+    if stat(on_host.as_str())
+        .is_ok_and(|found| found.st_mode & SFlag::S_IFMT.bits() == kind.bits() && found.st_rdev == number)
+    {
+        return Ok(on_host);
+    }
+    let path = spare_dir.join(index.to_string());
+    let create = || -> std::io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(spare_dir)?;
+        mknod(&path, kind, Mode::empty(), number)?;
+        std::fs::set_permissions(&path, Permissions::from_mode(node.file_mode.unwrap_or(0o666) & 0o777))
+    };
+    create().what(|| format!("create the CDI device {}", node.path))?;
+    Ok(path.to_string_lossy().into_owned())
+}
+
 /// Applies the edits of a container's CDI devices. Returns the hooks for its `config.json`.
-pub(crate) fn inject(config: &mut ContainerConfig, directories: &[&Path]) -> Result<Option<Value>, Error> {
+pub(crate) fn inject(
+    config: &mut ContainerConfig,
+    directories: &[&Path],
+    spare_dir: &Path,
+) -> Result<Option<Value>, Error> {
     if config.cdi_devices.is_empty() {
         return Ok(None);
     }
@@ -172,11 +211,11 @@ pub(crate) fn inject(config: &mut ContainerConfig, directories: &[&Path]) -> Res
             config.envs.retain(|known| known.key != key);
             config.envs.push(KeyValue { key: key.to_owned(), value: value.as_bytes().to_vec() });
         }
-        config.devices.extend(edits.device_nodes.into_iter().map(|node| Device {
-            host_path: node.host_path.unwrap_or_else(|| node.path.clone()),
-            container_path: node.path,
-            permissions: node.permissions.unwrap_or_else(|| "rwm".to_owned()),
-        }));
+        for node in edits.device_nodes {
+            let host_path = source(&node, spare_dir, config.devices.len())?;
+            let permissions = node.permissions.unwrap_or_else(|| "rwm".to_owned());
+            config.devices.push(Device { host_path, container_path: node.path, permissions });
+        }
         for edit in edits.mounts {
             config.mounts.push(mount(edit)?);
         }
@@ -225,9 +264,22 @@ mod tests {
     }
 
     #[test]
+    fn a_cdi_device_with_type_and_number_needs_no_file_on_the_host() {
+        let dir = tempfile::tempdir().unwrap();
+        let spare = dir.path().join("spare");
+        let node = |path: &str| -> DeviceNode {
+            serde_json::from_value(json!({"path": path, "type": "c", "major": 1, "minor": 3})).unwrap()
+        };
+        assert_eq!(source(&node("/dev/null"), &spare, 0).unwrap(), "/dev/null");
+        let created = stat(source(&node("/missing"), &spare, 1).unwrap().as_str()).unwrap();
+        assert_eq!((created.st_mode, created.st_rdev), (SFlag::S_IFCHR.bits() | 0o666, makedev(1, 3)));
+        assert_eq!(stat(&spare).unwrap().st_mode & 0o777, 0o700);
+    }
+
+    #[test]
     fn cdi_devices_inject_their_container_edits() {
         let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let dirs = [first.path(), second.path()];
+        let (dirs, spare) = ([first.path(), second.path()], first.path().join("spare"));
         std::fs::write(
             first.path().join("a.yaml"),
             "cdiVersion: 0.6.0\nkind: x.com/gpu\ndevices:\n- name: zero\n  containerEdits:\n    env: [OLD=1]\n\
@@ -242,7 +294,7 @@ mod tests {
         std::fs::write(second.path().join("broken.json"), "{").unwrap();
 
         let mut config = container(&["x.com/gpu=one"]);
-        assert_eq!(inject(&mut config, &dirs).unwrap(), None);
+        assert_eq!(inject(&mut config, &dirs, &spare).unwrap(), None);
         let envs: Vec<String> = config
             .envs
             .iter()
@@ -255,13 +307,13 @@ mod tests {
 
         // The same device in the later directory wins.
         let mut config = container(&["x.com/gpu=zero"]);
-        let hooks = inject(&mut config, &dirs).unwrap();
+        let hooks = inject(&mut config, &dirs, &spare).unwrap();
         let wanted = json!({"createContainer": [{"path": "/bin/hook", "args": ["hook", "a"], "env": []}]});
         assert_eq!(hooks, Some(wanted));
         assert!(config.envs.iter().any(|env| env.key == "NEW"));
         assert_eq!(config.linux.unwrap().security_context.unwrap().supplemental_groups, [44]);
 
-        let error = inject(&mut container(&["x.com/gpu=two", "y=z"]), &dirs).unwrap_err();
+        let error = inject(&mut container(&["x.com/gpu=two", "y=z"]), &dirs, &spare).unwrap_err();
         let text = "CDI device injection failed: unresolvable CDI devices x.com/gpu=two, y=z";
         assert_eq!(error.to_string(), text);
     }

@@ -127,12 +127,12 @@ impl Inner {
         mut record: ContainerRecord,
     ) -> Result<ContainerRecord, Error> {
         let bundle = self.bundle_path(&record.id);
-        let mut config = config.clone();
-        let hooks = cdi::inject(&mut config, &cdi::DIRECTORIES.map(Path::new))?;
-        let config = &config;
         for dir in [dir, &bundle] {
             std::fs::create_dir(dir).what(|| format!("create {}", dir.display()))?;
         }
+        let mut config = config.clone();
+        let hooks = cdi::inject(&mut config, &cdi::DIRECTORIES.map(Path::new), &bundle.join("cdi"))?;
+        let config = &config;
         let image_config = store.config(image)?;
         let oci_runtime = self.oci_runtime(sandbox)?;
         let users = sandbox.users()?;
