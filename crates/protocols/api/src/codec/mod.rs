@@ -124,7 +124,7 @@ pub fn decode(
         },
         MediaType::Yaml => decode_yaml(bytes, schema, validation),
         MediaType::Protobuf => {
-            let value = proto::decode(bytes)?.value;
+            let value = proto::decode_expecting(schema, bytes)?.value;
             Ok(Decoded { value, warnings: Vec::new(), lookalike: None })
         }
     }

@@ -56,6 +56,17 @@ fn settled_object_equals_its_protobuf_round_trip() {
 }
 
 #[test]
+fn protobuf_without_a_kind_is_read_as_the_expected_one() {
+    let schema = schema("", "v1", "ConfigMap");
+    let object = json!({"data": {"k": "v"}, "metadata": {"name": "x"}});
+    for (api_version, kind) in [("", ""), ("v1", ""), ("", "ConfigMap")] {
+        let bytes = proto::encode_as(&schema, api_version, kind, &object);
+        let decoded = decode(&bytes, MediaType::Protobuf, &schema, FieldValidation::Strict).unwrap();
+        assert_eq!(decoded.value["data"]["k"], "v", "{api_version:?} {kind:?}");
+    }
+}
+
+#[test]
 fn field_validation_reports_unknown_and_duplicate_fields() {
     let text = r#"{"spec":{"containers":[{"name":"a","foo":1,"image":"x","image":"y"}],"containers2":null}}"#;
     assert_eq!(

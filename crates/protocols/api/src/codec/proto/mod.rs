@@ -118,6 +118,16 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, ProtoError> {
     Ok(decoded)
 }
 
+/// Like [`decode`], but reads a document that does not name its kind or version by the schema that is expected.
+pub(super) fn decode_expecting(schema: &Schema, bytes: &[u8]) -> Result<Decoded, ProtoError> {
+    let envelope = decode::envelope(bytes)?;
+    let is_named = !envelope.api_version.is_empty() && !envelope.kind.is_empty();
+    if is_named || envelope.content_type == "application/json" {
+        return decode(bytes);
+    }
+    decode_as(schema, bytes)
+}
+
 /// Decodes a document whose schema is known already.
 pub fn decode_as(schema: &Schema, bytes: &[u8]) -> Result<Decoded, ProtoError> {
     let envelope = decode::envelope(bytes)?;
