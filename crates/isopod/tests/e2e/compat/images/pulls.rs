@@ -75,19 +75,20 @@ const CASES: &[Case] = &[
         let token = |r: &Request| r.body.contains("password=secret").then_some(r#"{"access_token":"t"}"#);
         bearer(r, "Bearer realm=\"$URL\"", token)
     }),
-    ("changed blob", false, false, |r| {
-        let mut response = r.forward();
-        if r.target.contains("/blobs/") {
-            response.body.reverse();
-        }
-        response
-    }),
 ];
 
 fn compressed(response: Response) -> Response {
     let mut gzip = Command::new("gzip").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("gzip");
     gzip.stdin.take().expect("a pipe").write_all(&response.body).expect("a small body");
     response.with_body(gzip.wait_with_output().expect("its output").stdout).with("Content-Encoding: gzip")
+}
+
+fn changed_blob(request: &Request) -> Response {
+    let mut response = request.forward();
+    if request.target.contains("/blobs/") {
+        response.body.reverse();
+    }
+    response
 }
 
 fn redirect(address: &str, request: &Request) -> Response {
@@ -177,6 +178,8 @@ fn pulls(scratch: &Path) -> Result<()> {
     let toml = format!("server = 'http://{mirror}/cache//'\n[host.'http://{empty}']\ndial_timeout = ''\n");
     fs::write(directory.join("mirrored.test/hosts.toml"), toml)?;
     hosts.push(("mirrors", false, true, "mirrored.test".to_owned()));
+    // This comes last: containerd may keep a part of the changed blob, and resume from it in the next pull.
+    hosts.push(("changed blob", false, false, serve("127.0.0.1", changed_blob)?));
 
     let files =
         RegistryFiles { file: scratch.join("none"), is_file_given: false, directory: directory.clone() };
