@@ -244,16 +244,6 @@ fn remove_nondeterministic_fields(resource: &str, object: &mut Value) {
                 conditions.into_iter().flatten().filter(|condition| condition["type"] == "PodScheduled");
             scheduled.for_each(|condition| remove(condition, "/message"));
         }
-        // The second reason replaces the first only if a later sync sees more replicas than the status has.
-        "deployments" => {
-            let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
-            for condition in conditions.into_iter().flatten() {
-                if ["NewReplicaSetCreated", "ReplicaSetUpdated"].contains(&text(&condition["reason"])) {
-                    condition["reason"] = "NewReplicaSetCreated or ReplicaSetUpdated".into();
-                    remove(condition, "/message");
-                }
-            }
-        }
         // v1.36 clears it on suspension.
         "jobs" if object["spec"]["suspend"] == true => remove(object, "/status/startTime"),
         // Set only if the sync that last wrote the object saw a pod change.
