@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use isopod_kubelet_core::cgroup::QUOTA_PERIOD_US;
 use isopod_kubelet_core::observed::Limits;
 use isopod_metrics::{Exposition, Labels, Type};
 use jiff::Timestamp;
@@ -132,11 +133,9 @@ const OF_INTERFACE: &[Family<Column>] = &[
     ("network_transmit_packets_total", Column::SentPackets, "Packets sent."),
 ];
 
-/// The kernel's CFS period, in microseconds, which a cgroup keeps if the runtime sets none.
-const DEFAULT_CPU_PERIOD: u64 = 100_000;
-
+/// A cgroup keeps the default period if the runtime sets none.
 fn cpu_period(limits: &Limits) -> u64 {
-    if limits.cpu_period_us == 0 { DEFAULT_CPU_PERIOD } else { limits.cpu_period_us }
+    if limits.cpu_period_us == 0 { QUOTA_PERIOD_US.unsigned_abs() } else { limits.cpu_period_us }
 }
 
 /// The memory limit as the cgroup has it: the kernel rounds it down to whole pages.
