@@ -1,6 +1,8 @@
 //! A store, an API server, a controller manager and a scheduler, as four processes.
 
+use crate::heartbeats::Heartbeats;
 use crate::server::{Program, Server};
+use crate::workload::NAME;
 use anyhow::{Context, Result, ensure};
 use isopod_api::{Value, json};
 use std::cell::RefCell;
@@ -16,6 +18,7 @@ const GATES_OF_1_36: &str =
 
 pub(crate) struct ControlPlane {
     pub(crate) name: &'static str,
+    pub(crate) heartbeats: Heartbeats,
     controller_manager: RefCell<Process>,
     _scheduler: Process,
     server: Server,
@@ -81,7 +84,36 @@ impl ControlPlane {
             command.args(["--kube-api-qps=1000", "--kube-api-burst=1000"]).args(gates);
             command
         };
-        Self::start(program, gates, component).await
+        let plane = Self::start(program, gates, component).await?;
+        plane.order_rollout_status().await?;
+        Ok(plane)
+    }
+
+    /// Makes a ReplicaSet report its first pods only after its Deployment has reported the rollout's start.
+    ///
+    /// Upstream's first status update of a rollout conflicts with its own preceding write, and is retried. If the new
+    /// ReplicaSet has pods by then, `updatedReplicas` never rises, and the reason stays `NewReplicaSetCreated`. Usually
+    /// the retry comes first; this policy makes it so on a busy machine too.
+    async fn order_rollout_status(&self) -> Result<()> {
+        let (group, name) = ("admissionregistration.k8s.io/v1", "rollout-order");
+        let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "operations": ["UPDATE"],
+            "resources": ["replicasets/status"]});
+        let expression = "oldObject.status.?replicas.orValue(0) > 0 || object.status.?replicas.orValue(0) == 0 \
+            || params.status.?observedGeneration.orValue(0) == params.metadata.generation";
+        let policy = json!({"apiVersion": group, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": name},
+            "spec": {
+                "paramKind": {"apiVersion": "apps/v1", "kind": "Deployment"},
+                "matchConstraints": {"resourceRules": [rule]},
+                "validations": [{"expression": expression}],
+        }});
+        let binding = json!({"apiVersion": group, "kind": "ValidatingAdmissionPolicyBinding",
+            "metadata": {"name": name},
+            "spec": {
+                "policyName": name, "validationActions": ["Deny"],
+                "paramRef": {"name": NAME, "parameterNotFoundAction": "Allow"},
+        }});
+        self.apply(&format!("/apis/{group}/validatingadmissionpolicies/{name}"), &policy).await?;
+        self.apply(&format!("/apis/{group}/validatingadmissionpolicybindings/{name}"), &binding).await
     }
 
     async fn start(program: &Program, flags: &[&str], component: impl Fn(&str) -> Command) -> Result<Self> {
@@ -90,6 +122,7 @@ impl ControlPlane {
         manager.args(["--use-service-account-credentials=true", NODE_GRACE, "--node-monitor-period=1s"]);
         let plane = Self {
             name: program.name,
+            heartbeats: Heartbeats::start(server.client.address, &server.directory.path().join("pki"))?,
             controller_manager: Process::start(manager, &server, "controller-manager")?.into(),
             _scheduler: Process::start(component("kube-scheduler"), &server, "scheduler")?,
             server,

@@ -3,6 +3,7 @@
 //! The nodes form a zone of their own, so that the node lifecycle controller's rate limits do not couple scenarios.
 
 use crate::control_plane::ControlPlane;
+use crate::heartbeats::lease_path;
 use crate::workload::{NODES, TEMPLATE, Template};
 use anyhow::Result;
 use isopod_api::{Value, json};
@@ -74,7 +75,9 @@ impl Nodes<'_> {
         Ok(())
     }
 
+    /// Reports a node as ready, and starts its heartbeats.
     pub(crate) async fn report_ready(&self, node: usize) -> Result<()> {
+        self.plane.heartbeats.set(self.name(node), true);
         let room = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
         let condition = |name: &str, status: &str| {
             json!({"type": name, "status": status, "reason": "Scripted", "message": "scripted",
@@ -103,25 +106,11 @@ impl Nodes<'_> {
         anyhow::bail!("{}: a ready node keeps its NoExecute taint", self.plane.name)
     }
 
-    fn lease_path(&self, node: usize) -> String {
-        format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{}", self.name(node))
-    }
-
-    pub(crate) async fn heartbeat(&self, first_is_lost: bool) -> Result<()> {
-        for node in usize::from(first_is_lost)..NODES {
-            let spec =
-                json!({"holderIdentity": self.name(node), "renewTime": format!("{:.6}", SystemClock.now())});
-            let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-                "metadata": {"name": self.name(node)}, "spec": spec});
-            self.plane.apply(&self.lease_path(node), &lease).await?;
-        }
-        Ok(())
-    }
-
     pub(crate) async fn remove(&self) -> Result<()> {
         for node in 0..NODES {
+            self.plane.heartbeats.set(self.name(node), false);
             self.plane.send("DELETE", &format!("/api/v1/nodes/{}", self.name(node)), &Value::Null).await?;
-            self.plane.send("DELETE", &self.lease_path(node), &Value::Null).await?;
+            self.plane.send("DELETE", &lease_path(&self.name(node)), &Value::Null).await?;
         }
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! seeds from N on. A scenario depends on its seed alone, so `--seed N --scenarios 1` repeats a failure.
 
 mod control_plane;
+mod heartbeats;
 mod kubelet;
 mod run;
 mod scenario;
@@ -65,6 +66,7 @@ async fn compare(options: &Options) -> Result<()> {
     let failed = results.iter().filter(|result| result.is_err()).count();
     let steps: usize = results.iter().flatten().sum();
     println!("{} scenarios with {steps} steps are equal, {failed} failed", results.len() - failed);
+    println!("{}", pair.heartbeat_gaps());
     ensure!(failed == 0, "the control planes differ");
     Ok(())
 }

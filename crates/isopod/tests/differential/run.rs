@@ -16,7 +16,7 @@ use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
 const POLL: Duration = Duration::from_millis(500);
-const HEARTBEAT: Duration = Duration::from_secs(3);
+const POLL_IN_TEAR_DOWN: Duration = Duration::from_secs(3);
 /// Longer than the second for which upstream's Job controller batches pod events.
 const QUIET: Duration = Duration::from_millis(2500);
 /// Unequal control planes that have not changed for this long differ.
@@ -34,7 +34,6 @@ pub(crate) struct Pair {
 struct Side<'a> {
     nodes: Nodes<'a>,
     masks: Masks,
-    heartbeat: Instant,
 }
 
 impl Side<'_> {
@@ -73,10 +72,7 @@ impl Side<'_> {
 
     /// Acts as the kubelets once, and returns what they saw.
     async fn poll(&mut self, now: &Situation) -> Result<Snapshot> {
-        if self.heartbeat <= Instant::now() {
-            self.heartbeat = Instant::now() + HEARTBEAT;
-            self.nodes.heartbeat(now.node_lost).await?;
-        }
+        self.nodes.plane.heartbeats.check().context(self.nodes.plane.name)?;
         let snapshot = Snapshot::read(self.nodes.plane, self.nodes.namespace, now.workload.kind).await?;
         self.masks.learn(&snapshot);
         for pod in snapshot.all("pods") {
@@ -113,7 +109,10 @@ impl Side<'_> {
                     return self.act_on_pod(action, pod).await;
                 }
             }
-            Step::LoseNode => self.nodes.register(workload.replicas, true).await?,
+            Step::LoseNode => {
+                plane.heartbeats.set(self.nodes.name(0), false);
+                self.nodes.register(workload.replicas, true).await?;
+            }
             Step::RecoverNode => {
                 self.nodes.recover().await?;
                 self.nodes.register(workload.replicas, false).await?;
@@ -142,12 +141,13 @@ impl Side<'_> {
         let Nodes { plane, namespace } = self.nodes;
         let path = format!("/api/v1/namespaces/{namespace}");
         let now = Situation { node_lost: false, ..now.clone() };
+        plane.heartbeats.set(self.nodes.name(0), true);
         let deadline = Instant::now() + STEP_MAX;
         plane.send("DELETE", &path, &Value::Null).await?;
         while plane.send("GET", &path, &Value::Null).await? != 404 {
             ensure!(Instant::now() < deadline, "{}: the namespace is not deleted", plane.name);
             self.poll(&now).await?;
-            sleep(HEARTBEAT).await;
+            sleep(POLL_IN_TEAR_DOWN).await;
         }
         self.nodes.remove().await
     }
@@ -180,26 +180,21 @@ async fn settle([ours, theirs]: &mut [Side<'_>; 2], now: &Situation) -> Result<(
     }
 }
 
-/// Sends heartbeats until `work` is done.
-async fn with_heartbeats<T>(nodes: &[Nodes<'_>; 2], lost: bool, work: impl Future<Output = T>) -> Result<T> {
-    let mut work = std::pin::pin!(work);
-    loop {
-        if let Ok(done) = tokio::time::timeout(HEARTBEAT, &mut work).await {
-            return Ok(done);
-        }
-        try_join(nodes[0].heartbeat(lost), nodes[1].heartbeat(lost)).await?;
-    }
-}
-
 impl Pair {
     pub(crate) fn new(isopod: ControlPlane, upstream: ControlPlane) -> Self {
         Self { planes: [isopod, upstream], steps: RwLock::default() }
     }
 
+    /// Tells whether lost nodes are due to a slow API server.
+    pub(crate) fn heartbeat_gaps(&self) -> String {
+        let [ours, theirs] = self.planes.each_ref().map(|plane| plane.heartbeats.longest_gap());
+        format!("longest time between heartbeats, isopod / upstream: {ours:.1?} / {theirs:.1?}")
+    }
+
     pub(crate) async fn run(&self, scenario: &Scenario) -> Result<()> {
         let namespace = scenario.namespace();
         let nodes = self.planes.each_ref().map(|plane| Nodes { plane, namespace: &namespace });
-        let mut sides = nodes.map(|nodes| Side { nodes, masks: Masks::default(), heartbeat: Instant::now() });
+        let mut sides = nodes.map(|nodes| Side { nodes, masks: Masks::default() });
         let mut now = scenario.start.clone();
         let result = async {
             try_join(sides[0].set_up(&now), sides[1].set_up(&now)).await?;
@@ -216,18 +211,13 @@ impl Pair {
     }
 
     async fn step(&self, sides: &mut [Side<'_>; 2], step: Step, now: &mut Situation) -> Result<()> {
-        let nodes = sides.each_ref().map(|side| side.nodes);
-        let lock = async {
-            match step {
-                Step::RestartControllers => (None, Some(self.steps.write().await)),
-                _ => (Some(self.steps.read().await), None),
-            }
+        let _guards = match step {
+            Step::RestartControllers => (None, Some(self.steps.write().await)),
+            _ => (Some(self.steps.read().await), None),
         };
-        let _guards = with_heartbeats(&nodes, now.node_lost, lock).await?;
         now.advance(step);
         let [ours, theirs] = sides;
-        let both = try_join(ours.take(step, now), theirs.take(step, now));
-        let (ours, theirs) = with_heartbeats(&nodes, now.node_lost, both).await??;
+        let (ours, theirs) = try_join(ours.take(step, now), theirs.take(step, now)).await?;
         ensure!(ours == theirs, "status codes of isopod / upstream: {ours:?} / {theirs:?}");
         settle(sides, now).await
     }
