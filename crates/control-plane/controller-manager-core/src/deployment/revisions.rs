@@ -115,8 +115,22 @@ impl Pass {
                 spec.min_ready_seconds = Some(min_ready);
             }
             let (name, number) = (set.now.name().to_owned(), set.now.annotations().get(REVISION).cloned());
+            // The status update that follows a creation may have failed. Upstream then keeps the last rollout's
+            // condition, and so never applies the deadline to a rollout that has no old pods left.
+            let progress =
+                deployment.status.as_ref().and_then(|s| conditions::get(s, conditions::PROGRESSING));
+            let is_unrecorded = !set.now.annotations().contains_key(REVISION_HISTORY)
+                && deployment.spec.as_ref().is_some_and(|spec| spec.paused != Some(true))
+                && progress.and_then(|c| c.message.as_ref()).is_some_and(|text| !text.contains(&name))
+                && deployment.annotations().get(REVISION).is_some_and(|known| Some(known) != number.as_ref());
+            let has_pods = set.status_replicas() > 0;
             self.set_revision(number);
-            self.note_progress("FoundNewReplicaSet", format!("Found new replica set \"{name}\""), true);
+            let (reason, text) = match (is_unrecorded, has_pods) {
+                (true, true) => ("ReplicaSetUpdated", format!("ReplicaSet \"{name}\" is progressing.")),
+                (true, false) => ("NewReplicaSetCreated", format!("Created new replica set \"{name}\"")),
+                (false, _) => ("FoundNewReplicaSet", format!("Found new replica set \"{name}\"")),
+            };
+            self.note_progress(reason, text, !is_unrecorded);
         } else if create && self.creation.is_none() {
             let set = self.make_set(next);
             self.set_revision(Some(next.to_string()));

@@ -257,6 +257,26 @@ fn recreate_waits_for_old_pods() {
 }
 
 #[test]
+fn a_rollout_is_in_progress_even_if_the_status_update_after_the_creation_fails() {
+    let mut w = world(2, json!({"type": "Recreate"}));
+    w.settle();
+    w.broken = vec!["v2"];
+    w.set_image("v2");
+    while w.sets.len() < 2 {
+        let before = w.deployment.clone();
+        w.apply(reconcile(&Arc::new(before.clone()), w.view(), w.now));
+        w.sync_replica_sets();
+        if w.sets.len() == 2 {
+            w.deployment = before;
+        }
+    }
+    w.log.clear();
+    w.check(expect![[r#"
+        status replicas=2 updated=2 available=0 unavailable=2 ReplicaSetUpdated Available=False
+    "#]]);
+}
+
+#[test]
 fn scaling_during_a_rollout_is_proportional() {
     let mut w =
         world(10, json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}));
