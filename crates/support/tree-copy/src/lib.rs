@@ -8,13 +8,15 @@
 pub mod content;
 mod error;
 mod read;
+pub mod records;
 mod write;
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use error::Context;
@@ -23,7 +25,9 @@ pub use read::{Overlays, Source, SourceFile, Visitor, walk};
 pub use write::Writer;
 
 /// The deepest nesting. A copy keeps three descriptors open per level, and a process usually has 1,024.
-const DEPTH_MAX: usize = 256;
+pub const DEPTH_MAX: usize = 256;
+/// Linux's limit for a value and for a list of names (`XATTR_SIZE_MAX`, `XATTR_LIST_MAX`).
+pub const XATTR_BYTES_MAX: usize = 64 * 1024;
 /// The disk space to allow for an inode and its last, partly filled block.
 const ENTRY_BYTES: u64 = 4096;
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -125,7 +129,17 @@ pub fn open_directory(path: &Path) -> io::Result<OwnedFd> {
 /// Opens a directory below `dir`, or `dir` itself for an empty path, without following symlinks.
 pub fn open_beneath(dir: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    Ok(openat2(dir, path, DIRECTORY, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)?)
+    let open = |dir: BorrowedFd<'_>, path: &Path| {
+        openat2(dir, path, DIRECTORY, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)
+    };
+    match open(dir.as_fd(), path) {
+        // A tree can be deeper than the longest path that the kernel resolves.
+        Err(Errno::NAMETOOLONG) => {
+            let step = |dir: OwnedFd, name| open(dir.as_fd(), Path::new(name));
+            Ok(path.iter().try_fold(dir.as_fd().try_clone_to_owned()?, step)?)
+        }
+        opened => Ok(opened?),
+    }
 }
 
 /// Recreates the tree `from` as the new directory `to`, with hard links to its files. Neither tree's files may be changed

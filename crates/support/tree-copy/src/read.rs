@@ -18,11 +18,11 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::{DEPTH_MAX, Entry, Kind, Metadata, is_portable_xattr, open_beneath, open_directory};
+use super::{
+    DEPTH_MAX, Entry, Kind, Metadata, XATTR_BYTES_MAX, is_portable_xattr, open_beneath, open_directory,
+};
 use crate::error::{Context, Error, invalid};
 
-/// Linux's limit for a value and for a list of names (`XATTR_SIZE_MAX`, `XATTR_LIST_MAX`).
-const XATTR_BYTES_MAX: usize = 64 * 1024;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 

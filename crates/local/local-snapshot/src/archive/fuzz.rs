@@ -12,11 +12,11 @@ use isopod_fuzzing::{Input, Scratch, Target, piece};
 use isopod_tree_copy::{Entry, Kind, Metadata, Totals};
 use sha2::{Digest, Sha256};
 
-use super::records::{Decoder, Encoder};
 use super::{Archive, MAGIC};
 use crate::error::Error;
 use crate::manifest::{Manifest, VERSION};
 use crate::store::Snapshots;
+use isopod_tree_copy::records::{Decoder, Encoder};
 
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[("clusters", clusters, seeds)];

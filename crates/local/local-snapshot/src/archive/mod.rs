@@ -10,7 +10,6 @@
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
-mod records;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +31,7 @@ use crate::layout::{self, IMAGES, MANIFEST, NODES, ROOT};
 use crate::manifest::{Manifest, VERSION};
 use crate::store::{Draft, Snapshot};
 use crate::{Progress, copy};
-use records::{Decoder, Encoder};
+use isopod_tree_copy::records::{Decoder, Encoder};
 
 /// The line break shows a transfer that converted the file as text.
 const MAGIC: &[u8; 24] = b"isopod cluster snapshot\n";

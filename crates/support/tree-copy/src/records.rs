@@ -1,4 +1,4 @@
-//! The encoding of entries in an archive.
+//! The encoding of entries, in archives of local clusters and between nodes.
 //!
 //! ```text
 //! entry   = kind:u8 path:bytes mode:u32 uid:u32 gid:u32 seconds:i64 nanos:u32 count:u32 (name:bytes value:bytes)* body
@@ -12,12 +12,13 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 
-use isopod_tree_copy::content::{self, CHUNK_BYTES};
-use isopod_tree_copy::{Entry, Kind, Metadata, invalid, is_portable_xattr};
+use crate::content::{self, CHUNK_BYTES};
+use crate::{Entry, Kind, Metadata, invalid, is_portable_xattr};
 
 /// Enough for the deepest tree with the longest names.
 const PATH_BYTES_MAX: usize = 64 << 10;
@@ -32,15 +33,18 @@ const HARD_LINK: u8 = b'h';
 const FIFO: u8 = b'p';
 const WHITEOUT: u8 = b'w';
 
-pub(super) struct Encoder<W>(pub(super) W);
+/// Writes entries.
+pub struct Encoder<W>(pub W);
 
 impl<W: Write> Encoder<W> {
-    pub(super) fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+    /// Writes a field with its length.
+    pub fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.length(bytes.len())?;
         self.0.write_all(bytes)
     }
 
-    pub(super) fn number(&mut self, number: u64) -> io::Result<()> {
+    /// Writes a number.
+    pub fn number(&mut self, number: u64) -> io::Result<()> {
         self.0.write_all(&number.to_be_bytes())
     }
 
@@ -49,7 +53,7 @@ impl<W: Write> Encoder<W> {
     }
 
     /// The [content](Self::content) of a file must follow.
-    pub(super) fn entry(&mut self, Entry { path, kind, metadata }: &Entry) -> io::Result<()> {
+    pub fn entry(&mut self, Entry { path, kind, metadata }: &Entry) -> io::Result<()> {
         self.0.write_all(&[match kind {
             Kind::Directory => DIRECTORY,
             Kind::File { .. } => FILE,
@@ -75,25 +79,33 @@ impl<W: Write> Encoder<W> {
     }
 
     /// `written` receives the length of each piece.
-    pub(super) fn content(
-        &mut self,
-        file: &File,
-        written: &mut dyn FnMut(u64) -> io::Result<()>,
-    ) -> io::Result<()> {
+    pub fn content(&mut self, file: &File, written: &mut dyn FnMut(u64) -> io::Result<()>) -> io::Result<()> {
         content::chunks(file, file.metadata()?.len(), &mut |chunk| {
-            self.bytes(&content::read(file, &chunk)?)?;
-            self.number(chunk.start)?;
+            self.piece(chunk.start, &content::read(file, &chunk)?)?;
             written(chunk.end - chunk.start)
         })?;
+        self.end_content()
+    }
+
+    /// Writes a part of a file's content, which is not empty and has at most [`CHUNK_BYTES`].
+    pub fn piece(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.bytes(data)?;
+        self.number(offset)
+    }
+
+    /// Follows the last [piece](Self::piece) of a file.
+    pub fn end_content(&mut self) -> io::Result<()> {
         self.bytes(&[])
     }
 
-    pub(super) fn end(&mut self) -> io::Result<()> {
+    /// Ends the entries.
+    pub fn end(&mut self) -> io::Result<()> {
         self.0.write_all(&[END])
     }
 }
 
-pub(super) struct Decoder<R>(pub(super) R);
+/// Reads entries that may come from anyone.
+pub struct Decoder<R>(pub R);
 
 impl<R: Read> Decoder<R> {
     fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
@@ -106,11 +118,13 @@ impl<R: Read> Decoder<R> {
         self.array().map(u32::from_be_bytes)
     }
 
-    pub(super) fn number(&mut self) -> io::Result<u64> {
+    /// Reads a number.
+    pub fn number(&mut self) -> io::Result<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
-    pub(super) fn bytes(&mut self, length_max: usize) -> io::Result<Vec<u8>> {
+    /// Reads a field of at most this length.
+    pub fn bytes(&mut self, length_max: usize) -> io::Result<Vec<u8>> {
         let length = self.word()? as usize;
         if length > length_max {
             return Err(invalid(format!("a field has {length} bytes, more than the limit of {length_max}")));
@@ -135,12 +149,24 @@ impl<R: Read> Decoder<R> {
     }
 
     /// The next entry, or `None` at the end. The [content](Self::content) of a file must be read next.
-    pub(super) fn entry(&mut self) -> io::Result<Option<Entry>> {
+    pub fn entry(&mut self) -> io::Result<Option<Entry>> {
         let [tag] = self.array()?;
         if tag == END {
             return Ok(None);
         }
         let path = self.inner_path()?;
+        self.rest_of_entry(tag, path).map(Some)
+    }
+
+    /// The entry of the tree's own directory.
+    pub fn root(&mut self) -> io::Result<Entry> {
+        match (self.array()?, self.path()?) {
+            ([DIRECTORY], path) if path == Path::new("") => self.rest_of_entry(DIRECTORY, path),
+            _ => Err(invalid("the tree does not begin with its root")),
+        }
+    }
+
+    fn rest_of_entry(&mut self, tag: u8, path: PathBuf) -> io::Result<Entry> {
         let metadata = Metadata {
             mode: self.word()? & 0o7777,
             uid: self.word()?,
@@ -158,7 +184,7 @@ impl<R: Read> Decoder<R> {
             WHITEOUT => Kind::Whiteout,
             _ => return Err(invalid(format!("{path:?} has the unknown type {tag}"))),
         };
-        Ok(Some(Entry { path, kind, metadata }))
+        Ok(Entry { path, kind, metadata })
     }
 
     fn xattrs(&mut self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
@@ -176,23 +202,32 @@ impl<R: Read> Decoder<R> {
     }
 
     /// Writes at most `size` bytes to `file`. `writing` receives the length of each piece beforehand.
-    pub(super) fn content(
+    pub fn content(
         &mut self,
         file: &File,
         size: u64,
         writing: &mut dyn FnMut(u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut end = 0;
-        loop {
-            let data = self.bytes(CHUNK_BYTES as usize)?;
-            if data.is_empty() {
-                return Ok(());
-            }
-            let (offset, length) = (self.number()?, data.len() as u64);
-            let next = offset.checked_add(length).filter(|next| offset >= end && *next <= size);
-            end = next.ok_or_else(|| invalid("it has data beyond its size"))?;
-            writing(length)?;
+        while let Some((offset, data)) = self.piece(end..size)? {
+            end = offset + data.len() as u64;
+            writing(data.len() as u64)?;
             file.write_all_at(&data, offset)?;
+        }
+        Ok(())
+    }
+
+    /// The next part of a file's content with its offset, which must lie `within` that range. `None` at the end.
+    pub fn piece(&mut self, within: Range<u64>) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let data = self.bytes(CHUNK_BYTES as usize)?;
+        if data.is_empty() {
+            return Ok(None);
+        }
+        let offset = self.number()?;
+        let end = offset.checked_add(data.len() as u64);
+        match end.is_some_and(|end| offset >= within.start && end <= within.end) {
+            true => Ok(Some((offset, data))),
+            false => Err(invalid("it has data beyond its size")),
         }
     }
 }

@@ -1,0 +1,165 @@
+//! Which snapshots of a repository form a backup, and which backups may be removed.
+//!
+//! Snapshots without the tag `isopod` are someone else's, and are left alone.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use rustic_core::repofile::SnapshotFile;
+
+pub(crate) const OWN_TAG: &str = "isopod";
+pub(crate) const BACKUP_TAG: &str = "backup=";
+/// On the snapshot of the cluster: the number of volumes that the backup should have.
+pub(crate) const VOLUMES_TAG: &str = "volumes=";
+pub(crate) const NAMESPACE_TAG: &str = "namespace=";
+pub(crate) const CLUSTER_TAG: &str = "cluster=";
+/// The path of a draft's snapshot begins with it, so that restic's `--path` does not select a draft.
+pub(crate) const DRAFTS: &str = "/incomplete";
+
+/// Where a tree is in the repository.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TreePath {
+    /// The store's snapshot and what describes the backup.
+    Cluster,
+    /// The volume of a claim.
+    Volume {
+        /// The claim's namespace.
+        namespace: String,
+        /// Its name.
+        claim: String,
+    },
+}
+
+impl TreePath {
+    /// Its path in restic's snapshots.
+    pub fn path(&self) -> PathBuf {
+        match self {
+            Self::Cluster => "/cluster".into(),
+            Self::Volume { namespace, claim } => Path::new("/volumes").join(namespace).join(claim),
+        }
+    }
+
+    pub(crate) fn draft_path(&self) -> PathBuf {
+        format!("{DRAFTS}{}", self.path().display()).into()
+    }
+
+    /// The place of a snapshot, unless it is a draft or someone else's.
+    fn of(snapshot: &SnapshotFile) -> Option<Self> {
+        let path = snapshot.paths.iter().next().filter(|_| snapshot.tags.contains(OWN_TAG))?;
+        match path.split('/').collect::<Vec<_>>()[..] {
+            ["", "cluster"] => Some(Self::Cluster),
+            ["", "volumes", namespace, claim] => {
+                Some(Self::Volume { namespace: namespace.to_owned(), claim: claim.to_owned() })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// What a backup was meant to hold.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Scope {
+    /// Tells the clusters that share a repository apart.
+    pub cluster: String,
+    /// `None` for all namespaces and the store.
+    pub namespace: Option<String>,
+}
+
+/// A tree in the repository.
+#[derive(Clone, Debug)]
+pub struct Saved {
+    /// Its place.
+    pub place: TreePath,
+    pub(crate) snapshot: SnapshotFile,
+}
+
+impl Saved {
+    /// The node that had it.
+    pub fn node(&self) -> &str {
+        &self.snapshot.hostname
+    }
+
+    /// The length of its files.
+    pub fn bytes(&self) -> u64 {
+        self.snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed)
+    }
+
+    /// A hash of all its files.
+    pub fn digest(&self) -> String {
+        self.snapshot.tree.to_hex().to_string()
+    }
+}
+
+/// One run of `isopod backup create`.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// Its name.
+    pub name: String,
+    /// When it began.
+    pub time: Timestamp,
+    /// What it was meant to hold.
+    pub scope: Scope,
+    /// The tree at [`TreePath::Cluster`].
+    pub cluster: Saved,
+    /// The volumes that it has.
+    pub volumes: Vec<Saved>,
+    /// The number of volumes that it lacks.
+    pub missing: usize,
+}
+
+impl Backup {
+    /// Whether it has all volumes of its scope.
+    pub fn is_whole(&self) -> bool {
+        self.missing == 0
+    }
+}
+
+pub(crate) fn tag<'a>(snapshot: &'a SnapshotFile, prefix: &str) -> Option<&'a str> {
+    snapshot.tags.iter().find_map(|tag| tag.strip_prefix(prefix))
+}
+
+/// The backups among the snapshots, the oldest first.
+pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
+    let mut by_name: BTreeMap<&str, BTreeMap<TreePath, Saved>> = BTreeMap::new();
+    for snapshot in snapshots {
+        let Some((name, place)) = tag(snapshot, BACKUP_TAG).zip(TreePath::of(snapshot)) else { continue };
+        by_name.entry(name).or_default().insert(place.clone(), Saved { place, snapshot: snapshot.clone() });
+    }
+    let backup = |(name, mut trees): (&str, BTreeMap<TreePath, Saved>)| {
+        let cluster = trees.remove(&TreePath::Cluster)?;
+        let text = |prefix| tag(&cluster.snapshot, prefix).map(str::to_owned);
+        let expected = text(VOLUMES_TAG).and_then(|count| count.parse().ok()).unwrap_or(usize::MAX);
+        Some(Backup {
+            name: name.to_owned(),
+            time: cluster.snapshot.time.timestamp(),
+            scope: Scope { cluster: text(CLUSTER_TAG).unwrap_or_default(), namespace: text(NAMESPACE_TAG) },
+            missing: expected.saturating_sub(trees.len()),
+            volumes: trees.into_values().collect(),
+            cluster,
+        })
+    };
+    let mut backups: Vec<_> = by_name.into_iter().filter_map(backup).collect();
+    backups.sort_by_key(|backup| backup.time);
+    backups
+}
+
+/// Those of the backups, which are sorted by time, that a retention of `keep` does not need.
+///
+/// Each scope keeps its newest `keep` whole backups, and at least one. Partial ones do not count: the newest `keep` of them
+/// stay until a later backup is whole.
+pub fn surplus(backups: &[Backup], keep: usize) -> Vec<&Backup> {
+    let mut newer: BTreeMap<&Scope, (usize, usize)> = BTreeMap::new();
+    let mut surplus = Vec::new();
+    for backup in backups.iter().rev() {
+        let (whole, partial) = newer.entry(&backup.scope).or_default();
+        let is_superseded = !backup.is_whole() && *whole > 0;
+        let count = if backup.is_whole() { whole } else { partial };
+        *count += 1;
+        if is_superseded || *count > keep.max(1) {
+            surplus.push(backup);
+        }
+    }
+    surplus.reverse();
+    surplus
+}

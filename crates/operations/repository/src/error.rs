@@ -1,0 +1,60 @@
+//! The errors of this crate.
+
+use std::io;
+
+use rustic_core::RusticError;
+
+/// Why an operation on a repository failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The location has no `config` file.
+    #[error("there is no repository at {0}")]
+    Missing(String),
+    /// A new repository would be mixed with what is there.
+    #[error("{0} has files of a repository, but no config file")]
+    Incomplete(String),
+    /// No key of the repository opens with it.
+    #[error("the passphrase is wrong for the repository at {0}")]
+    WrongPassphrase(String),
+    /// Another program is using the repository.
+    #[error("the repository is locked by process {pid} on {host} since {since:.0}")]
+    Locked {
+        /// Its machine.
+        host: String,
+        /// Its process.
+        pid: u32,
+        /// When it last renewed the lock.
+        since: jiff::Timestamp,
+    },
+    /// Others may have pruned the repository meanwhile.
+    #[error("the lock of the repository could not be renewed in time")]
+    LockLost,
+    /// The directory or bucket failed.
+    #[error("failed to {action} {path}: {cause}")]
+    Store {
+        /// The operation, as a verb.
+        action: &'static str,
+        /// The file in the repository.
+        path: String,
+        /// Its error.
+        cause: io::Error,
+    },
+    /// The other side of a stream failed.
+    #[error(transparent)]
+    Transfer(#[from] io::Error),
+    /// Its content is not what it should be.
+    #[error("the repository is damaged: {0}")]
+    Damaged(String),
+}
+
+impl Error {
+    pub(crate) fn store(action: &'static str, path: &str) -> impl FnOnce(io::Error) -> Self {
+        move |cause| Self::Store { action, path: path.to_owned(), cause }
+    }
+
+    /// The library's message, without its advice on reporting bugs.
+    pub(crate) fn damaged(error: &RusticError) -> Self {
+        let text = error.display_log();
+        Self::Damaged(text.trim_start_matches("Error: ").split_whitespace().collect::<Vec<_>>().join(" "))
+    }
+}
