@@ -33,6 +33,9 @@ pub(crate) use units::stop_slices;
 pub(crate) use usage::{BlockIo, Detail, Stat, Usage};
 
 const ROOT: &str = "/sys/fs/cgroup";
+/// The files that freeze a cgroup.
+pub(crate) const FREEZER_V1: &str = "freezer.state";
+pub(crate) const FREEZER_V2: &str = "cgroup.freeze";
 const SWAP: &str = "memory.swap.max";
 const CLASSES: [&str; 3] = [cgroup::ROOT, BURSTABLE, BEST_EFFORT];
 const BURSTABLE: &str = "/kubepods/burstable";
@@ -241,6 +244,16 @@ impl Cgroups {
     /// The working set of a pod, which includes its memory-backed volumes.
     pub(crate) fn memory_of(&self, pod: &Pod) -> Option<u64> {
         self.working_set(&self.memory(&self.name(pod))?)
+    }
+
+    /// The file that freezes a pod; `None` if the node has no cgroups.
+    pub(crate) fn freezer(&self, pod: &Pod) -> Option<PathBuf> {
+        let (root, file) = match &self.layout {
+            Layout::V1(_) => (Path::new(ROOT).join("freezer"), FREEZER_V1),
+            Layout::V2(root) => (root.clone(), FREEZER_V2),
+            Layout::Unavailable => return None,
+        };
+        Some(root.join(self.name(pod).trim_start_matches('/')).join(file))
     }
 
     /// How many processes and threads a pod has.

@@ -54,6 +54,7 @@ mod tokens;
 mod traces;
 pub mod tunnel;
 mod userns;
+mod volume_transfer;
 mod volumes;
 mod watch_dir;
 
@@ -72,5 +73,8 @@ pub use pods::manifest::PodValidator;
 pub use root_links::SharedRootError;
 pub use start::{Dependencies, PodCidrObserver, run};
 pub use start_gate::StartGate;
-pub use volumes::local::{LocalVolume, list as local_volumes};
+pub use volume_transfer::freezer::{THAW_SUBCOMMAND, thaw_main};
+pub use volumes::local::{
+    LocalVolume, directory as local_volume_directory, list as local_volumes, receive as receive_local_volume,
+};
 pub use volumes::mounts::{MountError, unmount_within, unmount_within_except};

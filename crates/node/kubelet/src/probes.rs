@@ -142,7 +142,11 @@ impl ProbeTask {
         loop {
             timer.tick().await;
             let age = self.kubelet.now().duration_since(eager_since);
-            let outcome = self.tried().await;
+            let outcome = match self.kubelet.pods.get(self.pod.metadata.uid.as_deref().unwrap_or_default()) {
+                Some(pod) => pod.freezes.undisturbed(self.tried()).await,
+                None => Some(self.tried().await),
+            };
+            let Some(outcome) = outcome else { continue };
             self.report(&outcome);
             if let Some(passed) = machine.record(&outcome) {
                 let verdict = Verdict { container_id: self.id.clone(), kind: self.kind, passed };

@@ -13,6 +13,8 @@ use crate::classes::{class_of, class_of_volume};
 
 /// Claim annotation: the node that the scheduler selected for the claim's first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// The annotation of a PersistentVolume that names its provisioner.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
 /// The name of the PVC of a pod's generic ephemeral volume.
 #[must_use]

@@ -5,6 +5,7 @@
 //! In-memory state such as back-off is simply reset by a restart.
 
 mod adoption;
+mod freezes;
 pub(crate) mod launch;
 pub(crate) mod manifest;
 pub(crate) mod mirror;
@@ -34,6 +35,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::volumes::MountedVolumes;
 use crate::volumes::operations::VolumeStates;
+use freezes::Freezes;
 use scraped::Scraped;
 
 /// Where a pod came from: `file`, `http` or `api`.
@@ -118,6 +120,8 @@ pub(crate) struct PodShared {
     pub(crate) scraped: Mutex<Scraped>,
     /// Its volumes, for metrics.
     pub(crate) volume_states: VolumeStates,
+    /// Whether a backup has frozen it.
+    pub(crate) freezes: Freezes,
 }
 
 impl PodShared {
@@ -142,6 +146,7 @@ impl PodShared {
             storage: Mutex::default(),
             scraped: Mutex::default(),
             volume_states: VolumeStates::default(),
+            freezes: Freezes::default(),
         }
     }
 

@@ -1,13 +1,23 @@
-//! `/localVolumes`, which upstream does not have: what the provisioner and `isopod status` ask about local volumes.
+//! `/localVolumes`, which upstream does not have: what the provisioner and commands ask about local volumes.
+//!
+//! [`isopod_local_volume::messages`] lists the requests. Those that give or take data are POSTs, so the right to `get`
+//! `nodes/proxy`, which monitoring often has, does not suffice for them.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use http::{Response, StatusCode};
+use futures::TryStreamExt;
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, Incoming};
+use isopod_local_volume::{messages, pipe};
 
-use super::response::{Body, json, plain};
+use super::response::{Body, answer, json, plain};
 use crate::kubelet::Kubelet;
-use crate::volumes::local;
+use crate::volume_transfer;
+
+const BINARY: &str = "application/octet-stream";
 
 /// Lists those of the paths that do not exist on the node.
 pub(super) async fn missing(mut paths: Vec<String>) -> Response<Body> {
@@ -21,13 +31,65 @@ pub(super) async fn missing(mut paths: Vec<String>) -> Response<Body> {
     }
 }
 
-/// Removes the directory of a released PersistentVolume. The provisioner requests this, because the node may not decide
-/// it.
-pub(super) async fn remove(kubelet: &Kubelet, name: &str) -> Response<Body> {
-    let (root, name) = (kubelet.config.local_volume_dir.clone(), name.to_owned());
-    let removed = tokio::task::spawn_blocking(move || local::remove(&root, &name)).await;
-    match removed.map_err(io::Error::other).flatten() {
-        Ok(()) => plain(StatusCode::OK, "ok"),
-        Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
-    }
+/// Serves a request about one volume.
+pub(super) async fn serve(
+    kubelet: &Arc<Kubelet>,
+    name: &str,
+    operation: Option<&str>,
+    request: Request<Incoming>,
+) -> Response<Body> {
+    try_serve(kubelet, name, operation, request).await.unwrap_or_else(|error| {
+        let status = match error.kind() {
+            io::ErrorKind::NotFound => StatusCode::GONE,
+            io::ErrorKind::AlreadyExists | io::ErrorKind::ResourceBusy => StatusCode::CONFLICT,
+            io::ErrorKind::InvalidInput => StatusCode::BAD_REQUEST,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => plain(status, "the connection was lost"),
+            _ => plain(status, &error.to_string()),
+        }
+    })
+}
+
+async fn try_serve(
+    kubelet: &Arc<Kubelet>,
+    name: &str,
+    operation: Option<&str>,
+    request: Request<Incoming>,
+) -> io::Result<Response<Body>> {
+    let (head, body) = request.into_parts();
+    let (headers, body) = (&head.headers, pipe::reader(body.into_data_stream()));
+    let binary = |bytes: Vec<u8>| answer(StatusCode::OK, BINARY, bytes.into());
+    Ok(match (head.method.clone(), operation) {
+        (Method::GET, None) => json(&volume_transfer::state(kubelet, name, options(headers)?).await?),
+        // The provisioner requests this, because the node may not decide it.
+        (Method::DELETE, None) => {
+            volume_transfer::remove(kubelet, name).await?;
+            plain(StatusCode::OK, "ok")
+        }
+        (Method::POST, Some("read")) => {
+            let (writer, trees) = pipe::writer();
+            let report = volume_transfer::read(kubelet, name, options(headers)?, body, writer).await?;
+            let mut response = binary(Vec::new()).map(|_| StreamBody::new(trees.map_ok(Frame::data)).boxed());
+            response.headers_mut().insert(messages::REPORT, messages::header(&report));
+            response
+        }
+        (Method::POST, Some("receive")) => {
+            binary(volume_transfer::receive(kubelet, name, options(headers)?, body).await?)
+        }
+        (Method::POST, Some("copy")) => {
+            volume_transfer::copy(kubelet, name, options(headers)?).await?;
+            plain(StatusCode::OK, "ok")
+        }
+        (Method::POST, Some("digest")) => binary(volume_transfer::digest(kubelet, name, body).await?),
+        _ => plain(StatusCode::NOT_FOUND, "404 page not found"),
+    })
+}
+
+fn options<T: serde::de::DeserializeOwned>(headers: &HeaderMap) -> io::Result<T> {
+    let text = headers.get(messages::OPTIONS).map_or(&b"{}"[..], |text| text.as_bytes());
+    serde_json::from_slice(text).map_err(|error| {
+        io::Error::new(io::ErrorKind::InvalidInput, format!("{}: {error}", messages::OPTIONS))
+    })
 }

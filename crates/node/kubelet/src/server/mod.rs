@@ -281,8 +281,8 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
             checkpoint::serve(kubelet, namespace, pod, container, &Query::of(&request)).await
         }
         ["localVolumes"] if get => local_volumes::missing(Query::of(&request).all("path")).await,
-        ["localVolumes", name] if request.method() == Method::DELETE => {
-            local_volumes::remove(kubelet, name).await
+        ["localVolumes", name] | ["localVolumes", name, _] => {
+            Box::pin(local_volumes::serve(kubelet, name, parts.get(2).copied(), request)).await
         }
         _ => plain(StatusCode::NOT_FOUND, "404 page not found"),
     }

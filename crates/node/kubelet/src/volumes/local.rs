@@ -11,6 +11,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use isopod_tree_transfer::Incoming;
+
 use super::mounts;
 
 /// The directory beside the root that names the claims.
@@ -51,7 +53,7 @@ pub(super) fn name_of<'a>(root: &Path, path: &'a Path) -> Option<&'a str> {
     path.strip_prefix(root).ok()?.to_str().filter(|name| place(root, name).is_some())
 }
 
-fn claim_file(root: &Path, name: &str) -> PathBuf {
+pub(crate) fn claim_file(root: &Path, name: &str) -> PathBuf {
     root.with_file_name(CLAIMS).join(name)
 }
 
@@ -102,9 +104,8 @@ fn make(root: &Path, name: &str, path: &Path) -> io::Result<()> {
 
 /// Removes the directory of a volume with all that is in it.
 pub(crate) fn remove(root: &Path, name: &str) -> io::Result<()> {
-    let Some(path) = place(root, name) else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid volume name"));
-    };
+    let path = directory(root, name)?;
+    mounts::remove_tree(&incoming_directory(root, name))?;
     // A partly removed directory must not pass for a volume. It is moved into a directory of the node's own, which
     // accepts its entries whatever quotas a container has given them.
     let old = root.join(format!(".old-{name}"));
@@ -123,6 +124,35 @@ pub(crate) fn remove(root: &Path, name: &str) -> io::Result<()> {
         moved => moved?,
     }
     mounts::remove_tree(&old)
+}
+
+/// The directory of a volume, whether or not it exists.
+///
+/// # Errors
+/// The name is not one of a volume.
+pub fn directory(root: &Path, name: &str) -> io::Result<PathBuf> {
+    place(root, name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid volume name"))
+}
+
+/// Where a volume is until it has arrived whole.
+pub(crate) fn incoming_directory(root: &Path, name: &str) -> PathBuf {
+    root.join(format!(".incoming-{name}"))
+}
+
+/// Begins or continues a transfer that is to become the [`directory`] of a volume.
+///
+/// # Errors
+/// The name is invalid, another transfer is writing the volume, or the disk fails.
+pub fn receive(root: &Path, name: &str, transfer: &str, capacity_bytes: Option<u64>) -> io::Result<Incoming> {
+    directory(root, name)?;
+    fs::DirBuilder::new().recursive(true).mode(0o711).create(root)?;
+    let incoming = Incoming::open(&incoming_directory(root, name), transfer)?;
+    // A quota can be given only to an empty directory.
+    let limit = |bytes| isopod_dir_tree::limit(fs::File::open(incoming.tree())?, bytes);
+    if let Some(Err(error)) = capacity_bytes.map(limit) {
+        tracing::warn!(volume = name, %error, "failed to set quota on local volume");
+    }
+    Ok(incoming)
 }
 
 fn place(root: &Path, name: &str) -> Option<PathBuf> {

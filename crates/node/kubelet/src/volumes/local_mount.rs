@@ -28,7 +28,7 @@ use crate::fs_error::FsError;
 use crate::{blocking, csi};
 
 /// The plugin directory of `local` volumes in a pod's directory.
-const PLUGIN: &str = "kubernetes.io~local-volume";
+pub(crate) const PLUGIN: &str = "kubernetes.io~local-volume";
 /// Where block devices are mounted, below the kubelet's root directory.
 const DEVICE_MOUNTS: &str = "plugins/kubernetes.io/local-volume/mounts";
 
@@ -37,7 +37,7 @@ const DEVICE_MOUNTS: &str = "plugins/kubernetes.io/local-volume/mounts";
 pub(crate) struct LocalLocks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
 
 impl LocalLocks {
-    async fn lock(&self, volume: &str) -> OwnedMutexGuard<()> {
+    pub(crate) async fn lock(&self, volume: &str) -> OwnedMutexGuard<()> {
         let lock = {
             let mut locks = self.0.lock();
             locks.retain(|_, lock| lock.strong_count() > 0);
@@ -250,7 +250,7 @@ impl LocalMount<'_> {
     }
 }
 
-fn is_used_by_pods(root: &Path, source: &Path) -> bool {
+pub(crate) fn is_used_by_pods(root: &Path, source: &Path) -> bool {
     let pods = mount_table::resolve(root).join("pods");
     mounts::references(&mount_table::resolve(source)).iter().any(|point| point.starts_with(&pods))
 }

@@ -13,7 +13,7 @@ pub(crate) mod host_path;
 pub(crate) mod inside;
 pub(crate) mod local;
 mod local_creation;
-mod local_mount;
+pub(crate) mod local_mount;
 mod mount_table;
 mod mounted;
 pub(crate) mod mounts;

@@ -44,6 +44,10 @@ keys! {
     /// With `true`, an agent serves Ingresses and Gateways. The prefix keeps a node from setting it on itself.
     INGRESS_NODE: &str = "node-restriction.kubernetes.io/isopod-ingress",
         Label on "Node" by "you";
+    /// No node has it, so no pod gets a local volume whose node affinity requires it. A move does that while it switches
+    /// nodes.
+    MOVING: &str = "node-restriction.kubernetes.io/isopod-moving",
+        Label on "the node affinity of a PersistentVolume" by "the local volume provisioner";
     /// NetworkPolicies see a route as a pod of its namespace that has this label, with the value `true`.
     ROUTE_LABEL: &str = "isopod.io/route",
         Label on "the pod selectors of a NetworkPolicy" by "you";
@@ -51,6 +55,9 @@ keys! {
     SHARED_SECRET: RenamedKey = RenamedKey::new("isopod.io/shared-secret", "isopod.dev/shared-secret"),
         Label on "the Secret of a join token" by "a server";
 
+    /// Why the latest backup lacks this local volume.
+    BACKUP_ERROR: &str = "isopod.io/backup-error",
+        Annotation on "PersistentVolume" by "`isopod backup create`";
     /// How far the node is with a CA rotation, as JSON.
     CA_ROTATION: RenamedKey = RenamedKey::new("isopod.io/ca-rotation", "isopod.dev/ca-rotation"),
         Annotation on "Node" by "the node";
@@ -72,6 +79,9 @@ keys! {
     /// When a user's kubeconfig expires.
     KUBECONFIG_ENDS: RenamedKey = RenamedKey::new("isopod.io/kubeconfig-ends", "isopod.dev/kubeconfig-ends"),
         Annotation on "a Secret in `isopod-users`" by "`isopod user`";
+    /// When the latest backup that has this local volume began.
+    LAST_BACKUP: &str = "isopod.io/last-backup",
+        Annotation on "PersistentVolume" by "`isopod backup create`";
     /// The directory in which the node stores local volumes. A node without it gets none.
     LOCAL_VOLUMES: &str = "isopod.io/local-volumes",
         Annotation on "Node" by "the kubelet, fake nodes";
@@ -82,6 +92,9 @@ keys! {
     /// isopod's runtime does not mount a source that has been replaced since; other runtimes ignore the annotation.
     MOUNT_IDENTITIES: RenamedKey = RenamedKey::new("isopod.io/mount-identities", "isopod.dev/mount-identities"),
         Annotation on "a container in CRI" by "the kubelet";
+    /// The latest move of a local volume to another node, and its progress, as JSON.
+    MOVE: &str = "isopod.io/move",
+        Annotation on "PersistentVolume" by "`isopod volume move`, the local volume provisioner";
     /// The labels of the pods that the slice lists for NetworkPolicies, as JSON.
     POD_LABELS: RenamedKey = RenamedKey::new("isopod.io/pod-labels", "isopod.dev/pod-labels"),
         Annotation on "EndpointSlice" by "the controller manager";
@@ -124,6 +137,9 @@ keys! {
     NODE_ADDRESSES: &str = "isopod.io/NodeAddresses",
         Condition on "Service" by "the controller manager";
 
+    /// The claim's data source is being copied, and a deletion must remove the copy.
+    COPYING_FINALIZER: &str = "isopod.io/copying",
+        Name on "the finalizers of a PersistentVolumeClaim" by "the local volume provisioner";
     /// The built-in controller serves the Gateways of this class.
     GATEWAY_CONTROLLER: &str = "isopod.io/gateway-controller",
         Name on "`spec.controllerName` of a GatewayClass" by "the ingress controller, you";
@@ -134,9 +150,9 @@ keys! {
     /// It keeps this spelling, because the type of an existing Secret cannot change.
     JOIN_SECRET_TYPE: &str = "isopod.dev/join",
         Name on "`type` of a Secret" by "a server, `isopod token create`";
-    /// The built-in provisioner creates the volumes of this class.
+    /// The built-in provisioner creates the volumes or snapshots of this class.
     LOCAL_PROVISIONER: &str = "isopod.io/local",
-        Name on "`provisioner` of a StorageClass" by "the local volume provisioner, `isopod import`, you";
+        Name on "`provisioner` of a StorageClass, `driver` of a VolumeSnapshotClass" by "the local volume provisioner, `isopod import`, you";
 
     /// The slice lists the addresses of cluster DNS.
     DNS_MANAGER: &str = "isopod-dns",

@@ -1,0 +1,197 @@
+//! Captures volumes as of one moment, while their pods run, are frozen or are ending.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use isopod_local_volume::messages::{ReadReport, Writers};
+use isopod_tree_transfer::{Capture, HardLinks, KnownFiles, Staging, Tree};
+
+use super::hooks::{Hook, Phase};
+use super::{NOTE, blocking, freezer, staging_directory};
+use crate::kubelet::Kubelet;
+use crate::pods::{PodShared, name_of};
+use crate::volumes::{local_mount, mounts};
+
+/// Taken after the volumes' own locks. Two volumes may have a pod in common, which one freeze would thaw for the other.
+const FREEZE_LOCK: &str = ".freeze";
+/// No pod waits longer than this, whatever a request asks for.
+const LIMIT_SECONDS_MAX: u64 = 24 * 3600;
+const UNMOUNT_POLL: Duration = Duration::from_millis(20);
+
+/// A volume's directory, and the files that the receiver has.
+pub(super) type Requested = (PathBuf, KnownFiles);
+
+/// Runs as a task of its own, so that a client that goes away does not keep post hooks from running.
+pub(super) async fn capture(
+    kubelet: &Arc<Kubelet>,
+    volumes: Vec<Requested>,
+    writers: Writers,
+    links: HardLinks,
+) -> io::Result<(Vec<Capture>, ReadReport)> {
+    let kubelet = kubelet.clone();
+    let task = tokio::spawn(async move {
+        let paths: Vec<PathBuf> = volumes.iter().map(|(path, _)| path.clone()).collect();
+        let before = identities(&paths)?;
+        let captured = capture_open(&kubelet, &paths, volumes, writers, links).await?;
+        // An open directory that is being removed looks like one whose pod has deleted its files.
+        match identities(&paths).is_ok_and(|after| after == before) {
+            true => Ok(captured),
+            false => Err(io::Error::new(io::ErrorKind::NotFound, "the volume was removed meanwhile")),
+        }
+    });
+    task.await?
+}
+
+fn identities(paths: &[PathBuf]) -> io::Result<Vec<(u64, u64)>> {
+    paths.iter().map(|path| fs::metadata(path).map(|found| (found.dev(), found.ino()))).collect()
+}
+
+async fn capture_open(
+    kubelet: &Arc<Kubelet>,
+    paths: &[PathBuf],
+    volumes: Vec<Requested>,
+    writers: Writers,
+    links: HardLinks,
+) -> io::Result<(Vec<Capture>, ReadReport)> {
+    let seconds = |count: u64| Duration::from_secs(count.min(LIMIT_SECONDS_MAX));
+    if let Writers::Ending { seconds_max } = writers {
+        await_unmounts(kubelet, paths, seconds(seconds_max)).await?;
+    }
+    let now = kubelet.now();
+    let now = (now.as_second(), now.subsec_nanosecond().unsigned_abs());
+    // All are opened before any is listed. Those that are consistent are then so as of the same moment.
+    let open = move |(path, known): Requested| Ok((Tree::open(&path, links, now)?, known));
+    let trees: Vec<(Tree, KnownFiles)> = blocking(move || volumes.into_iter().map(open).collect()).await?;
+    let list = match writers {
+        Writers::Frozen { seconds_max, runs_hooks } => {
+            return frozen(kubelet, paths, trees, seconds(seconds_max), runs_hooks).await;
+        }
+        Writers::Running => Capture::live,
+        Writers::Ending { .. } => Capture::idle,
+    };
+    let captures =
+        blocking(move || trees.into_iter().map(|(tree, known)| list(tree, &known)).collect()).await?;
+    let has_hook = |pod: &Arc<PodShared>| {
+        [Phase::Pre, Phase::Post].iter().any(|phase| Hook::of(&pod.pod(), *phase).is_some())
+    };
+    let has_hooks = users(kubelet, paths)?.iter().any(has_hook);
+    Ok((captures, ReadReport { has_hooks, ..ReadReport::default() }))
+}
+
+async fn await_unmounts(kubelet: &Kubelet, paths: &[PathBuf], limit: Duration) -> io::Result<()> {
+    let begun = Instant::now();
+    while paths.iter().any(|path| local_mount::is_used_by_pods(&kubelet.config.data_dir, path)) {
+        if begun.elapsed() > limit {
+            return Err(io::Error::other("a pod still has the volume mounted"));
+        }
+        tokio::time::sleep(UNMOUNT_POLL).await;
+    }
+    Ok(())
+}
+
+/// The pods that have one of the volumes mounted.
+fn users(kubelet: &Kubelet, paths: &[PathBuf]) -> io::Result<Vec<Arc<PodShared>>> {
+    let mut users = Vec::new();
+    for entry in fs::read_dir(kubelet.config.data_dir.join("pods")).into_iter().flatten() {
+        let (entry, names) = (entry?, paths.iter().filter_map(|path| path.file_name()));
+        let mut points = names.map(|name| entry.path().join("volumes").join(local_mount::PLUGIN).join(name));
+        if points.any(|point| point.exists() && mounts::is_mount_point(&point)) {
+            let pod = kubelet.pods.get(&entry.file_name().to_string_lossy());
+            users.push(
+                pod.ok_or_else(|| io::Error::other("a pod of the volume is not known yet: try again"))?,
+            );
+        }
+    }
+    Ok(users)
+}
+
+async fn frozen(
+    kubelet: &Arc<Kubelet>,
+    paths: &[PathBuf],
+    trees: Vec<(Tree, KnownFiles)>,
+    limit: Duration,
+    runs_hooks: bool,
+) -> io::Result<(Vec<Capture>, ReadReport)> {
+    let parent = staging_directory(&kubelet.config.local_volume_dir);
+    let note = parent.join(NOTE);
+    let stagings: Vec<Staging> = blocking(move || {
+        fs::create_dir_all(&parent)?;
+        let directory = || parent.join(format!("{:016x}", rand::random::<u64>()));
+        trees.into_iter().map(|(tree, known)| Staging::begin(tree, known, &directory())).collect()
+    })
+    .await?;
+    // Until the thaw, no other pod gets one of the volumes, and none is removed.
+    let mut locks = Vec::new();
+    for name in paths.iter().filter_map(|path| path.file_name()).collect::<BTreeSet<_>>() {
+        locks.push(kubelet.volumes.local_locks.lock(&name.to_string_lossy()).await);
+    }
+    let (pods, mut report) = (users(kubelet, paths)?, ReadReport::default());
+    let is_running =
+        |pod: &&Arc<PodShared>| pod.with_view(|view| view.observed.containers.iter().any(|c| c.running()));
+    let hooked: Vec<_> = pods.iter().filter(|_| runs_hooks).filter(is_running).cloned().collect();
+    let captured = async {
+        run_hooks(kubelet, &hooked, Phase::Pre, limit, &mut report.warnings).await?;
+        locks.push(kubelet.volumes.local_locks.lock(FREEZE_LOCK).await);
+        let controls = controls(kubelet, &pods)?;
+        let (frozen_pods, absent): (Vec<_>, Vec<_>) =
+            controls.into_iter().partition(|(_, file)| file.exists());
+        report.frozen_pods = frozen_pods.iter().map(|(pod, _)| name_of(&pod.pod())).collect();
+        let copied = blocking(move || {
+            let _locks = locks;
+            let _marks: Vec<_> = frozen_pods.iter().map(|(pod, _)| pod.freezes.begin()).collect();
+            let files: Vec<PathBuf> = frozen_pods.iter().map(|(_, file)| file.clone()).collect();
+            let finish = || stagings.into_iter().map(Staging::finish).collect::<io::Result<Vec<_>>>();
+            let finished = freezer::while_frozen(&files, &note, limit, finish)?;
+            match absent.iter().any(|(_, file)| file.exists()) {
+                true => Err(io::Error::other("a pod has started meanwhile: try again")),
+                false => Ok(finished),
+            }
+        });
+        // The copy may hang, as on a file system that a pre hook has frozen. The guard has thawed the pods by then.
+        tokio::time::timeout(limit, copied).await.map_err(|_| freezer::too_long(limit))?
+    }
+    .await;
+    // Also after a failure, since they undo what a pre hook has done.
+    let post = run_hooks(kubelet, &hooked, Phase::Post, limit, &mut report.warnings).await;
+    let (captures, frozen_for) = captured?;
+    post?;
+    report.frozen_micros = frozen_for.as_micros().try_into().unwrap_or(u64::MAX);
+    Ok((captures, report))
+}
+
+/// The freezer of each pod. On cgroup v1 it is missing until the pod's first container is created.
+fn controls(kubelet: &Kubelet, pods: &[Arc<PodShared>]) -> io::Result<Vec<(Arc<PodShared>, PathBuf)>> {
+    let control = |pod: &Arc<PodShared>| {
+        let file = kubelet.cgroups.freezer(&pod.pod());
+        let runs = pod.with_view(|view| view.observed.containers.iter().any(|container| container.running()));
+        let file = file.filter(|file| !runs || Path::exists(file));
+        let none =
+            || io::Error::other(format!("pod {} has no cgroup that can be frozen", name_of(&pod.pod())));
+        Ok((pod.clone(), file.ok_or_else(none)?))
+    };
+    pods.iter().map(control).collect()
+}
+
+/// Runs the hooks of all pods, and returns the first failure that counts.
+async fn run_hooks(
+    kubelet: &Kubelet,
+    pods: &[Arc<PodShared>],
+    phase: Phase,
+    limit: Duration,
+    warnings: &mut Vec<String>,
+) -> io::Result<()> {
+    let mut outcome = Ok(());
+    for pod in pods {
+        let Some(hook) = Hook::of(&pod.pod(), phase) else { continue };
+        match hook.run(kubelet, pod, limit).await {
+            Err(why) if hook.is_required => outcome = outcome.and(Err(io::Error::other(why))),
+            Err(why) => warnings.push(why),
+            Ok(()) => {}
+        }
+    }
+    outcome
+}

@@ -1,0 +1,120 @@
+//! The kubelet's endpoints below `/localVolumes/NAME`, which upstream does not have.
+//!
+//! | Request | Options | Body | Response |
+//! |---|---|---|---|
+//! | `GET` | [`StateOptions`] | | [`State`] |
+//! | `DELETE` | | | |
+//! | `POST read` | [`ReadOptions`] | the known files of each volume, or nothing | a [`ReadReport`] in a header, and the trees |
+//! | `POST receive` | [`ReceiveOptions`] | one tree | 1 if it was committed, else 0; then the known files |
+//! | `POST copy` | [`CopyOptions`] | | |
+//! | `POST digest` | | the rest of the last response, or nothing | 32 bytes, and the hashes of the files |
+//!
+//! Options are JSON in the header [`OPTIONS`]. Trees, known files and hashes are those of `isopod-tree-transfer`.
+//! A missing directory is `410 Gone`, since `404` is what an earlier release answers to all of these.
+
+use serde::{Deserialize, Serialize};
+
+/// The header of a request's options.
+pub const OPTIONS: &str = "x-isopod-options";
+/// The header of a [`ReadReport`].
+pub const REPORT: &str = "x-isopod-report";
+/// How long pods may be frozen, unless the user allows more.
+pub const DEFAULT_FREEZE_SECONDS_MAX: u64 = 60;
+
+/// Encodes options or a report. Header values cannot have DEL, which JSON does not escape.
+pub fn header(value: &impl Serialize) -> http::HeaderValue {
+    let text = serde_json::to_string(value).expect("messages are JSON").replace('\x7f', " ");
+    http::HeaderValue::from_bytes(text.as_bytes()).expect("JSON has no control characters")
+}
+
+/// What to find out about a volume.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct StateOptions {
+    /// Measure it, which reads all its directories.
+    pub measures: bool,
+    /// Report the progress of this [transfer](ReceiveOptions::transfer).
+    pub transfer: Option<String>,
+}
+
+/// A volume on a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct State {
+    /// Whether the node has its directory, which is then whole.
+    pub exists: bool,
+    /// Whether a pod has had it on this node, and may have changed it.
+    pub was_mounted: bool,
+    /// Its size on disk, if it was measured.
+    pub used_bytes: u64,
+    /// How many items of the transfer need not be sent again.
+    pub durable_items: u64,
+}
+
+/// What happens to the pods that write a volume while it is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Writers {
+    /// They go on, so the result may not be consistent.
+    Running,
+    /// They are frozen while the changed files are copied on the node.
+    Frozen {
+        /// After this long they are thawed, and the request fails.
+        seconds_max: u64,
+        /// Whether Velero's backup hooks run before and afterwards.
+        runs_hooks: bool,
+    },
+    /// They are ending, and the caller keeps new ones away.
+    Ending {
+        /// How long to wait for them.
+        seconds_max: u64,
+    },
+}
+
+/// How to read volumes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReadOptions {
+    /// More volumes, which are read as of the same moment.
+    pub with: Vec<String>,
+    /// What happens to their pods.
+    pub writers: Writers,
+    /// List each name of a file as a file, as restic does, and not as a link.
+    pub repeats_hard_links: bool,
+}
+
+/// What a read has done to pods.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReadReport {
+    /// Whether a pod that has one of the volumes has backup hooks.
+    pub has_hooks: bool,
+    /// The pods that were frozen, as `NAMESPACE/NAME`.
+    pub frozen_pods: Vec<String>,
+    /// For how long.
+    pub frozen_micros: u64,
+    /// The failures of hooks whose `on-error` is `Continue`.
+    pub warnings: Vec<String>,
+}
+
+/// How to store a tree as a volume that the node does not have.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReceiveOptions {
+    /// A word that differs for each other content.
+    pub transfer: String,
+    /// The volume's capacity, which becomes its quota where the file system has those.
+    pub capacity_bytes: Option<u64>,
+    /// Make it the volume if it is consistent. Otherwise it only saves sending those files again.
+    pub commits: bool,
+}
+
+/// How to copy a volume on its node. Nothing happens if the copy exists.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct CopyOptions {
+    /// The name of the copy.
+    pub to: String,
+    /// See [`ReceiveOptions::capacity_bytes`].
+    pub capacity_bytes: Option<u64>,
+}
