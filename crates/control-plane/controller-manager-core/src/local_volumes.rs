@@ -9,21 +9,22 @@ pub mod reclaim;
 use std::sync::Arc;
 
 use isopod_api::json;
-use isopod_api::keys::{DIRECTORY, DIRECTORY_CREATED, LOCAL_PROVISIONER, LOCAL_VOLUMES};
+use isopod_api::keys::{DIRECTORY, DIRECTORY_CREATED, LOCAL_PROVISIONER};
 use isopod_api::local_directory::DirectoryState;
-use isopod_rules::volumes::{SELECTED_NODE, choose, waits_for_pod};
+use isopod_rules::local_volumes::VolumeRoot;
+use isopod_rules::volumes::{PROVISIONED_BY, SELECTED_NODE, choose, waits_for_pod};
 use k8s_openapi::api::core::v1::{
-    LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
-    PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,
+    Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::meta::{Meta, reference, set_annotation};
-use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
-use crate::volume_binding::{PROVISIONED_BY, PROVISIONER};
+use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate, Write};
+use crate::volume_binding::PROVISIONER;
 
-const HOSTNAME: &str = "kubernetes.io/hostname";
+/// The API group of VolumeSnapshots.
+pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
 /// The default StorageClass, which every new cluster has.
 pub fn class() -> StorageClass {
@@ -65,7 +66,33 @@ pub fn is_asked(claim: &PersistentVolumeClaim) -> bool {
         && !claim.deleting()
 }
 
-/// The field of a claim that a new, empty directory cannot satisfy, and why.
+/// What a new volume is a copy of, in the namespace of its claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataSource<'a> {
+    /// The claim of this name.
+    Claim(&'a str),
+    /// The VolumeSnapshot of this name.
+    Snapshot(&'a str),
+}
+
+impl<'a> DataSource<'a> {
+    /// The API server mirrors `dataSourceRef` here, unless that names another namespace.
+    pub fn of(claim: &'a PersistentVolumeClaim) -> Option<Self> {
+        let source = claim.spec.as_ref()?.data_source.as_ref()?;
+        match (source.api_group.as_deref().unwrap_or_default(), source.kind.as_str()) {
+            ("", "PersistentVolumeClaim") => Some(Self::Claim(&source.name)),
+            (SNAPSHOT_GROUP, "VolumeSnapshot") => Some(Self::Snapshot(&source.name)),
+            _ => None,
+        }
+    }
+}
+
+/// The name of the volume that is provisioned for a claim.
+pub fn volume_name(claim: &PersistentVolumeClaim) -> String {
+    format!("pvc-{}", claim.uid())
+}
+
+/// The field of a claim that a directory cannot satisfy, and why.
 fn refusal(claim: &PersistentVolumeClaim) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let shared = |mode: &String| mode == "ReadWriteMany" || mode == "ReadOnlyMany";
@@ -77,8 +104,12 @@ fn refusal(claim: &PersistentVolumeClaim) -> Option<&'static str> {
         Some("spec.volumeMode Block is not supported: a local volume is a directory, not a block device")
     } else if spec.access_modes.iter().flatten().any(shared) {
         Some("spec.accessModes must be ReadWriteOnce or ReadWriteOncePod: a local volume is on one node")
-    } else if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        Some("spec.dataSource and spec.dataSourceRef are not supported: a local volume begins empty")
+    } else if (spec.data_source.is_some() || spec.data_source_ref.is_some())
+        && DataSource::of(claim).is_none()
+    {
+        Some(
+            "spec.dataSource and spec.dataSourceRef must name a PersistentVolumeClaim or a VolumeSnapshot of this namespace",
+        )
     } else if spec.volume_attributes_class_name.as_deref().is_some_and(|name| !name.is_empty()) {
         Some("spec.volumeAttributesClassName is not supported: a local volume has no attributes")
     } else {
@@ -94,6 +125,8 @@ fn ignored(class: &StorageClass) -> impl Iterator<Item = &'static str> {
 }
 
 /// Provisions a PV for a PVC whose pod is scheduled to `node`. `volumes` are the existing PVs.
+///
+/// If the PVC has a [`DataSource`], a plan that [creates the PV](creates_volume) must run only once the copy is whole.
 pub fn provision(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
@@ -120,26 +153,19 @@ pub fn provision(
         }
         return plan;
     };
-    let root = node.annotations().get(LOCAL_VOLUMES);
-    let hostname = node.labels().get(HOSTNAME);
-    if root.is_none() || hostname.is_none() {
+    let Some(root) = VolumeRoot::of(node) else {
         plan.note(failed(format!("node {:?} keeps no volumes", node.name())));
         plan.push(decline(claim));
         return plan;
-    }
+    };
     for field in ignored(class) {
         let text = format!("{field} of StorageClass {:?} have no effect on local volumes", class.name());
         plan.note(Event::warning(reference(claim), "ProvisioningIgnoredField", text));
     }
-    let name = format!("pvc-{}", claim.uid());
+    let name = volume_name(claim);
     let policy = class.reclaim_policy.clone().unwrap_or_else(|| "Delete".into());
     let finalizers = (policy == "Delete").then(|| vec![reclaim::FINALIZER.to_owned()]);
     let spec = claim.spec.clone().unwrap_or_default();
-    let on_node = NodeSelectorRequirement {
-        key: HOSTNAME.into(),
-        operator: "In".into(),
-        values: Some(hostname.cloned().into_iter().collect()),
-    };
     let mut volume = PersistentVolume {
         metadata: ObjectMeta { name: Some(name.clone()), finalizers, ..ObjectMeta::default() },
         spec: Some(PersistentVolumeSpec {
@@ -149,18 +175,6 @@ pub fn provision(
                 resource_version: claim.metadata.resource_version.clone(),
                 ..reference(claim)
             }),
-            local: Some(LocalVolumeSource {
-                path: format!("{}/{name}", root.map_or("", String::as_str)),
-                ..LocalVolumeSource::default()
-            }),
-            node_affinity: Some(VolumeNodeAffinity {
-                required: Some(NodeSelector {
-                    node_selector_terms: vec![NodeSelectorTerm {
-                        match_expressions: Some(vec![on_node]),
-                        match_fields: None,
-                    }],
-                }),
-            }),
             persistent_volume_reclaim_policy: Some(policy),
             storage_class_name: Some(class.name().to_owned()),
             volume_mode: Some("Filesystem".into()),
@@ -169,7 +183,9 @@ pub fn provision(
         status: None,
     };
     set_annotation(&mut volume.metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
-    set_annotation(&mut volume.metadata, DIRECTORY, DirectoryState::Pending.as_str());
+    let state = DataSource::of(claim).map_or(DirectoryState::Pending, |_| DirectoryState::Created);
+    set_annotation(&mut volume.metadata, DIRECTORY, state.as_str());
+    root.assign(&mut volume);
     let made = format!("Successfully provisioned volume {name}");
     plan.push(
         Action::create(&volume)
@@ -178,6 +194,11 @@ pub fn provision(
             .err_event(failed("failed to create the volume: ".into()).tail(Tail::Error)),
     );
     plan
+}
+
+/// Whether a plan of [`provision`] creates the PV.
+pub fn creates_volume(plan: &Plan) -> bool {
+    plan.actions().any(|action| matches!(action.write, Write::Create { .. }))
 }
 
 /// Moves the kubelet's report of a new directory from the claim to its volume, which outlives the claim.
@@ -197,8 +218,12 @@ pub fn record_directory(claim: &PersistentVolumeClaim, volume: &PersistentVolume
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Write, describe};
+    use crate::plan::describe;
     use isopod_api::Value;
+    use isopod_api::keys::LOCAL_VOLUMES;
+    use isopod_rules::local_volumes::hostname;
+
+    const HOSTNAME: &str = "kubernetes.io/hostname";
 
     fn claim(spec: Value) -> PersistentVolumeClaim {
         let mut claim = json!({"metadata": {"name": "data", "namespace": "d", "uid": "u",
@@ -225,7 +250,7 @@ mod tests {
         let spec = made.spec.clone().unwrap();
         assert_eq!(spec.local.map(|local| local.path).as_deref(), Some("/data/pvc-u"));
         assert_eq!(spec.capacity.unwrap()["storage"].0, "1Gi");
-        assert_eq!(reclaim::hostname(&made), Some("host"));
+        assert_eq!(hostname(&made), Some("host"));
         assert_eq!(made.finalizers(), [reclaim::FINALIZER]);
         assert_eq!(DirectoryState::of(&made), Some(DirectoryState::Pending));
 
@@ -237,11 +262,21 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_is_never_replaced_by_an_empty_directory() {
+        let claim =
+            claim(json!({"dataSource": {"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": "s"}}));
+        assert_eq!(DataSource::of(&claim), Some(DataSource::Snapshot("s")));
+        let plan = provision(&claim, &class(), Some(&node(Some("/data"))), &[]);
+        let Write::Create { body, .. } = &plan.actions().next().expect("one write").write else { panic!() };
+        assert_eq!(body.value()["metadata"]["annotations"][DIRECTORY], "Created");
+    }
+
+    #[test]
     fn unsupported_pvcs_get_a_provisioning_failed_event() {
         for (spec, root, why) in [
             (json!({"volumeMode": "Block"}), Some("/data"), "block device"),
             (json!({"accessModes": ["ReadWriteMany"]}), Some("/data"), "one node"),
-            (json!({"dataSource": {"kind": "VolumeSnapshot", "name": "s"}}), Some("/data"), "begins empty"),
+            (json!({"dataSource": {"kind": "Archive", "name": "s"}}), Some("/data"), "spec.dataSource"),
             (json!({"selector": {"matchLabels": {"holds": "archive"}}}), Some("/data"), "spec.selector"),
             (json!({"volumeAttributesClassName": "fast"}), Some("/data"), "spec.volumeAttributesClassName"),
             (json!({}), None, "node \"n\" keeps no volumes"),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::quantity::Quantity;
-use isopod_rules::volumes::{is_reserved_for, mismatch};
+use isopod_rules::volumes::{PROVISIONED_BY, is_reserved_for, mismatch};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
@@ -26,8 +26,6 @@ pub use volume::volume;
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The PVC or PV annotation that says that this controller made the binding, and may undo it.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// PV annotation that names the provisioner that created it and will delete it.
-pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// PVC annotation that names the provisioner that should create its volume.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";

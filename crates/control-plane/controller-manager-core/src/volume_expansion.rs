@@ -6,6 +6,7 @@
 
 use isopod_api::json;
 use isopod_api::keys::LOCAL_PROVISIONER;
+use isopod_rules::volumes::PROVISIONED_BY;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
@@ -13,7 +14,6 @@ use isopod_api::quantity::Quantity;
 
 use crate::meta::{Meta, key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Target};
-use crate::volume_binding::PROVISIONED_BY;
 
 const STORAGE: &str = "storage";
 /// The PVC annotation with the resizer that expands its volume, if the PV does not identify one.

@@ -87,11 +87,6 @@ fn read(path: String, accept: &str) -> Request<Vec<u8>> {
         .expect("the path is escaped and the headers are constants")
 }
 
-/// Sends DELETE to a path that is not an object, such as a kubelet endpoint.
-pub(crate) async fn delete_path(client: &kube::Client, path: String) -> Result<(), ApiError> {
-    client.request_text(request(Method::DELETE, path, "application/json", &[])).await.map(drop).map_err(error)
-}
-
 /// Reads an object's metadata from the API server.
 pub(crate) async fn metadata(client: &kube::Client, target: &Target) -> Result<ObjectMeta, ApiError> {
     let found: WithMeta = client.request(read(path(target, None), PARTIAL)).await.map_err(error)?;

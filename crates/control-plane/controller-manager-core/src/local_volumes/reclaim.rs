@@ -4,20 +4,14 @@
 //! its directory is removed.
 
 use isopod_api::json;
-use isopod_api::keys::LOCAL_PROVISIONER;
+use isopod_rules::local_volumes::is_built_in;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
 use crate::meta::Meta;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
-use crate::volume_binding::PROVISIONED_BY;
 
 /// Keeps a PV until its storage is deleted.
 pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
-
-/// Whether this provisioner created the volume.
-pub fn is_local(volume: &PersistentVolume) -> bool {
-    volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == LOCAL_PROVISIONER)
-}
 
 fn has_delete_policy(volume: &PersistentVolume) -> bool {
     volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()) == Some("Delete")
@@ -33,26 +27,20 @@ pub fn is_due(volume: &PersistentVolume) -> bool {
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
     // The phase lags behind an administrator who clears `claimRef` to use the data again.
     let unused = if claim.unwrap_or_default().is_empty() { volume.deleting() } else { released };
-    is_local(volume) && has_delete_policy(volume) && unused
+    is_built_in(volume) && has_delete_policy(volume) && unused
 }
 
 /// Whether the PV may disappear before its directory: it was deleted without the finalizer, which cannot be added
 /// any more.
 pub fn is_unprotected(volume: &PersistentVolume) -> bool {
-    is_local(volume) && has_delete_policy(volume) && volume.deleting() && !has_finalizer(volume)
-}
-
-/// The `kubernetes.io/hostname` label of the node that has the directory.
-pub fn hostname(volume: &PersistentVolume) -> Option<&str> {
-    let terms = &volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?.node_selector_terms;
-    terms.first()?.match_expressions.as_ref()?.first()?.values.as_ref()?.first().map(String::as_str)
+    is_built_in(volume) && has_delete_policy(volume) && volume.deleting() && !has_finalizer(volume)
 }
 
 /// Makes the finalizer follow the reclaim policy of a volume that is not [due](is_due).
 pub fn protect(volume: &PersistentVolume) -> Plan {
     let mut plan = Plan::nothing();
     let wanted = has_delete_policy(volume);
-    if is_local(volume) && wanted != has_finalizer(volume) && !(wanted && volume.deleting()) {
+    if is_built_in(volume) && wanted != has_finalizer(volume) && !(wanted && volume.deleting()) {
         plan.push(set_finalizer(volume, wanted));
     }
     plan
@@ -82,6 +70,8 @@ fn set_finalizer(volume: &PersistentVolume, present: bool) -> Action {
 #[cfg(test)]
 mod tests {
     use isopod_api::Value;
+    use isopod_api::keys::LOCAL_PROVISIONER;
+    use isopod_rules::volumes::PROVISIONED_BY;
 
     use super::*;
     use crate::plan::describe;

@@ -4,6 +4,7 @@
 //! it is dropped, so that a former leader reports no state.
 
 pub(crate) mod autoscaling;
+pub(crate) mod backups;
 pub(crate) mod endpoint_slices;
 pub(crate) mod jobs;
 pub(crate) mod nodes;

@@ -1,8 +1,10 @@
 //! Validation of volumes and claims.
 
 use isopod_api::field::{Error, ErrorList, Path};
+use isopod_api::keys::LOCAL_PROVISIONER;
 use isopod_api::{Map, Value, names};
 use isopod_rules::classes::CLASS_ANNOTATION;
+use isopod_rules::volumes::PROVISIONED_BY;
 
 use super::csi::volume_source;
 use super::warnings::MOUNT_OPTIONS;
@@ -195,7 +197,15 @@ pub(super) fn volume_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorL
         // `controllerExpandSecretRef` may be added later.
         let late = !before.field("csi.controllerExpandSecretRef").is_set();
         let fixed = if late { &["controllerExpandSecretRef"][..] } else { &[] };
+        // Unlike upstream: a volume of the built-in provisioner can move to another node.
+        let provisioner = old.field("metadata.annotations").entry(PROVISIONED_BY);
+        let is_movable = provisioner.str() == LOCAL_PROVISIONER
+            && before.field("local").is_set()
+            && spec.field("local").is_set();
         let differs = |(kind, _): &(&str, _)| match *kind {
+            "local" if is_movable => {
+                without(&spec.field("local"), &["path"]) != without(&before.field("local"), &["path"])
+            }
             "csi" => without(&spec.field("csi"), fixed) != without(&before.field("csi"), fixed),
             kind => spec.field(kind).value() != before.field(kind).value(),
         };
@@ -208,7 +218,7 @@ pub(super) fn volume_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorL
             new.field("volumeMode").invalid_as(spec.field("volumeMode").value().clone(), IMMUTABLE);
         }
         let (affinity, stored) = (spec.field("nodeAffinity").value(), before.field("nodeAffinity").value());
-        if !stored.is_null() && with_ga_labels(stored, affinity) != *affinity {
+        if !is_movable && !stored.is_null() && with_ga_labels(stored, affinity) != *affinity {
             let detail = format!("{IMMUTABLE}, except for updating from beta label to GA");
             new.field("nodeAffinity").invalid_as(affinity.clone(), detail);
         }
@@ -402,6 +412,23 @@ mod tests {
                 "spec.local: Forbidden: may not specify more than 1 volume type",
             ]
         );
+    }
+
+    #[test]
+    fn only_a_volume_of_the_built_in_provisioner_can_change_its_node_and_path() {
+        let on = |node: &str, provisioner: &str| {
+            let expression = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+            json!({"metadata": {"annotations": {PROVISIONED_BY: provisioner}},
+                "spec": {"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"],
+                    "persistentVolumeReclaimPolicy": "Delete", "local": {"path": format!("/{node}")},
+                    "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [expression]}]}}}})
+        };
+        let errors = |new: &Value, was| texts(&volume_update(new, &on("a", was), &CONTEXT));
+        let mut moved = on("b", LOCAL_PROVISIONER);
+        assert_eq!(errors(&moved, LOCAL_PROVISIONER), [""; 0]);
+        assert_eq!(errors(&moved, "example.com/other").len(), 2);
+        moved["spec"]["local"]["fsType"] = "xfs".into();
+        assert_eq!(errors(&moved, LOCAL_PROVISIONER).len(), 1);
     }
 
     #[test]

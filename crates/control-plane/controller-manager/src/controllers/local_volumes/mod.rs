@@ -1,4 +1,11 @@
-//! Runs the built-in local volume provisioner. Kubelets create and remove the directories.
+//! Runs the built-in local volume provisioner. Kubelets create, copy and remove the directories.
+//!
+//! [`clones`], [`moves`] and [`snapshots`] have queues of their own, since a copy may take hours.
+
+mod clones;
+mod moves;
+mod snapshots;
+mod transfer;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,15 +13,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use isopod_api::local_directory::is_reported;
-use isopod_api::well_known::FAKE_NODE;
 use isopod_backoff::Backoff;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::local_volumes::{
-    class, decline, ensure_class, is_asked, provision, reclaim, record_directory,
+    DataSource, class, creates_volume, decline, ensure_class, is_asked, provision, reclaim, record_directory,
 };
 use isopod_controller_manager_core::meta::{Meta, reference};
 use isopod_controller_manager_core::plan::{Event, Plan, Resource, Target};
+use isopod_local_volume::{Client, Move};
 use isopod_rules::classes::class_of;
+use isopod_rules::local_volumes::{is_built_in, is_on};
+use isopod_rules::node::is_fake;
 use isopod_rules::volumes::SELECTED_NODE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -23,7 +32,10 @@ use parking_lot::Mutex;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, SyncResult, Unobserved};
+use crate::metrics::backups;
 use crate::request;
+
+const ACCOUNT: &str = "local-volume-provisioner";
 
 /// The last known state of PVs that [may disappear](reclaim::is_unprotected) before their directories are removed.
 type UnprotectedVolumes = Arc<Mutex<HashMap<ObjectKey, Arc<PersistentVolume>>>>;
@@ -37,7 +49,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let volumes = context.informers.get::<PersistentVolume>();
     let classes = context.informers.get::<StorageClass>();
     let nodes = context.informers.get::<Node>();
-    let mut control = ControlLoop::new(context, "local_volumes", "local-volume-provisioner");
+    let mut control = ControlLoop::new(context, "local_volumes", ACCOUNT);
     control.needs(&classes);
     control.needs(&nodes);
     control.on(&claims, |queue, change| {
@@ -49,7 +61,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let (last_known, waiting) = (unprotected.clone(), claims.store());
     control.on(&volumes, move |queue, change| {
         let volume = change.object();
-        if reclaim::is_local(volume) {
+        if is_built_in(volume) {
             remember(&last_known, change);
             queue.add(change.key());
         }
@@ -61,9 +73,12 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         }
     });
     let known = classes.clone();
+    let (copies, cloning) = clones::register(context);
+    let others = futures::future::join_all([cloning, moves::register(context), snapshots::register(context)]);
+    let sampler = backups::sampler(volumes.store());
     let (claims, volumes) = (claims.store(), volumes.store());
     let (classes, nodes) = (classes.store(), nodes.store());
-    let first = Executor::new(context.client("local-volume-provisioner"), "local-volume-provisioner");
+    let first = Executor::new(context.client(ACCOUNT), ACCOUNT);
     let running = control.run_async(move |key, executor| {
         if !key.namespace().is_empty() {
             let claim = claims.get(&key);
@@ -86,16 +101,20 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             }
             let class = class_of(&claim).and_then(|name| classes.get(&ObjectKey::new("", name)));
             let plan = class.map(|class| provision(&claim, &class, node.as_deref(), &volumes.list()));
+            if DataSource::of(&claim).is_some() && plan.as_ref().is_some_and(creates_volume) {
+                copies.add(key);
+                return async { SyncResult::default() }.boxed();
+            }
             return async move { executor.run(plan.unwrap_or_default(), &Unobserved).await }.boxed();
         }
         let (cached, unprotected) = (volumes.get(&key), unprotected.clone());
         let Some(volume) = cached.clone().or_else(|| unprotected.lock().get(&key).cloned()) else {
             return async { SyncResult::default() }.boxed();
         };
-        let is_its_node = |node: &Arc<Node>| {
-            node.labels().get("kubernetes.io/hostname").map(String::as_str) == reclaim::hostname(&volume)
-        };
-        let node = reclaim::is_due(&volume).then(|| nodes.list().into_iter().find(is_its_node));
+        let is_its_node = |node: &Arc<Node>| is_on(&volume, node);
+        // A move has two copies, and removes one of them first.
+        let is_due = reclaim::is_due(&volume) && Move::active(&volume).is_none();
+        let node = is_due.then(|| nodes.list().into_iter().find(is_its_node));
         async move {
             let finished = match node {
                 Some(node) => delete(&volume, node.as_deref(), &executor).await,
@@ -117,6 +136,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             () = shutdown.cancelled() => return,
             () = known.wait_synced() => {}
         }
+        let _sampler = sampler;
         let name = class().metadata.name.unwrap_or_default();
         let create_class = async {
             let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -125,7 +145,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         };
-        tokio::join!(shutdown.run_until_cancelled(create_class), running);
+        tokio::join!(shutdown.run_until_cancelled(create_class), running, others);
     }))
 }
 
@@ -162,19 +182,20 @@ async fn delete(cached: &PersistentVolume, node: Option<&Node>, executor: &Execu
         Err(error) if !error.is_not_found() => return SyncResult::failed(error),
         _ => return SyncResult::default(),
     };
-    if let Some(node) = node.filter(|node| !node.annotations().contains_key(FAKE_NODE)) {
-        let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{}", node.name(), cached.name());
-        if let Err(error) = request::delete_path(executor.client(), path).await {
-            let text = format!(
-                "failed to remove the directory of {} on node {}: {error}",
-                cached.name(),
-                node.name()
-            );
-            let mut plan = Plan::nothing();
-            plan.note(Event::warning(reference(cached), "VolumeFailedDelete", text.clone()));
-            executor.run(plan, &Unobserved).await;
-            return SyncResult::failed(text);
-        }
+    if let Some(node) = node.filter(|node| !is_fake(node))
+        && let Err(error) = Client::new(executor.client(), node.name()).remove(cached.name()).await
+    {
+        let text = format!("failed to remove the directory of {} on {error}", cached.name());
+        return warn(executor, Event::warning(reference(cached), "VolumeFailedDelete", text)).await;
     }
     executor.run(live.as_ref().map(reclaim::finish).unwrap_or_default(), &Unobserved).await
+}
+
+/// Records the event, and fails with its message.
+async fn warn(executor: &Executor, event: Event) -> SyncResult {
+    let failed = SyncResult::failed(&event.message);
+    let mut plan = Plan::nothing();
+    plan.note(event);
+    executor.run(plan, &Unobserved).await;
+    failed
 }

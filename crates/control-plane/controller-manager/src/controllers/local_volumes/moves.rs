@@ -1,0 +1,412 @@
+//! Moves volumes to another node, as `isopod volume move` asks in an annotation.
+//!
+//! Invariants:
+//! - Each [`Phase`] is recorded before its work begins, so the next controller manager ends or undoes the move.
+//! - While two nodes have a whole copy, pods can get at most one of them: the one that the node affinity names.
+//! - A copy is removed only after the other node has confirmed that it has one. The record alone does not suffice,
+//!   since a restored snapshot brings back old records.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::try_join;
+use isopod_api::json;
+use isopod_backoff::Exponential;
+use isopod_client::api_error::{has_code, is_conflict};
+use isopod_client::{Change, Clock, ObjectKey, Store};
+use isopod_controller_manager_core::meta::{Meta, reference};
+use isopod_controller_manager_core::plan::{Event, Plan};
+use isopod_local_volume::messages::{StateOptions, Writers};
+use isopod_local_volume::moves::{Phase, capacity_bytes, is_fenced, set_fence};
+use isopod_local_volume::{Client, Move};
+use isopod_rules::local_volumes::{VolumeRoot, is_built_in, is_on};
+use isopod_rules::pod::is_terminal;
+use isopod_rules::volumes::claim_name;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use kube::Api;
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
+
+use super::ACCOUNT;
+use super::transfer::{Directory, Failure, Transfer, while_ready};
+use crate::context::Context;
+use crate::control_loop::{ControlLoop, Running};
+use crate::executor::{Executor, SyncResult, Unobserved};
+
+const RETRY: Exponential = Exponential::new(Duration::from_millis(250), Duration::from_secs(10));
+/// Passes while the pods run. Each shortens the last one, unless the same files keep changing.
+const LIVE_PASSES_MAX: usize = 4;
+/// After a pass as short as this, another gains nothing.
+const SHORT_PASS: Duration = Duration::from_millis(500);
+const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
+const POD_POLL: Duration = Duration::from_millis(20);
+/// How long a pod may outlast its grace period.
+const STOP_MARGIN_SECONDS: u64 = 60;
+
+pub(super) fn register(context: &Context) -> Running {
+    let mut control = ControlLoop::new(context, "local_volume_moves", ACCOUNT);
+    // Two moves may name the same volume.
+    control.workers(1);
+    control.retry(RETRY);
+    let nodes = context.informers.get::<Node>();
+    control.needs(&nodes);
+    control.on(&context.informers.get::<PersistentVolume>(), |queue, change| {
+        let (volume, is_added) = (change.object(), matches!(change, Change::Added(_)));
+        let is_new = |found: Move| found.phase == Phase::Requested || is_added;
+        if Move::active(volume).is_some_and(is_new) || is_added && is_fenced(volume) {
+            queue.add(change.key());
+        }
+        // Whoever removes the record leaves fences behind.
+        let ended = match change {
+            Change::Updated { old, new } if Move::of(new).is_none() => Move::active(old),
+            Change::Deleted(old) => Move::active(old),
+            _ => None,
+        };
+        for name in
+            ended.iter().flat_map(|found| found.with.iter().map(String::as_str).chain([volume.name()]))
+        {
+            queue.add(ObjectKey::new("", name));
+        }
+    });
+    let (nodes, clock) = (nodes.store(), context.clock.clone());
+    control.run_async(move |key, executor| {
+        let (nodes, clock) = (nodes.clone(), clock.clone());
+        async move {
+            let volumes = Api::all(executor.client().clone());
+            let mover = Mover { name: key.name(), executor: &executor, volumes, nodes, clock };
+            mover.run().await.map_or_else(SyncResult::failed, |()| SyncResult::default())
+        }
+        .boxed()
+    })
+}
+
+struct Mover<'a> {
+    /// The volume that has the record.
+    name: &'a str,
+    executor: &'a Executor,
+    volumes: Api<PersistentVolume>,
+    nodes: Store<Node>,
+    clock: Arc<dyn Clock>,
+}
+
+/// A transfer, and the hashes of the files on both sides.
+struct Verified {
+    transfer: Transfer,
+    hashes: (Bytes, Bytes),
+}
+
+impl Verified {
+    /// Whether both sides are equal.
+    async fn compare(&mut self) -> Result<bool, Failure> {
+        let Transfer { from, to, .. } = &self.transfer;
+        let (old, new) = std::mem::take(&mut self.hashes);
+        let (old, new) = try_join(from.node.digest(&from.name, old), to.node.digest(&to.name, new)).await?;
+        self.hashes = (old.1, new.1);
+        Ok(old.0 == new.0)
+    }
+}
+
+impl Mover<'_> {
+    async fn run(&self) -> Result<(), Failure> {
+        loop {
+            let Some(volume) = self.volumes.get_opt(self.name).await? else { return Ok(()) };
+            let Some(found) = Move::active(&volume) else { return self.lift_stray_fence(&volume).await };
+            let nodes = [found.from.as_str(), found.to.as_str()];
+            match found.phase {
+                Phase::Requested => {
+                    let refusal = while_ready(&self.nodes, &nodes, self.check(&found)).await.err();
+                    let next = if refusal.is_some() { Phase::Failed } else { Phase::Copying };
+                    self.advance(&[Phase::Requested], next, |record, _| {
+                        record.error = refusal.as_ref().map(Failure::to_string);
+                    })
+                    .await?;
+                }
+                Phase::Copying => {
+                    if let Err(failure) = while_ready(&self.nodes, &nodes, self.copy_and_switch(&found)).await
+                    {
+                        self.give_up(&failure.0).await?;
+                    }
+                }
+                // What the last pass has to send is no longer known, and the pods should not wait for all of it.
+                Phase::Switching => self.give_up("the controller manager was restarted").await?,
+                Phase::Switched | Phase::Undoing => self.end(&volume, &found).await?,
+                Phase::Done | Phase::Failed => return Ok(()),
+            }
+        }
+    }
+
+    async fn lift_stray_fence(&self, volume: &PersistentVolume) -> Result<(), Failure> {
+        if is_fenced(volume) {
+            let all = self.volumes.list(&ListParams::default()).await?;
+            if !all
+                .iter()
+                .filter_map(Move::active)
+                .any(|found| found.with.iter().any(|name| name == self.name))
+            {
+                self.edit(self.name, &|volume| set_fence(volume, false)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn names<'a>(&'a self, found: &'a Move) -> impl Iterator<Item = &'a str> {
+        std::iter::once(self.name).chain(found.with.iter().map(String::as_str))
+    }
+
+    fn node(&self, name: &str) -> Client {
+        Client::new(self.executor.client(), name)
+    }
+
+    fn root(&self, node: &str) -> Result<VolumeRoot, Failure> {
+        let root = self.nodes.find("", node).and_then(|node| VolumeRoot::of(&node));
+        root.ok_or_else(|| Failure(format!("node {node} keeps no volumes")))
+    }
+
+    async fn check(&self, found: &Move) -> Result<(), Failure> {
+        self.root(&found.to)?;
+        for name in self.names(found) {
+            let volume = self.volumes.get(name).await?;
+            let is_there = self.nodes.find("", &found.from).is_some_and(|node| is_on(&volume, &node));
+            let why = if !is_built_in(&volume) || !is_there || !self.node(&found.from).has(name).await? {
+                format!("node {} does not have volume {name}", found.from)
+            } else if self.node(&found.to).has(name).await? {
+                format!("node {} already has a directory for volume {name}", found.to)
+            } else if name != self.name
+                && Move::active(&volume).is_some_and(|own| own.phase != Phase::Requested)
+            {
+                format!("another move of volume {name} is not over")
+            } else {
+                continue;
+            };
+            return Err(Failure(why));
+        }
+        Ok(())
+    }
+
+    async fn copy_and_switch(&self, found: &Move) -> Result<(), Failure> {
+        let (sent_bytes, mut copies) = (Arc::new(AtomicU64::new(0)), Vec::new());
+        for name in self.names(found) {
+            let [from, to] = [&found.from, &found.to]
+                .map(|node| Directory { node: self.node(node), name: name.to_owned() });
+            let transfer =
+                Transfer::new(from, to, capacity_bytes(&self.volumes.get(name).await?), sent_bytes.clone());
+            copies.push(Verified { transfer, hashes: Default::default() });
+        }
+        tokio::select! {
+            copied = copy_live(&mut copies, &sent_bytes) => copied?,
+            failure = self.report(&sent_bytes) => return Err(failure),
+        }
+        let now = self.clock.now();
+        self.advance(&[Phase::Copying], Phase::Switching, |record, volume| {
+            record.stopped = Some(now);
+            set_fence(volume, true);
+        })
+        .await?;
+        for name in &found.with {
+            self.edit(name, &|volume| set_fence(volume, true)).await?;
+        }
+        let pods = self.delete_pods(found).await?;
+        self.await_end(&pods).await?;
+        for copy in &mut copies {
+            let writers = Writers::Ending { seconds_max: STOP_MARGIN_SECONDS };
+            if !copy.transfer.pass(writers, true).await? || !copy.compare().await? {
+                return Err(Failure(format!(
+                    "the copy of volume {} differs from it",
+                    copy.transfer.from.name
+                )));
+            }
+        }
+        let (root, copied_bytes) = (self.root(&found.to)?, sent_bytes.load(Ordering::Relaxed));
+        self.advance(&[Phase::Switching], Phase::Switched, |record, volume| {
+            record.copied_bytes = copied_bytes;
+            root.assign(volume);
+        })
+        .await
+    }
+
+    /// Records the progress until that fails.
+    async fn report(&self, sent_bytes: &AtomicU64) -> Failure {
+        loop {
+            tokio::time::sleep(PROGRESS_PERIOD).await;
+            let bytes = sent_bytes.load(Ordering::Relaxed);
+            let recorded =
+                self.advance(&[Phase::Copying], Phase::Copying, |record, _| record.copied_bytes = bytes);
+            if let Err(failure) = recorded.await {
+                return failure;
+            }
+        }
+    }
+
+    /// Fails if the switch was recorded after all, and the move then goes on from there.
+    async fn give_up(&self, why: &str) -> Result<(), Failure> {
+        self.advance(&[Phase::Copying, Phase::Switching], Phase::Undoing, |record, volume| {
+            record.error = Some(why.to_owned());
+            set_fence(volume, false);
+        })
+        .await
+    }
+
+    /// Gives the volumes back to their pods, and removes the copies that are not in use.
+    async fn end(&self, volume: &PersistentVolume, found: &Move) -> Result<(), Failure> {
+        let is_switched = found.phase == Phase::Switched;
+        let (kept, other) = if is_switched { (&found.to, &found.from) } else { (&found.from, &found.to) };
+        let root = if is_switched { self.root(kept).ok() } else { None };
+        let was_here =
+            |volume: &PersistentVolume| self.nodes.find("", other).is_none_or(|node| is_on(volume, &node));
+        for name in &found.with {
+            self.edit(name, &|volume| match root.as_ref().filter(|_| was_here(volume)) {
+                Some(root) => root.assign(volume),
+                None => set_fence(volume, false),
+            })
+            .await?;
+        }
+        if is_switched {
+            // The scheduler may have placed one before it saw the fence.
+            self.delete_pods(found).await?;
+        }
+        if let [Some(_), Some(other_node)] = [kept, other].map(|node| self.nodes.find("", node)) {
+            let remove = async {
+                for name in self.names(found) {
+                    let is_used =
+                        self.volumes.get_opt(name).await?.is_some_and(|now| is_on(&now, &other_node));
+                    // If a pod has had the new copy, this record is from before a restore, and that copy is the newer.
+                    let is_newer = !is_switched
+                        && self.node(other).state(name, &StateOptions::default()).await?.was_mounted;
+                    if !is_used && !is_newer && self.node(kept).has(name).await? {
+                        self.node(other).remove(name).await?;
+                    }
+                }
+                Ok(())
+            };
+            while_ready(&self.nodes, &[kept, other], remove).await?;
+        }
+        self.advance(&[found.phase], if is_switched { Phase::Done } else { Phase::Failed }, |_, _| {})
+            .await?;
+        let mut plan = Plan::nothing();
+        plan.note(match &found.error {
+            None => {
+                Event::normal(reference(volume), "VolumeMoved", format!("Moved from node {other} to {kept}"))
+            }
+            Some(why) => Event::warning(reference(volume), "VolumeMoveFailed", why),
+        });
+        self.executor.run(plan, &Unobserved).await;
+        Ok(())
+    }
+
+    /// Deletes the pods of the volumes that are on the old node, and returns them.
+    async fn delete_pods(&self, found: &Move) -> Result<Vec<Pod>, Failure> {
+        let mut deleted: Vec<Pod> = Vec::new();
+        for name in self.names(found) {
+            let claim = self.volumes.get_opt(name).await?.and_then(|volume| volume.spec?.claim_ref);
+            let Some((namespace, claim)) = claim.and_then(|claim| claim.namespace.zip(claim.name)) else {
+                continue;
+            };
+            let pods = Api::<Pod>::namespaced(self.executor.client().clone(), &namespace);
+            for pod in
+                pods.list(&ListParams::default().fields(&format!("spec.nodeName={}", found.from))).await?
+            {
+                let spec = pod.spec.as_ref();
+                let mut volumes = spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten());
+                let uses = volumes.any(|volume| claim_name(pod.name(), volume).as_ref() == Some(&claim));
+                if !uses || is_terminal(&pod) || deleted.iter().any(|other| other.uid() == pod.uid()) {
+                    continue;
+                }
+                let preconditions =
+                    Some(Preconditions { uid: pod.metadata.uid.clone(), resource_version: None });
+                match pods
+                    .delete(pod.name(), &DeleteParams { preconditions, ..DeleteParams::default() })
+                    .await
+                {
+                    Err(error) if !has_code(&error, 404) && !is_conflict(&error) => return Err(error.into()),
+                    _ => deleted.push(pod),
+                }
+            }
+        }
+        Ok(deleted)
+    }
+
+    /// Waits until none of the pods can start a container. One that has not mounted the volume yet may be about to.
+    async fn await_end(&self, pods: &[Pod]) -> Result<(), Failure> {
+        let begun = Instant::now();
+        for pod in pods {
+            let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(0);
+            let api = Api::<Pod>::namespaced(self.executor.client().clone(), pod.namespace());
+            while api
+                .get_opt(pod.name())
+                .await?
+                .is_some_and(|now| now.uid() == pod.uid() && !is_terminal(&now))
+            {
+                if begun.elapsed().as_secs() > grace.unsigned_abs().saturating_add(STOP_MARGIN_SECONDS) {
+                    return Err(Failure(format!("pod {} does not stop", pod.name())));
+                }
+                tokio::time::sleep(POD_POLL.max(begun.elapsed() / 50)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes the record and its volume in one write. Fails unless the move is in one of the phases `from`.
+    async fn advance(
+        &self,
+        from: &[Phase],
+        to: Phase,
+        change: impl Fn(&mut Move, &mut PersistentVolume) + Sync,
+    ) -> Result<(), Failure> {
+        let advance = |volume: &mut PersistentVolume| {
+            if let Some(mut record) = Move::of(volume).filter(|record| from.contains(&record.phase)) {
+                record.phase = to;
+                change(&mut record, volume);
+                record.record(volume);
+            }
+        };
+        match self.edit(self.name, &advance).await?.as_ref().and_then(Move::of) {
+            Some(record) if record.phase == to => Ok(()),
+            _ => Err(Failure("the move's annotation was changed".to_owned())),
+        }
+    }
+
+    /// Changes the annotations, the path or the node affinity of a volume, unless it is gone. Returns the result.
+    async fn edit(
+        &self,
+        name: &str,
+        change: &(dyn Fn(&mut PersistentVolume) + Sync),
+    ) -> Result<Option<PersistentVolume>, Failure> {
+        loop {
+            let Some(old) = self.volumes.get_opt(name).await? else { return Ok(None) };
+            let mut new = old.clone();
+            change(&mut new);
+            if new == old {
+                return Ok(Some(new));
+            }
+            let (metadata, spec) = (new.metadata, new.spec.unwrap_or_default());
+            let patch = Patch::Merge(json!({
+                "metadata": {"resourceVersion": metadata.resource_version, "annotations": metadata.annotations},
+                "spec": {"local": spec.local, "nodeAffinity": spec.node_affinity},
+            }));
+            match self.volumes.patch(name, &PatchParams::default(), &patch).await {
+                Err(error) if is_conflict(&error) => {}
+                patched => return Ok(Some(patched?)),
+            }
+        }
+    }
+}
+
+/// Copies and hashes while the pods run, so that little of either is left for when they do not.
+async fn copy_live(copies: &mut [Verified], sent_bytes: &AtomicU64) -> Result<(), Failure> {
+    let mut last_bytes = u64::MAX;
+    for _ in 0..LIVE_PASSES_MAX {
+        let (begun, before) = (Instant::now(), sent_bytes.load(Ordering::Relaxed));
+        for copy in &mut *copies {
+            copy.transfer.pass(Writers::Running, false).await?;
+            copy.compare().await?;
+        }
+        let bytes = sent_bytes.load(Ordering::Relaxed) - before;
+        if begun.elapsed() < SHORT_PASS || bytes > last_bytes / 2 {
+            break;
+        }
+        last_bytes = bytes;
+    }
+    Ok(())
+}
