@@ -25,6 +25,24 @@ fn files(directory: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
+/// Where the constants of `api/keys.js` are declared. As a build dependency, their crate would be compiled twice.
+const KEYS: &str = "../../protocols/api/src/keys/mod.rs";
+
+/// Replaces each `{{NAME}}` by the value of that constant.
+fn with_keys(template: &str) -> Result<String, Box<dyn Error>> {
+    println!("cargo::rerun-if-changed={KEYS}");
+    let (declarations, mut pieces) = (fs::read_to_string(KEYS)?, template.split("{{"));
+    let mut text = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let (name, rest) = piece.split_once("}}").ok_or("a placeholder is not closed")?;
+        let value = declarations
+            .split_once(&format!(" {name}: &str = \""))
+            .and_then(|(_, rest)| rest.split('"').next());
+        write!(text, "{}{rest}", value.ok_or_else(|| format!("{KEYS} does not declare {name}"))?)?;
+    }
+    Ok(text)
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=files");
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("files");
@@ -33,7 +51,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     files(&root, &mut found)?;
     let mut table = String::from("&[\n");
     for (number, path) in found.iter().enumerate() {
-        let content = fs::read(path)?;
+        let content = match path.ends_with("api/keys.js") {
+            true => with_keys(&fs::read_to_string(path)?)?.into_bytes(),
+            false => fs::read(path)?,
+        };
         let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
         encoder.write_all(&content)?;
         let packed = out.join(format!("{number}.gz"));

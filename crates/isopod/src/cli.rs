@@ -59,6 +59,10 @@ pub(crate) enum Command {
     User(isopod_admin::user::UserArgs),
     /// Save, list, restore and schedule cluster snapshots
     Snapshot(isopod_backup::command::SnapshotArgs),
+    /// Back up and restore the cluster with its local volumes, in a restic repository
+    Backup(isopod_volumes::backup::BackupArgs),
+    /// List local volumes, and move them to other nodes
+    Volume(isopod_volumes::volume::VolumeArgs),
     /// Take over the k3s or kubeadm cluster on this machine
     Import(crate::import::ImportArgs),
     /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails

@@ -292,6 +292,7 @@ impl ControlPlane {
         plane.spawn(shared_tokens.run(&plane.informers, plane.admin_client(), shutdown.clone()));
         let owner_graph = plane.run_controllers(config, shutdown)?;
         plane.run_addons(config, shutdown);
+        plane.run_backups(config, shutdown);
         plane.offer_metrics(config, owner_graph, shutdown).await?;
         plane.run_fake_nodes(config, shutdown);
         let (member, admin) = (served.member.as_ref(), plane.admin_client());
@@ -336,6 +337,17 @@ impl ControlPlane {
             isopod_addons::Config { data_dir: config.data_dir.clone(), node_name: config.node_name.clone() };
         let client = self.api.in_process(UserInfo::authenticated("isopod:addons", &[GROUP_MASTERS]));
         self.spawn(isopod_addons::run(addons, client, shutdown.clone()));
+    }
+
+    /// Finishes the restore of a backup, and follows the backup schedule.
+    fn run_backups(&mut self, config: &Config, shutdown: &CancellationToken) {
+        use isopod_volumes::backup::{first_start, schedule};
+        let restore =
+            first_start::run(self.admin_client(), config.node_name.clone(), config.data_dir.clone());
+        let (schedule, shutdown) = (schedule::run(config.data_dir.clone()), shutdown.clone());
+        self.spawn(async move {
+            shutdown.run_until_cancelled(async { tokio::join!(restore, schedule) }).await;
+        });
     }
 
     /// A client with the identity of a node's kubelet.

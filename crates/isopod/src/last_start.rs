@@ -208,7 +208,7 @@ mod tests {
             cluster_domain: "example.org".into(),
         };
         let origin = Origin { node: "old".into(), settings, flags: vec!["--api-vip=192.0.2.9".into()] };
-        let output = adopt(directory.path(), &origin)?.join("\n");
+        let output = adopt(directory.path(), &origin, false)?.join("\n");
         assert!(
             output.contains("takes the name old") && output.ends_with(": --api-vip=192.0.2.9"),
             "{output}"

@@ -40,6 +40,7 @@ use components::upstream::{self, TranslatedArguments};
 use isopod_cli::output;
 use isopod_daemon::{container, handover, restart};
 use isopod_installation::default_file::DefaultFile;
+use isopod_volumes::backup::Partial;
 use nix::sys::prctl::set_thp_disable;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -167,6 +168,8 @@ async fn run(command: Command) -> Result<()> {
         Command::Member(args) => isopod_admin::member::run(args).await,
         Command::User(args) => isopod_admin::user::run(args).await,
         Command::Snapshot(args) => isopod_backup::command::run(args).await,
+        Command::Backup(args) => isopod_volumes::backup::run(args).await,
+        Command::Volume(args) => isopod_volumes::volume::run(args).await,
         Command::Upgrade(args) => isopod_upgrade::run(args).await,
         Command::Etcd(flags) => components::etcd::run(flags).await,
         Command::Etcdutl(flags) => components::etcdutl::run(flags),
@@ -231,6 +234,9 @@ fn main() -> ExitCode {
         // Containers get the machine's transparent huge page setting, not the parent's.
         let _ = set_thp_disable(false);
         return isopod_runtime::shim::main(&directory);
+    }
+    if arguments.get(1).is_some_and(|a| a == isopod_kubelet::THAW_SUBCOMMAND) {
+        return isopod_kubelet::thaw_main(&arguments[2..]);
     }
     if arguments.get(1).is_some_and(|a| a == isopod_rootless::HELPER_SUBCOMMAND) {
         return isopod_rootless::helper_main(&arguments[2..]);
@@ -300,7 +306,7 @@ fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("isopod: {}", translated.locations.annotate(output::format_error(&error)));
-            ExitCode::FAILURE
+            if error.is::<Partial>() { Partial::EXIT_CODE.into() } else { ExitCode::FAILURE }
         }
     }
 }

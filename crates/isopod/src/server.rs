@@ -68,6 +68,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     data_dir::prepare(&config.data_dir)?;
     let _lock = data_dir::lock(&config.data_dir)?;
     isopod_snapshot::refuse_unfinished(&config.data_dir)?;
+    isopod_volumes::backup::first_start::refuse_unfinished(&config.data_dir)?;
     rejoin::set_server_aside(&config.data_dir)?;
     process::write_pid_file(&config.data_dir)?;
     let shutdown = CancellationToken::new();

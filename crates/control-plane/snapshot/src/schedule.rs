@@ -71,8 +71,16 @@ impl Schedule {
     /// # Errors
     /// The error names the invalid flag.
     pub fn check(&self) -> Result<(), Error> {
-        parse(&self.every)?;
-        if self.keep == 0 {
+        Self::check_flags(&self.every, self.keep)
+    }
+
+    /// Validates the values of `--every` and `--keep`.
+    ///
+    /// # Errors
+    /// The error names the invalid flag.
+    pub fn check_flags(every: &str, keep: usize) -> Result<(), Error> {
+        parse(every)?;
+        if keep == 0 {
             return refused("--keep: must be at least 1");
         }
         Ok(())
@@ -84,22 +92,30 @@ impl Schedule {
     /// An interval counts from the last snapshot, across restarts, and starts with a snapshot. A cron time that was
     /// missed while the server was down is caught up once.
     pub(crate) fn next(&self, last: &ScheduleStatus, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        last.next(&self.every, since, now)
+    }
+}
+
+impl ScheduleStatus {
+    /// When the next run of a schedule with these results is due, by the rules of snapshots.
+    #[must_use]
+    pub fn next(&self, every: &str, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // The clock may have been set back.
         let past = |time: Option<Timestamp>| time.filter(|time| *time <= now);
-        let regular = match parse(&self.every).ok()? {
+        let regular = match parse(every).ok()? {
             Recurrence::Interval(interval) => {
-                past(last.taken).map_or(Some(since), |taken| taken.checked_add(interval).ok())
+                past(self.taken).map_or(Some(since), |taken| taken.checked_add(interval).ok())
             }
-            Recurrence::Cron(cron) => cron.next(past(last.tried).unwrap_or(since), &TimeZone::UTC),
+            Recurrence::Cron(cron) => cron.next(past(self.tried).unwrap_or(since), &TimeZone::UTC),
         };
-        let again = match (&last.error, past(last.tried)) {
+        let again = match (&self.error, past(self.tried)) {
             (Some(_), Some(tried)) => tried.checked_add(RETRY).ok(),
             _ => None,
         };
-        match (regular, again, &last.error) {
+        match (regular, again, &self.error) {
             // It was already due before the failure: wait for the retry delay.
             (Some(regular), Some(again), Some(_))
-                if past(last.tried).is_some_and(|tried| regular <= tried) =>
+                if past(self.tried).is_some_and(|tried| regular <= tried) =>
             {
                 Some(again)
             }

@@ -1,13 +1,14 @@
 //! `isopod snapshot save|list|delete|prune|restore|schedule`.
 
 use crate::location_flags::{LocationFlags, ProtectionFlags};
+use crate::restored;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use futures::future::LocalBoxFuture;
+use isopod_installation::data_dir;
 use isopod_installation::directories::DATA_DIR;
 use isopod_installation::node::hostname;
 use isopod_installation::process::Process;
-use isopod_installation::{data_dir, role};
 use isopod_snapshot::{
     ListedFile, Name, Protection, Report, Request, SUFFIX, Schedule, SnapshotFile, SnapshotLocation, ask,
     check_label, default_directory, finish, prune, read_passphrase, restore,
@@ -314,15 +315,7 @@ async fn put_back(flags: &Restore, data_dir: &Path) -> Result<()> {
     let passphrase = flags.passphrase_file.as_deref().map(read_passphrase).transpose()?;
     let (data, without_keys) = (data_dir.to_owned(), flags.without_keys);
     let restoring = tokio::task::spawn_blocking(move || -> Result<_> {
-        role::refuse_agent(&data)?;
-        if let Some(server) = Process::of(&data) {
-            bail!(
-                "the server of {} is running (pid {}): stop it first with `isopod down`, or terminate that \
-             process to leave its containers running",
-                data.display(),
-                server.pid
-            );
-        }
+        restored::require_stopped(&data)?;
         let snapshot = SnapshotFile::read(path)?;
         data_dir::prepare(&data)?;
         data_dir::require_movable(&data, &["etcd", "pki"])?;
@@ -338,7 +331,7 @@ async fn put_back(flags: &Restore, data_dir: &Path) -> Result<()> {
     });
     let done = restoring.await??;
     println!("restored {} to {}", flags.snapshot, data_dir.display());
-    crate::restored::prepare_start(data_dir, &done)?.iter().for_each(|line| println!("{line}"));
+    restored::prepare_start(data_dir, &done, false)?.iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 #[macro_use]
 extern crate isopod_cli;
 
+mod bucket_url;
 pub mod command;
 mod credentials;
 mod k3s_flags;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use bucket_url::BucketFlags;
 pub use server_flags::SnapshotFlags;
 
 /// Serves the control socket until `shutdown`. The schedule runs only once [`keep_schedule`] is called.

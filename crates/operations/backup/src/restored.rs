@@ -1,13 +1,28 @@
 //! Prepares the next start of a server whose store was restored, and says what is left to do.
 
-use anyhow::Result;
-use isopod_installation::last_start;
+use anyhow::{Result, bail};
 use isopod_installation::node_record::NodeRecord;
+use isopod_installation::process::Process;
+use isopod_installation::{last_start, role};
 use isopod_snapshot::{Origin, RestoreOutcome};
 use std::path::Path;
 
+/// Fails unless the directory is that of a stopped server, or of none yet.
+pub fn require_stopped(data_dir: &Path) -> Result<()> {
+    role::refuse_agent(data_dir)?;
+    if let Some(server) = Process::of(data_dir) {
+        bail!(
+            "the server of {} is running (pid {}): stop it first with `isopod down`, or terminate that process to \
+             leave its containers running",
+            data_dir.display(),
+            server.pid
+        );
+    }
+    Ok(())
+}
+
 /// Makes a plain `isopod up` start the restored cluster, and returns the lines to print.
-pub(super) fn prepare_start(data_dir: &Path, done: &RestoreOutcome) -> Result<Vec<String>> {
+pub fn prepare_start(data_dir: &Path, done: &RestoreOutcome, has_volumes: bool) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     lines.extend(
         done.aside.iter().map(|aside| format!("the previous store was moved to {}", aside.display())),
@@ -28,7 +43,7 @@ pub(super) fn prepare_start(data_dir: &Path, done: &RestoreOutcome) -> Result<Ve
         }
     })?;
     match &done.origin {
-        Some(origin) => lines.extend(adopt(data_dir, origin)?),
+        Some(origin) => lines.extend(adopt(data_dir, origin, has_volumes)?),
         None => NodeRecord::after_restore(data_dir)?,
     }
     if done.clustered {
@@ -43,7 +58,7 @@ pub(super) fn prepare_start(data_dir: &Path, done: &RestoreOutcome) -> Result<Ve
 
 /// Takes over the snapshot's CIDRs and domain. A new machine also takes the server's name, to which its volumes are tied.
 /// Returns the lines to print.
-pub fn adopt(data_dir: &Path, origin: &Origin) -> Result<Vec<String>> {
+pub fn adopt(data_dir: &Path, origin: &Origin, has_volumes: bool) -> Result<Vec<String>> {
     let (own, node) = (NodeRecord::node_name(data_dir)?, &origin.node);
     NodeRecord::adopt(data_dir, own.as_ref().unwrap_or(node), &origin.settings, true)?;
     last_start::adopt_domain(data_dir, &origin.settings.cluster_domain)?;
@@ -51,6 +66,7 @@ pub fn adopt(data_dir: &Path, origin: &Origin) -> Result<Vec<String>> {
     match own {
         Some(own) if own == *node => return Ok(lines),
         Some(own) => lines.push(format!("the snapshot is from server {node}; this one keeps its name {own}")),
+        None if has_volumes => lines.push(format!("this server takes the name {node} from the backup")),
         None => lines.push(format!(
             "this server takes the name {node} from the snapshot; a snapshot has no volumes, so copy them to {}",
             data_dir.join(isopod_kubelet::LOCAL_VOLUME_DIR).display()

@@ -2,11 +2,11 @@
 //! hangs costs only its own part of the report.
 
 use crate::report::{
-    ApiStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report, SnapshotStatus, VirtualIpStatus,
-    VolumeStatus,
+    ApiStatus, BackupStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report, SnapshotStatus,
+    VirtualIpStatus, VolumeStatus,
 };
 use crate::store::StoreStatus;
-use crate::{assess, local, snapshots, virtual_ips, volumes};
+use crate::{assess, backups, local, snapshots, virtual_ips, volumes};
 use anyhow::{Context, Result, anyhow};
 use futures::future::LocalBoxFuture;
 use isopod_cli::output::format_error;
@@ -60,32 +60,38 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
             let ((), network, data) =
                 tokio::join!(cluster, network(data_dir, deadline), data(data_dir, &role, deadline));
             report.network = network;
-            (report.volumes, report.virtual_ips, report.snapshots) = data;
+            (report.volumes, report.virtual_ips, report.snapshots, report.backups) = data;
         }
         assess::assess(&mut report, Timestamp::now());
         Ok(report)
     })
 }
 
-/// The volumes, virtual IPs and snapshots. If the API server does not answer, that is reported as a problem of its own.
+/// The volumes, virtual IPs, snapshots and backups. If the API server does not answer, that is reported as a problem of its own.
 async fn data(
     data_dir: &Path,
     role: &Role,
     deadline: Instant,
-) -> (VolumeStatus, Vec<VirtualIpStatus>, Option<SnapshotStatus>) {
-    let unchecked = |error| VolumeStatus { lost: Vec::new(), error: Some(format_error(&error)) };
+) -> (VolumeStatus, Vec<VirtualIpStatus>, Option<SnapshotStatus>, Option<BackupStatus>) {
+    let unchecked = |error| VolumeStatus { error: Some(format_error(&error)), ..Default::default() };
     if let Role::Agent(joined) = role {
         let own =
             async { volumes::of_own_pods(own_node(data_dir, joined).await?.0.client(), &joined.node).await };
-        return (within(deadline, own).await.unwrap_or_else(unchecked), Vec::new(), None);
+        return (within(deadline, own).await.unwrap_or_else(unchecked), Vec::new(), None, None);
     }
     let Ok(client) = within(deadline, admin::admin_client(data_dir)).await else { return Default::default() };
-    let (volumes, virtual_ips, snapshots) = tokio::join!(
+    let (volumes, virtual_ips, snapshots, backups) = tokio::join!(
         volumes::of_cluster(&client, deadline),
         within(deadline, virtual_ips::gather(&client)),
         within(deadline, snapshots::gather(data_dir, Timestamp::now())),
+        within(deadline, backups::gather(&client, Timestamp::now())),
     );
-    (volumes.unwrap_or_else(unchecked), virtual_ips.unwrap_or_default(), snapshots.ok())
+    (
+        volumes.unwrap_or_else(unchecked),
+        virtual_ips.unwrap_or_default(),
+        snapshots.ok(),
+        backups.unwrap_or_default(),
+    )
 }
 
 async fn within<T, E>(deadline: Instant, request: impl Future<Output = Result<T, E>>) -> Result<T>

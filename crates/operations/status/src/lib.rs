@@ -9,6 +9,7 @@
 extern crate isopod_cli;
 
 mod assess;
+mod backups;
 mod certificates;
 pub mod gather;
 mod local;

@@ -37,6 +37,21 @@ pub struct Report {
     pub(crate) virtual_ips: Vec<VirtualIpStatus>,
     /// `None` without an embedded store.
     pub(crate) snapshots: Option<SnapshotStatus>,
+    /// `None` unless one was attempted.
+    pub(crate) backups: Option<BackupStatus>,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct BackupStatus {
+    /// Of the newest.
+    pub(crate) age_seconds: Option<i64>,
+    /// How many volumes that lacks.
+    pub(crate) missing: usize,
+    /// Of the newest that lacks none.
+    pub(crate) whole_age_seconds: Option<i64>,
+    /// Why the last attempt made none.
+    pub(crate) error: Option<String>,
 }
 
 /// The `local` PersistentVolumes that are bound to claims. On an agent, only those of its own pods.
@@ -44,6 +59,8 @@ pub struct Report {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeStatus {
     pub(crate) lost: Vec<LostVolume>,
+    /// Why its latest backup lacks a volume, by claim.
+    pub(crate) not_backed_up: BTreeMap<String, String>,
     /// Why some could not be checked.
     pub(crate) error: Option<String>,
 }

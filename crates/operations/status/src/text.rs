@@ -40,6 +40,18 @@ pub fn render(report: &Report, verbose: bool) -> String {
             .map_or("no schedule".to_owned(), |seconds| format!("next in {}", age(seconds)));
         lines.add("snapshots", &format!("{newest}, {next}"));
     }
+    if let Some(backups) = &report.backups {
+        let old = |seconds: Option<i64>| {
+            seconds.map_or("none".to_owned(), |seconds| format!("{} old", age(seconds)))
+        };
+        let (newest, whole) = (old(backups.age_seconds), old(backups.whole_age_seconds));
+        let partial = if backups.missing > 0 {
+            format!(" and PARTIAL, newest whole one {whole}")
+        } else {
+            String::new()
+        };
+        lines.add("backups", &format!("newest {newest}{partial}"));
+    }
     if let Some(disk) = &report.disk {
         let gibibytes = disk.available_bytes as f64 / f64::from(1 << 30);
         lines.add("disk", &format!("{gibibytes:.1} GiB free ({}%)", disk.available_percent()));

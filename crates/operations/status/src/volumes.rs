@@ -2,6 +2,7 @@
 
 use crate::report::{LostVolume, VolumeStatus};
 use anyhow::{Context, Result};
+use isopod_api::keys::BACKUP_ERROR;
 use isopod_api::local_directory::DirectoryState;
 use isopod_api::well_known::FAKE_NODE;
 use isopod_cli::output::format_error;
@@ -52,7 +53,14 @@ pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Resu
     for volume in volumes.iter().filter_map(candidate) {
         by_host.entry(volume.node.clone()).or_default().push(volume);
     }
-    let mut status = VolumeStatus::default();
+    let not_backed_up = |volume: &PersistentVolume| {
+        let claim = candidate(volume).map_or_else(|| volume.name_any(), |found| found.claim);
+        Some((claim, volume.annotations().get(BACKUP_ERROR)?.clone()))
+    };
+    let mut status = VolumeStatus {
+        not_backed_up: volumes.iter().filter_map(not_backed_up).collect(),
+        ..Default::default()
+    };
     if by_host.is_empty() {
         return Ok(status);
     }

@@ -14,6 +14,7 @@ const PATHS = {
   ingresses: 'M2.5 10a7.5 7.5 0 1 0 15 0 7.5 7.5 0 1 0-15 0M2.5 10h15M10 2.5c-4 4-4 11 0 15 4-4 4-11 0-15',
   gateways: 'M2 10h5c3 0 3-5 6-5h5M7 10c3 0 3 5 6 5h5M15.5 2.5L18 5l-2.5 2.5M15.5 12.5L18 15l-2.5 2.5',
   configuration: 'M3 6h7M14 6h3M3 14h3M10 14h7M10 6a2 2 0 1 0 4 0 2 2 0 1 0-4 0M6 14a2 2 0 1 0 4 0 2 2 0 1 0-4 0',
+  backups: 'M3 4h14v3H3zM4 7v9h12V7M8 10.5h4',
   storage: 'M4 5a6 2.5 0 1 0 12 0A6 2.5 0 1 0 4 5v10a6 2.5 0 0 0 12 0V5M4 10a6 2.5 0 0 0 12 0',
   custom: 'M3 3h6v6H3zM3 11h6v6H3zM11 11h6v6h-6zM14 3v6M11 6h6',
   namespaces: 'M2.5 4.5h5l2 2h8v9.5h-15z',

@@ -22,6 +22,7 @@ export const MENU = [
   [
     lists('Configuration', 'configuration', 'configmaps', 'secrets', 'serviceaccounts', 'horizontalpodautoscalers.autoscaling', 'poddisruptionbudgets.policy', 'resourcequotas', 'limitranges'),
     lists('Storage', 'storage', 'persistentvolumeclaims', 'persistentvolumes', 'storageclasses.storage.k8s.io', 'volumesnapshots.snapshot.storage.k8s.io'),
+    page('Volumes and backups', 'backups', 'backups'),
     page('Custom resources', 'custom', 'custom'),
   ],
   [

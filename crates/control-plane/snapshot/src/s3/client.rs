@@ -12,6 +12,7 @@ use isopod_pki::tls::{ServerTrust, complete_roots};
 use isopod_pki::x509::Roots;
 use parking_lot::Mutex;
 use std::io::SeekFrom;
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
@@ -19,33 +20,37 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 /// The part size of multipart uploads; smaller files take one request, and a failure repeats one part. S3 allows 10,000
 /// parts of at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
+/// Limit on an object that is read into memory. restic's packs have up to 128 MiB and a blob.
+const OBJECT_BYTES_MAX: usize = 512 << 20;
 /// Read timeout, which includes the time to upload a part.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// How long the keys of a role are used. Its service hands out new ones at least five minutes before they expire.
 const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// A client of one location.
-pub(crate) struct Client<'a> {
-    pub(super) location: &'a Location,
+pub struct Client {
+    pub(super) location: Location,
     pub(super) http: client::Client,
     pub(super) route: Mutex<Route>,
     /// The keys of a role, and when they were fetched.
     temporary: Mutex<Option<(Instant, Credentials)>>,
 }
 
-impl<'a> Client<'a> {
-    pub(crate) fn new(location: &'a Location) -> Result<Self, Failure> {
+impl Client {
+    /// Makes no request.
+    pub fn new(location: &Location) -> Result<Self, Failure> {
         Self::of(location).map_err(failed("create the S3 client"))
     }
 
-    fn of(location: &'a Location) -> Result<Self, Error> {
+    fn of(location: &Location) -> Result<Self, Error> {
         let roots = match &location.endpoint_ca {
             Some(bundle) => complete_roots(&bundle.pem())
                 .map_err(|_| Error::Flag("--s3-endpoint-ca contains no valid certificate"))?,
             None => Roots::system(),
         };
         let http = client::Client::new(settings(roots));
-        Ok(Client { location, http, route: Mutex::new(Route::new(location)?), temporary: Mutex::default() })
+        let route = Mutex::new(Route::new(location)?);
+        Ok(Client { location: location.clone(), http, route, temporary: Mutex::default() })
     }
 
     /// The keys that sign the next request.
@@ -67,16 +72,22 @@ impl<'a> Client<'a> {
 
     /// Lists the objects directly in the folder.
     pub(crate) async fn list(&self) -> Result<Vec<ListedFile>, Failure> {
-        self.pages().await.map_err(failed("list the bucket"))
+        self.pages("", false).await.map_err(failed("list the bucket"))
     }
 
-    async fn pages(&self) -> Result<Vec<ListedFile>, Error> {
-        let prefix = self.location.key("");
+    /// Lists the objects at any depth below a subfolder, by their paths in it.
+    pub async fn list_below(&self, folder: &str) -> Result<Vec<ListedFile>, Error> {
+        self.pages(&format!("{folder}/"), true).await
+    }
+
+    async fn pages(&self, folder: &str, is_recursive: bool) -> Result<Vec<ListedFile>, Error> {
+        let prefix = self.location.key(folder);
         let mut found = Vec::new();
         // The parameter that names the next page.
         let mut next: Option<(&str, String)> = None;
         loop {
-            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str()), ("delimiter", "/")];
+            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str())];
+            query.extend((!is_recursive).then_some(("delimiter", "/")));
             query.extend(next.as_ref().map(|(name, value)| (*name, value.as_str())));
             let (_, page) = self.exchange(&Call::new(Method::GET, "", &query)).await?;
             let is_encoded = xml::value(&page, "EncodingType").is_some_and(|encoding| encoding == "url");
@@ -84,8 +95,9 @@ impl<'a> Client<'a> {
             for object in xml::elements(&page, "Contents") {
                 let value = |name| xml::value(object, name).unwrap_or_default();
                 let key = xml::key(is_encoded, object, "Key").unwrap_or_default();
-                if let Some(file) =
-                    key.strip_prefix(&prefix).filter(|file| !file.is_empty() && !file.contains('/'))
+                if let Some(file) = key
+                    .strip_prefix(&prefix)
+                    .filter(|file| !file.is_empty() && (is_recursive || !file.contains('/')))
                 {
                     let time = value("LastModified").parse().unwrap_or_default();
                     let bytes = value("Size").parse().unwrap_or_default();
@@ -224,8 +236,42 @@ impl<'a> Client<'a> {
         to.flush().await.map_err(unwritten)
     }
 
+    /// Reads an object that fits in memory, or as much of a range as it has. `None` if it is missing.
+    pub async fn read(&self, file: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Error> {
+        let (key, mut retries) = (self.location.key(file), Retries::default());
+        let (from, until) = range.map_or((0, None), |range| (range.start, Some(range.end)));
+        loop {
+            let attempt = async {
+                let mut answer =
+                    self.send(&Call { from, until, ..Call::new(Method::GET, &key, &[]) }).await?;
+                // A server may ignore the range.
+                let start = if answer.status == StatusCode::PARTIAL_CONTENT { 0 } else { from as usize };
+                let bytes = answer.bytes(OBJECT_BYTES_MAX).await?;
+                let end = until.map_or(bytes.len(), |until| bytes.len().min(start + (until - from) as usize));
+                Ok(bytes.slice(start.min(end)..end))
+            };
+            match attempt.await {
+                Ok(bytes) => return Ok(Some(bytes)),
+                Err(Error::Answered { status: StatusCode::NOT_FOUND, code, .. })
+                    if code != "NoSuchBucket" =>
+                {
+                    return Ok(None);
+                }
+                Err(Error::Answered { status: StatusCode::RANGE_NOT_SATISFIABLE, .. }) => {
+                    return Ok(Some(Bytes::new()));
+                }
+                Err(error) => retries.wait(error).await?,
+            }
+        }
+    }
+
+    /// Stores an object in one request.
+    pub async fn write(&self, file: &str, body: Bytes) -> Result<(), Error> {
+        self.exchange(&Call { body, ..Call::new(Method::PUT, &self.location.key(file), &[]) }).await.map(drop)
+    }
+
     /// Deletes an object; a missing one is not an error.
-    pub(crate) async fn delete(&self, file: &str) -> Result<(), Failure> {
+    pub async fn delete(&self, file: &str) -> Result<(), Failure> {
         let key = self.location.key(file);
         match self.exchange(&Call::new(Method::DELETE, &key, &[])).await {
             // Google Cloud Storage says so where S3 reports success.

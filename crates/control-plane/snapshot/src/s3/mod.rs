@@ -14,7 +14,7 @@ use crate::error::{Error as Refusal, refused};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-pub(crate) use client::Client;
+pub use client::Client;
 pub use error::Error;
 pub use identity::{Credentials, Identity, Role};
 

@@ -31,11 +31,13 @@ pub(super) struct Call<'a> {
     pub(super) body: Bytes,
     /// The first byte that is wanted of an object.
     pub(super) from: u64,
+    /// The first byte after those.
+    pub(super) until: Option<u64>,
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new(method: Method, key: &'a str, query: &'a [(&'a str, &'a str)]) -> Self {
-        Self { method, key, query, body: Bytes::new(), from: 0 }
+        Self { method, key, query, body: Bytes::new(), from: 0, until: None }
     }
 }
 
@@ -55,7 +57,7 @@ impl Retries {
     }
 }
 
-impl Client<'_> {
+impl Client {
     /// Sends a request, retrying transient failures, and returns the headers and text of a successful response.
     pub(super) async fn exchange(&self, call: &Call<'_>) -> Result<(HeaderMap, String), Error> {
         let mut retries = Retries::default();
@@ -79,7 +81,7 @@ impl Client<'_> {
         let mut redirected: Option<(Url, bool)> = None;
         for _ in 0..HOPS_MAX {
             let route = self.route.lock().clone();
-            let mut own = route.url(self.location, call.key)?;
+            let mut own = route.url(&self.location, call.key)?;
             let query: Vec<_> =
                 call.query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
             own.set_query(Some(sign::query(&query).as_str()).filter(|query| !query.is_empty()));
@@ -130,8 +132,9 @@ impl Client<'_> {
         for (name, value) in headers {
             request = request.header(name.parse().expect("the names are constants"), &value)?;
         }
-        if call.from > 0 {
-            request = request.header(RANGE, &format!("bytes={}-", call.from))?;
+        if call.from > 0 || call.until.is_some() {
+            let last = call.until.map(|until| until.saturating_sub(1).to_string()).unwrap_or_default();
+            request = request.header(RANGE, &format!("bytes={}-{last}", call.from))?;
         }
         Ok(self.http.send(request).await?)
     }

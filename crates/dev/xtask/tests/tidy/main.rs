@@ -150,13 +150,14 @@ fn layer(name: &str) -> u8 {
         | "isopod-netfilter"
         | "isopod-mount-table"
         | "isopod-cgroup-delegation"
-        | "isopod-tree-copy"
         | "isopod-userns"
         | "isopod-dir-tree" => 2,
         // It follows the files of a kubeconfig with `pki`.
         "isopod-client" => 3,
+        // They stand on `dir-tree`, and on kube-rs.
+        "isopod-tree-copy" | "isopod-local-volume" => 3,
         // For shells too, and stands on the layer below.
-        "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" => 4,
+        "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" | "isopod-tree-transfer" => 4,
         // They stand on shells of their own folder, such as the store.
         "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 6,
         // What the commands share. No component may use it, so none prints, parses flags or knows the data directory.
@@ -173,8 +174,8 @@ fn layer(name: &str) -> u8 {
         | "isopod-node-ip"
         | "isopod-status"
         | "isopod-upgrade" => 10,
-        // They use `node-ip` and `status`.
-        "isopod-lifecycle" | "isopod-support-bundle" => 11,
+        // They use `node-ip`, `status` and `backup`.
+        "isopod-lifecycle" | "isopod-support-bundle" | "isopod-volumes" => 11,
         "isopod" => 12,
         _ => 5,
     }

@@ -1,0 +1,176 @@
+//! Writes the objects of namespaces to a file, and reads those of one from it.
+//!
+//! The snapshot has them too, but encrypted and in the versions that are stored, which only an API server can read.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use isopod_cli::output::format_error;
+use isopod_client::api_error::has_code;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResource, APIResourceList};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::wait;
+
+/// Objects in one response.
+const PAGE: usize = 500;
+
+/// A line of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Line {
+    /// The plural of its resource.
+    pub(super) resource: String,
+    pub(super) object: Value,
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The path of a resource in one namespace, or in all.
+pub(super) fn collection(api_version: &str, namespace: Option<&str>, resource: &str) -> String {
+    let root = if api_version.contains('/') { "apis" } else { "api" };
+    let namespace = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
+    format!("/{root}/{api_version}/{namespace}{resource}")
+}
+
+/// Sends a request with a body of this media type, unless that is null.
+pub(super) fn request(
+    api: &kube::Client,
+    method: &str,
+    path: &str,
+    body: &Value,
+) -> Result<Value, kube::Error> {
+    let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+    let request = http::Request::builder().method(method).uri(path).header("content-type", media).body(body);
+    wait(api.request(request.map_err(kube::Error::HttpError)?))
+}
+
+/// The object at a path, unless there is none.
+pub(super) fn get(api: &kube::Client, path: &str) -> Result<Option<Value>> {
+    match request(api, "GET", path, &Value::Null) {
+        Err(error) if has_code(&error, 404) => Ok(None),
+        found => Ok(Some(found.with_context(|| format!("failed to get {path}"))?)),
+    }
+}
+
+/// Returns the custom resources that could not be listed, as when a conversion webhook is down. They do not fail a backup
+/// of the whole cluster, whose snapshot has them.
+pub(super) fn write(api: &kube::Client, namespace: Option<&str>, path: &Path) -> Result<Vec<String>> {
+    let mut unlisted = Vec::new();
+    let mut file = BufWriter::new(File::create(path)?);
+    let mut add = |resource: &str, object: Value| -> Result<()> {
+        serde_json::to_writer(&mut file, &Line { resource: resource.to_owned(), object })?;
+        Ok(file.write_all(b"\n")?)
+    };
+    let selector = namespace.map(|name| format!("fieldSelector=metadata.name%3D{name}&")).unwrap_or_default();
+    list(api, &format!("/api/v1/namespaces?{selector}"), ("v1", "Namespace"), &mut |object| {
+        add("namespaces", object)
+    })?;
+    for (api_version, resource) in resources(api)? {
+        let path = format!("{}?", collection(&api_version, namespace, &resource.name));
+        match list(api, &path, (&api_version, &resource.kind), &mut |object| add(&resource.name, object)) {
+            Err(error) if matches!(error.downcast_ref(), Some(kube::Error::Api(_))) => {
+                let is_aggregated = is_aggregated(api, &api_version)?;
+                if !is_aggregated && (namespace.is_some() || !api_version.contains('.')) {
+                    return Err(error);
+                }
+                eprintln!("warning: {}", format_error(&error));
+                unlisted.extend((!is_aggregated).then_some(resource.name));
+            }
+            listed => listed?,
+        }
+    }
+    file.flush()?;
+    Ok(unlisted)
+}
+
+/// Whether another server has this API, and its objects.
+fn is_aggregated(api: &kube::Client, api_version: &str) -> Result<bool> {
+    let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
+    let service = get(api, &format!("/apis/apiregistration.k8s.io/v1/apiservices/{version}.{group}"))?;
+    Ok(service.is_some_and(|service| service["spec"]["service"].is_object()))
+}
+
+/// The namespaced resources that can be restored, each in its preferred version.
+fn resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
+    let mut versions = vec!["v1".to_owned()];
+    for group in wait(api.list_api_groups()).context("failed to list the API groups")?.groups {
+        versions.extend(
+            group.preferred_version.into_iter().chain(group.versions).map(|version| version.group_version),
+        );
+    }
+    versions.dedup();
+    let (mut found, mut seen) = (Vec::new(), HashSet::new());
+    for version in versions {
+        let list: Result<APIResourceList, _> = match version.contains('/') {
+            true => wait(api.list_api_group_resources(&version)),
+            false => wait(api.list_core_api_resources(&version)),
+        };
+        let list = match list.with_context(|| format!("failed to list the resources of {version}")) {
+            Err(error) if is_aggregated(api, &version)? => {
+                eprintln!("warning: {}", format_error(&error));
+                continue;
+            }
+            list => list?,
+        };
+        let group = version.rsplit_once('/').unwrap_or_default().0.to_owned();
+        for resource in list.resources {
+            let has_verbs =
+                ["list", "create"].iter().all(|verb| resource.verbs.iter().any(|has| has == verb));
+            let is_event = resource.name == "events" && ["", "events.k8s.io"].contains(&group.as_str());
+            if resource.namespaced
+                && has_verbs
+                && !is_event
+                && seen.insert((group.clone(), resource.name.clone()))
+            {
+                found.push((version.clone(), resource));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// `path` ends in `?` or `&`.
+fn list(
+    api: &kube::Client,
+    path: &str,
+    (api_version, kind): (&str, &str),
+    each: &mut dyn FnMut(Value) -> Result<()>,
+) -> Result<()> {
+    let mut token = String::new();
+    loop {
+        let page = request(api, "GET", &format!("{path}limit={PAGE}&continue={token}"), &Value::Null);
+        let mut page = page.with_context(|| format!("failed to list {kind} objects"))?;
+        for mut object in page["items"].as_array_mut().map(std::mem::take).unwrap_or_default() {
+            (object["apiVersion"], object["kind"]) = (api_version.into(), kind.into());
+            object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
+            each(object)?;
+        }
+        token =
+            url::form_urlencoded::byte_serialize(text(&page["metadata"]["continue"]).as_bytes()).collect();
+        if token.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// The Namespace of this name, if the file has it, and its objects.
+pub(super) fn read(path: &Path, namespace: &str) -> Result<(Option<Value>, Vec<Line>)> {
+    let (mut own, mut lines) = (None, Vec::new());
+    for line in BufReader::new(File::open(path)?).lines() {
+        let line: Line = serde_json::from_str(&line?)?;
+        let metadata = &line.object["metadata"];
+        if metadata["namespace"] == namespace {
+            lines.push(line);
+        } else if metadata["namespace"].is_null() && metadata["name"] == namespace {
+            own = Some(line.object);
+        }
+    }
+    Ok((own, lines))
+}

@@ -1,0 +1,276 @@
+//! `isopod volume move`: checks a move, asks the provisioner for it, and follows it. It goes on if the command ends.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::{ArgGroup, Args};
+use isopod_cli::output::{format_error, list, size};
+use isopod_installation::process::pause;
+use isopod_local_volume::Move;
+use isopod_local_volume::messages::StateOptions;
+use isopod_local_volume::moves::Phase;
+use isopod_rules::local_volumes::is_on;
+use isopod_rules::node_affinity::NodeAffinity;
+use isopod_rules::pod::phase;
+use isopod_rules::taints::untolerated;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use kube::api::PostParams;
+use kube::{Api, ResourceExt};
+
+use crate::backup::sanitize;
+use crate::cluster::{Cluster, Volume, groups, takes_volumes, while_alive};
+use crate::progress::Progress;
+use crate::{namespace_name, now, wait};
+
+const POLL: Duration = Duration::from_millis(50);
+/// How long to wait for what follows the switch: the start of the pods, and the removal of the old copies.
+const AFTERMATH_MAX: Duration = Duration::from_secs(30);
+/// How long the API server may be away.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Args, Debug, Clone)]
+#[command(group = ArgGroup::new("subject").required(true).args(["claim", "from"]))]
+pub(super) struct Flags {
+    /// The claim, as NAME or NAMESPACE/NAME; the other volumes of its pods move with it
+    #[arg(requires = "to")]
+    claim: Option<String>,
+    /// Namespace of the claim [default: default]; with --from, move only the volumes of this namespace
+    #[arg(short, long, value_name = "NAME", value_parser = namespace_name)]
+    namespace: Option<String>,
+    /// Move all volumes off this node
+    #[arg(long, value_name = "NODE")]
+    from: Option<String>,
+    /// The new node [default with --from: the one with the fewest volumes that suits the pods]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Also move the volumes of pods that have no controller; this command then creates those pods again
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) fn run(cluster: &Cluster, flags: &Flags) -> Result<()> {
+    let nodes = cluster.nodes()?;
+    for (flag, name) in [("from", &flags.from), ("to", &flags.to)] {
+        let is_known = |name: &String| nodes.iter().any(|node| node.name_any() == *name);
+        ensure!(
+            name.as_ref().is_none_or(is_known),
+            "--{flag}: there is no node {}",
+            name.as_deref().unwrap_or_default()
+        );
+    }
+    let claim = flags.claim.as_ref().map(|claim| match claim.contains('/') {
+        true => claim.clone(),
+        false => format!("{}/{claim}", flags.namespace.as_deref().unwrap_or("default")),
+    });
+    let volumes = cluster.volumes(&nodes, flags.namespace.as_deref())?;
+    let is_named =
+        |volume: &Volume| Some(volume.label()) == claim || Some(&volume.node) == flags.from.as_ref();
+    let mut groups = groups(&volumes, &cluster.pods(&volumes)?);
+    groups.retain(|group| group.iter().copied().any(is_named));
+    if groups.is_empty() {
+        claim.map_or(Ok(()), |claim| {
+            Err(anyhow!("{claim} is not a bound claim of the built-in provisioner"))
+        })?;
+        println!("the node has no volumes");
+    }
+    let mut failed = 0;
+    for group in &groups {
+        let label = list(&group.iter().map(|volume| volume.label()).collect::<Vec<_>>());
+        match relocate(cluster, group, &label, flags).context(label) {
+            Err(error) if groups.len() == 1 => return Err(error),
+            Err(error) => {
+                eprintln!("{}", format_error(&error));
+                failed += 1;
+            }
+            Ok(()) => {}
+        }
+    }
+    ensure!(failed == 0, "{failed} of {} moves failed", groups.len());
+    Ok(())
+}
+
+/// Why the pods could not run on a node, as far as the node alone tells.
+fn objection(node: &Node, pods: &[Pod]) -> Option<String> {
+    let (name, taints) =
+        (node.name_any(), node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default());
+    if !takes_volumes(node) {
+        return Some(format!("{name} is not a Ready, schedulable node"));
+    }
+    pods.iter().find_map(|pod| {
+        let (spec, pod) = (pod.spec.as_ref()?, pod.name_any());
+        if !NodeAffinity::new(spec).matches(&name, node.labels()) {
+            return Some(format!("the node selector or affinity of pod {pod} excludes {name}"));
+        }
+        let taint = untolerated(
+            taints,
+            spec.tolerations.as_deref().unwrap_or_default(),
+            &["NoSchedule", "NoExecute"],
+        )?;
+        Some(format!("pod {pod} does not tolerate the taint {} of {name}", taint.key))
+    })
+}
+
+fn choose(cluster: &Cluster, from: &str, pods: &[Pod], named: Option<&str>) -> Result<String> {
+    let nodes = cluster.nodes()?;
+    if let Some(node) = nodes.iter().find(|node| node.metadata.name.as_deref() == named) {
+        return objection(node, pods).map_or_else(|| Ok(node.name_any()), |why| Err(anyhow!(why)));
+    }
+    let volumes = cluster.volumes(&nodes, None)?;
+    let suitable = nodes.iter().filter(|node| node.name_any() != from && objection(node, pods).is_none());
+    let emptiest =
+        suitable.min_by_key(|node| volumes.iter().filter(|volume| is_on(&volume.object, node)).count());
+    emptiest.map(Node::name_any).context("no other node suits its pods")
+}
+
+fn relocate(cluster: &Cluster, group: &[&Volume], label: &str, flags: &Flags) -> Result<()> {
+    let (from, api) = (&group[0].node, Api::<PersistentVolume>::all(cluster.api.clone()));
+    if flags.to.as_ref() == Some(from) {
+        println!("{label}: already on {from}");
+        return Ok(());
+    }
+    let pods = cluster.pods(group.iter().copied())?;
+    let placed: Vec<&Pod> =
+        pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some())).collect();
+    let has_controller =
+        |pod: &&Pod| pod.owner_references().iter().any(|owner| owner.controller == Some(true));
+    let bare: Vec<&Pod> = placed.iter().copied().filter(|pod| !has_controller(pod)).collect();
+    if let Some(pod) = bare.first().filter(|_| !flags.force) {
+        bail!(
+            "pod {} has no controller that would create it again: delete it, or pass --force",
+            pod.name_any()
+        );
+    }
+    for pod in &pods {
+        let mut ephemeral = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        ensure!(
+            !ephemeral.any(|volume| volume.ephemeral.is_some()),
+            "pod {} has an ephemeral volume, which would be deleted with it",
+            pod.name_any()
+        );
+    }
+    let active = group.iter().find_map(|volume| Some((&volume.name, Move::active(&volume.object)?)));
+    let first = match active {
+        Some((name, found))
+            if found.phase != Phase::Undoing && flags.to.as_ref().is_none_or(|to| *to == found.to) =>
+        {
+            name
+        }
+        Some((_, Move { from, to, .. })) => {
+            bail!(
+                "its move from {from} to {to} is not over; if one of those nodes is gone for good, delete its Node"
+            )
+        }
+        None => {
+            let to = choose(cluster, from, &pods, flags.to.as_deref())?;
+            let with = group[1..].iter().map(|volume| volume.name.clone()).collect();
+            let mut volume = wait(api.get(&group[0].name))?;
+            Move { from: from.clone(), to, with, ..Move::default() }.record(&mut volume);
+            wait(api.replace(&group[0].name, &PostParams::default(), &volume))
+                .context("failed to request the move")?;
+            &group[0].name
+        }
+    };
+    let is_decided =
+        |found: &Move| !matches!(found.phase, Phase::Requested | Phase::Copying | Phase::Switching);
+    let found = follow(cluster, group, first, label, &is_decided)?;
+    bare.iter().filter(|_| found.stopped.is_some()).try_for_each(|pod| create_again(cluster, pod))?;
+    if let Some(why) = &found.error {
+        bail!("it stays on {from}: {why}");
+    }
+    let running = placed.iter().filter(|pod| phase(pod) == "Running").count();
+    let stop = if running == 0 { String::new() } else { await_pods(cluster, group, &found, running)? };
+    println!("{label}: moved from {from} to {}, copied {}{stop}", found.to, size(found.copied_bytes));
+    let begun = Instant::now();
+    if follow(cluster, &[], first, label, &|found| {
+        found.phase == Phase::Done || begun.elapsed() > AFTERMATH_MAX
+    })?
+    .phase
+        != Phase::Done
+    {
+        eprintln!("warning: the copy on {from} is still to be removed");
+    }
+    Ok(())
+}
+
+/// Shows the progress of the move that is recorded in the volume `first`, until it `is_far_enough`.
+fn follow(
+    cluster: &Cluster,
+    group: &[&Volume],
+    first: &str,
+    label: &str,
+    is_far_enough: &dyn Fn(&Move) -> bool,
+) -> Result<Move> {
+    let (api, progress, mut answered) =
+        (Api::<PersistentVolume>::all(cluster.api.clone()), Progress::new(), Instant::now());
+    let (begun, mut total, mut is_noted) = (Instant::now(), None, false);
+    progress.begin(label, 0);
+    loop {
+        match wait(isopod_cli::wait::in_time(async { Ok(api.get(first).await?) })) {
+            Ok(volume) => {
+                let found = Move::of(&volume).context("the move's annotation was removed")?;
+                if is_far_enough(&found) {
+                    return Ok(found);
+                }
+                if found.copied_bytes > 0 && !group.is_empty() {
+                    progress
+                        .set(found.copied_bytes, *total.get_or_insert_with(|| used_bytes(cluster, group)));
+                }
+                if found.phase == Phase::Requested
+                    && begun.elapsed() > AFTERMATH_MAX
+                    && !std::mem::replace(&mut is_noted, true)
+                {
+                    eprintln!("{label}: waiting for the provisioner, which makes one move at a time");
+                }
+                answered = Instant::now();
+            }
+            Err(error) if answered.elapsed() > OUTAGE_MAX => {
+                return Err(error.context("failed to follow the move, which goes on"));
+            }
+            Err(_) => {}
+        }
+        pause(POLL);
+    }
+}
+
+fn used_bytes(cluster: &Cluster, group: &[&Volume]) -> u64 {
+    let used = |volume: &&Volume| {
+        let (node, options) = (cluster.node(&volume.node), StateOptions { measures: true, transfer: None });
+        wait(while_alive(&node, &volume.name, node.state(&volume.name, &options)))
+            .map_or(0, |state| state.used_bytes)
+    };
+    group.iter().map(used).sum()
+}
+
+/// Creates a pod again that the move has deleted, once it is gone.
+fn create_again(cluster: &Cluster, pod: &Pod) -> Result<()> {
+    let (pods, name) =
+        (Api::<Pod>::namespaced(cluster.api.clone(), &pod.namespace().unwrap_or_default()), pod.name_any());
+    let (new, begun) = (sanitize::unscheduled(pod)?, Instant::now());
+    let created = (|| {
+        while let Some(old) = wait(pods.get_opt(&name))? {
+            if old.metadata.deletion_timestamp.is_none() {
+                return Ok(());
+            }
+            ensure!(begun.elapsed() < OUTAGE_MAX, "the old one has not ended");
+            pause(POLL);
+        }
+        Ok(wait(pods.create(&PostParams::default(), &new)).map(drop)?)
+    })();
+    let manifest = serde_json::to_string(&new)?;
+    created.with_context(|| format!("failed to create pod {name} again from {manifest}"))
+}
+
+/// Waits until so many pods run on the new node, and says how long none did.
+fn await_pods(cluster: &Cluster, group: &[&Volume], found: &Move, count: usize) -> Result<String> {
+    let begun = Instant::now();
+    let is_there = |pod: &&Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) == Some(&found.to);
+    while begun.elapsed() < AFTERMATH_MAX {
+        let pods = cluster.pods(group.iter().copied())?;
+        if pods.iter().filter(is_there).filter(|pod| phase(pod) == "Running").count() >= count {
+            let stopped = found.stopped.map(|time| now().duration_since(time).as_secs_f64());
+            return Ok(format!(", stopped its pods for {:.1} s", stopped.unwrap_or_default()));
+        }
+        pause(POLL);
+    }
+    Ok(format!("; its pods do not run on {} yet: see `kubectl describe pod`", found.to))
+}
