@@ -21,6 +21,8 @@ pub enum Table {
     LocalCopy,
     LocalIdle,
     Envtest,
+    Backup,
+    BackupPauses,
     ApiServer,
     ApiServerTotals,
     Store,

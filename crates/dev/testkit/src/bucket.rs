@@ -147,7 +147,12 @@ impl Bucket {
         match (request.method.as_str(), query.contains_key("uploadId")) {
             ("GET", _) if key.is_empty() => (200, String::new(), list(&state, &query).into_bytes()),
             ("GET", _) => match state.objects.get(&key) {
-                Some(object) => (200, String::new(), object.clone()),
+                Some(object) => match request.headers.get("range").and_then(|range| bounds(range)) {
+                    Some((first, last)) => {
+                        (206, String::new(), object.iter().take(last + 1).skip(first).copied().collect())
+                    }
+                    None => (200, String::new(), object.clone()),
+                },
                 None => failure(404, "NoSuchKey", "no"),
             },
             ("HEAD", _) => match state.objects.get(&key) {
@@ -201,11 +206,18 @@ impl Bucket {
     }
 }
 
+/// The first and the last byte of a range that has both.
+fn bounds(range: &str) -> Option<(usize, usize)> {
+    let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
+    first.parse().ok().zip(last.parse().ok())
+}
+
 fn list(state: &State, query: &BTreeMap<String, String>) -> String {
     let prefix = query.get("prefix").cloned().unwrap_or_default();
     let after = query.get("continuation-token").map(|token| token.trim_start_matches("after&").to_owned());
     let mut found = state.objects.iter().filter(|(key, _)| key.starts_with(&prefix)).filter(|(key, _)| {
-        !key[prefix.len()..].contains('/') && after.as_ref().is_none_or(|after| *key > after)
+        !(query.contains_key("delimiter") && key[prefix.len()..].contains('/'))
+            && after.as_ref().is_none_or(|after| *key > after)
     });
     let page: Vec<_> = found.by_ref().take(PAGE).collect();
     let more = found.next().is_some();

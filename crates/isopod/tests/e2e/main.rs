@@ -45,6 +45,7 @@ mod install;
 mod k3s_flags;
 mod lifecycle;
 mod local;
+mod local_volumes;
 mod logs;
 mod manifests;
 mod metrics_apis;

@@ -22,6 +22,7 @@ mod reissue;
 mod sabotage;
 mod traffic;
 mod usage;
+mod volume_operations;
 mod volumes;
 mod workload;
 
@@ -163,6 +164,10 @@ fn inject(cluster: &mut TestCluster, traffic: &Traffic, step: &Step) -> Result<(
             nodes.iter().try_for_each(|node| cluster.nodes[*node].signal(Signal::SIGSTOP))?;
             churn(cluster);
             nodes.iter().try_for_each(|node| cluster.nodes[*node].signal(Signal::SIGCONT))?;
+        }
+        Fault::Backup { server, agent } => volume_operations::back_up(cluster, *server, *agent, step.churn)?,
+        Fault::Move { from, to, killed } => {
+            volume_operations::relocate(cluster, [*from, *to], *killed, step.churn)?
         }
         Fault::ClockAhead(nodes) => {
             clock::run_ahead(cluster, nodes)?;

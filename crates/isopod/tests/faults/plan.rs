@@ -39,6 +39,8 @@ pub(crate) enum Kind {
     Absence,
     Freeze,
     ClockAhead,
+    Backup,
+    Move,
 }
 
 /// Lists of nodes are in ascending order.
@@ -71,6 +73,10 @@ pub(crate) enum Fault {
     Freeze(Vec<usize>),
     /// This server and this agent restart with certificates and Leases from the future.
     ClockAhead([usize; 2]),
+    /// A server makes a backup while this agent is killed, then a whole one, and restores that.
+    Backup { server: usize, agent: usize },
+    /// The volume of a node moves to another, one of the two is killed meanwhile, and it moves back.
+    Move { from: usize, to: usize, killed: usize },
 }
 
 pub(crate) struct Step {
@@ -103,6 +109,23 @@ impl fmt::Display for Step {
                 write!(f, "stop {} for {length:.1?}, with expired certificates", names(nodes))
             }
             Fault::Freeze(nodes) => write!(f, "freeze {} for {length:.1?}", names(nodes)),
+            Fault::Backup { server, agent } => {
+                write!(
+                    f,
+                    "back up on {} while {} is killed, and restore",
+                    node_name(*server),
+                    node_name(*agent)
+                )
+            }
+            Fault::Move { from, to, killed } => {
+                write!(
+                    f,
+                    "move a volume from {} to {}, and kill {}",
+                    node_name(*from),
+                    node_name(*to),
+                    node_name(*killed)
+                )
+            }
             Fault::ClockAhead(nodes) => {
                 write!(f, "kill {} for {length:.1?}, with dates in the future", names(nodes))
             }
@@ -175,6 +198,11 @@ impl Iterator for Plan {
             Kind::Absence => Fault::Absence(self.some_nodes()),
             Kind::Freeze => Fault::Freeze(self.some_nodes()),
             Kind::ClockAhead => Fault::ClockAhead(self.server_and_agent()),
+            Kind::Backup => Fault::Backup { server: self.server(), agent: self.agent() },
+            Kind::Move => {
+                let to = (node + self.random.random_range(1..NODES)) % NODES;
+                Fault::Move { from: node, to, killed: if self.random.random_bool(0.5) { node } else { to } }
+            }
         };
         let length = if matches!(fault, Fault::KillShims(_)) {
             Duration::ZERO

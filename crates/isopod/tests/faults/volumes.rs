@@ -36,21 +36,31 @@ pub(crate) fn check(cluster: &TestCluster) -> Result<usize> {
     for ordinal in 0..NODES {
         let file = records(cluster, ordinal)?;
         // In this order, since the pod keeps writing.
-        let acknowledged = read(&cluster.shared().join(format!("journal-{ordinal}")))?;
-        let stored = read(&file).with_context(|| format!("journal-{ordinal} has lost its volume"))?;
-        let stored: HashSet<&str> = stored.lines().collect();
-        // The last line may be incomplete.
-        let acknowledged: Vec<&str> =
-            acknowledged.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).collect();
-        let lost: Vec<&&str> = acknowledged.iter().filter(|record| !stored.contains(**record)).collect();
-        ensure!(
-            lost.is_empty(),
-            "the volume of journal-{ordinal} lacks {} of {} acknowledged records, first {:?}",
-            lost.len(),
-            acknowledged.len(),
-            lost[0]
-        );
-        all += acknowledged.len();
+        let acknowledged = acknowledged(cluster, ordinal)?;
+        all += compare(ordinal, &acknowledged, &file)?;
     }
     Ok(all)
+}
+
+/// The records that the pods of this ordinal have acknowledged so far.
+pub(crate) fn acknowledged(cluster: &TestCluster, ordinal: usize) -> Result<String> {
+    read(&cluster.shared().join(format!("journal-{ordinal}")))
+}
+
+/// Fails unless the file has those records. Returns their number.
+pub(crate) fn compare(ordinal: usize, acknowledged: &str, file: &Path) -> Result<usize> {
+    let stored = read(file).with_context(|| format!("journal-{ordinal} has lost its volume"))?;
+    let stored: HashSet<&str> = stored.lines().collect();
+    // The last line may be incomplete.
+    let acknowledged: Vec<&str> =
+        acknowledged.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).collect();
+    let lost: Vec<&&str> = acknowledged.iter().filter(|record| !stored.contains(**record)).collect();
+    ensure!(
+        lost.is_empty(),
+        "the volume of journal-{ordinal} lacks {} of {} acknowledged records, first {:?}",
+        lost.len(),
+        acknowledged.len(),
+        lost[0]
+    );
+    Ok(acknowledged.len())
 }

@@ -13,5 +13,6 @@ mod kubeadm;
 mod kubelet;
 mod manifests;
 mod prometheus;
+mod restic;
 mod s3;
 mod sbom;

@@ -32,13 +32,13 @@ pub(crate) fn postgres(directory: &Path) -> Result<PathBuf> {
     let packages: Vec<&str> = packages.split_whitespace().collect();
     let packages = Packages::unpack(&cache, "postgresql", &packages)?;
     let root = packages.root();
-    let programs = ["postgres", "initdb", "psql", "pg_dump", "pg_isready"]
+    let programs = ["postgres", "initdb", "psql", "pg_dump", "pg_isready", "pgbench", "pg_amcheck"]
         .map(|name| format!("usr/lib/postgresql/15/bin/{name}"));
     let mut image = busybox("test.local/postgres:1")?.file("/start", START, 0o755);
     for program in &programs {
         image = image.copy(&root.join(program), &format!("/{program}"))?;
     }
-    for library in ["dict_snowball.so", "plpgsql.so"] {
+    for library in ["amcheck.so", "dict_snowball.so", "plpgsql.so"] {
         let path = format!("usr/lib/postgresql/15/lib/{library}");
         image = image.copy(&root.join(&path), &format!("/{path}"))?;
     }

@@ -6,6 +6,7 @@
 mod high_availability;
 mod machine;
 pub(crate) mod page;
+mod postgres;
 mod single_server;
 
 use crate::BUSYBOX;
