@@ -153,11 +153,11 @@ test-vm: test-vm-container-view
 	scripts/cross-arm64 $(RELEASE_BUILD) --target aarch64-unknown-linux-gnu
 	$(CARGO) test --release --package isopod --package isopod-network --package isopod-proxy --package isopod-dir-tree --test vm --test selinux --test wireguard --test sctp --test quota --test extension
 
-# The comparison with containerd of `make test-compat`, on cgroup v2.
+# The comparison with containerd of `make test-compat`, and the freezing of pods for a backup, on cgroup v2.
 test-vm-container-view: build test-deps
 	@scripts/install-deps vm
 	@scripts/install-peer
-	$(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' compat::container_view::
+	$(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' -- compat::container_view:: local_volumes::freezing::
 
 # Needs to reach the RustSec database.
 audit:
