@@ -7,7 +7,7 @@
 use crate::error::Context;
 use crate::{ClusterDir, Error, Name, NodeSize, Result, wait};
 use isopod_cgroup_delegation::wait::{TIMEOUT, retry_while_busy};
-use isopod_cgroup_delegation::{LEAF, controllers, delegate_cgroup, scope_of};
+use isopod_cgroup_delegation::{LEAF, controllers, delegate_cgroup, freezer, scope_of};
 use isopod_mount_table::Mount;
 use isopod_userns::{CGROUP_MOUNT, Delegation};
 use nix::unistd::{AccessFlags, access};
@@ -152,34 +152,29 @@ impl Cgroup {
 
     /// Suspends all processes and waits for that. Returns false if there is no freezer.
     pub(crate) fn freeze(&self) -> Result<bool> {
-        let (state, frozen) = if self.set("freezer.state", "FROZEN")? {
-            ("freezer.state", "FROZEN")
-        } else if self.set("cgroup.freeze", "1")? {
-            ("cgroup.events", "frozen 1")
-        } else {
-            return Ok(false);
-        };
-        let is_frozen = || {
-            // cgroup v1 can miss a process that forks, until it is asked again.
-            let _ = self.set("freezer.state", "FROZEN");
-            self.find(state)
-                .and_then(|path| fs::read_to_string(path).ok())
-                .is_some_and(|text| text.contains(frozen))
-        };
-        if wait::until(TIMEOUT, is_frozen) {
+        let Some(control) = self.freezer() else { return Ok(false) };
+        let mut outcome = Ok(false);
+        wait::until(TIMEOUT, || {
+            outcome = freezer::freeze(&control);
+            !matches!(outcome, Ok(false))
+        });
+        if matches!(outcome, Ok(true)) {
             return Ok(true);
         }
         self.thaw();
-        Err(ErrorKind::TimedOut).failed_to("freeze the cluster's processes")
+        outcome.and(Err(ErrorKind::TimedOut.into())).failed_to("freeze the cluster's processes")
     }
 
     /// Resumes all processes. On cgroup v1, a frozen process cannot even be killed.
     pub(crate) fn thaw(&self) {
-        for (name, value) in [("freezer.state", "THAWED"), ("cgroup.freeze", "0")] {
-            if let Err(error) = self.set(name, value) {
-                tracing::warn!(error = error.describe(), "failed to thaw the cluster");
-            }
+        let Some(control) = self.freezer() else { return };
+        if let Err(error) = freezer::thaw(&control).failed_on("write", &control) {
+            tracing::warn!(error = error.describe(), "failed to thaw the cluster");
         }
+    }
+
+    fn freezer(&self) -> Option<PathBuf> {
+        self.find(freezer::CONTROL_V1).or_else(|| self.find(freezer::CONTROL_V2))
     }
 
     /// Removes the cgroup and those below it, waiting for processes that are exiting.

@@ -1,7 +1,9 @@
 //! Prepares a cgroup v2 for children with limits, for a node in a container and for the nodes of a local cluster.
+//! [`freezer`] suspends a cgroup of either version.
 
 #![warn(missing_docs)]
 
+pub mod freezer;
 pub mod wait;
 
 use std::path::{Path, PathBuf};

@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_cgroup_delegation::freezer;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::resources::{self, Amounts};
 use isopod_kubelet_core::{huge_pages, reserve};
@@ -33,9 +34,6 @@ pub(crate) use units::stop_slices;
 pub(crate) use usage::{BlockIo, Detail, Stat, Usage};
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// The files that freeze a cgroup.
-pub(crate) const FREEZER_V1: &str = "freezer.state";
-pub(crate) const FREEZER_V2: &str = "cgroup.freeze";
 const SWAP: &str = "memory.swap.max";
 const CLASSES: [&str; 3] = [cgroup::ROOT, BURSTABLE, BEST_EFFORT];
 const BURSTABLE: &str = "/kubepods/burstable";
@@ -249,8 +247,8 @@ impl Cgroups {
     /// The file that freezes a pod; `None` if the node has no cgroups.
     pub(crate) fn freezer(&self, pod: &Pod) -> Option<PathBuf> {
         let (root, file) = match &self.layout {
-            Layout::V1(_) => (Path::new(ROOT).join("freezer"), FREEZER_V1),
-            Layout::V2(root) => (root.clone(), FREEZER_V2),
+            Layout::V1(_) => (Path::new(ROOT).join("freezer"), freezer::CONTROL_V1),
+            Layout::V2(root) => (root.clone(), freezer::CONTROL_V2),
             Layout::Unavailable => return None,
         };
         Some(root.join(self.name(pod).trim_start_matches('/')).join(file))

@@ -10,9 +10,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use isopod_cgroup_delegation::wait;
-
-use crate::cgroups::FREEZER_V2;
+use isopod_cgroup_delegation::{freezer, wait};
 
 /// The first argument with which the binary runs [`thaw_main`].
 pub const THAW_SUBCOMMAND: &str = "thaw";
@@ -35,21 +33,7 @@ pub(super) fn thaw_noted(note: &Path) {
 
 fn thaw(control: &Path) {
     // It fails only if the cgroup is gone.
-    let _ = write(control, if control.ends_with(FREEZER_V2) { "0" } else { "THAWED" });
-}
-
-fn write(control: &Path, state: &str) -> io::Result<()> {
-    io::Write::write_all(&mut fs::File::options().write(true).open(control)?, state.as_bytes())
-}
-
-/// Asks for the freeze, and says whether it is complete. cgroup v1 may need to be asked again.
-fn freeze(control: &Path) -> io::Result<bool> {
-    if control.ends_with(FREEZER_V2) {
-        write(control, "1")?;
-        return Ok(fs::read_to_string(control.with_file_name("cgroup.events"))?.contains("frozen 1"));
-    }
-    write(control, "FROZEN")?;
-    Ok(fs::read_to_string(control)?.trim() == "FROZEN")
+    let _ = freezer::thaw(control);
 }
 
 /// Thaws on drop.
@@ -89,7 +73,7 @@ pub(super) fn while_frozen<T>(
     let begun = Instant::now();
     let mut outcome = Ok(false);
     wait::until(wait::TIMEOUT.min(limit), || {
-        outcome = controls.iter().try_fold(true, |all, control| match freeze(control) {
+        outcome = controls.iter().try_fold(true, |all, control| match freezer::freeze(control) {
             // The pod has ended.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(all),
             frozen => Ok(frozen? && all),

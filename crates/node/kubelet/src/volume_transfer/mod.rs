@@ -201,12 +201,12 @@ pub(crate) async fn digest(kubelet: &Kubelet, name: &str, mut hashes: pipe::Read
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cgroups::{FREEZER_V1, FREEZER_V2};
+    use isopod_cgroup_delegation::freezer::{CONTROL_V1, CONTROL_V2};
 
     #[tokio::test]
     async fn a_start_thaws_the_cgroups_that_a_crash_has_left_frozen() {
         let root = tempfile::tempdir().unwrap();
-        let controls = [FREEZER_V1, FREEZER_V2].map(|name| root.path().join(name));
+        let controls = [CONTROL_V1, CONTROL_V2].map(|name| root.path().join(name));
         controls.iter().for_each(|control| fs::write(control, "1").unwrap());
         let note = staging_directory(root.path()).join(NOTE);
         fs::create_dir(staging_directory(root.path())).unwrap();
