@@ -85,7 +85,7 @@ pub(crate) enum Command {
     Runtime(crate::components::runtime::Flags),
     /// Print a shell completion script for bash, zsh or fish
     Completion(crate::manual::CompletionArgs),
-    /// Print the release, the commit and the Kubernetes version
+    /// Print the release, the commit and the Kubernetes versions
     Version,
     /// Write the man pages
     #[command(hide = true)]

@@ -14,6 +14,7 @@ use crate::identities::{component, controller_clients};
 use crate::readers::Readers;
 use anyhow::{Context, Result};
 use isopod_api::identity::{GROUP_MASTERS, GROUP_NODES, UserInfo};
+use isopod_api::release::Release;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_apiserver::registry::encryption;
@@ -171,6 +172,7 @@ fn api_config(
     let tokens = tokens(config, signer.map_or_else(|| key_files(config, pki), Ok)?)?;
     let mut api = config.new_api();
     api.service_cidrs.clone_from(&config.service_cidrs);
+    api.has_stored_version = true;
     api.hostname = Some(config.node_name.clone());
     api.flags.clone_from(&config.published_flags);
     api.upgrade_files = Some(isopod_upgrade::served_directory(&config.data_dir));
@@ -200,6 +202,7 @@ fn node_settings(config: &Config, pki: &Pki) -> NodeSettings {
         service_cluster_ip_range: config.service_cidrs.clone(),
         cluster_domain: config.flags.cluster_domain.clone(),
         cluster_dns: config.dns_service_ip(),
+        kubernetes_version: Some(Release::current()),
     }
 }
 
@@ -245,6 +248,7 @@ impl ControlPlane {
             .context("failed to set up certificates")?;
         let (mut parts, mut store_services) = (JoinSet::new(), Services::default());
         let (store, member) = store(config, &pki, &mut parts, &mut store_services, shutdown).await?;
+        crate::release::select_for_server(config, &*store).await?;
         let served = ServedCertificates::new(&pki, member)?;
         let mut api_config = api_config(config, &pki, &served, signer)?;
         let flags = &config.flags;
@@ -320,6 +324,11 @@ impl ControlPlane {
         let (informers, client) = (plane.informers.clone(), plane.admin_client());
         let expiry = isopod_membership::expire_lost_endpoints(informers, client, shutdown.clone());
         plane.spawn(expiry);
+        let api = plane.api.clone();
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+            api.release_raised().await;
+            crate::release::restart();
+        }));
         Ok(plane)
     }
 
@@ -413,7 +422,7 @@ impl ControlPlane {
             taint: config.agent,
             ip_families: config.cluster_cidrs.iter().map(Into::into).collect(),
             identity: config.is_clustered().then(|| config.node_name.clone()),
-            ..isopod_fake_nodes::Config::new(count, isopod_apiserver::GIT_VERSION)
+            ..isopod_fake_nodes::Config::new(count, Release::current().git_version())
         };
         let run =
             isopod_fake_nodes::run(nodes, self.admin_client(), self.informers.clone(), shutdown.clone());

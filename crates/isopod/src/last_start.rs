@@ -19,12 +19,13 @@ use std::path::{Path, PathBuf};
 /// which values came from the configuration file, and a flag for this would keep an older release from starting.
 pub(crate) const VARIABLE: &str = "ISOPOD_UP_FLAGS";
 /// Secrets, flags that only the first start needs, and those in the [node record](isopod_installation::node_record).
-pub(crate) const NOT_REMEMBERED: [&str; 9] = [
+pub(crate) const NOT_REMEMBERED: [&str; 10] = [
     "agent-token",
     "cluster-cidr",
     "cluster-init",
     CONFIG,
     "data-dir",
+    "kubernetes-version",
     "node-name",
     "server",
     "service-cluster-ip-range",

@@ -26,6 +26,7 @@ mod process_info;
 mod readers;
 #[cfg(test)]
 mod reference;
+mod release;
 mod rootless;
 mod server;
 mod up;
@@ -37,12 +38,12 @@ use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use components::upstream::version::VersionRequest;
 use components::upstream::{self, TranslatedArguments};
+use isopod_api::release::Selection;
 use isopod_cli::output;
 use isopod_daemon::{container, handover, restart};
 use isopod_installation::default_file::DefaultFile;
 use isopod_volumes::backup::Partial;
 use nix::sys::prctl::set_thp_disable;
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
@@ -115,16 +116,24 @@ fn log_to_stderr(filter: &str) -> Result<()> {
     Ok(())
 }
 
-/// The flags of a command that serves `/flagz`. A server publishes its own, once it has completed them.
-fn published_flags(command: &Command) -> Option<BTreeMap<String, String>> {
+/// Selects the release of a standalone component. A server and an agent have that of their cluster.
+fn publish_process_info(command: &Command) -> Result<()> {
+    let publish = |selection, gates: &[String], flags| {
+        process_info::publish(components::feature_gates::check(selection, gates)?, gates, flags)
+    };
     match command {
-        Command::Agent(flags) => Some(flags.published()),
-        Command::KubeApiserver(flags) => Some(flags.published()),
-        Command::KubeScheduler(flags) => Some(flags.published()),
-        Command::KubeControllerManager(flags) => Some(flags.published()),
-        Command::Kubelet(flags) => Some(flags.published()),
-        Command::KubeProxy(flags) => Some(flags.published()),
-        _ => None,
+        Command::KubeApiserver(flags) => {
+            publish(flags.args.release.selection()?, &flags.args.api.feature_gates, flags.published())
+        }
+        Command::KubeScheduler(flags) => {
+            publish(flags.args.release.selection()?, &flags.args.feature_gates, flags.published())
+        }
+        Command::KubeControllerManager(flags) => {
+            publish(flags.args.release.selection()?, &flags.args.feature_gates, flags.published())
+        }
+        Command::Kubelet(flags) => publish(flags.args.release.selection(), &[], flags.published()),
+        Command::KubeProxy(flags) => publish(Selection::current(), &[], flags.published()),
+        _ => Ok(()),
     }
 }
 
@@ -142,9 +151,7 @@ async fn run(command: Command) -> Result<()> {
     ) {
         isopod_runtime::open_files::raise();
     }
-    if let Some(flags) = published_flags(&command) {
-        process_info::publish(flags);
-    }
+    publish_process_info(&command)?;
     match command {
         Command::Server(args) => server::run(args).await,
         Command::Agent(args) => agent::command::run(args).await,

@@ -1,6 +1,8 @@
-//! Tells the components of this process their version, flags and feature gates.
+//! Tells the components of this process their Kubernetes release, feature gates and flags.
 
 use crate::components::feature_gates;
+use anyhow::{Result, ensure};
+use isopod_api::release::{Release, Selection};
 use isopod_metrics::ProcessInfo;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -12,9 +14,18 @@ pub(crate) fn set_version(version: String) {
     VERSION.get_or_init(|| version);
 }
 
-/// `flags` are the [published](isopod_cli::flags::ParsedFlags::published) ones.
-pub(crate) fn publish(flags: BTreeMap<String, String>) {
-    let features = feature_gates::states(flags.get("feature-gates").map_or("", String::as_str));
-    let git_version = VERSION.get().map_or(isopod_apiserver::GIT_VERSION, String::as_str);
-    ProcessInfo { git_version, flags, features }.publish();
+/// Runs before the components start. `gates` are the values of `--feature-gates`, and `flags` the
+/// [published](isopod_cli::flags::ParsedFlags::published) ones.
+pub(crate) fn publish(selection: Selection, gates: &[String], flags: BTreeMap<String, String>) -> Result<()> {
+    let selection = feature_gates::apply(selection, gates)?;
+    feature_gates::ignored(&selection, gates).iter().for_each(|note| tracing::warn!("{note}"));
+    let git_version = VERSION.get().map_or(selection.binary.git_version(), String::as_str);
+    ensure!(
+        Release::of_version(git_version) == Some(selection.binary),
+        "--version: {git_version} is not a version of Kubernetes {}",
+        selection.binary
+    );
+    selection.apply();
+    ProcessInfo { git_version, flags, features: feature_gates::states(&selection) }.publish();
+    Ok(())
 }

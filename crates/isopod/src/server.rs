@@ -61,7 +61,6 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let Some(upgrades) = isopod_upgrade::prepare(&config.data_dir, &config.flags.upgrade).await? else {
         return Ok(());
     };
-    crate::process_info::publish(config.published_flags.clone());
     config.check_files()?;
     role::check_server(&config.data_dir, config.store_kind())?;
     isopod_node_ip::check::server(&config.addresses()).await?;

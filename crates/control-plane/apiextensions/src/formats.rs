@@ -1,14 +1,15 @@
 //! String and number formats in schemas. Formats that upstream does not know are not validated.
 //!
-//! Matches `kube-openapi/pkg/validation/strfmt` and upstream's list of formats in v1.36.
+//! Matches `kube-openapi/pkg/validation/strfmt` and upstream's list of formats.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
 
 use isopod_api::names::{is_dns1123_label, is_dns1123_subdomain};
+use isopod_api::release::{Release, Selection};
 use regex::Regex;
 
-const NAMES: [&str; 27] = [
+const NAMES: [&str; 25] = [
     "bsonobjectid",
     "byte",
     "cidr",
@@ -24,8 +25,6 @@ const NAMES: [&str; 27] = [
     "isbn",
     "isbn10",
     "isbn13",
-    "k8slongname",
-    "k8sshortname",
     "mac",
     "password",
     "rgbcolor",
@@ -38,10 +37,18 @@ const NAMES: [&str; 27] = [
     "",
 ];
 
-/// Whether a format is validated for a type. `ty` is empty if the schema declares none.
+/// Further string formats, with the minimum compatibility version that they need.
+const LATER_NAMES: [(&str, Release); 2] = [("k8slongname", Release::V1_34), ("k8sshortname", Release::V1_34)];
+
+fn is_string_format(name: &str) -> bool {
+    let oldest = Selection::current().min_compatibility;
+    NAMES.contains(&name) || LATER_NAMES.iter().any(|(known, since)| *known == name && *since <= oldest)
+}
+
+/// Whether a format is known for a type. `ty` is empty if the schema declares none.
 pub fn applies(ty: &str, format: &str) -> bool {
     match ty {
-        "" | "string" => !format.is_empty() && NAMES.contains(&&*format.replace('-', "")),
+        "" | "string" => !format.is_empty() && is_string_format(&format.replace('-', "")),
         "integer" => matches!(format, "int32" | "int64"),
         "number" => matches!(format, "float" | "double"),
         _ => false,

@@ -1,6 +1,6 @@
 //! The pure core of CustomResourceDefinitions (CRDs): CRD validation and naming, and validation of custom resources.
 //!
-//! A served CRD has a [`Version`] for each of its versions. Behaviour matches upstream's apiextensions-apiserver 1.36.
+//! A served CRD has a [`Version`] for each of its versions. Behaviour matches upstream's apiextensions-apiserver.
 #![warn(missing_docs)]
 
 pub mod conversion;

@@ -1,8 +1,9 @@
 //! Server-side apply and `managedFields` tracking.
 
 use isopod_api::Value;
-use isopod_api::codec::{self, MediaType};
+use isopod_api::codec::{self, DecodeError, MediaType};
 use isopod_api::object::{child_mut, split_api_version};
+use isopod_api::release::changes::requests::PATCH_SYNTAX_IS_CHECKED_FIRST;
 use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
@@ -44,18 +45,8 @@ fn parse(write: &Write<'_>, document: &[u8]) -> Result<Value, Status> {
     check_depth(document)?;
     let types = isopod_api::facts::builtin().types().clone();
     let any = Schema::new(types, Ty::Any);
-    let raw =
-        codec::decode(document, MediaType::Yaml, &any, write.options.field_validation).map_err(|error| {
-            Status::bad_request(match error {
-                codec::DecodeError::Strict(duplicates) => {
-                    format!(
-                        "error strict decoding YAML: error converting YAML to JSON: {}",
-                        duplicates.join(", ")
-                    )
-                }
-                error => format!("error decoding YAML: {error}"),
-            })
-        })?;
+    let raw = codec::decode(document, MediaType::Yaml, &any, write.options.field_validation)
+        .map_err(|error| Status::bad_request(undecodable(document, &error)))?;
     write.ctx.suspect(raw.lookalike);
     let mut config = raw.value;
     whole_numbers(&mut config);
@@ -77,6 +68,23 @@ fn parse(write: &Write<'_>, document: &[u8]) -> Result<Value, Status> {
     // This still catches values of the wrong type and duplicate fields.
     decode_form(write.ctx, document, MediaType::Yaml, form, write.options.field_validation)?;
     Ok(config)
+}
+
+/// The error for a document that is no valid YAML, with upstream's message.
+fn undecodable(document: &[u8], error: &DecodeError) -> String {
+    const CONVERTING: &str = "error converting YAML to JSON: ";
+    let is_checked = PATCH_SYNTAX_IS_CHECKED_FIRST.is_on();
+    let what = if is_checked { "patch" } else { "YAML" };
+    match error {
+        DecodeError::Strict(duplicates) => {
+            format!("error strict decoding {what}: {CONVERTING}{}", duplicates.join(", "))
+        }
+        // Upstream's check passes whatever begins like JSON.
+        DecodeError::Syntax(why) if is_checked && !document.trim_ascii_start().starts_with(b"{") => {
+            format!("error encoding patch: {}", why.trim_start_matches(CONVERTING))
+        }
+        error => format!("error decoding {what}: {error}"),
+    }
 }
 
 /// The error for a configuration that does not match its kind's schema, with upstream's message.
@@ -148,7 +156,7 @@ impl Write<'_> {
 
     /// The fields that the request can own.
     fn writable(&self) -> Writable {
-        let (form, has_status) = (&self.resource.form, self.resource.has_status());
+        let (form, has_status) = (&self.resource.form, self.resets_status());
         match form.definition() {
             Some(_) => Writable::of_custom(self.subresource, has_status),
             None => Writable::of_built_in(&form.kind, self.subresource, has_status),

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use isopod_api::stored::IpFamily;
-use isopod_apiserver_core::kinds::gates::Gates;
 
 use crate::registry::resource::StorageConfig;
 use crate::runtime_config::RuntimeConfig;
@@ -58,8 +57,8 @@ pub struct Config {
     pub event_ttl_seconds: u32,
     /// Which versions and resources of the built-in API are served.
     pub runtime_config: RuntimeConfig,
-    /// The enabled feature gates.
-    pub gates: Gates,
+    /// Whether the release is the [stored one](crate::cluster_version), which clients can then have raised.
+    pub has_stored_version: bool,
     /// Where `componentstatuses` finds scheduler and controller manager.
     pub controllers: Controllers,
     /// Whether the web console is served under `/console/`.
@@ -154,7 +153,7 @@ impl Config {
             seats: crate::limits::INFLIGHT_READ_MAX + crate::limits::INFLIGHT_WRITE_MAX,
             event_ttl_seconds: 3600,
             runtime_config: RuntimeConfig::default(),
-            gates: Gates::DEFAULT,
+            has_stored_version: false,
             controllers: Controllers::Here,
             console: true,
             external_address: None,

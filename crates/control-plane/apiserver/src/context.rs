@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use isopod_api::identity::UserInfo;
+use isopod_api::release::Release;
 use isopod_api::status::Status;
 use isopod_api::{Value, duration};
 use isopod_apiserver_core::kinds;
@@ -99,14 +100,16 @@ impl Ctx {
 
     /// Warns that the requested API is deprecated, and marks the request in the audit log and the metrics.
     /// `removed` is the release that no longer serves it.
-    pub(crate) fn deprecated(&self, warning: String, removed: Option<&'static str>) {
+    pub(crate) fn deprecated(&self, warning: String, removed: Option<Release>) {
         self.warn(warning);
         if let Some(observation) = &self.observation {
             observation.deprecated();
         }
         if let Some(record) = &self.audit {
             record.annotate("k8s.io/deprecated", "true");
-            removed.into_iter().for_each(|release| record.annotate("k8s.io/removed-release", release));
+            if let Some(release) = removed {
+                record.annotate("k8s.io/removed-release", release.to_string());
+            }
         }
     }
 
@@ -170,12 +173,7 @@ impl Ctx {
     }
 
     /// Returns the request context for the strategies of kinds.
-    pub fn rules<'c>(
-        &'c self,
-        group: &'c str,
-        subresource: &'c str,
-        gates: kinds::gates::Gates,
-    ) -> kinds::Context<'c> {
+    pub fn rules<'c>(&'c self, group: &'c str, subresource: &'c str) -> kinds::Context<'c> {
         kinds::Context {
             now: self.now,
             user: &self.user.name,
@@ -184,7 +182,6 @@ impl Ctx {
             extra: &self.user.extra,
             group,
             subresource,
-            gates,
         }
     }
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
 use isopod_api::{Value, codec, json};
-use isopod_apiserver_core::kinds::Deprecation;
 use isopod_apiserver_core::verb::Verb;
 
 use crate::authn::token_request::issued_credential_id;
@@ -34,7 +33,7 @@ impl ApiServer {
     /// Proxies an authorized request.
     pub(crate) async fn dispatch(self: Arc<Self>, ctx: Arc<Ctx>, body: RequestBody) -> HandlerResult {
         if !ctx.info.is_resource {
-            return Box::pin(nonresource::serve(&self, &ctx)).await;
+            return Box::pin(nonresource::serve(&self, &ctx, body)).await;
         }
         let info = &ctx.info;
         let resource = match self.registry.resource(&info.group, &info.version, &info.resource) {
@@ -47,14 +46,13 @@ impl ApiServer {
         check_scope(&ctx, &resource)?;
         if let Some(warning) = resource.form.deprecation() {
             ctx.deprecated(warning, None);
-        } else if let Some(deprecation) = Deprecation::of(&info.group, &info.version, &info.resource)
-            && resource.form.definition().is_none()
-        {
+        } else if let Some(deprecation) = resource.facts.deprecation {
             ctx.deprecated(
                 deprecation.warning(&resource.api_version(), &resource.form.kind),
                 deprecation.removed,
             );
         }
+        self.version_change.observe(&ctx, &resource.facts);
         if info.subresource.is_empty() {
             self.resource(&ctx, &resource, body).await
         } else {
@@ -393,7 +391,7 @@ fn returns_object(form: &Form) -> bool {
                 | "ResourceQuota"
         ),
         "storage.k8s.io" => &*form.kind != "CSIStorageCapacity",
-        "resource.k8s.io" => true,
+        "resource.k8s.io" => (&*form.version, &*form.kind) != ("v1", "DeviceTaintRule"),
         _ => false,
     }
 }
@@ -413,7 +411,7 @@ pub(crate) async fn delete_options(
         crate::registry::decode::check_depth(&bytes)?;
     }
     let decoded = codec::decode(&bytes, media, meta_schema("DeleteOptions"), codec::FieldValidation::Ignore)
-        .map_err(|e| Status::bad_request(e.to_string()))?;
+        .map_err(|e| DeleteOptions::undecodable(&e))?;
     ctx.audit_request(&decoded.value);
     DeleteOptions::parse(Some(&decoded.value), &ctx.query)
 }

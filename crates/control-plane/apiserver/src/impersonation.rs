@@ -9,6 +9,7 @@ use isopod_api::identity::{
     UserInfo,
 };
 use isopod_api::names::{is_dns1123_label, is_dns1123_subdomain};
+use isopod_api::release::Gate;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 use isopod_component_server::query::percent_decode;
@@ -59,6 +60,8 @@ impl Mode {
     fn applies(self, requester: &UserInfo, wanted: &UserInfo) -> bool {
         let only_name = wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty();
         match self {
+            Mode::Legacy => true,
+            _ if !Gate::ConstrainedImpersonation.is_on() => false,
             Mode::AssociatedNode => {
                 let bound = requester.extra.get(NODE_NAME).map(Vec::as_slice);
                 only_name
@@ -68,7 +71,6 @@ impl Mode {
             Mode::ArbitraryNode => only_name && node(wanted).is_some(),
             Mode::ServiceAccount => only_name && service_account(wanted).is_some(),
             Mode::UserInfo => node(wanted).is_none() && service_account(wanted).is_none(),
-            Mode::Legacy => true,
         }
     }
 }

@@ -14,6 +14,7 @@ pub mod authz;
 mod body;
 mod bootstrap;
 pub mod cache;
+pub mod cluster_version;
 mod components;
 mod config;
 mod console;
@@ -68,11 +69,10 @@ pub use body::{Body, BoxError, RequestBody};
 pub use config::{Config, ConfigError, Controllers};
 pub use cors::{AllowedOrigins, CorsError};
 pub use isopod_apiserver_core::admission::is_forbidden_node_label;
-pub use isopod_apiserver_core::kinds::gates::{Gate, Gates};
 pub use runtime_config::RuntimeConfig;
 pub use server::{ApiServer, Error};
 pub use stores::{StoreOverride, Stores};
-pub use version::{GIT_VERSION, version_info};
+pub use version::version_info;
 pub use webhook::KubeconfigError;
 
 /// Validates the spec and annotations of a new, defaulted pod. The kubelet checks static pods with it.
@@ -86,8 +86,35 @@ pub fn validate_pod(pod: &isopod_api::Value) -> isopod_api::field::ErrorList {
         extra: &std::collections::BTreeMap::new(),
         group: "",
         subresource: "",
-        // The API server decides that for the mirror pod.
-        gates: Gates::DEFAULT.with(Gate::StrictIPCIDRValidation, false),
     };
-    (isopod_apiserver_core::kinds::strategy("", "Pod").validate)(pod, &context)
+    // Whether an address may be ambiguous is for the API server to decide, for the mirror pod.
+    let mut pod = pod.clone();
+    let respell = |address: &mut isopod_api::Value| {
+        if let Some(parsed) = address.as_str().and_then(isopod_api::ip::parse) {
+            *address = parsed.to_canonical().to_string().into();
+        }
+    };
+    for list in ["/spec/hostAliases", "/spec/dnsConfig/nameservers"] {
+        for item in pod.pointer_mut(list).and_then(isopod_api::Value::as_array_mut).into_iter().flatten() {
+            respell(item);
+            item.get_mut("ip").into_iter().for_each(respell);
+        }
+    }
+    (isopod_apiserver_core::kinds::strategy("", "Pod").validate)(&pod, &context)
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    #[test]
+    fn a_static_pod_may_have_ambiguous_addresses_but_no_invalid_ones() {
+        let errors = |address: &str| {
+            let mut pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}],
+                "hostAliases": [{"ip": address, "hostnames": ["a"]}], "dnsConfig": {"nameservers": [address]}}});
+            isopod_api::defaults::apply("", "v1", "Pod", &mut pod);
+            super::validate_pod(&pod).len()
+        };
+        assert_eq!(["010.0.0.1", "::ffff:1.2.3.4", "1.2.3"].map(errors), [0, 0, 2]);
+    }
 }

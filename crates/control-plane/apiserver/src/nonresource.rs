@@ -7,12 +7,12 @@ use isopod_api::codec::ordered;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 
-use crate::body::Body;
+use crate::body::{Body, RequestBody};
 use crate::context::Ctx;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::version::{reported, version_info};
-use crate::{console, discovery, health, metrics, openapi, tunnel, zpages};
+use crate::{cluster_version, console, discovery, health, metrics, openapi, tunnel, zpages};
 
 /// The same for the OIDC discovery document and the JSON web keys.
 const ISSUER_KEYS: [&str; 12] = [
@@ -31,7 +31,10 @@ const ISSUER_KEYS: [&str; 12] = [
 ];
 
 /// Serves a non-resource request.
-pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
+pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, body: RequestBody) -> HandlerResult {
+    if ctx.info.path == isopod_api::release::cluster::PATH && server.config.has_stored_version {
+        return cluster_version::change::serve(server, ctx, body).await;
+    }
     if console::is_token_request(&ctx.info) && server.config.console {
         return console::token(server, ctx).await;
     }
@@ -52,6 +55,11 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
         }
         ["metrics"] => Ok(exposition(metrics::endpoint::render(server).await)),
         ["metrics", "slis"] => Ok(exposition(isopod_metrics::Target::ApiServer.render_slis())),
+        // For `isopod status`, in the releases without `/flagz`.
+        ["isopod", "flags"] if server.config.has_stored_version => {
+            let lines = server.config.flags.iter().map(|(name, value)| format!("{name}={value}"));
+            Ok(respond::text(200, lines.collect::<Vec<_>>().join("\n")))
+        }
         ["isopod", "upgrade", name, part] => crate::upgrade_files::serve(server, name, part).await,
         ["debug", "api_priority_and_fairness", name] => {
             let table = server.flow.dump(name, !ctx.query.get("includeRequestDetails").is_empty());
@@ -93,6 +101,7 @@ fn exposition(text: String) -> http::Response<Body> {
 
 /// The body of `/version`.
 fn version() -> String {
-    let fields = version_info(reported()).map(|(key, value)| format!("\"{key}\":{}", Value::from(value)));
+    let fields = version_info(&isopod_api::release::Selection::current(), reported())
+        .map(|(key, value)| format!("\"{key}\":{}", Value::from(value)));
     format!("{{{}}}", fields.join(","))
 }

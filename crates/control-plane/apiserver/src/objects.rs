@@ -105,6 +105,10 @@ pub trait Objects: Send + Sync {
     fn resource_of_kind(&self, _group: &str, _version: &str, _kind: &str) -> Option<(String, bool)> {
         None
     }
+    /// Whether the other methods know a resource. A release may lack it, or have only versions that are not served.
+    fn has_resource(&self, _group: &str, _resource: &str) -> bool {
+        true
+    }
     /// The revision of the newest cached change to the resource. Callers rebuild data derived from [`Objects::list`],
     /// such as the RBAC index, when it advances.
     async fn revision(&self, group: &str, resource: &str) -> Result<i64, Status>;

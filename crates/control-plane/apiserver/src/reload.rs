@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use isopod_api::release::Gate;
 use isopod_metrics::{Exposition, Stability, Type};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -26,31 +27,42 @@ fn state(file: &Path) -> State {
 pub(crate) static AUTHENTICATION: Reloads = Reloads::new("authentication", Stability::Beta);
 pub(crate) static AUTHORIZATION: Reloads = Reloads::new("authorization", Stability::Beta);
 pub(crate) static ENCRYPTION: Reloads = Reloads::new("encryption", Stability::Alpha);
+pub(crate) static ADMISSION: Reloads = Reloads::new("manifest_admission", Stability::Alpha);
 
 /// Writes the reload metrics of the API server whose identity has the hash `id_hash`.
 pub(crate) fn write_metrics(out: &mut Exposition, id_hash: &str) {
-    for Reloads { what, stability, results } in [&AUTHENTICATION, &AUTHORIZATION, &ENCRYPTION] {
+    let labels = |(plugin, status): (&'static str, &'static str)| {
+        let mut labels = vec![("apiserver_id_hash", id_hash), ("plugin", plugin), ("status", status)];
+        labels.retain(|label| *label != ("plugin", ""));
+        labels
+    };
+    let admission = Gate::ManifestBasedAdmissionControlConfig.is_on().then_some(&ADMISSION);
+    for Reloads { what, stability, results } in
+        [&AUTHENTICATION, &AUTHORIZATION, &ENCRYPTION].into_iter().chain(admission)
+    {
         let (results, stability) = (results.lock().clone(), stability.as_str());
         let prefix = format!("apiserver_{what}_config_controller_automatic_reload");
         let help = format!("[{stability}] Reloads of the {what} configuration.");
         out.family(&format!("{prefix}s_total"), Type::Counter, &help);
-        for (status, (count, _)) in &results {
-            out.sample(&[("apiserver_id_hash", id_hash), ("status", status)], *count as f64);
+        for (key, (count, _)) in &results {
+            out.sample(&labels(*key), *count as f64);
         }
         let help = format!("[{stability}] Time of the last reload of the {what} configuration.");
         out.family(&format!("{prefix}_last_timestamp_seconds"), Type::Gauge, &help);
-        for (status, (_, last)) in &results {
-            out.sample(&[("apiserver_id_hash", id_hash), ("status", status)], last.as_second() as f64);
+        for (key, (_, last)) in &results {
+            out.sample(&labels(*key), last.as_second() as f64);
         }
     }
 }
+
+/// The number of reloads and the time of the last one, by admission plugin, which may be empty, and by status.
+type ReloadCounts = BTreeMap<(&'static str, &'static str), (u64, Timestamp)>;
 
 /// The reload metrics of one configuration.
 pub(crate) struct Reloads {
     what: &'static str,
     stability: Stability,
-    /// The number of reloads and the time of the last one, by status.
-    results: Mutex<BTreeMap<&'static str, (u64, Timestamp)>>,
+    results: Mutex<ReloadCounts>,
 }
 
 impl Reloads {
@@ -64,7 +76,17 @@ impl Reloads {
         followed: &WatchedFile,
         made: Result<T, impl std::fmt::Display>,
     ) -> Option<T> {
-        let (file, what) = (followed.file.display(), self.what);
+        self.ended_for("", &followed.file, made)
+    }
+
+    /// The same for the files of an admission plugin.
+    pub(crate) fn ended_for<T>(
+        &self,
+        plugin: &'static str,
+        path: &Path,
+        made: Result<T, impl std::fmt::Display>,
+    ) -> Option<T> {
+        let (file, what) = (path.display(), self.what);
         let status = match &made {
             Ok(_) => {
                 tracing::info!(%file, "reloaded {what} configuration");
@@ -76,7 +98,7 @@ impl Reloads {
             }
         };
         let mut results = self.results.lock();
-        let result = results.entry(status).or_default();
+        let result = results.entry((plugin, status)).or_default();
         *result = (result.0 + 1, Timestamp::now());
         made.ok()
     }

@@ -99,6 +99,20 @@ impl RuntimeConfig {
         Ok(config)
     }
 
+    /// The versions that are enabled by name, but of which the selected release has no resource here.
+    pub(crate) fn without_effect(&self) -> BTreeSet<&str> {
+        let resources = self.resources.iter().map(|((version, _), on)| (version, on));
+        let enabled =
+            self.versions.iter().chain(resources).filter(|(_, on)| **on).map(|(version, _)| &**version);
+        let is_served = |version: &str| {
+            facts::builtin()
+                .resources()
+                .iter()
+                .any(|r| (&*r.group, &*r.version) == split_api_version(version))
+        };
+        enabled.filter(|version| !is_served(version)).collect()
+    }
+
     /// Whether a built-in resource is served.
     pub fn serves(&self, resource: &ResourceFacts) -> bool {
         if *self == RuntimeConfig::default() || OTHERS.contains(&&*resource.group) {
@@ -156,8 +170,7 @@ fn check_groups<'k>(keys: impl Iterator<Item = &'k String>) -> Result<(), Error>
     for key in keys.filter(|key| !LEVELS.contains(&key.as_str())) {
         let (version, _) = parts(key).ok_or_else(|| Error::Key(key.clone()))?;
         let (group, _) = split_api_version(&version);
-        let mut kinds = facts::builtin().kinds().iter();
-        if OTHERS.contains(&group) || !kinds.any(|kind| kind.group == group) {
+        if OTHERS.contains(&group) || !facts::group_versions().any(|(known, _)| known == group) {
             unknown.insert(version);
         }
     }
@@ -165,9 +178,10 @@ fn check_groups<'k>(keys: impl Iterator<Item = &'k String>) -> Result<(), Error>
     if unknown.is_empty() { Ok(()) } else { Err(Error::Groups(unknown.join(","))) }
 }
 
+/// Whether any release has the version. A flag must not keep a server from starting once its release is raised.
 fn is_registered(api_version: &str) -> bool {
     let known = split_api_version(api_version);
-    facts::builtin().kinds().iter().any(|kind| (kind.group, kind.version) == known)
+    facts::group_versions().any(|version| version == known)
 }
 
 /// Parses a boolean as Go's `strconv.ParseBool` does; a key without a value is true.
@@ -212,6 +226,13 @@ mod tests {
         }
         assert!(!serves("/v1=false", "/v1/pods"));
         assert!(serves("api/beta=false", "metrics.k8s.io/v1beta1/pods"), "no part of upstream's server");
+    }
+
+    #[test]
+    fn versions_of_other_releases_are_accepted_and_reported() {
+        let config =
+            parse("lifecycle.k8s.io/v1alpha1,storagemigration.k8s.io/v1=false,resource.k8s.io/v1beta1");
+        assert_eq!(Vec::from_iter(config.expect("valid").without_effect()), ["lifecycle.k8s.io/v1alpha1"]);
     }
 
     #[test]

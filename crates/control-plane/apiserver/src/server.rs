@@ -38,6 +38,9 @@ pub enum Error {
     /// The audit log cannot be started.
     #[error(transparent)]
     Audit(#[from] crate::audit::Error),
+    /// The static admission manifests are unusable.
+    #[error(transparent)]
+    Admission(#[from] crate::admission::ConfigError),
     /// The store does not answer.
     #[error("failed to watch the store")]
     Store,
@@ -64,6 +67,7 @@ pub struct ApiServer {
     /// Connections to kubelets for resource metrics.
     pub(crate) scraper: crate::tunnel::scrape::Scraper,
     pub(crate) tunnels: crate::tunnel::reverse::Tunnels,
+    pub(crate) version_change: crate::cluster_version::change::VersionChange,
     allocator: Allocator,
     pub(crate) shutdown: CancellationToken,
     /// Cancelled when shutdown begins, which may be before the server stops.
@@ -95,6 +99,12 @@ impl ApiServer {
     ) -> BoxFuture<'static, Result<Arc<ApiServer>, Error>> {
         Box::pin(async move {
             config.validate()?;
+            for version in config.runtime_config.without_effect() {
+                tracing::warn!(
+                    version,
+                    "--runtime-config: isopod has no such API version in this Kubernetes release"
+                );
+            }
             let clock: Arc<dyn Clock> = Arc::new(SystemClock);
             if let Some(encryption) = &config.encryption {
                 encryption.start().await;
@@ -113,7 +123,7 @@ impl ApiServer {
             let audit =
                 config.audit.as_ref().map(|c| Audit::new(c, Arc::clone(&clock), &objects)).transpose()?;
             let authorization = authz::authorization(&config.authorization, &objects);
-            let admission = crate::admission::layers(&config.admission, &objects, &authorization);
+            let admission = crate::admission::layers(&config.admission, &objects, &authorization)?;
             let mut virtual_resources = authn::virtual_resources(
                 &config.authentication,
                 &objects,
@@ -138,6 +148,7 @@ impl ApiServer {
                 usage: crate::usage::Spans::default(),
                 scraper: crate::tunnel::scrape::Scraper::default(),
                 tunnels: crate::tunnel::reverse::Tunnels::default(),
+                version_change: crate::cluster_version::change::VersionChange::default(),
                 draining: shutdown.child_token(),
                 termination: Termination::new(
                     config.shutdown_send_retry_after,
@@ -245,6 +256,11 @@ impl ApiServer {
         if let Some(audit) = &self.audit {
             audit.flush_webhook().await;
         }
+    }
+
+    /// Waits until a client has asked the server to restart with the cluster's [new release](crate::cluster_version).
+    pub async fn release_raised(&self) {
+        self.version_change.raised.cancelled().await;
     }
 
     /// Cancelled when the server stops.

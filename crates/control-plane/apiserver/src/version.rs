@@ -2,24 +2,26 @@
 
 use std::cmp::Reverse;
 
-/// Version of the API that is served.
-pub const GIT_VERSION: &str = "v1.36.3+isopod";
+use isopod_api::release::{Release, Selection};
 
 /// The version that the server reports, which `--version=VERSION` may have set.
 pub(crate) fn reported() -> &'static str {
-    isopod_metrics::ProcessInfo::get().map_or(GIT_VERSION, |info| info.git_version)
+    isopod_metrics::ProcessInfo::get().map_or(Release::current().git_version(), |info| info.git_version)
 }
 
 /// The fields of `/version`, in upstream's order.
-pub fn version_info(git_version: &str) -> [(&'static str, &str); 13] {
+pub fn version_info(selection: &Selection, git_version: &str) -> [(&'static str, String); 13] {
     let platform = if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" };
+    let Selection { binary, emulated, min_compatibility, .. } = *selection;
+    let [binary, emulated, oldest] =
+        [binary, emulated, min_compatibility].map(|release| release.minor().to_string());
     [
         ("major", "1"),
-        ("minor", "36"),
+        ("minor", &binary),
         ("emulationMajor", "1"),
-        ("emulationMinor", "36"),
+        ("emulationMinor", &emulated),
         ("minCompatibilityMajor", "1"),
-        ("minCompatibilityMinor", "35"),
+        ("minCompatibilityMinor", &oldest),
         ("gitVersion", git_version),
         ("gitCommit", ""),
         ("gitTreeState", "clean"),
@@ -28,6 +30,7 @@ pub fn version_info(git_version: &str) -> [(&'static str, &str); 13] {
         ("compiler", "rustc"),
         ("platform", platform),
     ]
+    .map(|(key, value)| (key, value.to_owned()))
 }
 
 /// Rank of a version among others, the highest preferred: `v2`, `v1`, `v2beta1`, `v1alpha1`, then all other names in

@@ -2,7 +2,7 @@
 
 use http::header;
 use isopod_api::status::Status;
-use isopod_component_server::zpages::{NotAcceptable, Page, Subject};
+use isopod_component_server::zpages::{NotAcceptable, Page, Subject, is_enabled};
 
 use crate::body::Body;
 use crate::context::Ctx;
@@ -12,14 +12,21 @@ use crate::version;
 
 /// The endpoints for debugging and monitoring.
 const PATHS: [&str; 7] = ["/flagz", "/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version"];
+const NOT_FOUND: &str = "404 page not found\n";
 
 /// Serves `/flagz`.
 pub(crate) fn flagz(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
+    if !is_enabled("/flagz") {
+        return Ok(respond::text(404, NOT_FOUND));
+    }
     respond_with(ctx, subject(server).flagz(ctx.header(header::ACCEPT)))
 }
 
 /// Serves `/statusz`.
 pub(crate) fn statusz(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
+    if !is_enabled("/statusz") {
+        return Ok(respond::text(404, NOT_FOUND));
+    }
     respond_with(ctx, subject(server).statusz(ctx.header(header::ACCEPT), ctx.now))
 }
 

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
 use isopod_api::Object;
+use isopod_api::release::Release;
+use isopod_api::release::cluster::ClusterVersion;
 use jiff::Timestamp;
 
 use crate::addons::{self, SYSTEM};
@@ -123,20 +125,15 @@ fn check_same_cluster(cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// The minor version in a version such as `v1.34.1+k3s1`.
-fn minor(version: &str) -> Option<u32> {
-    version.strip_prefix("v1.")?.split('.').next()?.parse().ok()
-}
-
 fn own_node(cluster: &Cluster) -> Result<Object, Error> {
     let (name, nodes) = (&cluster.node_name, cluster.objects.list("", "Node"));
     for node in &nodes {
         // The fields of a later version would be lost at the next write of each object.
         let version = node.str_at(&["status", "nodeInfo", "kubeletVersion"]);
-        if minor(version) > minor(isopod_apiserver::GIT_VERSION) {
+        let own = ClusterVersion::UNRECORDED.release;
+        if Release::of_version(version) > Some(own) {
             return Err(Error::Refused(format!(
-                "the cluster runs Kubernetes {version}, which is later than isopod's {}: upgrade isopod",
-                isopod_apiserver::GIT_VERSION
+                "the cluster runs Kubernetes {version}, which is later than isopod's {own} for imported clusters"
             )));
         }
     }
@@ -176,16 +173,5 @@ fn note_other_nodes(cluster: &mut Cluster) {
             let note = format!("The other {what}: {}. {advice} under the same names.", names.join(", "));
             cluster.not_carried_over.push(note);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn minor_version_is_parsed_from_a_version_string() {
-        assert_eq!(["v1.9.0", "v1.37.1+k3s1", ""].map(minor), [Some(9), Some(37), None]);
-        assert!(minor(isopod_apiserver::GIT_VERSION).is_some());
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use isopod_api::release::Release;
 use isopod_client::node_certificate::CaBundles;
 use isopod_client::{Servers, Watch};
 use isopod_pki::tls::ClientTrust;
@@ -31,6 +32,8 @@ fn urls(slice: &EndpointSlice) -> Vec<String> {
 }
 
 /// Runs until `stop`, updating `servers`, `clients` and `signer` whenever the cluster differs from `known`.
+///
+/// Returns the cluster's Kubernetes release once another one has been saved, with which the node must restart.
 pub fn follow(
     known: Joined,
     data_dir: PathBuf,
@@ -38,7 +41,7 @@ pub fn follow(
     clients: Arc<ClientTrust>,
     signer: watch::Sender<CaBundles>,
     stop: CancellationToken,
-) -> BoxFuture<'static, ()> {
+) -> BoxFuture<'static, Option<Release>> {
     Box::pin(keep_up(known, data_dir, servers, clients, signer, stop))
 }
 
@@ -49,14 +52,14 @@ async fn keep_up(
     clients: Arc<ClientTrust>,
     signer: watch::Sender<CaBundles>,
     stop: CancellationToken,
-) {
-    let client = servers.client();
+) -> Option<Release> {
+    let (client, release) = (servers.client(), known.settings.release());
     let mut settings = Watch::<ConfigMap>::object(client.clone(), Some(NAMESPACE), NAME);
     let mut slices = Watch::<EndpointSlice>::object(client, Some("default"), "kubernetes");
     loop {
         let before = known.clone();
         tokio::select! {
-            () = stop.cancelled() => return,
+            () = stop.cancelled() => return None,
             map = settings.state() => match map.map(|map| map.as_ref().map(NodeSettings::read)) {
                 Ok(Some(Ok(settings))) => known.settings = settings,
                 Ok(Some(Err(error))) => warn!(error = error.report(), "failed to parse the node settings ConfigMap"),
@@ -79,6 +82,8 @@ async fn keep_up(
             known = before;
         } else if let Err(error) = known.write(&data_dir) {
             warn!(error = error.report(), "failed to save updated API server addresses or CAs");
+        } else if known.settings.release() != release {
+            return Some(known.settings.release());
         }
     }
 }

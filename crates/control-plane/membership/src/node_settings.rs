@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::keys::SERVING_CA_PREFIX;
+use isopod_api::release::Release;
+use isopod_api::release::cluster::ClusterVersion;
 use isopod_client::node_certificate::CaBundles;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -44,6 +46,9 @@ pub struct NodeSettings {
     pub cluster_domain: String,
     /// The address of cluster DNS.
     pub cluster_dns: IpAddr,
+    /// The cluster's Kubernetes release; `None` from a server that has only [one](ClusterVersion::UNRECORDED).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes_version: Option<Release>,
 }
 
 /// Serializes CIDRs as a comma-separated list.
@@ -63,6 +68,13 @@ mod ranges {
 }
 
 impl NodeSettings {
+    /// The release that a node runs: the cluster's, or the nearest one that this binary has.
+    pub fn release(&self) -> Release {
+        self.kubernetes_version
+            .unwrap_or(ClusterVersion::UNRECORDED.release)
+            .clamp(Release::OLDEST, Release::NEWEST)
+    }
+
     /// The client and serving CA bundles.
     pub fn ca_bundles(&self) -> CaBundles {
         CaBundles { client: self.client_ca.clone(), serving: self.serving_ca.clone() }
@@ -126,6 +138,15 @@ impl NodeSettings {
             let history = ConfigMap { metadata, ..ConfigMap::default() };
             let write = || async {
                 maps.patch(NAME, &params, &Patch::Apply(&object)).await?;
+                // With a second owner, the key outlives the write of a server that does not know it.
+                if let Some(release) =
+                    self.kubernetes_version.filter(|own| *own != ClusterVersion::UNRECORDED.release)
+                {
+                    let data = Some([("kubernetes-version".to_owned(), release.to_string())].into());
+                    let (key, owner) =
+                        (ConfigMap { data, ..object.clone() }, PatchParams::apply("isopod-release"));
+                    maps.patch(NAME, &owner.force(), &Patch::Apply(&key)).await?;
+                }
                 maps.patch(NAME, &PatchParams::default(), &Patch::Merge(&history)).await
             };
             while let Err(error) = write().await {
@@ -154,10 +175,12 @@ mod tests {
             service_cluster_ip_range: vec!["10.43.0.0/16".parse().expect("a range")],
             cluster_domain: "cluster.local".into(),
             cluster_dns: [10, 43, 0, 10].into(),
+            kubernetes_version: Some(Release::V1_35),
         };
         let map = settings.object().expect("an object");
         let data = map.data.as_ref().expect("data");
         assert_eq!(data["cluster-dns"], "10.43.0.10");
+        assert_eq!(data["kubernetes-version"], "1.35");
         assert_eq!(
             (&*data["cluster-cidr"], &*data["service-cluster-ip-range"]),
             ("10.42.0.0/16,fd42::/48", "10.43.0.0/16")
@@ -178,6 +201,7 @@ mod tests {
                 service_cluster_ip_range: vec!["10.43.0.0/16".parse().unwrap()],
                 cluster_domain: "cluster.local".into(),
                 cluster_dns: [10, 43, 0, 10].into(),
+                kubernetes_version: Some(Release::V1_35),
             }
         });
         let fingerprint = isopod_pki::key_fingerprints(&old.serving_ca).unwrap().remove(0);

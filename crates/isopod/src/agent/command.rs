@@ -149,13 +149,13 @@ fn node(
 
 /// Runs the node until a signal. The flags include those of the configuration file.
 pub(crate) async fn run(mut flags: ParsedFlags<AgentArgs>) -> Result<()> {
-    let saved = SavedFlags::new(&flags)?;
+    let (saved, published) = (SavedFlags::new(&flags)?, flags.published());
     let mut notes = Vec::new();
     let kube_proxy = crate::flags::component_args::expand_node(&mut flags, &mut notes)?;
     notes.iter().for_each(|note| warn!("{note}"));
     let kubelet = KubeletFile::merge(&mut flags)?;
     crate::components::upstream::log_config_file(flags.args.config.as_deref());
-    let ended = run_node(&flags.args, &kubelet, &kube_proxy, saved).await;
+    let ended = run_node(&flags.args, &kubelet, &kube_proxy, saved, published).await;
     ended.map_err(|error| anyhow!(flags.locations.annotate(format_error(&error))))
 }
 
@@ -164,6 +164,7 @@ async fn run_node(
     kubelet: &KubeletFile,
     kube_proxy: &ProxySettings,
     saved: SavedFlags,
+    published: std::collections::BTreeMap<String, String>,
 ) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root");
@@ -183,6 +184,7 @@ async fn run_node(
     rejoin::join_agent(data_dir, &kubelet_dir).await?;
     let joined = cluster(args, target.clone(), &kubelet_dir).await?;
     saved.save(data_dir)?;
+    crate::release::select_for_agent(&joined.settings, published)?;
     let ended = until_signal(async |shutdown| {
         tokio::spawn(server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
@@ -264,9 +266,12 @@ async fn run_node(
             Ok(())
         });
         let (stop, data_dir) = (shutdown.clone(), data_dir.clone());
-        let following = follow(joined.clone(), data_dir, servers, clients, signer, stop);
+        let following = follow(joined.clone(), data_dir, servers, clients, signer, stop.clone());
         parts.spawn(async move {
-            following.await;
+            if following.await.is_some() {
+                crate::release::restart();
+                stop.cancelled().await;
+            }
             Ok(())
         });
         let own = super::tunnels::near(bind_address, args.network.kubelet_port);

@@ -1,25 +1,20 @@
 //! `--feature-gates` for all components: the upstream gates that can be toggled, and the handling of the rest.
 
 use anyhow::{Context, Result, bail};
-use isopod_apiserver::{Gate, Gates};
+use isopod_api::release::{Gate, GateSpec, Release, Selection, Stage};
 use isopod_metrics::Feature;
 use std::collections::HashMap;
 
 /// Gates that upstream requires in addition to `--runtime-config` to serve an API. In isopod `--runtime-config` is
 /// enough.
-const SERVED: [&str; 5] = [
-    "ClusterTrustBundle",
-    "DRADeviceTaintRules",
-    "DRAResourcePoolStatus",
-    "StorageVersionAPI",
-    "StorageVersionMigrator",
-];
+const SERVED: [&str; 2] = ["DRAResourcePoolStatus", "StorageVersionAPI"];
+
+/// The gates that the kubelet reads.
+const OF_NODES: [Gate; 4] =
+    [Gate::ExtendWebSocketsToKubelet, Gate::KubeletInUserNamespace, Gate::MemoryQoS, Gate::PodsAPI];
 
 /// Gates that cannot be toggled, grouped by their [`Support`].
 const OTHERS: &str = include_str!("upstream/gates.txt");
-
-/// All gates, grouped by their stage.
-const STAGES: &str = include_str!("upstream/stages.txt");
 
 /// How much of a feature isopod has, with the reason for what it lacks.
 #[derive(Debug, Clone, Copy)]
@@ -46,38 +41,53 @@ fn support_of(name: &str) -> Option<Support> {
     None
 }
 
-/// Reads the flag.
-pub(crate) fn parse(pairs: &[String]) -> Result<Gates> {
-    let mut gates = Gates::DEFAULT;
+/// Applies the flag to a selection. A gate of any release is accepted, since a flag must not keep a server from starting
+/// once its release is raised.
+pub(crate) fn apply(mut selection: Selection, pairs: &[String]) -> Result<Selection> {
     for pair in pairs.iter().filter(|pair| !pair.is_empty()) {
         let (name, on) = switch(pair)?;
         match Gate::named(name) {
-            Some(gate) => gates = gates.with(gate, on),
+            Some(gate) if gate.can_be_switched_in(selection.emulated) => {
+                selection = selection.with_gate(gate, on)
+            }
+            Some(_) => {}
             None if SERVED.contains(&name) || support_of(name).is_some() => {}
             None => bail!("--feature-gates: unrecognized feature gate: {name}"),
         }
     }
-    if gates.has(Gate::GangScheduling) && !gates.has(Gate::GenericWorkload) {
+    let has_gangs = selection.gates.has(Gate::GangScheduling) && selection.gates.has(Gate::GenericWorkload);
+    Ok(selection.with_gate(Gate::GangScheduling, has_gangs))
+}
+
+/// Like [`apply`], but fails for a gate whose dependency is off.
+pub(crate) fn check(selection: Selection, pairs: &[String]) -> Result<Selection> {
+    let applied = apply(selection, pairs)?;
+    let with_dependency = apply(selection, &[pairs, &["GenericWorkload=true".to_owned()]].concat())?;
+    if with_dependency.gates.has(Gate::GangScheduling) && !applied.gates.has(Gate::GangScheduling) {
         bail!(
             "--feature-gates: GangScheduling is enabled, but depends on features that are disabled: [GenericWorkload]"
         );
     }
-    Ok(gates)
+    Ok(applied)
 }
 
-/// Whether each feature is in effect with this `--feature-gates`, for `kubernetes_feature_enabled`. Those that depend on
+/// Whether each of the release's features is in effect, for `kubernetes_feature_enabled`. Those that depend on
 /// `--runtime-config` are left out.
-pub(crate) fn states(flag: &str) -> Vec<Feature> {
-    let switches = flag.split(',').filter_map(|pair| switch(pair).ok());
-    let switches = switches.filter_map(|(name, on)| Some((Gate::named(name)?, on)));
-    let gates = switches.fold(Gates::DEFAULT, |gates, (gate, on)| gates.with(gate, on));
-    let mut enabled: HashMap<_, _> = Gate::ALL.iter().map(|(name, gate)| (*name, gates.has(*gate))).collect();
+pub(crate) fn states(selection: &Selection) -> Vec<Feature> {
     let is_there = |group: &str| group.starts_with("implemented") || group.starts_with("partial");
-    enabled.extend(grouped(OTHERS).map(|(group, name)| (name, is_there(group))));
-    let feature = |(stage, name): (&'static str, &'static str)| {
-        Some(Feature { name, stage: if stage == "GA" { "" } else { stage }, enabled: *enabled.get(name)? })
+    let others: HashMap<_, _> = grouped(OTHERS).map(|(group, name)| (name, is_there(group))).collect();
+    let feature = |GateSpec { name, stage, .. }| {
+        let enabled =
+            Gate::named(name).map(|gate| selection.gates.has(gate)).or(others.get(name).copied())?;
+        let stage = match stage {
+            Stage::Alpha => "ALPHA",
+            Stage::Beta => "BETA",
+            Stage::GeneralAvailability => "",
+            Stage::Deprecated => "DEPRECATED",
+        };
+        Some(Feature { name, stage, enabled })
     };
-    grouped(STAGES).filter_map(feature).collect()
+    GateSpec::all(selection.emulated).filter_map(feature).collect()
 }
 
 /// The gates in a file, each with the first line of its group.
@@ -92,13 +102,42 @@ fn grouped(file: &'static str) -> impl Iterator<Item = (&'static str, &'static s
     })
 }
 
-/// A warning for each gate setting that does not have its full effect.
+/// A warning for each gate setting of a kubelet or kube-proxy that does not have its full effect.
 pub(super) fn notes<'a>(place: &str, pairs: impl IntoIterator<Item = &'a str>) -> Vec<String> {
-    let note = |pair: &str| {
-        let (name, on) = switch(pair).ok()?;
-        if Gate::named(name).is_some() || SERVED.contains(&name) {
-            return None;
+    warnings(place, pairs, |gate, on| {
+        if OF_NODES.contains(&gate) {
+            return Some("a node has the gates of the cluster's Kubernetes version".to_owned());
         }
+        let is_on_here = isopod_api::release::Gates::of(Release::DEFAULT).has(gate);
+        (is_on_here && !on).then(|| "only the control plane can disable the feature".to_owned())
+    })
+}
+
+/// A warning for each setting of `--feature-gates` that has not had its full effect on a selection.
+pub(crate) fn ignored(selection: &Selection, pairs: &[String]) -> Vec<String> {
+    let release = selection.emulated;
+    warnings("--feature-gates", pairs.iter().map(String::as_str), |gate, on| {
+        let why = match GateSpec::find(gate.name(), release) {
+            _ if selection.gates.has(gate) == on => return None,
+            _ if gate.can_be_switched_in(release) => {
+                "a later setting or a gate that it depends on decides".to_owned()
+            }
+            None => format!("Kubernetes {release} does not have this gate"),
+            Some(spec) if spec.is_locked => format!("Kubernetes {release} has locked this gate"),
+            Some(_) => format!("isopod does not implement the feature for Kubernetes {release}"),
+        };
+        Some(why)
+    })
+}
+
+/// `why_not` gives the reason why setting one of the gates that isopod reads has no effect.
+fn warnings<'a>(
+    place: &str,
+    pairs: impl IntoIterator<Item = &'a str>,
+    why_not: impl Fn(Gate, bool) -> Option<String>,
+) -> Vec<String> {
+    let note = |pair: &str| {
+        let (name, on) = switch(pair).ok().filter(|(name, _)| !SERVED.contains(name))?;
         let why = match (support_of(name), on) {
             (Some(Support::Implemented), true) | (Some(Support::Missing(_)), false) => return None,
             (Some(Support::Partial(why)), true) => {
@@ -109,18 +148,13 @@ pub(super) fn notes<'a>(place: &str, pairs: impl IntoIterator<Item = &'a str>) -
             }
             (Some(Support::Missing(why)), true) => format!("isopod does not implement the feature: {why}"),
             (Some(Support::Inapplicable(why)), _) => why.to_owned(),
-            (None, _) => "unknown feature gate".to_owned(),
+            (None, _) => {
+                Gate::named(name).map_or(Some("unknown feature gate".to_owned()), |gate| why_not(gate, on))?
+            }
         };
         Some(format!("{place}: {pair} has no effect: {why}"))
     };
     pairs.into_iter().filter_map(note).collect()
-}
-
-/// Logs a warning for each gate setting that has no effect.
-pub(crate) fn warn_about_ignored(pairs: &[String]) {
-    notes("--feature-gates", pairs.iter().map(String::as_str))
-        .iter()
-        .for_each(|note| tracing::warn!("{note}"));
 }
 
 /// One `NAME=true` of the flag.
@@ -137,13 +171,56 @@ pub(super) fn switch(pair: &str) -> Result<(&str, bool)> {
 mod tests {
     use super::*;
 
+    fn owned(pairs: &[&str]) -> Vec<String> {
+        pairs.iter().map(|pair| (*pair).to_owned()).collect()
+    }
+
+    #[test]
+    fn gates_that_a_release_cannot_switch_are_reported() {
+        let pairs = owned(&["ImageVolume=false", "PodsAPI=true", "GenericWorkload=true", "EnvFiles=false"]);
+        let outcome = |release| {
+            let selection = apply(Selection::of(release), &pairs).expect("accepted");
+            assert!(!selection.gates.has(Gate::EnvFiles));
+            ignored(&selection, &pairs).join("\n").replace("--feature-gates: ", "")
+        };
+        assert_eq!(
+            outcome(Release::V1_35),
+            "PodsAPI=true has no effect: Kubernetes 1.35 does not have this gate\n\
+             GenericWorkload=true has no effect: isopod does not implement the feature for Kubernetes 1.35"
+        );
+        assert_eq!(
+            outcome(Release::V1_36),
+            "ImageVolume=false has no effect: Kubernetes 1.36 has locked this gate"
+        );
+    }
+
+    /// The flag was accepted in the release before, which has no such gate.
+    #[test]
+    fn a_raised_cluster_starts_with_a_gate_whose_dependency_is_off() {
+        let pairs = owned(&["GangScheduling=true"]);
+        check(Selection::of(Release::V1_35), &pairs).expect("no effect");
+        let raised = apply(Selection::of(Release::V1_36), &pairs).expect("no effect");
+        assert!(!raised.gates.has(Gate::GangScheduling) && ignored(&raised, &pairs).len() == 1);
+    }
+
+    #[test]
+    fn every_gate_of_every_release_is_known() {
+        for GateSpec { name, .. } in Release::served().flat_map(GateSpec::all) {
+            assert!(
+                Gate::named(name).is_some() || SERVED.contains(&name) || support_of(name).is_some(),
+                "{name}"
+            );
+        }
+    }
+
     #[test]
     fn the_last_value_of_a_gate_wins_and_errors_name_the_flag() {
-        let parse = |pairs: &[&str]| parse(&pairs.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>());
+        let parse =
+            |pairs: &[&str]| check(Selection::current(), &owned(pairs)).map(|selection| selection.gates);
         assert_eq!(
             parse(&["StorageVersionMigrator=true", "kube:NodeSwap=true", " SidecarContainers = True", ""])
                 .expect("so anyway"),
-            Gates::DEFAULT
+            Selection::current().gates
         );
         let (on, off) = ("MaxUnavailableStatefulSet=true", "MaxUnavailableStatefulSet=false");
         assert!(parse(&[off, on]).expect("on").has(Gate::MaxUnavailableStatefulSet));
@@ -189,13 +266,15 @@ mod tests {
 
     #[test]
     fn gate_states_reflect_the_flag_and_implementation_status() {
-        let states = states("GangScheduling=true,NodeSwap=false,x");
+        let selection = check(Selection::current(), &owned(&["GangScheduling=true", "NodeSwap=false"]));
+        let states = states(&selection.expect("valid"));
         for (name, stage, enabled) in
             [("GangScheduling", "ALPHA", true), ("NodeSwap", "", true), ("KMSv1", "DEPRECATED", false)]
         {
             assert!(states.contains(&Feature { name, stage, enabled }), "{name}");
         }
-        assert!(Gate::ALL.iter().all(|(name, _)| states.iter().any(|state| state.name == *name)));
+        let mut known = Gate::ALL.iter().filter(|(name, _)| GateSpec::find(name, Release::DEFAULT).is_some());
+        assert!(known.all(|(name, _)| states.iter().any(|state| state.name == *name)));
     }
 
     #[test]

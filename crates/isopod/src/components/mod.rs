@@ -13,6 +13,7 @@ pub(crate) mod feature_gates;
 pub(crate) mod kubelet;
 pub(crate) mod node_files;
 pub(crate) mod proxy;
+pub(crate) mod release;
 pub(crate) mod runtime;
 pub(crate) mod scheduler;
 pub(crate) mod serving;

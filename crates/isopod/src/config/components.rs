@@ -2,11 +2,11 @@
 //! `--kube-apiserver-arg` and its siblings.
 
 use super::Config;
-use crate::components::feature_gates;
 use crate::flags::component_args::error_of;
 use anyhow::Result;
 use ipnet::IpNet;
-use isopod_apiserver::Gate;
+use isopod_api::release::Gate;
+use isopod_api::release::cluster::ClusterVersion;
 use isopod_cli::flag_file;
 use isopod_client::ElectionSettings;
 
@@ -21,6 +21,8 @@ impl Config {
     pub(super) fn check_components(&self) -> Result<()> {
         let has_key_files = self.signing_key()?.is_some() || !self.service_account_keys()?.is_empty();
         self.flags.api.service_accounts.check_key_source(has_key_files)?;
+        let selection = ClusterVersion::new(self.flags.kubernetes_version).selection();
+        crate::components::feature_gates::check(selection, &self.flags.api.feature_gates)?;
         self.controller_manager()?;
         self.scheduler()?;
         self.proxy()?;
@@ -58,8 +60,6 @@ impl Config {
             node_monitor_grace_period: self.node_monitor_grace_period,
             terminated_pod_gc_threshold: self.flags.terminated_pod_gc_threshold,
             controllers: self.flags.controllers.clone(),
-            max_unavailable_stateful_set: feature_gates::parse(&self.flags.api.feature_gates)?
-                .has(Gate::MaxUnavailableStatefulSet),
             ..isopod_controller_manager::Config::default()
         };
         settings.apply(&mut config);
@@ -77,7 +77,7 @@ impl Config {
         let election = settings.election.embedded(file.election.clone(), defaults, self.is_clustered());
         Ok(isopod_scheduler::Config {
             leader_elect: election.map_err(named)?,
-            gang_scheduling: feature_gates::parse(&self.flags.api.feature_gates)?.has(Gate::GangScheduling),
+            gang_scheduling: Gate::GangScheduling.is_on(),
             ..file
         })
     }

@@ -5,7 +5,6 @@ use super::identity::IdentityFlags;
 use super::requests::RequestFlags;
 use super::service_accounts::ServiceAccountFlags;
 use super::tls::TlsFlags;
-use crate::components::feature_gates;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_apiserver::registry::encryption::{self, Encryption};
@@ -144,8 +143,6 @@ impl ApiFlags {
         }
         self.apply_admission(&mut config.admission)?;
         config.authentication.strict_token_expiration = !self.service_account_extend_token_expiration;
-        config.gates = feature_gates::parse(&self.feature_gates)?;
-        feature_gates::warn_about_ignored(&self.feature_gates);
         config.runtime_config = RuntimeConfig::parse(&self.runtime_config).context("--runtime-config")?;
         Ok(())
     }

@@ -5,6 +5,7 @@ use super::{ApiFlags, LogFlags, NodeFlags, NodeNetworkFlags};
 use crate::components::apiserver::oidc_flags::OidcFlags;
 use anyhow::{Context, Result};
 use clap::Args;
+use isopod_api::release::Release;
 use isopod_backup::SnapshotFlags;
 use isopod_cli::flags::{CommaSeparated, Switch};
 use isopod_installation::directories::Directories;
@@ -35,6 +36,10 @@ pub(crate) struct ServerArgs {
     /// [default: /etc/isopod.yaml, with the default data directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
+    /// Kubernetes release of a new cluster, from 1.34 to 1.37, with exactly its APIs and feature gates; only `isopod
+    /// upgrade` changes it later [default: 1.36]
+    #[arg(long, value_parser = Release::parse_served, value_name = "VERSION")]
+    pub(crate) kubernetes_version: Option<Release>,
     /// IP address on which the API server listens [default: all interfaces]
     #[arg(long, value_name = "IP", help_heading = "API server")]
     pub(crate) bind_address: Option<IpAddr>,

@@ -1,4 +1,4 @@
-//! `isopod version`: the release, the commit that it was built from, and the Kubernetes version.
+//! `isopod version`: the release, the commit that it was built from, and the Kubernetes versions.
 //!
 //! The first line is the whole output of `--version`, which upgrades and scripts parse.
 
@@ -6,8 +6,15 @@
 #[cfg(test)]
 mod commit;
 
-/// The three lines that `isopod version` prints.
+use isopod_api::release::Release;
+
+/// The lines that `isopod version` prints. `isopod upgrade` reads the last.
 pub(crate) fn text() -> String {
     let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("ISOPOD_COMMIT"));
-    format!("isopod {release}\ncommit {commit}\nKubernetes {}\n", isopod_apiserver::GIT_VERSION)
+    let (default, served) =
+        (Release::DEFAULT.git_version(), Release::served().map(String::from).collect::<Vec<_>>());
+    format!(
+        "isopod {release}\ncommit {commit}\nKubernetes {default}\nKubernetes versions: {}\n",
+        served.join(" ")
+    )
 }

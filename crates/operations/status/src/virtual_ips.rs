@@ -13,9 +13,17 @@ const FRESH_SECONDS_MAX: i64 = 2;
 /// The time in which a holder renews its Lease at least once.
 const RENEWAL_TIME_MAX: Duration = Duration::from_millis(800);
 
+/// The server's flags. An earlier isopod has only `/flagz`, which Kubernetes 1.35 and earlier lack.
+async fn flags(client: &kube::Client) -> Result<String> {
+    match client.request_text(http::Request::get("/isopod/flags").body(Vec::new())?).await {
+        Ok(flags) => Ok(flags),
+        Err(_) => text_of(client, "/flagz").await,
+    }
+}
+
 /// The addresses that have a Lease, and this server's own.
 pub(super) async fn gather(client: &kube::Client) -> Result<Vec<VirtualIpStatus>> {
-    let (flags, leases) = tokio::join!(text_of(client, "/flagz"), VirtualIpLease::list(client.clone()));
+    let (flags, leases) = tokio::join!(flags(client), VirtualIpLease::list(client.clone()));
     let own: Option<IpAddr> = flags?.lines().find_map(|line| line.strip_prefix("api-vip=")?.parse().ok());
     let (first, now) = (leases?, Timestamp::now());
     let is_fresh = |lease: &VirtualIpLease| {

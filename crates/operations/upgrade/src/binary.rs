@@ -209,7 +209,8 @@ impl Binaries {
         Ok(help.lines().any(|line| line.split_whitespace().next() == Some("upgrade")))
     }
 
-    async fn output(&self, digest: &Digest, flag: &str) -> Result<String> {
+    /// What the binary prints for one argument.
+    pub(super) async fn output(&self, digest: &Digest, flag: &str) -> Result<String> {
         let mut command = tokio::process::Command::new(self.path(digest));
         command.arg(flag).stdin(Stdio::null()).kill_on_drop(true);
         let finished = async {

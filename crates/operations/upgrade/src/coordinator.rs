@@ -29,7 +29,7 @@ pub(super) struct Coordinator {
     pub(super) limits: Limits,
     /// All nodes that are not skipped, including servers without a Node.
     pub(super) nodes: BTreeMap<String, Rank>,
-    client: kube::Client,
+    pub(super) client: kube::Client,
 }
 
 fn name_of(node: &Node) -> &str {

@@ -3,6 +3,7 @@
 //! Only files and requests that every release has are used, so that any binary can be judged.
 
 use anyhow::{Context, Result, bail, ensure};
+use isopod_api::release::Release;
 use isopod_cli::wait::{CHECK_TIME_MAX, POLL_INTERVAL, in_time, poll};
 use isopod_client::Servers;
 use isopod_installation::admin;
@@ -16,6 +17,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::ListParams;
 use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -79,10 +81,24 @@ impl LocalNode {
         }
     }
 
+    /// The cluster's Kubernetes release.
+    pub(super) async fn release(&self) -> Result<Release> {
+        if let Some(joined) = &self.joined {
+            return Ok(joined.settings.release());
+        }
+        let version = self.client().await?.apiserver_version().await?.git_version;
+        Release::of_version(&version).with_context(|| format!("{version:?} is not a Kubernetes version"))
+    }
+
+    /// A client for another server's API, as this server's administrator.
+    pub(super) fn admin_client_of(&self, address: SocketAddr) -> Result<kube::Client> {
+        let read = |name: &str| read_text(&self.data_dir.join(name));
+        self.client_with(&format!("https://{address}"), &read("pki/admin.crt")?, &read("pki/admin.key")?)
+    }
+
     /// A client with the node's identity for the API server at `url`.
     pub(super) fn client_of(&self, url: &str) -> Result<kube::Client> {
         let read = |name: &str| read_text(&self.data_dir.join(name));
-        let ca = self.serving_ca()?;
         let (certificate, key) = match &self.joined {
             Some(_) => {
                 let pem = read(&format!("kubelet/{}", isopod_kubelet::certificates::CLIENT_FILE))?;
@@ -90,12 +106,17 @@ impl LocalNode {
             }
             None => (read("pki/kubelet-client.crt")?, read("pki/kubelet-client.key")?),
         };
+        self.client_with(url, &certificate, &key)
+    }
+
+    fn client_with(&self, url: &str, certificate: &str, key: &str) -> Result<kube::Client> {
+        let ca = self.serving_ca()?;
         let mut config = kube::Config::new(url.parse().with_context(|| format!("{url:?} is not a URL"))?);
         config.root_cert = Some(isopod_pki::tls::certificates(&ca)?.iter().map(|der| der.to_vec()).collect());
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
         isopod_client::Component::Command.identify(&mut config);
         let server = Servers::new(config)?;
-        server.set_certificate(&certificate, &key)?;
+        server.set_certificate(certificate, key)?;
         Ok(server.client())
     }
 

@@ -5,6 +5,8 @@
 //! node is healthy. [`local`] does the same for the machine that the command runs on, also if its process is from a
 //! release that has none of this.
 //!
+//! With `--kubernetes-version` it keeps the binary, and raises the cluster's [`kubernetes`] release instead.
+//!
 //! Replacing a binary is root on the node, so no API permission grants it. An order is a file in a server's data
 //! directory, which a node reads from that server and executes only with a valid [`signature`].
 
@@ -19,6 +21,7 @@ mod external;
 mod flags;
 mod follower;
 mod health;
+mod kubernetes;
 mod local;
 mod order;
 mod plan;
@@ -38,6 +41,7 @@ use clap::Args;
 use futures::future::LocalBoxFuture;
 use health::{Limits, LocalNode};
 use isopod_api::duration;
+use isopod_api::release::Release;
 use isopod_installation::directories::Directories;
 use isopod_installation::process::Process;
 use isopod_installation::{data_dir, role};
@@ -52,8 +56,15 @@ pub struct UpgradeArgs {
     #[command(flatten)]
     directories: Directories,
     /// The new isopod binary; one for each CPU architecture in the cluster
-    #[arg(required = true, value_name = "BINARY")]
+    #[arg(required_unless_present = "kubernetes_version", value_name = "BINARY")]
     binaries: Vec<PathBuf>,
+    /// Raise the cluster's Kubernetes version to the next minor release, instead of replacing the binary
+    #[arg(long, value_parser = Release::parse_served, value_name = "VERSION")]
+    #[arg(conflicts_with_all = ["binaries", "sha256", "local", "min_ready"])]
+    kubernetes_version: Option<Release>,
+    /// Raise the version even if clients have recently used APIs that it removes
+    #[arg(long, requires = "kubernetes_version", conflicts_with = "binaries")]
+    ignore_requests: bool,
     /// Refuse a binary unless it has one of these SHA-256 digests
     #[arg(long, value_delimiter = ',', value_parser = Digest::parse, value_name = "LIST")]
     sha256: Vec<Digest>,
@@ -88,6 +99,8 @@ pub fn run(args: UpgradeArgs) -> LocalBoxFuture<'static, Result<()>> {
         // The process must be able to read what this command writes.
         data_dir::prepare(data_dir)?;
         let node = LocalNode::open(data_dir)?;
+        let is_raised = args.kubernetes_version.is_some();
+        ensure!(node.is_server() || !is_raised, "{} is an agent: run this command on a server", node.name);
         if !node.is_server() && !args.local {
             bail!(
                 "{} is an agent: run this command on a server, or add --local for this node alone",
@@ -96,6 +109,9 @@ pub fn run(args: UpgradeArgs) -> LocalBoxFuture<'static, Result<()>> {
         }
         let store = Binaries::open(data_dir)?;
         let _lock = lock(data_dir)?;
+        if let Some(release) = args.kubernetes_version {
+            return kubernetes::raise(node, release, &args, limits).await;
+        }
         let binaries = import(&store, &args)?;
         let target = store.select(&binaries)?.digest.clone();
         store.check_runs(&target).await?;
@@ -106,14 +122,17 @@ pub fn run(args: UpgradeArgs) -> LocalBoxFuture<'static, Result<()>> {
         );
         let running = local::running(data_dir)?;
         if running != target {
+            kubernetes::check_binary(
+                &node,
+                &store.output(&target, "version").await.unwrap_or_default(),
+                limits,
+            )
+            .await
+            .with_context(|| format!("cannot upgrade to {target}"))?;
             store.prune(binaries.iter().map(|binary| &binary.digest).chain([&running]));
         }
         if running != target && node.is_server() && !args.no_snapshot {
-            let saved = save_snapshot(data_dir, "pre-upgrade").await;
-            match saved.context("failed to save a snapshot (--no-snapshot upgrades without one)")? {
-                Some(name) => println!("saved the snapshot {name}"),
-                None => println!("no snapshot was saved, since the cluster is stored in an external etcd"),
-            }
+            save_snapshot_first(data_dir).await?;
         }
         if !args.local {
             return rollout::run(node, binaries, target, args.skip, limits).await;
@@ -151,6 +170,15 @@ fn lock(data_dir: &Path) -> Result<File> {
     let file = File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
     file.try_lock().ok().context("another `isopod upgrade` is running on this machine")?;
     Ok(file)
+}
+
+async fn save_snapshot_first(data_dir: &Path) -> Result<()> {
+    let saved = save_snapshot(data_dir, "pre-upgrade").await;
+    match saved.context("failed to save a snapshot (--no-snapshot upgrades without one)")? {
+        Some(name) => println!("saved the snapshot {name}"),
+        None => println!("no snapshot was saved, since the cluster is stored in an external etcd"),
+    }
+    Ok(())
 }
 
 /// Has the running server save a snapshot in its default directory, and keeps the newest three with that label. Returns

@@ -29,6 +29,7 @@ pub mod object;
 pub mod openapi;
 pub mod patch;
 pub mod quantity;
+pub mod release;
 pub mod resource_list;
 pub mod schema;
 pub mod selector;

@@ -1,6 +1,8 @@
 //! Validation of names, labels and keys. Each function returns error messages worded as in upstream's
 //! `apimachinery/pkg/util/validation`; an empty list means that the value is valid.
 
+use crate::release::changes::kinds::LABEL_KEY_ERRORS;
+
 /// Maximum length of a DNS-1123 label, in bytes.
 pub const DNS1123_LABEL_MAX: usize = 63;
 /// Maximum length of a DNS-1123 subdomain, the usual form of an object name, in bytes.
@@ -22,7 +24,7 @@ pub fn max_len_error(max: usize) -> String {
 
 /// The same in upstream's newer validators, which include those of labels.
 fn max_bytes_error(max: usize) -> String {
-    format!("must be no more than {max} bytes")
+    if LABEL_KEY_ERRORS.is_on() { format!("must be no more than {max} bytes") } else { max_len_error(max) }
 }
 
 /// The error message for a value that does not match a regular expression, with examples.
@@ -171,8 +173,9 @@ pub fn is_qualified_name(value: &str) -> Vec<String> {
             name
         }
         _ => {
+            let subject = if LABEL_KEY_ERRORS.is_on() { "a valid label key" } else { "a qualified name" };
             errors.push(format!(
-                "a valid label key {} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
+                "{subject} {} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
                 regex_error(KEY_MSG, KEY_FMT, examples)
             ));
             return errors;

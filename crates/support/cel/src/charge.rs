@@ -72,7 +72,7 @@ impl Charge {
         }
         match name {
             "fieldSelector" | "labelSelector" => Charge::Selector,
-            "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => Charge::Deep,
+            "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" | "includes" => Charge::Deep,
             "ip" if id == "cidr_ip" => Charge::One,
             "url"
             | "lowerAscii"

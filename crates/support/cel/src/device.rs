@@ -5,9 +5,9 @@
 //! List attributes, which upstream disables by default, are not supported.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use isopod_api::quantity::Quantity;
+use isopod_api::release::Gate;
 
 use crate::library::LibraryValue;
 use crate::types::Opaque;
@@ -105,16 +105,21 @@ impl<'v> Device<'v> {
     }
 }
 
-static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
+/// The environment of stored selectors, or the narrower one of new selectors.
+fn environment(is_new: bool) -> Environment {
     let by_name = |value: Type| Type::map(Type::String, Type::map(Type::String, value));
-    let fields = [
+    let mut fields = vec![
         ("driver", Type::String),
-        ("allowMultipleAllocations", Type::Bool),
         ("attributes", by_name(Type::Dyn)),
         ("capacity", by_name(Type::Opaque(Opaque::Quantity))),
     ];
-    Environment::new().bindings().variable("device", Type::object("kubernetes.DRADevice", fields))
-});
+    if !is_new || Gate::DRAConsumableCapacity.is_on() {
+        fields.push(("allowMultipleAllocations", Type::Bool));
+    }
+    let stored =
+        Environment::new().bindings().variable("device", Type::object("kubernetes.DRADevice", fields));
+    if is_new { stored.for_new_expressions() } else { stored }
+}
 
 /// The limits that validation sets for the parts of a device.
 struct DeviceSizes;
@@ -135,24 +140,24 @@ impl crate::Sizes for DeviceSizes {
 pub struct Selector(Program);
 
 impl Selector {
-    /// Compiles an expression.
+    /// Compiles a stored expression.
     ///
     /// # Errors
     /// With upstream's text.
     pub fn new(expression: &str) -> Result<Selector, CompileError> {
-        Ok(Selector(Selector::compile(expression)?.settled()))
+        Ok(Selector(Selector::compile(expression, false)?.settled()))
     }
 
-    /// The most that an expression can cost for any valid device.
+    /// The most that a new expression can cost for any valid device.
     ///
     /// # Errors
     /// As [`Selector::new`].
     pub fn max_cost(expression: &str) -> Result<u64, CompileError> {
-        Ok(Selector::compile(expression)?.cost(&DeviceSizes).max)
+        Ok(Selector::compile(expression, true)?.cost(&DeviceSizes).max)
     }
 
-    fn compile(expression: &str) -> Result<Program, CompileError> {
-        let program = ENVIRONMENT.compile(expression, &[])?;
+    fn compile(expression: &str, is_new: bool) -> Result<Program, CompileError> {
+        let program = environment(is_new).compile(expression, &[])?;
         match program.result() {
             Type::Bool | Type::Dyn => Ok(program),
             other => {
@@ -174,6 +179,8 @@ impl Selector {
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::release::{Release, Selection};
+
     use super::*;
 
     fn evaluate_selector(expression: &str) -> Result<bool, Box<dyn std::error::Error>> {
@@ -230,5 +237,18 @@ mod tests {
             device.err().map(|error| error.to_string()).as_deref(),
             Some("attribute v: parse semantic version: No Major.Minor.Patch elements found")
         );
+    }
+
+    #[test]
+    fn a_stored_selector_may_use_what_a_new_one_may_not() {
+        isopod_testkit::own_process!();
+        for (release, expression) in [
+            (Release::V1_35, "!device.allowMultipleAllocations"),
+            (Release::V1_37, "device.attributes['gpu.example.com'].model.includes('a100')"),
+        ] {
+            Selection::of(release).apply();
+            assert!(evaluate_selector(expression).expect(expression), "{expression}");
+            assert!(Selector::max_cost(expression).is_err(), "{expression}");
+        }
     }
 }

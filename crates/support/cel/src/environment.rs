@@ -2,17 +2,20 @@
 
 use std::sync::{Arc, LazyLock};
 
+use isopod_api::release::{Release, Selection};
+
 use crate::faults::Faults;
 use crate::library::{FUNCTIONS, Overload};
 use crate::types::Members;
 use crate::{Program, Type, check, plan, syntax};
 
-/// Typed variables and the libraries of Kubernetes 1.36. Immutable, so that it can be built once and shared.
+/// Typed variables and the libraries of the selected release. Immutable, so that it can be built once and shared.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: Vec<(Box<str>, Type)>,
     has_patches: bool,
     has_bindings: bool,
+    is_for_new: bool,
 }
 
 /// An error from compiling an expression, with upstream's messages.
@@ -42,9 +45,23 @@ static JSON_PATCH: LazyLock<Type> = LazyLock::new(|| {
 });
 
 impl Environment {
-    /// An environment with every library that 1.36 has for stored expressions, and no variables.
+    /// An environment with every library that the release has for stored expressions, and no variables.
     pub fn new() -> Environment {
         Environment::default()
+    }
+
+    /// Limits the libraries to those of the minimum compatibility version, so that what is stored still compiles after
+    /// a rollback.
+    #[must_use]
+    pub fn for_new_expressions(mut self) -> Environment {
+        self.is_for_new = true;
+        self
+    }
+
+    /// The release whose libraries are available.
+    fn release(&self) -> Release {
+        let selection = Selection::current();
+        if self.is_for_new { selection.min_compatibility } else { selection.binary }
     }
 
     /// Adds a variable. The name may contain dots, as in `authorizer.requestResource`.
@@ -89,7 +106,8 @@ impl Environment {
 
     pub(crate) fn functions(&self, name: &str) -> Option<&'static [Overload]> {
         let is_there = self.has_patches || name != "jsonpatch.escapeKey";
-        FUNCTIONS.get(name).filter(|_| is_there).map(Vec::as_slice)
+        let (overloads, release) = (FUNCTIONS.get(name)?.as_slice(), self.release());
+        (is_there && overloads.iter().any(|overload| overload.since <= release)).then_some(overloads)
     }
 
     /// Compiles an expression. The result must have one of the `wanted` types, unless that is empty.
@@ -98,7 +116,7 @@ impl Environment {
     /// See [`CompileError`].
     pub fn compile(&self, source: &str, wanted: &[Type]) -> Result<Program, CompileError> {
         let mut faults = Faults::new(source);
-        let parsed = syntax::parse(source, self.has_bindings, &mut faults);
+        let parsed = syntax::parse(source, self.has_bindings, self.release(), &mut faults);
         let checked = parsed.and_then(|(root, parts)| check::check(root, parts, self, &mut faults));
         let Some(checked) = checked else {
             return Err(CompileError::Expression(faults.text().unwrap_or_default()));

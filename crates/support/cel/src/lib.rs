@@ -1,4 +1,4 @@
-//! The Common Expression Language (CEL) as in Kubernetes 1.36, for CRD validation rules, match conditions and policies.
+//! The Common Expression Language (CEL) as in Kubernetes, for CRD validation rules, match conditions and policies.
 //!
 //! An expression is compiled and type-checked once, then evaluated within a budget in upstream's cost units.
 //!

@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use isopod_api::release::changes::requests::NAMES_ARE_BOUNDED_IN_COSTS;
+
 /// The type of a value in a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
@@ -76,18 +78,23 @@ pub trait Schema: Send + Sync + fmt::Debug {
 /// The schema of fields that every object has.
 #[derive(Debug)]
 enum Meta {
-    Text,
-    Metadata,
+    /// With its maximum length.
+    Text(Option<i64>),
+    /// With the maximum lengths of `name` and `generateName`.
+    Metadata(Option<i64>, Option<i64>),
 }
 
-static TEXT: Meta = Meta::Text;
-static METADATA: Meta = Meta::Metadata;
+/// The maximum length of an object's name.
+const NAME_MAX: i64 = 253;
+
+static TEXT: Meta = Meta::Text(None);
+static METADATA: Meta = Meta::Metadata(None, None);
 
 impl Schema for Meta {
     fn shape(&self) -> Shape {
         match self {
-            Meta::Text => Shape::Text(Format::Plain),
-            Meta::Metadata => Shape::Object,
+            Meta::Text(_) => Shape::Text(Format::Plain),
+            Meta::Metadata(..) => Shape::Object,
         }
     }
     fn is_nullable(&self) -> bool {
@@ -97,16 +104,16 @@ impl Schema for Meta {
         false
     }
     fn has_properties(&self) -> bool {
-        matches!(self, Meta::Metadata)
+        matches!(self, Meta::Metadata(..))
     }
     fn property(&self, name: &str) -> Option<&dyn Schema> {
         let is_known = self.has_properties() && matches!(name, "name" | "generateName");
         is_known.then_some(&TEXT as &dyn Schema)
     }
     fn each_property(&self, see: &mut dyn FnMut(&str, &dyn Schema, bool)) {
-        if self.has_properties() {
-            see("name", &TEXT, false);
-            see("generateName", &TEXT, false);
+        if let Meta::Metadata(name, prefix) = self {
+            see("name", &Meta::Text(*name), false);
+            see("generateName", &Meta::Text(*prefix), false);
         }
     }
     fn additional(&self) -> Option<&dyn Schema> {
@@ -119,7 +126,10 @@ impl Schema for Meta {
         Items::Ordered
     }
     fn max(&self) -> Option<i64> {
-        None
+        match self {
+            Meta::Text(max) => *max,
+            Meta::Metadata(..) => None,
+        }
     }
     fn longest_value(&self) -> Option<u64> {
         None
@@ -151,11 +161,24 @@ pub(crate) fn property<'s>(of: &'s dyn Schema, name: &str) -> Option<&'s dyn Sch
     of.property(name)
 }
 
-/// The same for all fields.
+/// The metadata of a resource as cost estimates see it.
+fn bounded_metadata(of: &dyn Schema) -> Meta {
+    let max = |name: &str, limit: i64| {
+        let own = of.property("metadata").and_then(|metadata| metadata.property(name)?.max());
+        NAMES_ARE_BOUNDED_IN_COSTS.is_on().then_some(own.unwrap_or(limit).min(limit))
+    };
+    Meta::Metadata(max("name", NAME_MAX), max("generateName", NAME_MAX - 1))
+}
+
+/// Like [`property`], for all fields.
 pub(crate) fn each_property(of: &dyn Schema, see: &mut dyn FnMut(&str, &dyn Schema, bool)) {
     let adds = of.is_resource() && !declares_meta(of);
     if adds {
-        META.into_iter().for_each(|(name, meta)| see(name, meta, false));
+        let metadata = bounded_metadata(of);
+        for (name, meta) in META {
+            let meta: &Meta = if name == "metadata" { &metadata } else { meta };
+            see(name, meta, false);
+        }
     }
     of.each_property(&mut |name, schema, always| {
         if !adds || META.iter().all(|(known, _)| *known != name) {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use isopod_api::release::{Release, Selection};
 use isopod_api::{Value as Json, json};
 
 use crate::*;
@@ -320,4 +321,49 @@ fn optional_macro_costs_match_upstream() {
     );
     let fault = evaluate_to_text("y.optMap(i, i).optMap(i, i)").expect_err("no such variable");
     assert_eq!(fault.matches("undeclared reference to 'y'").count(), 4);
+}
+
+#[test]
+fn new_expressions_get_a_library_one_release_after_stored_ones() {
+    isopod_testkit::own_process!();
+    for (source, function, stored, new) in [
+        ("[2, 1].sort()", "sort", [true; 4], [false, true, true, true]),
+        ("[2, 1].sortBy(i, i)", "sortBy", [true; 4], [false, true, true, true]),
+        ("lists.range(2)", "range", [true; 4], [false, true, true, true]),
+        ("[1].all(i, v, isSemver('1.0.0'))", "", [true; 4], [true; 4]),
+        ("[1].includes(1)", "includes", [false, false, false, true], [false; 4]),
+    ] {
+        for (environment, want) in
+            [(Environment::new(), stored), (Environment::new().for_new_expressions(), new)]
+        {
+            for (release, compiles) in Release::served().zip(want) {
+                Selection::of(release).apply();
+                let error = environment.compile(source, &[]).err().map(|error| error.to_string());
+                assert_eq!(error.is_none(), compiles, "{release}: {source}: {error:?}");
+                let undeclared = format!("undeclared reference to '{function}'");
+                assert!(error.is_none_or(|error| error.contains(&undeclared)), "{release}: {source}");
+            }
+        }
+    }
+}
+
+#[test]
+fn includes_searches_a_list_and_compares_anything_else() {
+    isopod_testkit::own_process!();
+    Selection::emulating(Release::V1_37, Release::V1_37, Some(Release::V1_37)).unwrap().apply();
+    for (source, want) in [
+        ("x.a.includes(2)", "true"),
+        ("x.a.includes('2')", "false"),
+        ("x.b.c.includes('d')", "true"),
+        ("'ab'.includes('a')", "false"),
+    ] {
+        assert_eq!(evaluate_to_text(source).as_deref(), Ok(want), "{source}");
+    }
+    let environment = Environment::new().variable("x", Type::Dyn).for_new_expressions();
+    let left = |source: &str| {
+        let (given, mut budget) = (sample_variables(), Budget::new(100));
+        environment.compile(source, &[]).expect(source).evaluate(&given, &mut budget).expect(source);
+        budget.left()
+    };
+    assert_eq!(left("x.a.includes(1)"), left("x.a.indexOf(1)"));
 }

@@ -5,14 +5,15 @@ use isopod_metrics::{CONTENT_TYPE, ProcessInfo, Target};
 use jiff::Timestamp;
 
 use crate::plain::{PlainResponse, answer};
-use crate::zpages::Subject;
+use crate::zpages::{Subject, is_enabled};
 
 /// The response to a GET of one of these paths; `None` for other paths. The caller authorizes the request.
 ///
-/// `/statusz` and `/flagz` exist once the binary has published [`ProcessInfo`].
+/// `/statusz` and `/flagz` exist if their feature gates are on, once the binary has published [`ProcessInfo`].
 pub fn introspect(target: Target, path: &str, accept: &str, now: Timestamp) -> Option<PlainResponse> {
     let page = match path {
         "/metrics/slis" => return Some(answer(200, CONTENT_TYPE, target.render_slis())),
+        _ if !is_enabled(path) => return None,
         "/flagz" => subject(target)?.flagz(accept),
         "/statusz" => subject(target)?.statusz(accept, now),
         _ => return None,

@@ -5,11 +5,21 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use isopod_api::release::{Gate, Selection};
 use isopod_api::{Value, json, yaml};
 use jiff::Timestamp;
 
 const GROUP: &str = "config.k8s.io";
 const DEPRECATED: &str = "v1alpha1";
+
+/// Whether a path is served. Only those of the two pages depend on a feature gate.
+pub fn is_enabled(path: &str) -> bool {
+    match path {
+        "/flagz" => Gate::ComponentFlagz.is_on(),
+        "/statusz" => Gate::ComponentStatusz.is_on(),
+        _ => true,
+    }
+}
 
 /// What the pages say about a component.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +67,8 @@ impl Subject<'_> {
     pub fn statusz(&self, accept: &str, now: Timestamp) -> Result<Page, NotAcceptable> {
         let up = (now.as_second() - self.started.as_second()).max(0);
         let version = self.git_version.trim_start_matches('v');
-        let release = version.split('.').take(2).collect::<Vec<_>>().join(".");
+        let release = Selection::current().emulated.to_string();
+        let paths: Vec<&str> = self.paths.iter().copied().filter(|path| is_enabled(path)).collect();
         let text = format!(
             "\nStarted: {}\nUp: {} hr {:02} min {:02} sec\nBinary version: {version}\n\
              Emulation version: {release}\nPaths: {}\n",
@@ -65,11 +76,11 @@ impl Subject<'_> {
             up / 3600,
             up / 60 % 60,
             up % 60,
-            self.paths.join(" "),
+            paths.join(" "),
         );
         let started = self.started.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let object = json!({"startTime": started, "uptimeSeconds": up, "goVersion": "",
-            "binaryVersion": version, "emulationVersion": release, "paths": self.paths.to_vec()});
+            "binaryVersion": version, "emulationVersion": release, "paths": paths});
         self.negotiated(accept, "Statusz", &text, object)
     }
 

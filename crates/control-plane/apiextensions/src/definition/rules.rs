@@ -4,7 +4,7 @@
 
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
-use isopod_cel::{Declared, Program};
+use isopod_cel::{Declared, Environment, Program};
 
 use super::{list, part, text};
 use crate::rules::{Compiled, below, declare, field_path};
@@ -184,7 +184,8 @@ impl Checker<'_> {
     }
 
     fn rule(&mut self, rule: &Value, declared: &Declared, place: &SchemaNode<'_>, at: &Path) {
-        let Some(compiled) = Compiled::new(rule, declared) else { return };
+        let libraries = Environment::new().for_new_expressions();
+        let Some(compiled) = Compiled::with_libraries(libraries, rule, declared) else { return };
         let most = |program: &Program| program.cost(declared).max;
         let at_rule = at.child("rule");
         let times = place.most.unwrap_or_else(|| declared.most_times());

@@ -2,6 +2,7 @@
 
 use super::*;
 use isopod_api::json;
+use isopod_api::release::{Release, Selection};
 
 fn definition(schema: Value) -> Value {
     json!({"metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
@@ -266,4 +267,15 @@ fn a_stored_schema_must_become_structural_to_get_rules() {
     let want = "spec.validation.openAPIV3Schema.properties[a].type: Required value: must not be empty for specified \
                 object fields";
     assert_eq!(error_messages(&definition(schema), Some(&old)), [want]);
+}
+
+#[test]
+fn only_a_stored_rule_may_use_the_newest_library() {
+    isopod_testkit::own_process!();
+    let rules = json!([{"rule": "[2, 1].sort()[0] == 1"}]);
+    let sorting = definition(json!({"type": "object", "x-kubernetes-validations": rules}));
+    assert_eq!(error_messages(&sorting, None), [""; 0]);
+    Selection::of(Release::V1_34).apply();
+    assert!(error_messages(&sorting, None).concat().contains("undeclared reference to 'sort'"));
+    assert_eq!(error_messages(&sorting, Some(&sorting)), [""; 0]);
 }

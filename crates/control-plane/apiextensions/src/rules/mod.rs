@@ -52,15 +52,24 @@ pub(crate) struct Compiled {
 }
 
 impl Compiled {
-    /// Compiles a rule for values of a type. `None` if the rule is empty.
+    /// Compiles a stored rule for values of a type. `None` if the rule is empty.
     pub(crate) fn new(rule: &Value, declared: &Declared) -> Option<Compiled> {
+        Compiled::with_libraries(Environment::new(), rule, declared)
+    }
+
+    /// The same with the libraries of an environment.
+    pub(crate) fn with_libraries(
+        libraries: Environment,
+        rule: &Value,
+        declared: &Declared,
+    ) -> Option<Compiled> {
         let source = text(rule, "rule");
         if source.trim().is_empty() {
             return None;
         }
         let ty = declared.ty();
         let old = if is_optional(rule) { Type::optional(ty.clone()) } else { ty.clone() };
-        let environment = Environment::new().variable(SELF, ty.clone()).variable(OLD_SELF, old);
+        let environment = libraries.variable(SELF, ty.clone()).variable(OLD_SELF, old);
         let program = match environment.compile(source, &[]) {
             Ok(program) if *program.result() == Type::Bool => Ok(program),
             Ok(_) => Err(RuleError::RuleNotBool),

@@ -1,6 +1,7 @@
 //! Evaluates validation rules on an object.
 
 use isopod_api::field::{Error, ErrorList, Path};
+use isopod_api::release::changes::requests::RULE_FAILURE_SHOWS_VALUE;
 use isopod_api::{Map, Value};
 use isopod_cel::{Budget, EvaluationError, Program, Schema, Value as CelValue, Variables, limits};
 
@@ -264,7 +265,11 @@ impl Run {
                 "" => format!("failed rule: {}", rule.written),
                 message => message.to_owned(),
             });
-            let value = (!matches!(schema.ty, Some(Type::Object | Type::Array))).then(|| new.clone());
+            let value = match schema.ty {
+                _ if !RULE_FAILURE_SHOWS_VALUE.is_on() => Some(Value::from(ty)),
+                Some(Type::Object | Type::Array) => None,
+                _ => Some(new.clone()),
+            };
             let found = if is_ratcheted { &mut self.ratcheted } else { &mut self.errors };
             found.push(match &*rule.reason {
                 "FieldValueForbidden" => Error::forbidden(&at, detail),

@@ -1,6 +1,7 @@
 //! Upstream's test cases for the results and costs of validation rules.
 
 use isopod_api::field::Path;
+use isopod_api::release::{Release, Selection};
 
 use super::run::Change;
 use super::*;
@@ -185,4 +186,33 @@ fn root_cel_rules_are_ratcheted_for_metadata_only_updates() {
                 .map(|(new, old)| run(&[rule], new, old));
         assert_eq!(said, wanted, "{rule}");
     }
+}
+
+#[test]
+fn a_failed_rule_shows_the_type_in_v1_34() {
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_34).apply();
+    let source = isopod_api::json!({"type": "object", "properties": {
+        "n": {"type": "integer", "x-kubernetes-validations": [{"rule": "self > 0"}]}}});
+    let schema = Structural::new(&source);
+    let rules = Rules::new(&source, &schema, true).expect("rules");
+    let errors = rules.validate(&schema, &isopod_api::json!({"n": 0}), None, &mut Vec::new());
+    assert_eq!(errors[0].to_string(), "n: Invalid value: \"integer\": failed rule: self > 0");
+}
+
+#[test]
+fn cost_estimates_bound_names_from_v1_37() {
+    isopod_testkit::own_process!();
+    let sizes = |name: Value| {
+        let metadata = isopod_api::json!({"type": "object", "properties": {"name": name}});
+        let source = isopod_api::json!({"type": "object", "properties": {"metadata": metadata}});
+        let declared = declare(&Structural::new(&source), true).expect("a type");
+        // In bytes, of which a character has up to four.
+        ["name", "generateName"].map(|field| isopod_cel::Sizes::max(&declared, &["metadata", field]))
+    };
+    let limited = |max: i64| isopod_api::json!({"type": "string", "maxLength": max});
+    assert_eq!(sizes(limited(10)), [Some((3 << 20) - 2); 2]);
+    Selection::of(Release::V1_37).apply();
+    assert_eq!(sizes(limited(10)), [Some(40), Some(1008)]);
+    assert_eq!(sizes(limited(300)), [Some(1012), Some(1008)]);
 }

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorKind, ErrorList, Path};
+use isopod_api::release::changes::requests::NUMERIC_FORMATS;
 
 use crate::correlate::{is_unchanged, same_item};
 use crate::formats;
@@ -255,7 +256,7 @@ fn check_number(
         (Some(Type::Number), "float") => value.abs() <= f64::from(f32::MAX),
         _ => true,
     };
-    if !in_range {
+    if !in_range && NUMERIC_FORMATS.is_on() {
         let (ty, format) = (schema.ty.map_or("", Type::name), &checks.format);
         let name = way.trim_start_matches('.');
         let detail = format!("Checked value must be of type {ty} with format {format} in {name}");

@@ -2,6 +2,7 @@
 
 use super::*;
 use isopod_api::json;
+use isopod_api::release::{Release, Selection};
 
 fn error_messages(schema: Value, value: Value, old: Option<Value>) -> Vec<String> {
     let schema = Structural::new(&json!({"type": "object", "properties": {"a": schema}}));
@@ -182,4 +183,19 @@ fn ratcheting_sees_into_atomic_maps_and_ignores_the_order_of_keyed_items() {
     let old = json!([{"k": 1}, {"k": 2}]);
     assert_eq!(error_messages(keyed.clone(), json!([{"k": 2}, {"k": 1}]), Some(old.clone())), [""; 0]);
     assert_eq!(error_messages(keyed, json!([{"k": 2}, {"k": 3}]), Some(old)).len(), 1);
+}
+
+#[test]
+fn formats_are_validated_from_the_release_that_has_them() {
+    isopod_testkit::own_process!();
+    for (ty, format, value, want) in [
+        ("integer", "int32", json!(3_000_000_000_i64), [false, false, true, true]),
+        ("string", "k8s-short-name", json!("A.b"), [false, true, true, true]),
+    ] {
+        for (release, is_refused) in Release::served().zip(want) {
+            Selection::of(release).apply();
+            let errors = error_messages(json!({"type": ty, "format": format}), value.clone(), None);
+            assert_eq!(!errors.is_empty(), is_refused, "{release}: {format}");
+        }
+    }
 }

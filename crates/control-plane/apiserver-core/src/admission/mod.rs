@@ -18,6 +18,7 @@ mod limit_ranger;
 mod matching;
 mod namespace_lifecycle;
 mod node_restriction;
+mod node_restriction_certificates;
 mod node_restriction_pods;
 mod persistent_volume_claim_resize;
 mod phase;
@@ -47,6 +48,7 @@ pub use matching::{Criteria, NamespaceMatch};
 pub use node_restriction::{
     TokenDenial, is_forbidden as is_forbidden_node_label, node_of, token as node_may_request_token,
 };
+pub use node_restriction_certificates::{PodCertificateSubjects, node_may_request_pod_certificate};
 pub use phase::AdmissionPhase;
 pub use plugin::{Handler, Lookup, Plugin, Query, View};
 pub use reinvocation::{InvokedMutators, Reinvocation};

@@ -57,9 +57,7 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
         "nodes" => nodes(request, node),
         "persistentvolumeclaims" => claim_status(request, node),
         "leases" => lease(request, node),
-        "csinodes" => {
-            same_name(request, node, "can only access CSINode with the same name as the requesting node")
-        }
+        "csinodes" => csi_node(request, node),
         "resourceslices" => resource_slice(request, node),
         _ => Ok(()),
     }
@@ -201,6 +199,15 @@ fn lease(request: &Request<'_>, node: &str) -> Result<(), Status> {
         return Err(request.forbidden("can only access leases in the \"kube-node-lease\" system namespace"));
     }
     same_name(request, node, "can only access node lease with the same name as the requesting node")
+}
+
+fn csi_node(request: &Request<'_>, node: &str) -> Result<(), Status> {
+    same_name(request, node, "can only access CSINode with the same name as the requesting node")?;
+    // The status has only the health of volumes, which isopod does not implement.
+    if request.subresource == "status" {
+        return Err(request.forbidden("CSIVolumeHealth feature gate is disabled"));
+    }
+    Ok(())
 }
 
 fn resource_slice(request: &Request<'_>, node: &str) -> Result<(), Status> {
@@ -412,5 +419,12 @@ mod tests {
         assert_eq!(judge(json!(["registry"]), own()), Ok(Some("registry".to_owned())));
         assert_eq!(judge(Value::Null, json!([])), Ok(Some(String::new())), "none of its volumes has a token");
         assert_eq!(judge(json!(["vault", "b"]), own()), Err(TokenDenial::TooManyAudiences));
+    }
+
+    #[test]
+    fn kubelet_cannot_write_csi_node_status() {
+        let change = Change::update("csinodes", json!({}), json!({}));
+        let change = Change { group: "storage.k8s.io", subresource: "status", name: "n1", ..change };
+        assert!(as_node(change).ends_with("CSIVolumeHealth feature gate is disabled"));
     }
 }

@@ -1,6 +1,8 @@
 //! PodResizeValidator and NodeDeclaredFeatureValidator: reject a resize that the pod's node can never carry out.
 
 use isopod_api::Value;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::requests::POD_RESIZE_VALIDATOR;
 use isopod_api::resource_list::ResourceList;
 use isopod_api::status::Status;
 use isopod_rules::pod::untyped::is_sidecar;
@@ -15,7 +17,9 @@ const INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContainers";
 
 pub(super) static CAPACITY: Plugin = Plugin {
     name: "PodResizeValidator",
-    handles: resizes,
+    handles: |operation, group, resource, subresource| {
+        resizes(operation, group, resource, subresource) && POD_RESIZE_VALIDATOR.is_on()
+    },
     needs: needs_node,
     admit: None,
     validate: Some(validate_capacity),
@@ -24,7 +28,9 @@ pub(super) static CAPACITY: Plugin = Plugin {
 /// Only a resize can change the fields that need a feature, so other updates are not checked.
 pub(super) static DECLARED_FEATURES: Plugin = Plugin {
     name: "NodeDeclaredFeatureValidator",
-    handles: resizes,
+    handles: |operation, group, resource, subresource| {
+        resizes(operation, group, resource, subresource) && Gate::NodeDeclaredFeatures.is_on()
+    },
     needs: needs_node,
     admit: None,
     validate: Some(validate_features),
@@ -109,6 +115,7 @@ fn has_feature(node: &Value, feature: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
 
     use super::super::tests_support::Change;
     use super::*;
@@ -166,5 +173,14 @@ mod tests {
         let older = || json!({"nodeInfo": {"kubeletVersion": "v1.36.3+isopod"}});
         assert_eq!(verdict(spec("2", "1", "1"), older()), "ok");
         assert!(verdict(spec("1", "2", "1"), older()).contains(INIT_CONTAINERS));
+    }
+
+    #[test]
+    fn both_plugins_are_inert_in_v1_35() {
+        isopod_testkit::own_process!();
+        Selection::of(Release::V1_35).apply();
+        for plugin in [&CAPACITY, &DECLARED_FEATURES] {
+            assert!(!(plugin.handles)(Operation::Update, "", "pods", "resize"), "{}", plugin.name);
+        }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A Binding gets them instead if the pod is scheduled later, and passes them on to the pod.
 
+use isopod_api::release::Gate;
 use isopod_api::status::Status;
 
 use super::value::text;
@@ -13,6 +14,7 @@ pub(super) static PLUGIN: Plugin = Plugin {
     name: "PodTopologyLabels",
     handles: |operation, group, resource, subresource| {
         matches!((operation, group, resource, subresource), (Operation::Create, "", "pods", "" | "binding"))
+            && Gate::PodTopologyLabelsAdmission.is_on()
     },
     needs: |request| match node_name(request) {
         "" => Vec::new(),
@@ -42,6 +44,7 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::release::{Release, Selection};
     use isopod_api::{Value, json};
 
     use super::super::tests_support::Change;
@@ -62,5 +65,12 @@ mod tests {
         assert_eq!(labels("binding", json!({"target": {"kind": "Node", "name": "n1"}})), copied);
         assert_eq!(labels("binding", json!({"target": {"name": "n1"}})), own);
         assert_eq!(labels("", json!({"spec": {"nodeName": "missing"}})), own);
+    }
+
+    #[test]
+    fn the_plugin_is_inert_in_v1_34() {
+        isopod_testkit::own_process!();
+        Selection::of(Release::V1_34).apply();
+        assert!(!(PLUGIN.handles)(Operation::Create, "", "pods", "binding"));
     }
 }

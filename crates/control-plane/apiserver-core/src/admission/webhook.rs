@@ -1,5 +1,6 @@
 //! Interprets admission webhook responses, and decides which requests are exempt from webhooks.
 
+use isopod_api::release::Gate;
 use isopod_api::status::Status;
 use isopod_api::{Value, names};
 
@@ -9,7 +10,24 @@ const GROUP: &str = "admissionregistration.k8s.io";
 /// The namespace of the cluster's own pods.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 
-/// Whether a request skips webhooks, so that a broken admission configuration can always be fixed.
+/// Whether a request skips all webhooks, because it is a review on which authentication or authorization depends.
+pub fn is_excluded(request: &Request<'_>) -> bool {
+    let is_review = matches!(
+        (request.asked.group, request.asked.resource),
+        ("authentication.k8s.io", "selfsubjectreviews" | "tokenreviews")
+            | (
+                "authorization.k8s.io",
+                "localsubjectaccessreviews"
+                    | "selfsubjectaccessreviews"
+                    | "selfsubjectrulesreviews"
+                    | "subjectaccessreviews"
+            )
+    );
+    is_review && Gate::ExcludeAdmissionWebhookVirtualResources.is_on()
+}
+
+/// Whether a request skips the webhooks that are configured through the API, so that a broken admission configuration
+/// can always be fixed.
 pub fn is_exempt(request: &Request<'_>) -> bool {
     let kinds = [
         "mutatingadmissionpolicies",

@@ -1,16 +1,22 @@
 //! CustomResourceDefinitions, and the rules of custom resources that they share with built-in kinds.
 
+use std::collections::BTreeSet;
+
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::object::child_mut;
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Value, json};
 use isopod_apiextensions::{definition, formats, names};
 
 use super::admissionregistration::validate::{client, review_versions};
 use super::check::check;
-use super::columns::{CREATED_AT, NAME, created_at_row};
+use super::columns::{CREATED_AT, Column, NAME, created_at_row, join_texts};
+use super::shared::{list_at, str_at};
 use super::{Context, Strategy, meta, pem};
 
-pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
+pub(super) const STRATEGIES: &[&Strategy] = &[&DEFINITION];
+
+const DEFINITION: Strategy = Strategy {
     group: "apiextensions.k8s.io",
     kind: "CustomResourceDefinition",
     generation: true,
@@ -26,7 +32,41 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     row: created_at_row,
     name_and_age: false,
     ..Strategy::DEFAULT
-}];
+};
+
+pub(super) const WITH_DETAILED_TABLE: Strategy = Strategy {
+    columns: &[
+        NAME,
+        Column::text("Scope", "Whether the custom resources are in namespaces."),
+        Column::text("Versions", "Versions that are served."),
+        CREATED_AT,
+        Column::text("Group", "API group of the custom resources.").wide(),
+        Column::text("Kind", "Kind of the custom resources.").wide(),
+        Column::text("ShortNames", "Short names, as used by kubectl.").wide(),
+        Column::boolean("Established", "Whether the custom resources can be used.").wide(),
+    ],
+    row: |crd, _| detailed_row(crd),
+    ..DEFINITION
+};
+
+fn detailed_row(crd: &Value) -> Vec<Value> {
+    let label = |version: &Value| {
+        format!("{}{}", str_at(version, "name"), if version["storage"] == true { "(storage)" } else { "" })
+    };
+    let mut served: Vec<String> =
+        versions(crd).filter(|version| version["served"] == true).map(label).collect();
+    served.sort();
+    vec![
+        str_at(crd, "metadata.name").into(),
+        str_at(crd, "spec.scope").into(),
+        served.join(",").into(),
+        str_at(crd, "metadata.creationTimestamp").into(),
+        str_at(crd, "spec.group").into(),
+        str_at(crd, "spec.names.kind").into(),
+        join_texts(list_at(crd, "spec.names.shortNames")).into(),
+        definition::is_condition_true(crd, "Established").into(),
+    ]
+}
 
 fn validate(new: &Value, old: Option<&Value>) -> ErrorList {
     let mut errors = definition::validate(new, old, embedded_metadata);
@@ -136,21 +176,36 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some_and(|old| old["spec"] == new["spec"]) {
         return Vec::new();
     }
-    let known = old.map(unrecognized_formats).unwrap_or_default();
-    unrecognized_formats(new).into_iter().filter(|warning| !known.contains(warning)).collect()
+    let known = old.map(schema_warnings).unwrap_or_default();
+    schema_warnings(new).into_iter().filter(|warning| !known.contains(warning)).collect()
 }
 
-fn unrecognized_formats(definition: &Value) -> Vec<String> {
-    let mut warnings = Vec::new();
+/// The warnings about unknown formats, and then those about sets that cannot be merged.
+fn schema_warnings(definition: &Value) -> Vec<String> {
+    let (mut warnings, mut sets) = (Vec::new(), BTreeSet::new());
     for version in versions(definition) {
         definition::each_schema(&version["schema"]["openAPIV3Schema"], &mut |schema| {
             let text = |key: &str| schema.get(key).and_then(Value::as_str).unwrap_or_default();
             let format = text("format");
-            if !format.is_empty() && !formats::applies(text("type"), format) {
+            if !format.is_empty()
+                && !formats::applies(text("type"), format)
+                && (text("type") == "string" || changes::FORMAT_WARNINGS_FOR_ALL_TYPES.is_on())
+            {
                 warnings.push(format!("unrecognized format {format:?}"));
+            }
+            let items = str_at(&schema["items"], "type");
+            if text("x-kubernetes-list-type") == "set"
+                && matches!(items, "object" | "array")
+                && changes::NON_SCALAR_SET_WARNING.is_on()
+            {
+                sets.insert(format!(
+                    "x-kubernetes-list-type: set for items of type {items:?} is not supported by server-side apply \
+                     or CEL validation rules"
+                ));
             }
         });
     }
+    warnings.extend(sets);
     warnings
 }
 
@@ -207,6 +262,36 @@ mod tests {
     fn accepted_names_are_validated() {
         let definition = json!({"status": {"acceptedNames": {"plural": "Not valid"}}});
         assert_eq!(paths(definition::validate_status(&definition)), ["status.acceptedNames.plural"]);
+    }
+
+    #[test]
+    fn schema_warnings_follow_the_release() {
+        use isopod_api::release::{Release, Selection};
+        isopod_testkit::own_process!();
+        let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "object"}});
+        let properties = json!({"a": set, "b": set, "c": {"type": "integer", "format": "x"}});
+        let crd = with_schema(json!({"type": "object", "properties": properties}));
+        let all = [
+            "unrecognized format \"x\"",
+            "x-kubernetes-list-type: set for items of type \"object\" is not supported by server-side apply or CEL \
+             validation rules",
+        ];
+        for (release, count) in [(Release::V1_35, 0), (Release::V1_36, 1), (Release::V1_37, 2)] {
+            Selection::of(release).apply();
+            assert_eq!(warnings(&crd, None), all[..count], "{release}");
+        }
+    }
+
+    #[test]
+    fn detailed_table_lists_served_versions_and_marks_the_stored_one() {
+        let mut crd = with_schema(json!({}));
+        crd["spec"]["names"]["shortNames"] = json!(["x", "y"]);
+        crd["spec"]["versions"] = json!([{"name": "v2", "served": true, "storage": true},
+            {"name": "v3", "served": false}, {"name": "v1", "served": true}]);
+        assert_eq!(
+            Value::from(detailed_row(&crd)),
+            json!(["as.example.com", "Cluster", "v1,v2(storage)", "", "example.com", "A", "x,y", true])
+        );
     }
 
     #[test]

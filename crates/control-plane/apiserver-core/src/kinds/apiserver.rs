@@ -51,10 +51,15 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         group: "storagemigration.k8s.io",
         kind: "StorageVersionMigration",
-        generation: true,
+        unconditional_update: false,
+        prepare_for_status_update: keep_metadata,
         validate: |migration, _| {
             check(migration, |migration| {
-                migration.field("spec.resource.resource").needs(names::is_dns1035_label);
+                let resource = migration.field("spec.resource.resource");
+                if resource.is_empty() {
+                    resource.required("resource is required to be set");
+                }
+                resource.follows(names::is_dns1035_label);
                 migration.field("spec.resource.group").follows(names::is_dns1123_subdomain);
             })
         },
@@ -89,6 +94,10 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
 /// The revision that a migration starts from, and its outcome, are set once.
 fn migration_status(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (list, revision) = (new.field("status.conditions"), old.field("status.resourceVersion"));
+    new.field("status.resourceVersion").follows(|text| {
+        let is_valid = !text.starts_with('0') && text.bytes().all(|byte| byte.is_ascii_digit());
+        Vec::from_iter((!is_valid).then(|| format!("resource version is not well formed: {text}")))
+    });
     super::conditions::conditions(&list);
     if !revision.is_empty() {
         new.field("status.resourceVersion").unchanged(&revision);

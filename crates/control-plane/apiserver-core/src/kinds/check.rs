@@ -10,8 +10,6 @@ use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::quantity::Quantity;
 
-use super::Context;
-use super::gates::{Gate, Gates};
 use super::shared::at;
 
 pub(super) const IMMUTABLE: &str = "field is immutable";
@@ -67,7 +65,6 @@ pub(super) struct Cursor<'v> {
     value: Option<&'v Value>,
     place: Location<'v>,
     errors: &'v RefCell<ErrorList>,
-    gates: Gates,
 }
 
 /// Runs validation rules over an object and returns their errors.
@@ -75,25 +72,6 @@ pub(super) fn check(object: &Value, rules: impl for<'a> FnOnce(Cursor<'a>)) -> E
     let errors = RefCell::default();
     rules(Cursor::root(object, &errors));
     errors.into_inner()
-}
-
-/// [`check`] for rules that depend on the request's feature gates.
-pub(super) fn check_gated(
-    object: &Value,
-    context: &Context<'_>,
-    rules: impl for<'a> FnOnce(Cursor<'a>),
-) -> ErrorList {
-    check(object, |object| rules(Cursor { gates: context.gates, ..object }))
-}
-
-/// [`check_update`] for rules that depend on the request's feature gates.
-pub(super) fn check_update_gated(
-    new: &Value,
-    old: &Value,
-    context: &Context<'_>,
-    rules: impl for<'a> FnOnce(Cursor<'a>, Cursor<'a>),
-) -> ErrorList {
-    check_update(new, old, |new, old| rules(Cursor { gates: context.gates, ..new }, old))
 }
 
 /// Runs validation rules over an updated object and the stored one.
@@ -109,7 +87,7 @@ pub(super) fn check_update(
 
 impl<'v> Cursor<'v> {
     fn root(value: &'v Value, errors: &'v RefCell<ErrorList>) -> Cursor<'v> {
-        Cursor { value: Some(value), place: Location::Root, errors, gates: Gates::DEFAULT }
+        Cursor { value: Some(value), place: Location::Root, errors }
     }
     fn below(&self, value: Option<&'v Value>, part: Part<'v>) -> Cursor<'v> {
         let value = value.filter(|v| !v.is_null());
@@ -118,7 +96,7 @@ impl<'v> Cursor<'v> {
             Some(Value::Object(_) | Value::Array(_)) => Location::Inner(Rc::new(Step { above, part })),
             _ => Location::Leaf(above, part),
         };
-        Cursor { value, place, errors: self.errors, gates: self.gates }
+        Cursor { value, place, errors: self.errors }
     }
     /// The field at a dotted path below this value.
     pub(super) fn field(&self, path: &'v str) -> Cursor<'v> {
@@ -134,7 +112,7 @@ impl<'v> Cursor<'v> {
         'v: 'a,
     {
         let value = (!value.is_null()).then_some(value);
-        Cursor { value, place: self.place.clone(), errors: self.errors, gates: self.gates }
+        Cursor { value, place: self.place.clone(), errors: self.errors }
     }
     /// The items of a list.
     pub(super) fn items(&self) -> impl Iterator<Item = Cursor<'v>> + use<'v> {
@@ -194,11 +172,6 @@ impl<'v> Cursor<'v> {
     /// The field path.
     pub(super) fn path(&self) -> Path {
         self.place.step().map_or_else(Path::root, |step| step.path())
-    }
-
-    /// Whether a feature gate is on: in the request under [`check_gated`], and otherwise by default.
-    pub(super) fn is_on(&self, gate: Gate) -> bool {
-        self.gates.has(gate)
     }
 
     // Reporting errors.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use isopod_api::field::Error;
 use isopod_api::names;
+use isopod_api::release::changes::kinds as changes;
 
 use super::check::Cursor;
 
@@ -11,11 +13,22 @@ const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 /// Validates a list of conditions.
 pub(super) fn conditions(list: &Cursor<'_>) {
+    let is_declarative = changes::DECLARATIVE_CONDITION_ERRORS.is_on();
     let mut seen = BTreeSet::new();
     for condition in list.items() {
-        condition.field("type").unique(&mut seen);
-        condition.field("type").must_follow(names::is_qualified_name);
-        condition.field("status").always_one_of(&["False", "True", "Unknown"]);
+        let (kind, status) = (condition.field("type"), condition.field("status"));
+        if !seen.insert(kind.str()) {
+            let path = if is_declarative { condition.path() } else { kind.path() };
+            list.report(Error::duplicate(&path, kind.str()));
+        }
+        if is_declarative && kind.is_empty() {
+            kind.required("is required");
+        } else {
+            kind.must_follow(names::is_qualified_name);
+        }
+        if !is_declarative || status.needs_text() {
+            status.always_one_of(&["False", "True", "Unknown"]);
+        }
         let generation = condition.field("observedGeneration");
         if generation.int().is_some_and(|n| n < 0) {
             generation.invalid("must be greater than or equal to zero");

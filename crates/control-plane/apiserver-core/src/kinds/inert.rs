@@ -3,34 +3,64 @@
 //! Each warning is one line in a table, to be removed when the feature is implemented.
 
 use isopod_api::Value;
+use isopod_api::release::{Gate, Gates, Release};
 
-use super::gates::{Gate, Gates};
+/// Group, kind, field, the gate that implements it if there is one, and what is missing otherwise. If a field is given,
+/// the warning applies only to it.
+type Line = (&'static str, &'static str, &'static str, Option<Gate>, &'static str);
 
-/// Group, kind, field, and the unimplemented behaviour. If a field is given, the warning applies only to it.
-const KINDS: &[(&str, &str, &str, &str)] = &[
-    ("certificates.k8s.io", "ClusterTrustBundle", "", "isopod does not give trust bundles to pods yet"),
-    ("certificates.k8s.io", "PodCertificateRequest", "", "isopod does not sign certificates of pods yet"),
+const KINDS: &[Line] = &[
+    (
+        "certificates.k8s.io",
+        "ClusterTrustBundle",
+        "",
+        Some(Gate::ClusterTrustBundle),
+        "isopod does not give trust bundles to pods yet",
+    ),
+    (
+        "certificates.k8s.io",
+        "PodCertificateRequest",
+        "",
+        Some(Gate::PodCertificateRequest),
+        "isopod does not sign certificates of pods yet",
+    ),
     (
         "coordination.k8s.io",
         "LeaseCandidate",
         "",
+        None,
         "isopod does not choose among candidates yet; who renews a Lease first has it",
     ),
-    ("resource.k8s.io", "DeviceTaintRule", "", "isopod does not apply rules that taint devices yet"),
-    ("resource.k8s.io", "ResourcePoolStatusRequest", "", "isopod does not report on pools of devices yet"),
+    (
+        "resource.k8s.io",
+        "DeviceTaintRule",
+        "",
+        Some(Gate::DRADeviceTaintRules),
+        "isopod does not apply rules that taint devices yet",
+    ),
+    (
+        "resource.k8s.io",
+        "ResourcePoolStatusRequest",
+        "",
+        None,
+        "isopod does not report on pools of devices yet",
+    ),
+    GANGS,
     (
         "storagemigration.k8s.io",
         "StorageVersionMigration",
         "",
+        Some(Gate::StorageVersionMigrator),
         "isopod does not rewrite stored objects yet; it reads every version there is",
     ),
 ];
 
 /// The warning while gang scheduling is disabled.
-const GANGS: (&str, &str, &str, &str) = (
+const GANGS: Line = (
     "scheduling.k8s.io",
     "PodGroup",
     "spec.schedulingPolicy.gang",
+    Some(Gate::GangScheduling),
     "its pods are scheduled one by one, since the feature gate GangScheduling is off",
 );
 
@@ -47,11 +77,12 @@ pub(super) fn pod_spec(group: &str, kind: &str) -> Option<&'static str> {
 
 /// Warnings for a create, or for an update of more than metadata and status.
 pub fn warnings((group, kind): (&str, &str), new: &Value, old: Option<&Value>, gates: Gates) -> Vec<String> {
-    let gangs = Some(&GANGS).filter(|_| !gates.has(Gate::GangScheduling));
-    let own = KINDS.iter().chain(gangs).filter(|line| (line.0, line.1) == (group, kind));
+    let is_implemented = |gate: Gate| gates.has(gate) && gate.is_implemented_in(Release::current());
+    let own =
+        KINDS.iter().filter(|line| (line.0, line.1) == (group, kind) && !line.3.is_some_and(is_implemented));
     let warnings: Vec<String> = own
         .filter(|line| line.2.is_empty() || is_field_set(new, line.2))
-        .map(|line| field_warning(line.2, line.3))
+        .map(|line| field_warning(line.2, line.4))
         .collect();
     if !warnings.is_empty() && old.is_some_and(|old| same_content(new, old)) {
         return Vec::new();
@@ -74,7 +105,6 @@ pub(super) fn is_field_set(object: &Value, field: &str) -> bool {
         Some(Value::Array(list)) if rest.is_empty() => !list.is_empty(),
         Some(Value::Array(list)) => list.iter().any(|item| is_field_set(item, rest)),
         Some(value) if !rest.is_empty() => is_field_set(value, rest),
-        Some(Value::Object(map)) => !map.is_empty(),
         Some(_) => true,
     }
 }
@@ -113,11 +143,26 @@ mod tests {
     }
 
     #[test]
+    fn kinds_get_no_warning_where_their_gate_is_on_and_implemented() {
+        use isopod_api::release::Selection;
+        isopod_testkit::own_process!();
+        let count = |gates: Gates| {
+            let told = |line: &&Line| !warnings((line.0, line.1), &json!({}), None, gates).is_empty();
+            KINDS.iter().filter(told).count()
+        };
+        Selection::of(Release::V1_36).apply();
+        assert_eq!(count(Gates::current().with(Gate::StorageVersionMigrator, true)), 6);
+        Selection::of(Release::V1_37).apply();
+        assert_eq!(count(Gates::current()), 2);
+        assert_eq!(count(Gates::current().with(Gate::StorageVersionMigrator, false)), 3);
+    }
+
+    #[test]
     fn updates_are_warned_only_when_the_spec_changes() {
         let rule = |annotation: &str, ready: bool, port: i32| json!({"metadata": {"annotations": {"a": annotation}}, "spec": {"port": port}, "status": {"ready": ready}});
         let old = rule("a", false, 1);
         let count = |new: Value| {
-            warnings(("resource.k8s.io", "DeviceTaintRule"), &new, Some(&old), Gates::DEFAULT).len()
+            warnings(("resource.k8s.io", "DeviceTaintRule"), &new, Some(&old), Gates::current()).len()
         };
         assert_eq!([count(rule("b", true, 1)), count(rule("a", false, 2))], [0, 1]);
     }
@@ -126,7 +171,7 @@ mod tests {
     fn gang_policy_gets_a_warning_while_its_gate_is_off() {
         let group = json!({"spec": {"schedulingPolicy": {"gang": {"minCount": 2}}}});
         let told = |gates| warnings(("scheduling.k8s.io", "PodGroup"), &group, None, gates);
-        assert_eq!(told(Gates::DEFAULT), [format!("{}: {}", GANGS.2, GANGS.3)]);
-        assert_eq!(told(Gates::DEFAULT.with(Gate::GangScheduling, true)), [""; 0]);
+        assert_eq!(told(Gates::current()), [format!("{}: {}", GANGS.2, GANGS.4)]);
+        assert_eq!(told(Gates::current().with(Gate::GangScheduling, true)), [""; 0]);
     }
 }

@@ -8,32 +8,29 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use isopod_api::field::Path;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Value, ip};
 
-use super::check::Cursor;
-use super::gates::Gate;
 use super::shared::list_at;
-
-/// Validates a string, and returns error messages.
-type Rule = fn(&str) -> Vec<String>;
 
 const MALFORMED_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 const MALFORMED_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
-/// The rule for an address in a field that is older than strict validation.
-pub(super) fn legacy_ip(at: &Cursor<'_>) -> Rule {
-    if at.is_on(Gate::StrictIPCIDRValidation) {
-        return ip_address;
+/// Validates an address in a field that is older than strict validation.
+pub(super) fn legacy_ip(text: &str) -> Vec<String> {
+    if Gate::StrictIPCIDRValidation.is_on() {
+        return ip_address(text);
     }
-    |text| Vec::from_iter(ip::parse(text).is_none().then(|| MALFORMED_IP.to_owned()))
+    Vec::from_iter(ip::parse(text).is_none().then(|| MALFORMED_IP.to_owned()))
 }
 
-/// The rule for a CIDR in a field that is older than strict validation.
-pub(super) fn legacy_cidr(at: &Cursor<'_>) -> Rule {
-    if at.is_on(Gate::StrictIPCIDRValidation) {
-        return cidr;
+/// Validates a CIDR in a field that is older than strict validation.
+pub(super) fn legacy_cidr(text: &str) -> Vec<String> {
+    if Gate::StrictIPCIDRValidation.is_on() {
+        return cidr(text);
     }
-    |text| Vec::from_iter(ip::parse_cidr(text).is_none().then(|| MALFORMED_CIDR.to_owned()))
+    Vec::from_iter(ip::parse_cidr(text).is_none().then(|| MALFORMED_CIDR.to_owned()))
 }
 
 /// Whether addresses or CIDRs are not one of each IP family at most.
@@ -133,11 +130,20 @@ fn misspelling(text: &str) -> Option<&'static str> {
     }
 }
 
+/// What a warning says of an ambiguous spelling.
+fn verdict() -> &'static str {
+    if changes::INVALID_ADDRESS_WARNINGS.is_on() {
+        "is invalid"
+    } else {
+        "will be considered invalid in a future Kubernetes release"
+    }
+}
+
 /// The warning about an address that is not in canonical form.
 pub(super) fn ip_warning(path: &Path, text: &str) -> Option<String> {
     let ip = ip::parse(text)?;
     if !ip_address(text).is_empty() {
-        return Some(format!("{path}: non-standard IP address {text:?} is invalid: use \"{ip}\""));
+        return Some(format!("{path}: non-standard IP address {text:?} {}: use \"{ip}\"", verdict()));
     }
     (ip.to_string() != text)
         .then(|| format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{ip}\")"))
@@ -154,7 +160,7 @@ pub(super) fn cidr_warnings(path: &Path, text: &str) -> Vec<String> {
         ));
     }
     if misspelling(text).is_some() {
-        warnings.push(format!("non-standard CIDR value {text:?} is invalid: use \"{net}\""));
+        warnings.push(format!("non-standard CIDR value {text:?} {}: use \"{net}\"", verdict()));
     } else if address == net && net.to_string() != text {
         warnings.push(format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{net}\")"));
     }
@@ -194,6 +200,8 @@ pub(super) fn load_balancer_warnings(object: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    type Rule = fn(&str) -> Vec<String>;
 
     #[test]
     fn ambiguous_spellings_are_refused() {

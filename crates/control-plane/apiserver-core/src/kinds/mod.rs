@@ -14,7 +14,6 @@ mod deprecated;
 pub mod gates;
 pub mod inert;
 mod ip;
-mod lifecycle;
 pub mod meta;
 mod pem;
 mod shared;
@@ -49,9 +48,11 @@ pub mod service;
 mod serviceaccount;
 mod storage;
 
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kinds as changes;
+
 pub use certificates::date_conditions as date_csr_conditions;
 pub use columns::{AGE, Column, NAME, age, human_duration};
-pub use lifecycle::Deprecation;
 pub use meta::NameRule;
 pub use strategy::{Absent, Context, GraceRule, Strategy};
 
@@ -85,13 +86,23 @@ static TABLE: &[&[&Strategy]] = &[
     storage::STRATEGIES,
 ];
 
-/// The strategy of a kind.
+/// A condition on the release or its gates, and the strategy that then replaces the one in the table.
+type Variant = (fn() -> bool, &'static Strategy);
+
+/// The kinds whose settings or columns differ between releases. Functions test gates and changes themselves.
+static VARIANTS: &[Variant] = &[
+    (|| changes::DETAILED_CRD_TABLE.is_on(), &apiextensions::WITH_DETAILED_TABLE),
+    (|| Gate::HPAGeneration.is_on(), &autoscaling::WITH_GENERATION),
+    (|| changes::POOL_NAME_SELECTOR.is_on(), &resource::SLICE_WITH_POOL_SELECTOR),
+    (|| !changes::ACCOUNT_TABLE_WITHOUT_SECRETS.is_on(), &serviceaccount::WITH_SECRETS_COLUMN),
+];
+
+/// The strategy of a kind in the selected release.
 pub fn strategy(group: &str, kind: &str) -> &'static Strategy {
-    TABLE
-        .iter()
-        .flat_map(|file| file.iter())
+    let variants = VARIANTS.iter().filter(|(applies, _)| applies()).map(|(_, variant)| *variant);
+    variants
+        .chain(TABLE.iter().flat_map(|file| file.iter().copied()))
         .find(|s| s.group == group && s.kind == kind)
-        .copied()
         .unwrap_or(&Strategy::DEFAULT)
 }
 
@@ -112,6 +123,31 @@ mod tests {
         }
     }
 
+    #[test]
+    fn settings_and_columns_of_strategies_follow_the_release() {
+        use isopod_api::release::{Release, Selection};
+        isopod_testkit::own_process!();
+        for (release, want) in [
+            (Release::V1_34, (2, false, false, 1)),
+            (Release::V1_35, (2, false, false, 0)),
+            (Release::V1_36, (2, false, false, 0)),
+            (Release::V1_37, (8, true, true, 0)),
+        ] {
+            Selection::of(release).apply();
+            let found = (
+                strategy("apiextensions.k8s.io", "CustomResourceDefinition").columns.len(),
+                strategy("autoscaling", "HorizontalPodAutoscaler").generation,
+                strategy("resource.k8s.io", "ResourceSlice").selectable_label("", "spec.pool.name").is_some(),
+                strategy("", "ServiceAccount").columns.len(),
+            );
+            assert_eq!(found, want, "{release}");
+        }
+        for (_, s) in VARIANTS {
+            let cells = (s.row)(&isopod_api::json!({}), jiff::Timestamp::UNIX_EPOCH);
+            assert_eq!(cells.len(), s.columns.len(), "cells of {s:?}");
+        }
+    }
+
     /// Whether a status update may change labels and finalizers depends on the kind, and clients rely on both
     /// behaviours.
     #[test]
@@ -127,12 +163,15 @@ mod tests {
         for (group, kind) in [
             ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy"),
             ("apiregistration.k8s.io", "APIService"),
+            ("certificates.k8s.io", "PodCertificateRequest"),
             ("flowcontrol.apiserver.k8s.io", "FlowSchema"),
             ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration"),
             ("networking.k8s.io", "ServiceCIDR"),
             ("resource.k8s.io", "DeviceTaintRule"),
             ("resource.k8s.io", "ResourceClaim"),
+            ("storage.k8s.io", "CSINode"),
             ("storage.k8s.io", "VolumeAttachment"),
+            ("storagemigration.k8s.io", "StorageVersionMigration"),
         ] {
             assert_eq!(outcome(group, kind), old, "{kind}");
         }
@@ -167,6 +206,7 @@ mod tests {
                     (s.validate_update)(&new, old, &context);
                     (s.prepare_for_status_update)(&mut new, old, &context);
                     (s.validate_status_update)(&new, old, &context);
+                    (s.prepare_for_subresource)(&mut new, &context);
                     (s.validate_subresource)(&new, old, &context);
                     (s.warnings)(&new, Some(old));
                     assert_eq!((s.row)(&new, context.now).len(), s.columns.len(), "cells of {s:?}");

@@ -3,10 +3,12 @@
 use isopod_api::Value;
 
 use super::Strategy;
+use super::columns::Column;
+use super::shared::{annotation, list_at};
 
-use super::shared::annotation;
+pub(super) const STRATEGIES: &[&Strategy] = &[&ACCOUNT];
 
-pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
+const ACCOUNT: Strategy = Strategy {
     group: "",
     kind: "ServiceAccount",
     prepare_for_create: |new, _| name_secrets(new),
@@ -17,9 +19,15 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
         let advice = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
         Vec::from_iter(is_added.then(|| format!("metadata.annotations[{key}]: {advice}")))
     },
-
     ..Strategy::DEFAULT
-}];
+};
+
+pub(super) const WITH_SECRETS_COLUMN: Strategy = Strategy {
+    // As in upstream, the column is declared as text and holds a number.
+    columns: &[Column::text("Secrets", "Number of Secrets that the account lists.")],
+    row: |account, _| vec![list_at(account, "secrets").len().into()],
+    ..ACCOUNT
+};
 
 /// Secrets must be in the service account's namespace, so only their names are kept.
 fn name_secrets(account: &mut Value) {

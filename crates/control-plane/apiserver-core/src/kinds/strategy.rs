@@ -6,7 +6,6 @@ use isopod_api::Value;
 use isopod_api::field::ErrorList;
 
 use super::columns::Column;
-use super::gates::Gates;
 use super::meta::{self, NameRule};
 use super::shared;
 
@@ -27,8 +26,6 @@ pub struct Context<'a> {
     pub group: &'a str,
     /// Subresource written, empty for the object itself.
     pub subresource: &'a str,
-    /// The enabled feature gates.
-    pub gates: Gates,
 }
 
 #[cfg(test)]
@@ -42,7 +39,6 @@ impl Context<'static> {
         extra: &BTreeMap::new(),
         group: "",
         subresource: "",
-        gates: Gates::DEFAULT,
     };
 }
 
@@ -83,6 +79,8 @@ pub struct Strategy {
     pub prepare_for_update: fn(&mut Value, &Value, &Context<'_>),
     /// Prepares an update of the `status` subresource, after everything but status was reset to the stored values.
     pub prepare_for_status_update: fn(&mut Value, &Value, &Context<'_>),
+    /// Completes the result of another subresource's handler ([`Context::subresource`] names it).
+    pub prepare_for_subresource: fn(&mut Value, &Context<'_>),
     /// Modifies an object when its deletion starts, for example by adding a finalizer.
     pub prepare_for_delete: fn(&mut Value, &Context<'_>),
     /// Validates a new object; metadata is validated by the caller.
@@ -141,6 +139,7 @@ impl Strategy {
         prepare_for_create: |_, _| {},
         prepare_for_update: |_, _, _| {},
         prepare_for_status_update: |_, _, _| {},
+        prepare_for_subresource: |_, _| {},
         prepare_for_delete: |_, _| {},
         validate: |_, _| Vec::new(),
         validate_update: |_, _, _| Vec::new(),

@@ -5,6 +5,9 @@
 //! `resize` and `ephemeralcontainers` too, but does not apply them.
 
 use Writable::{All, Except, Items, Nothing, Only};
+use isopod_api::release::changes::requests::{
+    CLAIM_STATUS_OWNS_NO_METADATA, CUSTOM_STATUS_OWNS_NO_METADATA, SERVICE_CIDR_STATUS_OWNS_ONLY_STATUS,
+};
 
 use super::set::{Entry, FieldSet};
 
@@ -24,6 +27,7 @@ pub enum Writable {
 }
 
 const STATUS_ALONE: Writable = Only(&[("status", All)]);
+const STATUS_AND_METADATA: Writable = Only(&[("metadata", All), ("status", All)]);
 const POD_METADATA: Writable = Except(&[("deletionTimestamp", Nothing), ("ownerReferences", Nothing)]);
 const RESIZED: Writable = Items(&Only(&[("name", All), ("resizePolicy", All), ("resources", All)]));
 
@@ -31,7 +35,8 @@ impl Writable {
     /// What a write to a custom resource can own. `subresource` is empty for the object itself.
     pub fn of_custom(subresource: &str, has_status: bool) -> Writable {
         match subresource {
-            "status" => STATUS_ALONE,
+            "status" if CUSTOM_STATUS_OWNS_NO_METADATA.is_on() => STATUS_ALONE,
+            "status" => STATUS_AND_METADATA,
             _ if has_status => Except(&[("status", Nothing)]),
             _ => All,
         }
@@ -54,9 +59,13 @@ impl Writable {
             ("status", "CertificateSigningRequest") => {
                 Only(&[("metadata", All), ("status", Except(&[("conditions", Nothing)]))])
             }
+            ("status", "CustomResourceDefinition") if !CUSTOM_STATUS_OWNS_NO_METADATA.is_on() => STATUS_ALONE,
+            ("status", "ResourceClaim") if !CLAIM_STATUS_OWNS_NO_METADATA.is_on() => STATUS_AND_METADATA,
+            ("status", "ServiceCIDR") if !SERVICE_CIDR_STATUS_OWNS_ONLY_STATUS.is_on() => All,
             (
                 "status",
                 "APIService"
+                | "CSINode"
                 | "DeviceTaintRule"
                 | "FlowSchema"
                 | "PodGroup"
@@ -69,7 +78,7 @@ impl Writable {
                 | "ValidatingAdmissionPolicy"
                 | "VolumeAttachment",
             ) => STATUS_ALONE,
-            ("status", _) => Only(&[("metadata", All), ("status", All)]),
+            ("status", _) => STATUS_AND_METADATA,
             _ => Writable::of_custom(subresource, has_status),
         }
     }
@@ -102,6 +111,7 @@ impl Writable {
 #[cfg(test)]
 mod tests {
     use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
 
     use super::*;
 
@@ -127,6 +137,27 @@ mod tests {
             let mut set = FieldSet::from_fields_v1(&sent).unwrap();
             Writable::of_built_in(kind, subresource, true).restrict(&mut set);
             assert_eq!(set.paths(), want, "{kind} {subresource}");
+        }
+    }
+
+    #[test]
+    fn whether_a_status_write_owns_metadata_follows_the_release() {
+        isopod_testkit::own_process!();
+        for (kind, want) in [
+            (None, [true, true, false, false]),
+            (Some("CustomResourceDefinition"), [false, false, true, true]),
+            (Some("ResourceClaim"), [true, false, false, false]),
+            (Some("ServiceCIDR"), [true, true, false, false]),
+            (Some("CSINode"), [false; 4]),
+            (Some("PodCertificateRequest"), [true; 4]),
+        ] {
+            let found = Release::served().map(|release| {
+                Selection::of(release).apply();
+                let custom = Writable::of_custom("status", true);
+                let writable = kind.map_or(custom, |kind| Writable::of_built_in(kind, "status", true));
+                matches!(writable.below("f:metadata"), All)
+            });
+            assert_eq!(found.collect::<Vec<_>>(), want, "{kind:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a ResourceClaim uses: devices by DeviceClass, and the extended resources that those classes provide.
 //!
-//! Matches upstream's pkg/quota/v1/evaluator/core/resource_claims.go with `DRAExtendedResource` on. Pods and claims
+//! Matches upstream's pkg/quota/v1/evaluator/core/resource_claims.go. With `DRAExtendedResource`, pods and claims
 //! share the quota of an extended resource, so the claim that the scheduler creates for a pod's extended resources is
 //! charged only for what the pod was not.
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use isopod_api::Value;
 use isopod_api::quantity::{Format, Quantity};
+use isopod_api::release::Gate;
 use isopod_rules::devices::{BY_CLASS, EXTENDED};
 use jiff::Timestamp;
 
@@ -52,7 +53,8 @@ impl Devices {
         let found = self.classes.iter().find(|found| found["metadata"]["name"] == class);
         let explicit = found.and_then(|found| found["spec"]["extendedResourceName"].as_str());
         let explicit = explicit.map(|name| format!("requests.{name}"));
-        std::iter::once(format!("requests.{BY_CLASS}{class}")).chain(explicit)
+        let names = std::iter::once(format!("requests.{BY_CLASS}{class}")).chain(explicit);
+        names.filter(|_| Gate::DRAExtendedResource.is_on())
     }
 
     pub(super) fn usage(&self, claim: &Value, now: Timestamp) -> Amounts {
@@ -115,6 +117,7 @@ fn requested(claim: &Value) -> BTreeMap<&str, i64> {
 #[cfg(test)]
 mod tests {
     use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
 
     use super::*;
 
@@ -158,5 +161,32 @@ mod tests {
         assert_eq!(charged(&with_status(json!({"resourceClaimName": "b"}))), [3, 1, 3]);
         let devices = with_status(Value::Null);
         assert!(devices.provide(name) && !devices.provide("requests.example.com/other"));
+    }
+
+    #[test]
+    fn pods_are_charged_by_class_from_v1_35_and_claims_from_v1_36() {
+        isopod_testkit::own_process!();
+        let (resource, name) = (format!("{BY_CLASS}gpu"), format!("requests.{BY_CLASS}gpu"));
+        let mut pod = json!({"spec": {"containers": [{}]}});
+        pod["spec"]["containers"][0]["resources"]["requests"][resource.as_str()] = "1".into();
+        let claim = json!({"spec": {"devices": {"requests": [{"exactly": {"deviceClassName": "gpu"}}]}}});
+        let devices =
+            Devices { classes: vec![Arc::new(json!({"metadata": {"name": "gpu"}}))], ..Devices::default() };
+        for (release, pods, claims) in
+            [(Release::V1_34, false, false), (Release::V1_35, true, false), (Release::V1_36, true, true)]
+        {
+            Selection::of(release).apply();
+            assert_eq!(
+                pods::usage(&pod, Timestamp::UNIX_EPOCH).contains_key(name.as_str()),
+                pods,
+                "{release}"
+            );
+            assert_eq!(
+                [devices.provide(&name), amount(&devices, &claim, &name) == 1],
+                [claims; 2],
+                "{release}"
+            );
+            assert_eq!(amount(&devices, &claim, &format!("gpu{SUFFIX}")), 1);
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Quota usage of a pod: its requests and limits, computed as the scheduler does.
 
 use isopod_api::Value;
+use isopod_api::release::changes::requests::QUOTA_OF_IMPLICIT_EXTENDED_RESOURCES;
 use isopod_rules::devices::BY_CLASS;
 use isopod_rules::pod::untyped::is_terminal;
 use isopod_rules::resource_names::is_native;
@@ -29,7 +30,7 @@ fn is_standard(resource: &str) -> bool {
 
 /// An extended resource has a domain other than Kubernetes' own, or names a DeviceClass.
 fn is_extended(resource: &str) -> bool {
-    !is_native(resource) || resource.starts_with(BY_CLASS)
+    !is_native(resource) || (resource.starts_with(BY_CLASS) && QUOTA_OF_IMPLICIT_EXTENDED_RESOURCES.is_on())
 }
 
 /// Whether a name in `spec.hard` limits an extended resource, of which only requests can be limited.

@@ -4,6 +4,7 @@
 //! annotated `rbac.authorization.kubernetes.io/autoupdate: false` are skipped. In the others, missing entries are
 //! added and an administrator's additions are kept.
 
+use isopod_api::release::{self, Gate, Release};
 use isopod_api::{Value, json};
 
 use super::rule::Rule;
@@ -73,11 +74,19 @@ struct Block<'a> {
     lines: Vec<&'a str>,
 }
 
+/// The roles of the selected release and gates.
 fn blocks() -> impl Iterator<Item = Block<'static>> {
-    let lines = TABLE.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = release::lines(TABLE, Release::current()).map(str::trim);
     let mut blocks: Vec<Block<'static>> = Vec::new();
-    for line in lines {
-        match (line.strip_prefix("role "), blocks.last_mut()) {
+    let mut is_role_on = true;
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (line, is_on) = line.rsplit_once(" if=").map_or((line, true), |(line, gate)| {
+            (line, Gate::named(gate).expect("the table names only known gates").is_on())
+        });
+        let head = line.strip_prefix("role ");
+        is_role_on = if head.is_some() { is_on } else { is_role_on };
+        match (head, blocks.last_mut()) {
+            _ if !is_on || !is_role_on => {}
             (Some(head), _) => {
                 let mut words = head.split_whitespace();
                 let full = words.next().unwrap_or("");
@@ -254,6 +263,8 @@ fn cluster_role_bindings(roles: &[Value]) -> Vec<Value> {
         same("isopod:node-checkpoints", vec![user("kube-apiserver-kubelet-client")]),
     ];
     let names = roles.iter().filter_map(|role| role.pointer("/metadata/name")?.as_str());
+    let bundles = names.clone().filter(|name| *name == "system:cluster-trust-bundle-discovery");
+    bindings.extend(bundles.map(|name| same(name, vec![group("system:serviceaccounts")])));
     let controllers = names.filter_map(|name| Some((name, name.strip_prefix(CONTROLLER_PREFIX)?)));
     bindings.extend(controllers.map(|(role, controller)| same(role, vec![account(controller)])));
     bindings
@@ -276,7 +287,11 @@ fn role_bindings() -> Vec<Value> {
             "extension-apiserver-authentication-reader",
             vec![user("system:kube-controller-manager"), user("system:kube-scheduler")],
         ),
-        system(&locking(manager), &locking(manager), component(manager)),
+        system(
+            &locking(manager),
+            &locking(manager),
+            [component(manager), vec![account("leader-election-controller")]].concat(),
+        ),
         system(&locking(scheduler), &locking(scheduler), component(scheduler)),
         controller("kube-system", "bootstrap-signer"),
         controller("kube-system", "cloud-provider"),
@@ -485,6 +500,30 @@ mod tests {
             let role = "system:service-account-issuer-discovery";
             assert!(rules_of(role).iter().any(|rule| rule.allows(&request)), "{path}");
         }
+    }
+
+    #[test]
+    fn roles_and_rules_follow_the_release_and_its_gates() {
+        isopod_testkit::own_process!();
+        let granted = |role: &str, verb, group, resource| {
+            let request = Request { verb, group, resource, is_resource: true, ..Request::default() };
+            let in_release = |release| {
+                release::Selection::of(release).apply();
+                rules_of(role).iter().any(|rule| rule.allows(&request))
+            };
+            Release::served().map(in_release).collect::<Vec<_>>()
+        };
+        assert_eq!(granted("system:node", "create", "events.k8s.io", "events"), [false, true, true, true]);
+        let taints = "system:controller:device-taint-eviction-controller";
+        assert_eq!(granted(taints, "delete", "", "pods"), [false, false, true, true]);
+        assert_eq!(
+            granted(taints, "list", "resource.k8s.io", "devicetaintrules"),
+            [false, false, false, true]
+        );
+        // The rules of a role that is off do not go to the one before it.
+        let before = "system:controller:deployment-controller";
+        assert_eq!(granted(before, "delete", "", "pods"), [false; 4]);
+        find(&policy().cluster_role_bindings, "system:cluster-trust-bundle-discovery");
     }
 
     #[test]

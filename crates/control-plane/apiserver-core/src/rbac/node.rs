@@ -3,6 +3,8 @@
 //! Matches upstream. This file decides which [`Relation`] between the node and the object a request needs; the API
 //! server looks for it among the stored objects, with [`super::references`].
 
+use isopod_api::release::Gate;
+use isopod_api::release::changes::requests::CSI_NODE_STATUS;
 use isopod_api::selector::FieldSelector;
 
 use super::references::Referent;
@@ -44,6 +46,9 @@ pub enum NodeDenial {
         /// The name of the requested Node.
         name: String,
     },
+    /// The request has a verb that nodes may not use on PodCertificateRequests.
+    #[error("nodes may not {0} podcertificaterequests")]
+    PodCertificateVerb(String),
     /// The request violates this fixed restriction on its verb, subresource, namespace, name or selector.
     #[error("{0}")]
     Restricted(&'static str),
@@ -69,6 +74,7 @@ pub fn required_relation(rules: &[Rule], node: &str, request: &Request<'_>) -> R
         ("coordination.k8s.io", "leases") => lease(node, request),
         ("storage.k8s.io", "csinodes") => csi_node(node, request),
         ("resource.k8s.io", "resourceslices") => resource_slice(node, request),
+        ("certificates.k8s.io", "podcertificaterequests") => pod_certificate_request(node, request),
         ("", "nodes") => own_node(node, request),
         ("", "pods") => pod(rules, node, request),
         _ => by_rules(rules, request),
@@ -146,6 +152,9 @@ fn lease(node: &str, request: &Request<'_>) -> Result<Relation, NodeDenial> {
 }
 
 fn csi_node(node: &str, request: &Request<'_>) -> Result<Relation, NodeDenial> {
+    // The status has only the health of volumes, which isopod does not implement.
+    let is_status = request.subresource == "status" && CSI_NODE_STATUS.is_on();
+    require(!is_status, "CSINode status access requires CSIVolumeHealth feature")?;
     require(request.subresource.is_empty(), "cannot authorize CSINode subresources")?;
     require(is_for_one_object(request), "can only get, create, update, patch, or delete a CSINode")?;
     require(
@@ -169,6 +178,26 @@ fn resource_slice(node: &str, request: &Request<'_>) -> Result<Relation, NodeDen
             "only the following verbs are allowed for a ResourceSlice: get, watch, list, create, update, patch, \
              delete, deletecollection",
         )),
+    }
+}
+
+fn pod_certificate_request(node: &str, request: &Request<'_>) -> Result<Relation, NodeDenial> {
+    if !Gate::PodCertificateRequest.is_on() {
+        return Err(NodeDenial::NoRule);
+    }
+    require(
+        request.subresource.is_empty(),
+        "nodes may not access the status subresource of PodCertificateRequests",
+    )?;
+    match Verb::from(request.verb) {
+        // NodeRestriction checks the node, the pod and the signer in the object.
+        Verb::Create => Ok(Relation::Unconditional),
+        Verb::Get => named(Relation::OnNode, request),
+        Verb::List | Verb::Watch => {
+            let why = "can only list/watch podcertificaterequests with nodeName field selector";
+            require(selects_own(node, request), why).map(|()| Relation::Unconditional)
+        }
+        _ => Err(NodeDenial::PodCertificateVerb(request.verb.to_owned())),
     }
 }
 
@@ -212,6 +241,8 @@ fn pod(rules: &[Rule], node: &str, request: &Request<'_>) -> Result<Relation, No
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::release::{Release, Selection};
+
     use super::*;
 
     /// `line` is `VERB [GROUP:]RESOURCE[/SUBRESOURCE] NAMESPACE NAME FIELD-SELECTOR`, with `-` for an empty word.
@@ -293,10 +324,36 @@ mod tests {
             "update coordination.k8s.io:leases kube-node-lease n2",
             "update coordination.k8s.io:leases kube-system n1",
             "patch storage.k8s.io:csinodes - n2",
+            "patch storage.k8s.io:csinodes/status - n1",
             "watch resource.k8s.io:resourceslices",
             "update apps:deployments a d",
         ] {
             assert_eq!(relation(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn node_access_to_certificates_follows_the_release() {
+        isopod_testkit::own_process!();
+        let cases = [
+            ("create", "podcertificaterequests a", Some(Relation::Unconditional)),
+            ("get", "podcertificaterequests a r", Some(Relation::OnNode)),
+            ("watch", "podcertificaterequests - - spec.nodeName=n1", Some(Relation::Unconditional)),
+            ("list", "podcertificaterequests - - spec.nodeName=n2", None),
+            ("list", "podcertificaterequests a", None),
+            ("update", "podcertificaterequests a r", None),
+            ("delete", "podcertificaterequests a r", None),
+            ("get", "podcertificaterequests/status a r", None),
+            ("patch", "podcertificaterequests/status a r", None),
+            ("watch", "clustertrustbundles", Some(Relation::Unconditional)),
+            ("create", "clustertrustbundles", None),
+        ];
+        for release in [Release::V1_36, Release::V1_37] {
+            Selection::of(release).apply();
+            for (verb, rest, want) in cases {
+                let line = format!("{verb} certificates.k8s.io:{rest}");
+                assert_eq!(relation(&line), want.filter(|_| release == Release::V1_37), "{release}: {line}");
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction admission
-//! plugins, and NodeRestriction's checks of CSRs. They control who may approve, sign or attest for a signer, and which
-//! subjects may be requested.
+//! plugins, and NodeRestriction's checks of certificate requests. They control who may approve, sign or attest for a
+//! signer, and which subjects may be requested.
 
 use std::sync::Arc;
 
@@ -8,19 +8,22 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_api::Value;
+use isopod_api::field::{Error, Path};
 use isopod_api::identity::GROUP_MASTERS;
 use isopod_api::status::Status;
 use isopod_apiserver_core::admission::node_of;
 use isopod_pki::{RequestedNames, requested_names};
 
 use super::escalation::is_housekeeping;
+use super::pod_certificates;
 use crate::layers::{
-    Admission, AdmissionPhase, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Operation,
-    Rollbacks,
+    Admission, AdmissionPhase, AdmissionRequest, Attributes, Authorizer, Decision, Layers, Objects,
+    Operation, Rollbacks,
 };
 
 const GROUP: &str = "certificates.k8s.io";
 const RESOURCE: &str = "certificatesigningrequests";
+const POD_REQUESTS: &str = "podcertificaterequests";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 const NODE_SIGNERS: [&str; 2] =
     ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
@@ -74,10 +77,14 @@ impl SignerRight {
         Self::new("CertificateApproval", &[(RESOURCE, "approval")], SignerVerb::Approve, authorizers)
     }
 
-    /// CertificateSigning, plus the check that upstream does in the PodCertificateRequest strategy.
+    /// CertificateSigning.
     pub(super) fn signing(authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let written = &[(RESOURCE, "status"), ("podcertificaterequests", "status")];
-        Self::new("CertificateSigning", written, SignerVerb::Sign, authorizers)
+        Self::new("CertificateSigning", &[(RESOURCE, "status")], SignerVerb::Sign, authorizers)
+    }
+
+    /// The same for PodCertificateRequests, which upstream checks in their strategy.
+    pub(super) fn pod_signing(authorizers: &[Arc<dyn Authorizer>]) -> Self {
+        Self::new("PodCertificateSigning", &[(POD_REQUESTS, "status")], SignerVerb::Sign, authorizers)
     }
 
     /// ClusterTrustBundleAttest.
@@ -145,6 +152,12 @@ impl Admission for SignerRight {
                 return Ok(());
             }
         }
+        if request.resource == POD_REQUESTS {
+            let why =
+                format!("User {:?} is not permitted to \"sign\" for signer {name:?}", request.user.name);
+            let fault = Error::forbidden(&Path::new("spec").child("signerName"), why);
+            return Err(Status::invalid(GROUP, "PodCertificateRequest", request.name, &[fault]));
+        }
         let verb = self.verb.as_str();
         let what = if self.verb == SignerVerb::Attest { "for" } else { "requests with" };
         Err(refused(request, &format!("user not permitted to {verb} {what} signerName {name:?}")))
@@ -183,8 +196,18 @@ impl Admission for SubjectRestriction {
     }
 }
 
-/// Restricts a node to requesting certificates for its own identity.
-pub(super) struct NodeRequests;
+/// Restricts a node to requesting certificates for its own identity, and for its own pods.
+pub(super) struct NodeRequests {
+    objects: Arc<dyn Objects>,
+    layers: Layers,
+}
+
+impl NodeRequests {
+    pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
+        let layers = Layers { authorizers: authorizers.to_vec(), ..Layers::default() };
+        Self { objects: Arc::clone(objects), layers }
+    }
+}
 
 #[async_trait]
 impl Admission for NodeRequests {
@@ -193,7 +216,9 @@ impl Admission for NodeRequests {
     }
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
-        operation == Operation::Create && (group, resource, subresource) == (GROUP, RESOURCE, "")
+        group == GROUP
+            && (resource == POD_REQUESTS
+                || (operation, resource, subresource) == (Operation::Create, RESOURCE, ""))
     }
 
     fn runs_in(&self, phase: AdmissionPhase) -> bool {
@@ -205,7 +230,11 @@ impl Admission for NodeRequests {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        if node_of(request.user).is_none() || !NODE_SIGNERS.contains(&signer(request.object)) {
+        let Some(node) = node_of(request.user) else { return Ok(()) };
+        if request.resource == POD_REQUESTS {
+            return pod_certificates::admit(request, node, &*self.objects, &self.layers).await;
+        }
+        if !NODE_SIGNERS.contains(&signer(request.object)) {
             return Ok(());
         }
         let own = &request.user.name;

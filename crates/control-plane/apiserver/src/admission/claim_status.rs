@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use isopod_api::field::{Error, Path};
 use isopod_api::identity::UserInfo;
+use isopod_api::release::Gate;
 use isopod_api::status::Status;
 use isopod_apiserver_core::rbac::claim_status::{changed_drivers, changes_binding, driver_verbs};
 
@@ -49,6 +50,7 @@ impl Admission for ClaimStatus {
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
         (operation, group, resource, subresource) == (Operation::Update, GROUP, "resourceclaims", "status")
+            && Gate::DRAResourceClaimGranularStatusAuthorization.is_on()
     }
 
     fn runs_in(&self, phase: AdmissionPhase) -> bool {

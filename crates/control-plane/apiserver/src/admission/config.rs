@@ -1,8 +1,9 @@
 //! Which admission plugins run, and their settings from `--admission-control-config-file`.
 //!
 //! Unlike upstream, a section for an unknown plugin, or for one that takes no configuration, is an error, so that a typo
-//! cannot silently disable a policy.
+//! cannot silently disable a policy. So is a `staticManifestsDir` in a section that has no effect.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,12 +15,14 @@ use isopod_apiserver_core::admission::{
 use serde::Deserialize;
 
 use super::image_policy::{self, ImageBackend, ImagePolicySection};
+use super::manifests::{self, ManifestDirectory, ManifestError};
 use crate::webhook::{KubeconfigError, WebhookUsers};
 
 /// Upstream's plugins that would do nothing here: one is empty, and the other needs a feature gate that isopod lacks.
 const INERT: [&str; 2] = ["AlwaysAdmit", "JobValidation"];
 /// Upstream's plugins that isopod lacks, and that do nothing there without an alpha feature gate.
 const UNSUPPORTED: [&str; 1] = ["PodGroupProtection"];
+const CONFIG_VERSION: &str = "apiserver.config.k8s.io/v1";
 
 /// An unusable configuration of admission.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +44,12 @@ pub enum ConfigError {
     UnknownSection,
     #[error("kubeConfigFile must be an absolute file path")]
     RelativeKubeconfig,
+    #[error("staticManifestsDir must be an absolute file path")]
+    RelativeManifests,
+    #[error("staticManifestsDir would have no effect: the plugin is disabled, or has another configuration")]
+    UnusedManifests,
+    #[error(transparent)]
+    Manifests(#[from] ManifestError),
     #[error(transparent)]
     Kubeconfig(#[from] KubeconfigError),
     #[error(transparent)]
@@ -59,6 +68,8 @@ pub struct Config {
     pub(super) mutating_users: WebhookUsers,
     pub(super) validating_users: WebhookUsers,
     pub(super) image_backend: Option<Arc<ImageBackend>>,
+    /// `staticManifestsDir`, by plugin. It is read when the server starts, since the release is not selected before.
+    manifest_directories: BTreeMap<String, PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -79,6 +90,33 @@ struct PluginSection {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 struct WebhookSection {
     kube_config_file: String,
+    static_manifests_dir: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+struct PolicySection {
+    static_manifests_dir: String,
+}
+
+impl PluginSection {
+    /// Fails if the section names static manifests in a document that is not applied. Even in a section that `counts`,
+    /// the file beside an inline configuration is not.
+    fn check_unused(&self, counts: bool, directory: &Path) -> Result<(), ConfigError> {
+        if manifests::PLUGINS.iter().all(|(plugin, _)| *plugin != self.name) {
+            return Ok(());
+        }
+        let names =
+            |document: &Value| document["staticManifestsDir"].as_str().is_some_and(|path| !path.is_empty());
+        let is_file_unused = !(self.path.is_empty() || counts && self.configuration.is_null());
+        let in_file =
+            is_file_unused && read(&directory.join(&self.path)).is_ok_and(|document| names(&document));
+        if in_file || (!counts && names(&self.configuration)) {
+            Err(ConfigError::UnusedManifests)
+        } else {
+            Ok(())
+        }
+    }
 }
 
 impl Config {
@@ -141,23 +179,71 @@ impl Config {
                 configuration: isopod_api::json!({(field): document[field]}),
             })
             .collect();
-        let mut sections = if !legacy.is_empty() {
+        let sections = if !legacy.is_empty() {
             legacy
         } else {
-            let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
+            let versions = [CONFIG_VERSION, "apiserver.k8s.io/v1alpha1"];
             let kinds = versions.map(|version| (version, "AdmissionConfiguration"));
             decode_versioned::<AdmissionConfiguration>(&document, &kinds)?.plugins
         };
-        // The first section for a plugin counts.
         let mut seen = std::collections::HashSet::new();
-        sections.retain(|section| seen.insert(section.name.clone()));
         let directory = path.parent().unwrap_or(Path::new(""));
-        sections.iter().try_for_each(|section| {
-            self.apply(section, directory).map_err(|source| ConfigError::Plugin {
-                name: section.name.clone(),
-                source: Box::new(source),
-            })
-        })
+        for section in &sections {
+            // The first section for a plugin counts.
+            let is_first = seen.insert(&section.name);
+            let mut result = section.check_unused(is_first && self.is_enabled(&section.name), directory);
+            if is_first && result.is_ok() {
+                result = self.apply(section, directory);
+            }
+            result.map_err(|source| in_plugin(&section.name, source))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the static manifests of a plugin, if it has a directory.
+    pub(super) fn manifests(&self, plugin: &str) -> Result<Option<ManifestDirectory>, ConfigError> {
+        let known = manifests::PLUGINS.into_iter().find(|(known, _)| *known == plugin);
+        let Some((known, path)) = known.zip(self.manifest_directories.get(plugin)) else { return Ok(None) };
+        if !self.is_enabled(plugin) {
+            return Err(in_plugin(plugin, ConfigError::UnusedManifests));
+        }
+        ManifestDirectory::open(known, path).map(Some).map_err(|source| in_plugin(plugin, source.into()))
+    }
+
+    fn set_manifests(&mut self, plugin: &str, directory: &str) -> Result<(), ConfigError> {
+        if directory.is_empty() {
+            return Ok(());
+        }
+        if Path::new(directory).is_relative() {
+            return Err(ConfigError::RelativeManifests);
+        }
+        self.manifest_directories.insert(plugin.to_owned(), directory.into());
+        Ok(())
+    }
+
+    /// Applies the section of a webhook plugin, and returns its credentials.
+    fn apply_webhooks(&mut self, plugin: &str, document: &Value) -> Result<WebhookUsers, ConfigError> {
+        let kinds = [
+            (CONFIG_VERSION, "WebhookAdmissionConfiguration"),
+            ("apiserver.config.k8s.io/v1alpha1", "WebhookAdmission"),
+        ];
+        let section: WebhookSection = decode_versioned(document, &kinds)?;
+        self.set_manifests(plugin, &section.static_manifests_dir)?;
+        match Path::new(&section.kube_config_file) {
+            path if path.as_os_str().is_empty() => Ok(WebhookUsers::default()),
+            path if path.is_absolute() => Ok(WebhookUsers::read(path)?),
+            _ => Err(ConfigError::RelativeKubeconfig),
+        }
+    }
+
+    fn apply_policies(
+        &mut self,
+        plugin: &str,
+        kind: &'static str,
+        document: &Value,
+    ) -> Result<(), ConfigError> {
+        let section: PolicySection = decode_versioned(document, &[(CONFIG_VERSION, kind)])?;
+        self.set_manifests(plugin, &section.static_manifests_dir)
     }
 
     fn apply(&mut self, section: &PluginSection, directory: &Path) -> Result<(), ConfigError> {
@@ -178,8 +264,14 @@ impl Config {
             (inline, _) => inline.clone(),
         };
         match name {
-            "MutatingAdmissionWebhook" => self.mutating_users = webhook_users(&document)?,
-            "ValidatingAdmissionWebhook" => self.validating_users = webhook_users(&document)?,
+            "MutatingAdmissionWebhook" => self.mutating_users = self.apply_webhooks(name, &document)?,
+            "ValidatingAdmissionWebhook" => self.validating_users = self.apply_webhooks(name, &document)?,
+            "MutatingAdmissionPolicy" => {
+                self.apply_policies(name, "MutatingAdmissionPolicyConfiguration", &document)?
+            }
+            "ValidatingAdmissionPolicy" => {
+                self.apply_policies(name, "ValidatingAdmissionPolicyConfiguration", &document)?
+            }
             image_policy::NAME => {
                 let section: ImagePolicySection =
                     typed(&document["imagePolicy"]).map_err(SettingsError::Decode)?;
@@ -197,17 +289,8 @@ fn read(path: &Path) -> Result<Value, ConfigError> {
     yaml::from_slice(&bytes).map_err(|source| ConfigError::Parse { path: path.to_owned(), source })
 }
 
-fn webhook_users(document: &Value) -> Result<WebhookUsers, ConfigError> {
-    let kinds = [
-        ("apiserver.config.k8s.io/v1", "WebhookAdmissionConfiguration"),
-        ("apiserver.config.k8s.io/v1alpha1", "WebhookAdmission"),
-    ];
-    let section: WebhookSection = decode_versioned(document, &kinds)?;
-    match Path::new(&section.kube_config_file) {
-        path if path.as_os_str().is_empty() => Ok(WebhookUsers::default()),
-        path if path.is_absolute() => Ok(WebhookUsers::read(path)?),
-        _ => Err(ConfigError::RelativeKubeconfig),
-    }
+fn in_plugin(name: &str, source: ConfigError) -> ConfigError {
+    ConfigError::Plugin { name: name.to_owned(), source: Box::new(source) }
 }
 
 fn is_known(plugin: &str) -> bool {
@@ -307,5 +390,42 @@ mod tests {
         }
         assert_eq!(outcome("podNodeSelectorPluginConfig: {a: b=c}".to_owned()), "qps 200");
         assert!(outcome("plugins: []".to_owned()).contains("expected kind AdmissionConfiguration"));
+    }
+
+    #[test]
+    fn a_directory_of_manifests_is_never_ignored() {
+        const PLUGIN: &str = "ValidatingAdmissionPolicy";
+        let directory = tempfile::tempdir().expect("a directory");
+        let naming = |path: &str| {
+            format!(
+                "{{apiVersion: {CONFIG_VERSION}, kind: {PLUGIN}Configuration, staticManifestsDir: '{path}'}}"
+            )
+        };
+        let absolute = naming(&directory.path().display().to_string());
+        std::fs::write(directory.path().join("p.yaml"), &absolute).expect("written");
+        let (empty, file) = (format!("configuration: {}", naming("")), "path: p.yaml".to_owned());
+        for (is_disabled, sections, want) in [
+            (false, vec![empty.clone()], "ok"),
+            (false, vec![file.clone()], "requires the ManifestBasedAdmissionControlConfig feature gate"),
+            (false, vec![format!("configuration: {}", naming("a"))], "must be an absolute file path"),
+            (true, vec![file.clone()], "would have no effect"),
+            (true, vec![format!("configuration: {absolute}")], "would have no effect"),
+            (false, vec![format!("{empty}, {file}")], "would have no effect"),
+            (false, vec![empty, file], "would have no effect"),
+        ] {
+            let plugins: Vec<String> =
+                sections.iter().map(|rest| format!("{{name: {PLUGIN}, {rest}}}")).collect();
+            let plugins = plugins.join(", ");
+            let text = format!(
+                "{{apiVersion: {CONFIG_VERSION}, kind: AdmissionConfiguration, plugins: [{plugins}]}}"
+            );
+            let path = directory.path().join("admission.yaml");
+            std::fs::write(&path, text).expect("written");
+            let disabled = Vec::from_iter(is_disabled.then(|| PLUGIN.to_owned()));
+            let mut config = Config { disabled, ..Config::default() };
+            let result = config.read_file(&path).and_then(|()| config.manifests(PLUGIN));
+            let outcome = result.map_or_else(|error| with_causes(&error), |_| "ok".to_owned());
+            assert!(outcome.contains(want), "{plugins}: {outcome}");
+        }
     }
 }

@@ -9,10 +9,12 @@ mod config;
 mod escalation;
 mod event_rate_limit;
 mod image_policy;
+mod manifests;
 mod mutating_policy;
 mod namespace_auto_provision;
 mod node_settings;
 mod owner_references;
+mod pod_certificates;
 mod policies;
 mod pure;
 mod resource_quota;
@@ -24,21 +26,25 @@ use std::sync::Arc;
 pub use config::{Config, ConfigError};
 pub use isopod_apiserver_core::admission::TOLERATION_SECONDS;
 use isopod_apiserver_core::admission::{DEVICE_ADMIN_ACCESS, Plugin, Shells, in_order};
+pub use manifests::ManifestError;
 
 use crate::authz::Authorization;
 use crate::layers::{Admission, Objects};
 
 /// Builds the admission chain, in order.
+///
+/// # Errors
+/// If the static manifests of a plugin are unusable.
 pub fn layers(
     config: &Config,
     objects: &Arc<dyn Objects>,
     authorization: &Authorization,
-) -> Vec<Arc<dyn Admission>> {
+) -> Result<Vec<Arc<dyn Admission>>, ConfigError> {
     let authorizers = &authorization.authorizers;
     let settings = Arc::new(config.settings.clone());
     let shells: Shells<Arc<dyn Admission>> = Shells {
         namespace_auto_provision: Arc::new(namespace_auto_provision::NamespaceAutoProvision::new(objects)),
-        node_requests: Arc::new(certificates::NodeRequests),
+        node_requests: Arc::new(certificates::NodeRequests::new(objects, authorizers)),
         image_policy: Arc::new(image_policy::ImagePolicy {
             objects: Arc::clone(objects),
             backend: config.image_backend.clone(),
@@ -49,13 +55,27 @@ pub fn layers(
         certificate_signing: Arc::new(certificates::SignerRight::signing(authorizers)),
         cluster_trust_bundle_attest: Arc::new(certificates::SignerRight::attestation(authorizers)),
         certificate_subject_restriction: Arc::new(certificates::SubjectRestriction),
-        mutating_policy: Arc::new(mutating_policy::MutatingPolicy::new(objects, authorizers)),
-        mutating_webhook: Arc::new(webhooks::Mutating::new(objects, authorizers, &config.mutating_users)),
-        validating_policy: Arc::new(validating_policy::ValidatingPolicy::new(objects, authorizers)),
+        mutating_policy: Arc::new(mutating_policy::MutatingPolicy::new(
+            objects,
+            authorizers,
+            config.manifests("MutatingAdmissionPolicy")?,
+        )),
+        mutating_webhook: Arc::new(webhooks::Mutating::new(
+            objects,
+            authorizers,
+            &config.mutating_users,
+            config.manifests("MutatingAdmissionWebhook")?,
+        )),
+        validating_policy: Arc::new(validating_policy::ValidatingPolicy::new(
+            objects,
+            authorizers,
+            config.manifests("ValidatingAdmissionPolicy")?,
+        )),
         validating_webhook: Arc::new(webhooks::Validating::new(
             objects,
             authorizers,
             &config.validating_users,
+            config.manifests("ValidatingAdmissionWebhook")?,
         )),
         resource_quota: Arc::new(resource_quota::ResourceQuota::new(objects, &settings.limited_resources)),
     };
@@ -67,8 +87,9 @@ pub fn layers(
         Arc::new(escalation::Escalation::new(authorization)),
         pure(&DEVICE_ADMIN_ACCESS),
         Arc::new(claim_status::ClaimStatus::new(authorizers)),
+        Arc::new(certificates::SignerRight::pod_signing(authorizers)),
     ];
     plugins.push(Arc::new(node_settings::NodeSettings::new(authorizers)));
     plugins.extend(in_order(pure, shells).into_iter().filter(|plugin| config.is_enabled(plugin.name())));
-    plugins
+    Ok(plugins)
 }

@@ -8,9 +8,8 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::admission::Target;
 use isopod_apiserver_core::admission::policy::{MutatingPolicy as Policy, MutationAbort, Refusals};
 
-use super::policies::{
-    self, AuthzChecks, Binding, Hook, Schemas, Source, Subjects, is_open_to_policies, is_written,
-};
+use super::manifests::ManifestDirectory;
+use super::policies::{self, AuthzChecks, Binding, Hook, Schemas, Source, Subjects, is_written};
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
 
 const POLICY_RESOURCES: [&str; 2] = ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"];
@@ -38,9 +37,13 @@ struct Invocation<'h> {
 }
 
 impl MutatingPolicy {
-    pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
+    pub(super) fn new(
+        objects: &Arc<dyn Objects>,
+        authorizers: &[Arc<dyn Authorizer>],
+        manifests: Option<ManifestDirectory>,
+    ) -> Self {
         Self {
-            source: Source::new(objects, POLICY_RESOURCES, Policy::new),
+            source: Source::new(objects, POLICY_RESOURCES, manifests, Policy::new),
             schemas: Schemas::default(),
             objects: Arc::clone(objects),
             layers: AuthzChecks::layers(authorizers),
@@ -152,7 +155,7 @@ impl Admission for MutatingPolicy {
     }
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
-        operation != Operation::Delete && is_open_to_policies(group, resource)
+        operation != Operation::Delete && self.source.applies_to(group, resource)
             || is_written(operation, group, resource, subresource, POLICY_RESOURCES)
     }
 
@@ -161,7 +164,7 @@ impl Admission for MutatingPolicy {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        if request.object.is_null() || !is_open_to_policies(request.group, request.resource) {
+        if request.object.is_null() || !self.source.applies_to(request.group, request.resource) {
             return Ok(());
         }
         let hooks = self.source.hooks().await?;
@@ -186,7 +189,13 @@ impl Admission for MutatingPolicy {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        if is_open_to_policies(request.group, request.resource) {
+        if !is_written(
+            request.operation,
+            request.group,
+            request.resource,
+            request.subresource,
+            POLICY_RESOURCES,
+        ) {
             return Ok(());
         }
         policies::confirm(request, POLICY_RESOURCES[0], &self.layers, &*self.objects).await

@@ -9,7 +9,8 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::admission::Target;
 use isopod_apiserver_core::admission::policy::{Actions, ValidatingPolicy as Policy, Verdict};
 
-use super::policies::{self, AuthzChecks, Binding, Hook, Source, Subjects, is_open_to_policies, is_written};
+use super::manifests::ManifestDirectory;
+use super::policies::{self, AuthzChecks, Binding, Hook, Source, Subjects, is_written};
 use crate::layers::{
     Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
 };
@@ -32,8 +33,13 @@ struct ValidationState<'a, 'r> {
 }
 
 impl ValidatingPolicy {
-    pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let source = Source::new(objects, POLICY_RESOURCES, Policy::new).on_unbound(forget_binding);
+    pub(super) fn new(
+        objects: &Arc<dyn Objects>,
+        authorizers: &[Arc<dyn Authorizer>],
+        manifests: Option<ManifestDirectory>,
+    ) -> Self {
+        let source =
+            Source::new(objects, POLICY_RESOURCES, manifests, Policy::new).on_unbound(forget_binding);
         Self { source, objects: Arc::clone(objects), layers: AuthzChecks::layers(authorizers) }
     }
 
@@ -94,7 +100,7 @@ impl Admission for ValidatingPolicy {
     }
 
     fn handles(&self, operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
-        is_open_to_policies(group, resource)
+        self.source.applies_to(group, resource)
             || is_written(operation, group, resource, subresource, POLICY_RESOURCES)
     }
 
@@ -107,8 +113,17 @@ impl Admission for ValidatingPolicy {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        if !is_open_to_policies(request.group, request.resource) {
-            return policies::confirm(request, POLICY_RESOURCES[0], &self.layers, &*self.objects).await;
+        if is_written(
+            request.operation,
+            request.group,
+            request.resource,
+            request.subresource,
+            POLICY_RESOURCES,
+        ) {
+            policies::confirm(request, POLICY_RESOURCES[0], &self.layers, &*self.objects).await?;
+        }
+        if !self.source.applies_to(request.group, request.resource) {
+            return Ok(());
         }
         let hooks = self.source.hooks().await?;
         if hooks.is_empty() {

@@ -160,7 +160,7 @@ impl Remote {
     /// Whether this server serves the group version. The built-in resource metrics API serves `metrics.k8s.io` whenever
     /// metrics-server has no current discovery.
     pub(super) fn serves_group_version(&self) -> bool {
-        if (&*self.group, &*self.version) != (usage::GROUP, usage::VERSION) {
+        if !usage::is_built_in(&self.group, &self.version) {
             return true;
         }
         let learned = self.learned.lock();

@@ -239,7 +239,12 @@ impl VirtualResource for TokenRequest {
         object["metadata"]["uid"] = json!(uid);
         let asked = object.get("spec").cloned().unwrap_or_default();
         self.check_node(request, &object).await?;
-        let errors = validate(&asked);
+        let mut errors = validate(&asked);
+        // They belong to tokens for webhooks, which upstream disables by default.
+        if let Some(attestations) = asked.get("attestations") {
+            let why = "attestations may only be specified with a webhook bound object reference";
+            errors.push(Error::invalid(&Path::new("spec").child("attestations"), attestations.clone(), why));
+        }
         if !errors.is_empty() {
             return Err(Status::invalid(GROUP, "TokenRequest", request.name, &errors));
         }

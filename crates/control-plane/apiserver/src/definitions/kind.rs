@@ -154,6 +154,7 @@ fn facts(definition: &Value, version: &Version, storage_version: &str) -> Resour
         storage_group: group.clone(),
         storage_version: storage_version.to_owned().into(),
         schema: isopod_api::facts::builtin().unstructured().clone(),
+        deprecation: None,
         group,
         kind,
         plural,

@@ -97,7 +97,7 @@ pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> Resul
         if !facts.categories.is_empty() {
             entry["categories"] = json!(facts.categories);
         }
-        if resource.has_verb(&Verb::Get) {
+        if resource.has_verb(&Verb::Watch) {
             entry["storageVersionHash"] = storage_hash(resource).into();
         }
         list.push((facts.plural.to_string(), entry));

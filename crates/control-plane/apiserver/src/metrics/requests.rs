@@ -1,6 +1,5 @@
 //! The request metrics of one resource: counts, latencies, response sizes and open streams.
 
-use isopod_apiserver_core::kinds::Deprecation;
 use isopod_metrics::{Exposition, Type};
 use parking_lot::Mutex;
 
@@ -136,10 +135,12 @@ pub(super) fn write(out: &mut Exposition, rows: &[Row<'_>]) {
     let help = "[STABLE] 1 for each deprecated API that has been requested.";
     out.family("apiserver_requested_deprecated_apis", Type::Gauge, help);
     for (group, resource, subresource, version) in apis {
-        let removed = Deprecation::of(group, version, resource).and_then(|deprecation| deprecation.removed);
+        let facts = isopod_api::facts::builtin().resource(group, version, resource);
+        let removed =
+            facts.and_then(|facts| facts.deprecation?.removed).map(String::from).unwrap_or_default();
         let labels = [
             ("group", group),
-            ("removed_release", removed.unwrap_or_default()),
+            ("removed_release", &removed),
             ("resource", resource),
             ("subresource", subresource),
             ("version", version),

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use isopod_api::openapi::Flavor;
+use isopod_api::release::changes::requests::CRD_EXAMPLES_ARE_PUBLISHED;
 use isopod_api::{Map, Value, json};
 use sha2::Digest as _;
 
@@ -82,6 +83,9 @@ fn kind_of(resource: &Resource, kind: &str) -> Value {
 
 /// A CRD's schema as the documents show it.
 fn published(mut schema: Value, flavor: Flavor) -> Value {
+    if !CRD_EXAMPLES_ARE_PUBLISHED.is_on() {
+        drop_examples(&mut schema);
+    }
     match flavor {
         // Listing properties would make kubectl reject all other fields.
         Flavor::V2 if schema["x-kubernetes-preserve-unknown-fields"] == true => {
@@ -93,6 +97,14 @@ fn published(mut schema: Value, flavor: Flavor) -> Value {
     embedded(&mut schema, flavor);
     own_fields(&mut schema, flavor);
     schema
+}
+
+fn drop_examples(schema: &mut Value) {
+    if let Some(fields) = schema.as_object_mut() {
+        fields.remove("example");
+        fields.remove("externalDocs");
+    }
+    each(schema, &mut drop_examples);
 }
 
 /// Spells out `x-kubernetes-int-or-string` for clients that do not know the extension.
@@ -188,6 +200,8 @@ fn simplify(schema: &mut Value) {
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::release::{Release, Selection};
+
     use super::*;
 
     fn of_property(property: Value, flavor: Flavor) -> Value {
@@ -217,5 +231,14 @@ mod tests {
         let embedded =
             json!({"type": "object", "x-kubernetes-embedded-resource": true, "required": ["kind"]});
         assert_eq!(of_property(embedded, Flavor::V3)["required"], json!(["kind", "apiVersion"]));
+    }
+
+    #[test]
+    fn examples_are_published_from_v1_36() {
+        isopod_testkit::own_process!();
+        let property = json!({"type": "string", "example": "a", "externalDocs": {"url": "b"}});
+        assert_eq!(of_property(property.clone(), Flavor::V3), property);
+        Selection::of(Release::V1_35).apply();
+        assert_eq!(of_property(property, Flavor::V3), json!({"type": "string"}));
     }
 }

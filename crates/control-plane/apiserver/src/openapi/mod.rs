@@ -26,7 +26,6 @@ use crate::registry::Served;
 use crate::registry::served::Group;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::version::GIT_VERSION;
 pub(crate) use parts::Documents;
 use parts::{Format, Part};
 
@@ -46,7 +45,8 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str])
 /// A hash that changes whenever the document at a path may have.
 fn hash(place: &str, definitions: &str) -> String {
     let built = env!("CARGO_PKG_VERSION");
-    let digest = sha2::Sha512::digest(format!("{GIT_VERSION} {built} {place}{definitions}"));
+    let selection = isopod_api::release::Selection::current();
+    let digest = sha2::Sha512::digest(format!("{selection:?} {built} {place}{definitions}"));
     format!("{digest:X}")
 }
 

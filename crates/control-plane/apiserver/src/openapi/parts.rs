@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 use super::packed::{Packed, Packer, Pieces};
 use super::{custom, gnostic, paths};
 use crate::registry::{Registry, Resource, Served};
-use crate::version::GIT_VERSION;
 
 /// Debounce delay before rebuilding parts: CRDs come in bursts, and startup has priority.
 const BURST: Duration = Duration::from_millis(200);
@@ -268,7 +267,7 @@ impl Documents {
 }
 
 fn info() -> Value {
-    isopod_api::json!({"title": "Kubernetes", "version": GIT_VERSION})
+    isopod_api::json!({"title": "Kubernetes", "version": crate::version::reported()})
 }
 
 #[cfg(test)]

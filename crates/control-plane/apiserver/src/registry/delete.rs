@@ -6,6 +6,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use isopod_api::object::child_mut;
+use isopod_api::release::changes::requests::CRD_PRECONDITION_IN_LOWER_CASE;
 use isopod_api::status::Status;
 use isopod_api::{Map, Value, json};
 use isopod_apiserver_core::admission::AdmissionPhase;
@@ -112,8 +113,7 @@ impl Write<'_> {
             .await?;
         let (name, mut object) = (name_of(&current.object).to_owned(), current.object.clone());
         if object["metadata"]["deletionTimestamp"].is_null() {
-            let rules =
-                self.ctx.rules(&self.resource.facts.group, self.subresource, self.writer.config.gates);
+            let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
             (stored.form.strategy.prepare_for_delete)(&mut object, &rules);
         }
         let waits = self.mark(&mut object, options);
@@ -179,11 +179,15 @@ impl Write<'_> {
         ] {
             let actual = object["metadata"][key].as_str().unwrap_or_default();
             let Some(asked) = asked.as_deref().filter(|asked| *asked != actual) else { continue };
-            if stored.form.is_namespace() {
+            let is_definition =
+                (stored.group(), stored.kind()) == ("apiextensions.k8s.io", "CustomResourceDefinition");
+            if stored.form.is_namespace() || is_definition {
+                let is_lower = is_definition && CRD_PRECONDITION_IN_LOWER_CASE.is_on();
+                let what = if is_lower { "precondition" } else { "Precondition" };
                 let why = format!(
-                    "Precondition failed: {field} in precondition: {asked}, {field} in object meta: {actual}"
+                    "{what} failed: {field} in precondition: {asked}, {field} in object meta: {actual}"
                 );
-                return Err(Status::conflict("", &stored.plural, self.name, &why));
+                return Err(Status::conflict(stored.group(), &stored.plural, self.name, &why));
             }
             let why = format!(
                 "the {field} in the precondition ({asked}) does not match the {field} in record ({actual}). \

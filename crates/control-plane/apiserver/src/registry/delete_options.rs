@@ -1,8 +1,11 @@
 //! Parses and validates `metav1.DeleteOptions`.
 
+use isopod_api::codec::DecodeError;
 use isopod_api::field::{Error, Path};
+use isopod_api::release::changes::requests::BAD_DELETE_BODY_IS_BAD_REQUEST;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_apiserver_core::admission::unclassified;
 
 use crate::options::Query;
 
@@ -34,6 +37,15 @@ impl DeleteOptions {
         let given = |key: &str| Some(query.get(key).to_owned()).filter(|value| !value.is_empty());
         let resource_version = if is_collection { None } else { given("resourceVersion") };
         Ok(DeleteOptions { uid: given("uid"), resource_version, ..DeleteOptions::parse(None, query)? })
+    }
+
+    /// The error for a body that cannot be decoded.
+    pub fn undecodable(error: &DecodeError) -> Status {
+        if BAD_DELETE_BODY_IS_BAD_REQUEST.is_on() {
+            Status::bad_request(error.to_string())
+        } else {
+            unclassified(error)
+        }
     }
 
     /// Reads options from a decoded body (which wins) and the query.

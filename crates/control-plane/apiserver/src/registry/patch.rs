@@ -1,6 +1,7 @@
 //! Patch: JSON, merge, strategic merge; server-side apply is in [`crate::apply`].
 
 use isopod_api::codec::{self, DecodeError, Decoded, FieldValidation, MediaType};
+use isopod_api::release::changes::requests::PATCH_SYNTAX_IS_CHECKED_FIRST;
 use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
@@ -36,7 +37,12 @@ impl Patch {
             let any = Schema::new(facts::builtin().types().clone(), Ty::Any);
             codec::decode(body, MediaType::Json, &any, FieldValidation::Warn)
                 .map(|decoded| (decoded.value, decoded.warnings))
-                .map_err(|e| Status::bad_request(format!("error decoding patch: {e}")))
+                .map_err(|error| match error {
+                    DecodeError::Syntax(_) if PATCH_SYNTAX_IS_CHECKED_FIRST.is_on() => {
+                        Status::bad_request("invalid JSON patch")
+                    }
+                    error => Status::bad_request(format!("error decoding patch: {error}")),
+                })
         };
         let is_custom = form.definition().is_some();
         match ctx.header(http::header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {

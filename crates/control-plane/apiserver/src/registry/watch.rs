@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use isopod_api::codec::ordered;
 use isopod_api::codec::proto::frame::{self, Envelope};
+use isopod_api::release::Gate;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_traces::{Kind, Span};
@@ -93,11 +94,16 @@ impl Registry {
                 return Ok(response.map(|_| Body::full(bytes)));
             }
         };
+        let is_list = options.send_initial_events == Some(true) && options.bookmarks;
+        let is_compressed = is_list
+            && encoder.accept.gzip
+            && response.status() != http::StatusCode::SWITCHING_PROTOCOLS
+            && Gate::WatchListCompression.is_on();
         let initial = objects.map(|objects| {
             let is_long = objects.len() > INITIAL_EVENTS_UNSEATED_MAX;
             events.start_with(objects);
             InitialEvents {
-                is_list: options.send_initial_events == Some(true) && options.bookmarks,
+                is_list,
                 observation: ctx.observation.clone(),
                 _production: is_long.then(|| streaming::producing(&mut response)),
             }
@@ -117,6 +123,9 @@ impl Registry {
             seen,
             encoder,
         };
+        if is_compressed {
+            return Ok(respond::compressed_events(response, stream));
+        }
         Ok(response.map(|_| Body::stream(stream)))
     }
 }

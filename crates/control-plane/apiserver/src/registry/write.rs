@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
+use isopod_api::release::{Gate, Gates};
 use isopod_api::status::Status;
 use isopod_api::{Map, Text, Value};
 use isopod_apiserver_core::kinds::stored::{ratchet, respell_quantities};
@@ -150,16 +151,16 @@ impl Write<'_> {
     /// Prepares and validates a new object.
     pub fn prepare_create(&self, object: &mut Value) -> Result<(), Status> {
         let stored = &self.resource.stored;
-        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource, self.writer.config.gates);
+        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
         let strategy = stored.form.strategy;
-        if self.resource.has_status() && !strategy.keep_status_on_create {
+        if self.resets_status() && !strategy.keep_status_on_create {
             put_or_remove(object, "status", stored.empty.get("status").cloned());
         }
         self.drop_disabled(object, None);
         (strategy.prepare_for_create)(object, &rules);
         let mut errors = meta::validate(object, stored.namespaced, strategy.name);
         errors.extend(self.plain_finalizers(object, None));
-        errors.extend(gates::faults(self.kind(), object, None, self.writer.config.gates));
+        errors.extend(gates::faults(self.kind(), object, None, Gates::current()));
         errors.extend((strategy.validate)(object, &rules));
         errors.extend(self.faults(object, None, isopod_apiextensions::Part::Object));
         if !errors.is_empty() {
@@ -173,7 +174,7 @@ impl Write<'_> {
     pub fn prepare_update(&self, new: &mut Value, old: &Value, part: Part) -> Result<(), Status> {
         let stored = &self.resource.stored;
         let strategy = stored.form.strategy;
-        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource, self.writer.config.gates);
+        let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
         let has_quantities = part != Part::Status && stored.form.definition().is_none();
         let respelt =
             has_quantities.then(|| respell_quantities(stored.form.schema.root(), old, new)).flatten();
@@ -181,7 +182,7 @@ impl Write<'_> {
         carry_metadata(new, old);
         match part {
             Part::Object => {
-                if self.resource.has_status() {
+                if self.resets_status() {
                     carry(new, old, "status");
                 }
                 (strategy.prepare_for_update)(new, old, &rules);
@@ -196,7 +197,7 @@ impl Write<'_> {
                 }
                 (strategy.prepare_for_status_update)(new, old, &rules);
             }
-            Part::Subresource => {}
+            Part::Subresource => (strategy.prepare_for_subresource)(new, &rules),
         }
         self.drop_disabled(new, Some(old));
         // Binding a pod to a node does not change its generation.
@@ -206,7 +207,7 @@ impl Write<'_> {
         errors.extend(self.plain_finalizers(new, Some(old)));
         let changes = meta::validate_update(new, old);
         errors.extend(changes.into_iter().filter(|e| !errors.contains(e)).collect::<Vec<_>>());
-        errors.extend(gates::faults(self.kind(), new, Some(old), self.writer.config.gates));
+        errors.extend(gates::faults(self.kind(), new, Some(old), Gates::current()));
         let found = match part {
             Part::Object => (strategy.validate_update)(new, old, &rules),
             Part::Status => (strategy.validate_status_update)(new, old, &rules),
@@ -227,6 +228,13 @@ impl Write<'_> {
             (strategy.status_warnings)(new).into_iter().for_each(|warning| self.ctx.warn(warning));
         }
         Ok(())
+    }
+
+    /// Whether a write to the object itself leaves its status alone.
+    pub(crate) fn resets_status(&self) -> bool {
+        self.resource.has_status()
+            && (self.kind() != ("networking.k8s.io", "ServiceCIDR")
+                || Gate::ServiceCIDRStatusFieldWiping.is_on())
     }
 
     fn plain_finalizers(&self, new: &Value, old: Option<&Value>) -> ErrorList {
@@ -259,17 +267,18 @@ impl Write<'_> {
         (self.resource.stored.group(), self.resource.stored.kind())
     }
 
-    /// Drops the fields of disabled feature gates, and warns the client.
+    /// Drops the fields of disabled feature gates. Under a release that was asked for by name it is silent, as that is.
     fn drop_disabled(&self, new: &mut Value, old: Option<&Value>) {
-        let dropped = gates::drop_disabled(self.kind(), new, old, self.writer.config.gates);
-        dropped.into_iter().for_each(|warning| self.ctx.warn(warning));
+        let selection = isopod_api::release::Selection::current();
+        let dropped = gates::drop_disabled(self.kind(), new, old, selection.gates);
+        dropped.into_iter().filter(|_| selection.has_extras).for_each(|warning| self.ctx.warn(warning));
     }
 
     /// Adds the kind's warnings to the response.
     fn warn(&self, new: &Value, old: Option<&Value>) {
         let stored = &self.resource.stored;
         let likely_mistakes = (stored.form.strategy.warnings)(new, old);
-        let without_effect = inert::warnings(self.kind(), new, old, self.writer.config.gates);
+        let without_effect = inert::warnings(self.kind(), new, old, Gates::current());
         likely_mistakes.into_iter().chain(without_effect).for_each(|w| self.ctx.warn(w));
     }
 }

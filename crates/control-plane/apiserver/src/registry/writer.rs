@@ -260,6 +260,10 @@ impl Objects for Writer {
         Some((facts.plural.to_string(), facts.namespaced))
     }
 
+    fn has_resource(&self, group: &str, resource: &str) -> bool {
+        self.registry.stored(group, resource).is_ok()
+    }
+
     async fn list_latest(&self, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
         let resource = self.registry.storage_resource(group, resource)?;
         let snapshot = self.registry.snapshot(&resource, None).await?;

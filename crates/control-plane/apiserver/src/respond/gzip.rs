@@ -5,10 +5,11 @@ use std::io::Write as _;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::{Stream, TryStreamExt as _};
 use http::{HeaderValue, Response, header};
 
 use super::producer;
-use crate::body::Body;
+use crate::body::{Body, BoxError};
 use crate::limits;
 
 /// Sets the response body, compressed if it is large and the client accepts gzip.
@@ -29,6 +30,22 @@ pub(super) fn streamed(
     chunks: impl Iterator<Item = Bytes> + Send + 'static,
 ) -> Response<Body> {
     producer::streamed(marked(response), Gzipped { chunks, encoder: Some(encoder()) })
+}
+
+/// Sets the body of a watch. Each chunk is a gzip member of its own, so an idle watch holds no compressor.
+pub(crate) fn compressed_events(
+    response: Response<Body>,
+    chunks: impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static,
+) -> Response<Body> {
+    marked(response).map(|_| Body::stream(chunks.map_ok(|chunk| member(&chunk))))
+}
+
+fn member(chunk: &[u8]) -> Bytes {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(chunk).expect("memory takes all");
+    // Go's reader holds back the content of a member's last block until the next member begins.
+    encoder.flush().expect("memory takes all");
+    encoder.finish().expect("memory takes all").into()
 }
 
 fn encoder() -> GzEncoder<Vec<u8>> {
@@ -59,5 +76,20 @@ impl<C: Iterator<Item = Bytes>> Iterator for Gzipped<C> {
             return Some(if is_full { std::mem::take(encoder.get_mut()).into() } else { Bytes::new() });
         }
         Some(self.encoder.take()?.finish().expect("memory takes all").into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_content_of_a_member_precedes_its_last_block() {
+        let member = member(b"event");
+        let flushed = member.windows(4).position(|bytes| bytes == [0, 0, 0xff, 0xff]).expect("a flush") + 4;
+        let mut decoder = flate2::write::GzDecoder::new(Vec::new());
+        decoder.write_all(&member[..flushed]).unwrap();
+        decoder.flush().unwrap();
+        assert_eq!(decoder.get_ref().as_slice(), b"event");
     }
 }

@@ -25,7 +25,7 @@ use crate::registry::Resource;
 use crate::registry::storage::{ResponseFormat, WrittenObject};
 use crate::table::{self, RowObject};
 
-pub(crate) use gzip::compressed;
+pub(crate) use gzip::{compressed, compressed_events};
 pub(crate) use list::list;
 
 /// A response, or the error to send instead.

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use isopod_api::field::{Error, Path};
 use isopod_api::object::{child_mut, set_condition};
+use isopod_api::release::Gate;
+use isopod_api::release::changes::requests::BINDING_VALIDATES_NODE_NAME;
 use isopod_api::status::Status;
-use isopod_api::{Value, json};
+use isopod_api::{Value, json, names};
 
 use crate::body::RequestBody;
 use crate::context::{Ctx, timestamp};
@@ -41,8 +43,11 @@ fn assigned(pod: &Value, binding: &Value, node: &str, ctx: &Ctx) -> Result<Value
     }
     let mut new = pod.clone();
     child_mut(&mut new, "spec").insert("nodeName", node.into());
-    child_mut(&mut new, "status").remove("nominatedNodeName");
-    for field in ["annotations", "labels"] {
+    if Gate::ClearingNominatedNodeNameAfterBinding.is_on() {
+        child_mut(&mut new, "status").remove("nominatedNodeName");
+    }
+    let labels = Gate::PodTopologyLabelsAdmission.is_on().then_some("labels");
+    for field in std::iter::once("annotations").chain(labels) {
         if let Some(added) = binding["metadata"][field].as_object() {
             let meta = new.get_mut("metadata").expect("a stored pod has metadata");
             let all = child_mut(meta, field);
@@ -70,8 +75,12 @@ fn validate(ctx: &Ctx, binding: &Value) -> Result<(), Status> {
     if !matches!(kind, "" | "Node") {
         errors.push(Error::not_supported(&at.child("kind"), kind, &["Node", "<empty>"]));
     }
-    if target["name"].as_str().unwrap_or_default().is_empty() {
+    let node = target["name"].as_str().unwrap_or_default();
+    if node.is_empty() {
         errors.push(Error::required(&at.child("name"), ""));
+    } else if BINDING_VALIDATES_NODE_NAME.is_on() {
+        let faults = names::is_dns1123_subdomain(node).into_iter();
+        errors.extend(faults.map(|why| Error::invalid(&at.child("name"), node, why)));
     }
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Binding", name, &errors)) }
 }

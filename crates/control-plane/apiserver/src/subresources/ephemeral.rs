@@ -3,6 +3,7 @@
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
+use isopod_api::release::Gate;
 use isopod_api::status::Status;
 
 use crate::context::Ctx;
@@ -50,7 +51,9 @@ pub(super) fn resize(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, St
     }
     let mut pod = current.clone();
     // A client that does not know the field omits it, which is not a request to clear it.
-    if let Some(level) = sent["spec"].get("resources") {
+    if let Some(level) = sent["spec"].get("resources")
+        && Gate::InPlacePodLevelResourcesVerticalScaling.is_on()
+    {
         child_mut(&mut pod, "spec").insert("resources", level.clone());
     }
     for field in ["containers", "initContainers"] {

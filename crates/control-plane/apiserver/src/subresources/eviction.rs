@@ -3,6 +3,9 @@
 use std::sync::Arc;
 
 use isopod_api::object::{child_mut, set_condition};
+use isopod_api::release::changes::requests::{
+    EVICTION_QUOTES_BUDGET_CONDITION, FORBIDDEN_EVICTION_HAS_CAUSE,
+};
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
@@ -26,6 +29,7 @@ const DISRUPTED_PODS_MAX: usize = 2000;
 /// The condition of a PDB.
 const ALLOWED: &str = "DisruptionAllowed";
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
+const REFUSES: &str = "does not allow evicting pods currently";
 
 /// Serves a POST of an Eviction.
 pub(super) async fn serve(
@@ -164,15 +168,14 @@ async fn take(
             return Err(Status::too_many_requests(REFUSED, 10).cause("DisruptionBudget", &cause, ""));
         }
         let allowed = number("disruptionsAllowed");
-        let forbidden = |why| Err(Status::forbidden("policy", "poddisruptionbudget", &name, why));
         if allowed < 0 {
-            return forbidden("pdb disruptions allowed is negative");
+            let why = "pdb disruptions allowed is negative";
+            return Err(forbidden(&name, why, why));
         }
         let disrupted = budget["status"]["disruptedPods"].as_object().map_or(0, |m| m.len());
         if disrupted > DISRUPTED_PODS_MAX {
-            return forbidden(
-                "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
-            );
+            let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
+            return Err(forbidden(&name, why, "too many pending evictions not confirmed by PDB controller"));
         }
         if allowed == 0 {
             let cause = format!("The disruption budget {name} {}", why_exhausted(&budget["status"]));
@@ -193,17 +196,28 @@ async fn take(
     Ok(needed)
 }
 
+/// The error for a PDB whose status is unusable.
+fn forbidden(budget: &str, why: &str, cause: &str) -> Status {
+    let status = Status::forbidden("policy", "poddisruptionbudget", budget, why);
+    if !FORBIDDEN_EVICTION_HAS_CAUSE.is_on() {
+        return status;
+    }
+    status.cause("DisruptionBudget", &format!("The disruption budget {budget} {REFUSES}: {cause}"), "")
+}
+
 /// Why a PDB with this status allows no disruption.
 fn why_exhausted(status: &Value) -> String {
-    const REFUSES: &str = "does not allow evicting pods currently";
     let [healthy, desired] =
         ["currentHealthy", "desiredHealthy"].map(|field| status[field].as_i64().unwrap_or(0));
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     let condition = conditions.find(|c| c["type"] == ALLOWED && c["status"] == "False");
     let said = condition.and_then(|c| c["reason"].as_str().zip(c["message"].as_str()));
-    match said.filter(|(_, message)| !message.is_empty()) {
+    let is_quoted = EVICTION_QUOTES_BUDGET_CONDITION.is_on();
+    match said.filter(|(_, message)| is_quoted && !message.is_empty()) {
         Some(("SyncFailed", message)) => format!("{REFUSES} because it failed sync: {message}"),
-        _ if healthy <= desired => format!("needs {desired} healthy pods and has {healthy} currently"),
+        _ if healthy <= desired || !is_quoted => {
+            format!("needs {desired} healthy pods and has {healthy} currently")
+        }
         Some((reason, message)) => format!("{REFUSES} ({reason}): {message}"),
         None => REFUSES.to_owned(),
     }
@@ -211,6 +225,8 @@ fn why_exhausted(status: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::release::{Release, Selection};
+
     use super::*;
 
     #[test]
@@ -226,6 +242,26 @@ mod tests {
                 &json!({"currentHealthy": healthy, "desiredHealthy": 2, "conditions": [condition]}),
             );
             assert!(why.ends_with(want), "{why}");
+        }
+    }
+
+    #[test]
+    fn eviction_refusals_follow_the_release() {
+        isopod_testkit::own_process!();
+        let condition =
+            json!({"type": ALLOWED, "status": "False", "reason": "SyncFailed", "message": "no owner"});
+        let status = json!({"currentHealthy": 3, "desiredHealthy": 2, "conditions": [condition]});
+        let cause = json!("The disruption budget b does not allow evicting pods currently: too many");
+        for (release, exhausted, cause) in [
+            (Release::V1_34, "needs 2 healthy pods and has 3 currently", Value::Null),
+            (Release::V1_35, "no owner", Value::Null),
+            (Release::V1_36, "no owner", Value::Null),
+            (Release::V1_37, "no owner", cause),
+        ] {
+            Selection::of(release).apply();
+            assert!(why_exhausted(&status).ends_with(exhausted), "{release}");
+            let refusal = forbidden("b", "why", "too many").to_value();
+            assert_eq!(refusal["details"]["causes"][0]["message"], cause, "{release}");
         }
     }
 }

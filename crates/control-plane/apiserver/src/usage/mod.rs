@@ -29,7 +29,7 @@ use crate::registry::list::Page;
 use crate::registry::{Form, Resource};
 use crate::respond::{self, HandlerResult, ResponseObject};
 use crate::server::ApiServer;
-pub(crate) use group::{GROUP, VERSION};
+pub(crate) use group::{GROUP, is_built_in};
 use sample::{ResourceUsage, Sample};
 pub(crate) use span::Spans;
 
@@ -166,7 +166,8 @@ fn item(ctx: &Ctx, kind: &str, of: &Entry, used: &ResourceUsage) -> Value {
         metadata["labels"] = json!(of.labels);
     }
     let at = jiff::Timestamp::from_millisecond(used.at_ms).unwrap_or(ctx.now);
-    json!({"kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": metadata,
+    let api_version = isopod_api::object::api_version(GROUP, &ctx.info.version);
+    json!({"kind": kind, "apiVersion": api_version, "metadata": metadata,
         "timestamp": timestamp(at), "window": window(used.window_ms)})
 }
 

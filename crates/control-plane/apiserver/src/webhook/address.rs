@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use isopod_api::Value;
+use isopod_api::release::Gate;
 use isopod_http_connection::client::request_target;
 
 use super::error::{ClientConfigError, SendError};
@@ -59,6 +60,19 @@ impl Address {
         isopod_api::host_port::join(&self.host(), port)
     }
 
+    /// Picks the pod of a Service that gets one call. `None` if any connection to the server will do.
+    pub(super) async fn pick(&self, objects: &dyn Objects) -> Result<Option<SocketAddr>, ResolveError> {
+        let Address::Service(namespace, name, port) = self else { return Ok(None) };
+        if !Gate::WebhookRoundTripLoadBalancing.is_on() {
+            return Ok(None);
+        }
+        let service = find_service(objects, namespace, name).await?;
+        if service["spec"]["type"] == "ExternalName" {
+            return Ok(None);
+        }
+        pod_address(objects, &service, namespace, name, *port).await.map(Some)
+    }
+
     /// Connects through `egress`.
     pub(super) async fn dial(
         &self,
@@ -106,23 +120,39 @@ async fn resolve(
     name: &str,
     port: u16,
 ) -> Result<Vec<SocketAddr>, ResolveError> {
-    let found = objects.get("", "services", namespace, name).await?;
-    let service = found.ok_or_else(|| ResolveError::ServiceNotFound(name.to_owned()))?;
+    let service = find_service(objects, namespace, name).await?;
     if service["spec"]["type"] == "ExternalName" {
         return external(&service, port).await;
     }
+    Ok(vec![pod_address(objects, &service, namespace, name, port).await?])
+}
+
+async fn find_service(objects: &dyn Objects, namespace: &str, name: &str) -> Result<Value, ResolveError> {
+    let found = objects.get("", "services", namespace, name).await?;
+    found.ok_or_else(|| ResolveError::ServiceNotFound(name.to_owned()))
+}
+
+/// A random ready endpoint of a Service port.
+async fn pod_address(
+    objects: &dyn Objects,
+    service: &Value,
+    namespace: &str,
+    name: &str,
+    port: u16,
+) -> Result<SocketAddr, ResolveError> {
     let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let wanted = ports.find(|known| known["port"] == port);
     let wanted = wanted.ok_or_else(|| ResolveError::PortNotFound { service: name.to_owned(), port })?;
     let wanted = wanted["name"].as_str().unwrap_or_default();
     let (ip, port) = endpoint(objects, namespace, name, wanted).await?;
     check_address(ip)?;
-    Ok(vec![SocketAddr::new(ip, port)])
+    Ok(SocketAddr::new(ip, port))
 }
 
 #[cfg(test)]
 mod tests {
     use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
 
     use super::*;
     use crate::authn::tests_support::Fixed;
@@ -163,5 +193,24 @@ mod tests {
             let text = place.map(|(place, path)| format!("{} {path}", place.authority()));
             assert_eq!(text.unwrap_or_else(|why| why.to_string()), want, "{config}");
         }
+    }
+
+    /// Nothing is dialed.
+    #[tokio::test]
+    async fn each_call_picks_a_pod_from_v1_37() {
+        isopod_testkit::own_process!();
+        let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "hook"}}, "ports": [{"port": 1}],
+            "endpoints": [{"addresses": ["192.0.2.1"]}, {"addresses": ["192.0.2.2"]}]});
+        let service = json!({"spec": {"ports": [{"port": 443}]}});
+        let objects =
+            Fixed::new(&[("services", "ns", "hook", service), ("endpointslices", "ns", "hook", slice)]);
+        let address = Address::Service("ns".to_owned(), "hook".to_owned(), 443);
+        assert_eq!(address.pick(&objects).await.unwrap(), None);
+        Selection::of(Release::V1_37).apply();
+        let mut picked = std::collections::BTreeSet::new();
+        for _ in 0..64 {
+            picked.insert(address.pick(&objects).await.unwrap().unwrap().to_string());
+        }
+        assert_eq!(Vec::from_iter(picked), ["192.0.2.1:1", "192.0.2.2:1"]);
     }
 }

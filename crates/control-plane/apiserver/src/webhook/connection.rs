@@ -1,5 +1,6 @@
 //! A connection pool for one webhook server.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,15 +22,19 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// A connection that serves one call at a time.
 #[derive(Debug)]
-pub(super) struct Connection(SendRequest<RequestBody>);
+pub(super) struct Connection {
+    sender: SendRequest<RequestBody>,
+    /// The pod that it leads to, if calls pick one.
+    pub(super) pod: Option<SocketAddr>,
+}
 
 impl Connection {
     pub(super) async fn send(
         &mut self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, hyper::Error> {
-        self.0.ready().await?;
-        self.0.send_request(request).await
+        self.sender.ready().await?;
+        self.sender.send_request(request).await
     }
 }
 
@@ -57,19 +62,22 @@ impl Connections {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Takes the most recently used idle connection, so that the others can expire.
-    pub(super) fn take(&self) -> Option<Connection> {
+    /// Takes the most recently used idle connection to `pod`, so that the others can expire.
+    pub(super) fn take(&self, pod: Option<SocketAddr>) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        idle.retain(|(since, connection)| since.elapsed() < IDLE_TIME_MAX && !connection.0.is_closed());
-        idle.pop().map(|(_, connection)| connection)
+        idle.retain(|(since, connection)| since.elapsed() < IDLE_TIME_MAX && !connection.sender.is_closed());
+        let at = idle.iter().rposition(|(_, connection)| connection.pod == pod)?;
+        Some(idle.remove(at).1)
     }
 
     /// Returns a connection to the pool after its response was fully read.
     pub(super) fn keep(&self, connection: Connection) {
         let mut idle = self.idle.lock();
-        if idle.len() < IDLE_MAX {
-            idle.push((Instant::now(), connection));
+        if idle.len() == IDLE_MAX {
+            // The oldest may lead to a pod that no call picks any more.
+            idle.remove(0);
         }
+        idle.push((Instant::now(), connection));
     }
 
     /// Closes all idle connections.
@@ -90,6 +98,21 @@ impl Connections {
                 tracing::debug!(%error, "webhook connection failed");
             }
         });
-        Ok(Connection(sender))
+        Ok(Connection { sender, pod: None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_serves_only_calls_to_its_pod() {
+        let [one, other] = [1, 2].map(|host| Some(SocketAddr::from(([192, 0, 2, host], 443))));
+        let (pool, (near, _far)) = (Connections::plain(), tokio::io::duplex(64));
+        let mut connection = pool.open(Box::new(near)).await.unwrap();
+        connection.pod = one;
+        pool.keep(connection);
+        assert_eq!([other, None, one, one].map(|pod| pool.take(pod).is_some()), [false, false, true, false]);
     }
 }

@@ -220,20 +220,23 @@ impl Endpoint {
             let body = Full::new(body.clone()).map_err(|never| match never {}).boxed_unsync();
             request.body(body)
         };
-        if let Some(mut connection) = self.connections.take() {
+        let pod = self.address.pick(objects).await?;
+        if let Some(mut connection) = self.connections.take(pod) {
             // The server may have just closed it. Webhooks are idempotent, so a retry is safe.
             if let Ok(answer) = connection.send(request()?).await {
                 return Ok((connection, answer));
             }
         }
         let egress = if self.in_cluster { objects.egress() } else { Egress::default() };
-        let stream = match self.proxy.as_ref().filter(|_| egress.is_direct()) {
-            Some(proxy) => {
+        let stream = match (self.proxy.as_ref().filter(|_| egress.is_direct()), pod) {
+            (Some(proxy), _) => {
                 proxy.connect(&self.authority).await.map_err(|error| SendError::Dial(vec![error]))?
             }
-            None => self.address.dial(objects, &egress).await?,
+            (None, Some(pod)) => egress.connect(pod).await.map_err(|error| SendError::Dial(vec![error]))?,
+            (None, None) => self.address.dial(objects, &egress).await?,
         };
         let mut connection = self.connections.open(stream).await?;
+        connection.pod = pod;
         let answer = connection.send(request()?).await?;
         Ok((connection, answer))
     }

@@ -28,6 +28,7 @@ fn facts() -> ResourceFacts {
         storage_group: "example.com".into(),
         storage_version: "v1".into(),
         schema: builtin().unstructured().clone(),
+        deprecation: None,
     }
 }
 

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server_of};
+use isopod_api::release::{Gate, Selection};
 use isopod_api::{Value, json};
-use isopod_apiserver::{ApiServer, Gate, Gates};
+use isopod_apiserver::ApiServer;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-async fn server(store: &Arc<MemoryStore>, gates: Gates) -> Arc<ApiServer> {
-    let mut config = config();
-    config.gates = gates;
-    server_of(config, store.clone(), |_| {}).await
+/// Switches gates of this process, and starts a server.
+async fn server(store: &Arc<MemoryStore>, gates: &[Gate], on: bool) -> Arc<ApiServer> {
+    gates.iter().for_each(|gate| Selection::current().with_gate(*gate, on).apply());
+    server_of(config(), store.clone(), |_| {}).await
 }
 
 fn pod(name: &str) -> Value {
@@ -24,17 +25,16 @@ fn pod(name: &str) -> Value {
 
 #[tokio::test]
 async fn pod_with_gated_fields_can_be_updated_after_the_gates_are_disabled() {
+    isopod_testkit::own_process!();
     let store = MemoryStore::new();
-    let both = Gates::NONE
-        .with(Gate::ContainerStopSignals, true)
-        .with(Gate::TaintTolerationComparisonOperators, true);
-    let on = server(&store, both).await;
+    let both = [Gate::ContainerStopSignals, Gate::TaintTolerationComparisonOperators];
+    let on = server(&store, &both, true).await;
     let made = Caller::new(&on).post(PODS, &pod("old")).await;
     assert_eq!((made.code, made.headers.get("warning")), (201, None), "{}", made.body);
     assert_eq!(made.body["spec"]["containers"][0]["lifecycle"]["stopSignal"], "SIGUSR1");
     on.stop();
 
-    let off = server(&store, Gates::NONE).await;
+    let off = server(&store, &both, false).await;
     let caller = Caller::new(&off);
     let refused = caller.post(PODS, &pod("new")).await;
     let cause = &refused.body["details"]["causes"][0];
@@ -71,10 +71,11 @@ async fn pod_with_gated_fields_can_be_updated_after_the_gates_are_disabled() {
 
 #[tokio::test]
 async fn cluster_ip_with_leading_zeros_is_allocated_as_decimal_and_outlasts_the_lenient_validation() {
+    isopod_testkit::own_process!();
     const SERVICES: &str = "/api/v1/namespaces/default/services";
     let service = |name: &str, ip: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});
     let store = MemoryStore::new();
-    let lenient = server(&store, Gates::DEFAULT.with(Gate::StrictIPCIDRValidation, false)).await;
+    let lenient = server(&store, &[Gate::StrictIPCIDRValidation], false).await;
     let caller = Caller::new(&lenient);
     let made = caller.post(SERVICES, &service("old", "10.43.0.011")).await;
     assert_eq!(made.code, 201, "{}", made.body);
@@ -84,7 +85,7 @@ async fn cluster_ip_with_leading_zeros_is_allocated_as_decimal_and_outlasts_the_
     assert_eq!(caller.post(SERVICES, &service("octal", "10.43.0.9")).await.code, 201);
     lenient.stop();
 
-    let strict = server(&store, Gates::DEFAULT).await;
+    let strict = server(&store, &[Gate::StrictIPCIDRValidation], true).await;
     let caller = Caller::new(&strict);
     assert_eq!(caller.post(SERVICES, &service("new", "10.43.0.012")).await.code, 422);
     assert_eq!(caller.post(SERVICES, &service("decimal", "10.43.0.11")).await.code, 422);

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use isopod_api::identity::UserInfo;
+use isopod_api::release::{Release, Selection};
 use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 
@@ -101,5 +102,19 @@ async fn the_legacy_verb_permits_any_request_and_group() {
     assert_eq!(groups(&caller, "system:node:n1", &[]).await, json!(["system:authenticated"]));
     let more = [("impersonate-group", "system:masters"), ("impersonate-group", "system:unauthenticated")];
     assert_eq!(groups(&caller, "bob", &more).await, json!(["system:masters", "system:unauthenticated"]));
+    server.stop();
+}
+
+#[tokio::test]
+async fn only_the_verb_impersonate_counts_in_v1_35() {
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_35).apply();
+    let server = guarded_server().await;
+    for (name, verb, code) in [("a", "impersonate:user-info", 403), ("b", "impersonate", 201)] {
+        let caller =
+            agent(&server, name, verb, json!({"resources": ["users"]}), "impersonate-on:user-info:create")
+                .await;
+        assert_eq!(review(&caller, "bob", &[]).await.code, code, "{verb}");
+    }
     server.stop();
 }

@@ -4,6 +4,7 @@
 use crate::support::Caller;
 use crate::tunnel::cluster;
 use isopod_api::json;
+use isopod_api::release::{Release, Selection};
 
 const GROUP: &str = "/apis/metrics.k8s.io/v1beta1";
 
@@ -55,5 +56,23 @@ async fn node_and_pod_metrics_are_served_from_kubelet_metrics() {
     assert_eq!(caller.get(&format!("{pods}/absent")).await.code, 404);
     assert_eq!(caller.get(&format!("{GROUP}/nodes/absent")).await.code, 404);
     assert_eq!(caller.post(&format!("{GROUP}/nodes"), &json!({})).await.code, 405);
+    server.stop();
+}
+
+#[tokio::test]
+async fn metrics_are_served_in_both_versions_of_v1_37() {
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_37).apply();
+    let server = cluster().await;
+    let caller = Caller::new(&server);
+    assert_eq!(caller.get("/apis/metrics.k8s.io").await.body["preferredVersion"]["version"], "v1");
+    for version in ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"] {
+        let nodes = format!("/apis/{version}/nodes");
+        let list = caller.get(&nodes).await.body;
+        assert!(list["apiVersion"] == version && list["items"][0]["apiVersion"] == version, "{list}");
+        assert_eq!(list["items"][0]["usage"]["memory"], "2Mi");
+        let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+        assert_eq!(caller.send("GET", &nodes, &table, vec![]).await.body["rows"][0]["cells"][0], "n");
+    }
     server.stop();
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::codec::proto;
+use isopod_api::release::{Release, Selection};
 use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::registry::encryption;
@@ -21,7 +22,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const KEY_1: &str = "AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE=";
 const KEY_2: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
 /// The ways to write an object, each of which is also the name of one. Custom resources lack the last.
-const WRITES: [&str; 5] = ["put", "apply", "json-patch", "merge-patch", "strategic-merge-patch"];
+const WRITES: [&str; 6] = ["put", "apply", "json-patch", "merge-patch", "migrator", "strategic-merge-patch"];
 /// Far beyond what a step takes on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,6 +36,13 @@ async fn touch(caller: &Caller, how: &str, uri: &str, applied: &Value) {
         "put" => caller.put(uri, &caller.get(uri).await.body).await,
         "apply" => caller.apply(uri, "test", applied).await,
         "json-patch" => caller.patch(uri, "json-patch+json", &json!([])).await,
+        // The patch of the StorageVersionMigration controller.
+        "migrator" => {
+            let object = caller.get(uri).await.body;
+            let patch = json!({"apiVersion": object["apiVersion"], "kind": object["kind"],
+                "metadata": {"resourceVersion": object["metadata"]["resourceVersion"]}});
+            caller.patch(uri, "merge-patch+json", &patch).await
+        }
         _ => caller.patch(uri, &format!("{how}+json"), &json!({})).await,
     };
     assert_eq!(answer.code, 200, "{how} {uri}: {}", answer.body);
@@ -63,7 +71,7 @@ async fn migrate(
 async fn server(store: &Arc<MemoryStore>, is_json: bool, providers: &str) -> Arc<ApiServer> {
     let text = format!(
         "kind: EncryptionConfiguration\napiVersion: apiserver.config.k8s.io/v1\n\
-         resources: [{{resources: [secrets], providers: [{providers}]}}]"
+         resources: [{{resources: [secrets, {GADGETS}], providers: [{providers}]}}]"
     );
     let mut config = config();
     config.storage_json = is_json;
@@ -161,7 +169,7 @@ async fn custom_resources_migrate(conversion: Value, field: &str) {
     for (version, field) in [("v1", "size"), ("v2", field)] {
         let mut applied = json!({"apiVersion": format!("example.org/{version}"), "kind": "Gadget"});
         applied[field] = 3.into();
-        for how in &WRITES[..4] {
+        for how in &WRITES[..5] {
             let name = format!("{version}-{how}");
             let (uri, key) = (gadget(version, &name), format!("example.org/gadgets/{name}"));
             assert_eq!(caller.apply(&uri, "test", &applied).await.code, 201);
@@ -233,4 +241,48 @@ async fn stored_json_that_differs_only_in_whitespace_is_not_rewritten() {
     touch(&caller, "merge-patch", &gadget("v1", "probe"), &Value::Null).await;
     assert_eq!(stored(&store, key).await, before);
     server.stop();
+}
+
+#[tokio::test]
+async fn the_migrator_moves_a_custom_resource_to_a_new_key() {
+    let key = |name: &str, secret: &str| format!("aesgcm: {{keys: [{{name: {name}, secret: {secret}}}]}}");
+    let (old, new) = (key("old", KEY_1), key("new", KEY_2));
+    let store = MemoryStore::new();
+    let first = server(&store, false, "identity: {}").await;
+    define(&Caller::new(&first), &store, "v1", &json!({"strategy": "None"})).await;
+    first.stop();
+    for (providers, start) in [
+        (format!("{old}, identity: {{}}"), "k8s:enc:aesgcm:v1:old:"),
+        (format!("{new}, {old}"), "k8s:enc:aesgcm:v1:new:"),
+    ] {
+        let (server, uri) = (server(&store, false, &providers).await, gadget("v1", "probe"));
+        let at = (uri.as_str(), "example.org/gadgets/probe");
+        let bytes = migrate(&Caller::new(&server), &store, "migrator", at, &Value::Null).await;
+        assert!(bytes.starts_with(start.as_bytes()), "{providers}");
+        server.stop();
+    }
+}
+
+#[tokio::test]
+async fn the_migrator_moves_an_object_to_the_storage_version_of_the_next_release() {
+    isopod_testkit::own_process!();
+    let classes = "/apis/resource.k8s.io/v1/deviceclasses";
+    let store = MemoryStore::new();
+    Selection::of(Release::V1_34).apply();
+    let old = server_on(store.clone(), |_| {}).await;
+    assert_eq!(
+        Caller::new(&old).post(classes, &json!({"metadata": {"name": "a"}, "spec": {}})).await.code,
+        201
+    );
+    assert_eq!(
+        proto::peek(&stored(&store, "deviceclasses/a").await.value).unwrap().0,
+        "resource.k8s.io/v1beta2"
+    );
+    old.stop();
+    Selection::of(Release::V1_35).apply();
+    let (new, uri) = (server_on(store.clone(), |_| {}).await, format!("{classes}/a"));
+    let bytes =
+        migrate(&Caller::new(&new), &store, "migrator", (&uri, "deviceclasses/a"), &Value::Null).await;
+    assert_eq!(proto::peek(&bytes).unwrap().0, "resource.k8s.io/v1");
+    new.stop();
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use isopod_api::json;
+use isopod_api::release::{Gate, Release, Selection};
 
 use crate::support::{Caller, guarded_server_with};
 
@@ -26,5 +27,19 @@ async fn zpages_are_text_by_default_and_structured_on_request() {
         assert_eq!(get("/statusz", accept).await.code, 406, "{accept}");
     }
     assert_eq!(Caller::of(&server, "jane", &[]).get("/flagz").await.code, 403);
+    server.stop();
+}
+
+#[tokio::test]
+async fn each_zpage_follows_its_feature_gate() {
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_35).apply();
+    let server = guarded_server_with(|_| {}).await;
+    let caller = Caller::new(&server);
+    assert_eq!([caller.get("/flagz").await.code, caller.get("/statusz").await.code], [404, 404]);
+    Selection::current().with_gate(Gate::ComponentStatusz, true).apply();
+    assert_eq!(caller.get("/flagz").await.code, 404);
+    let status = String::from_utf8(caller.get("/statusz").await.bytes).unwrap();
+    assert!(status.contains("Emulation version: 1.35\nPaths: /healthz "), "{status}");
     server.stop();
 }

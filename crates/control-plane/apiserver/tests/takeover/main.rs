@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use isopod_api::facts::ResourceFacts;
 use isopod_api::object::child_mut;
+use isopod_api::release::{Gate, Selection};
 use isopod_api::{Value, json};
-use isopod_apiserver::{Gate, RuntimeConfig};
+use isopod_apiserver::RuntimeConfig;
 use isopod_testkit::netns;
 use support::{Caller, samples};
 use upstream::{Cluster, ETCD};
@@ -68,7 +69,8 @@ async fn take_over_and_hand_back(flags: &[String]) {
 
     let mut config = support::config();
     config.runtime_config = RuntimeConfig::parse(&["api/all=true".to_owned()]).unwrap();
-    config.gates = config.gates.with(Gate::CoordinatedLeaderElection, true);
+    // All tests of this binary select the same.
+    Selection::current().with_gate(Gate::CoordinatedLeaderElection, true).apply();
     config.storage_json = flags.iter().any(|flag| flag.ends_with("json"));
     let store = isopod_kv::grpc::connect(&[ETCD.to_owned()], None).unwrap();
     let server = support::server_of(config, store, |_| {}).await;

@@ -91,6 +91,12 @@ impl Cluster {
 
     /// Starts kube-apiserver with all beta APIs and more flags, and waits until it is ready.
     pub(crate) async fn start_upstream(&self, flags: &[String]) -> (Process, Caller) {
+        let beta = ["--runtime-config=api/beta=true", "--feature-gates=AllBeta=true"].map(str::to_owned);
+        self.start_with_defaults(&[flags, &beta].concat()).await
+    }
+
+    /// The same with the default APIs and gates.
+    pub(crate) async fn start_with_defaults(&self, flags: &[String]) -> (Process, Caller) {
         let mut command = kube_apiserver();
         command.current_dir(self.directory.path().join("pki")).args(flags).args([
             &format!("--etcd-servers={ETCD}"),
@@ -105,8 +111,6 @@ impl Cluster {
             "--service-cluster-ip-range=10.43.0.0/16",
             "--authorization-mode=Node,RBAC",
             "--disable-admission-plugins=ServiceAccount",
-            "--runtime-config=api/beta=true",
-            "--feature-gates=AllBeta=true",
         ]);
         let log = self.directory.path().join("kube-apiserver.log");
         let mut process = spawn(&mut command, &log);

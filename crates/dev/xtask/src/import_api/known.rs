@@ -1,4 +1,5 @@
-//! Facts that upstream defines only in registry code: short names, categories, storage prefixes and group priorities.
+//! Facts that upstream defines only in registry code: storage prefixes and group priorities; and the API versions that
+//! isopod leaves out.
 
 /// `groupPriorityMinimum` of the APIService that upstream registers for the group.
 pub(crate) fn group_priority(group: &str) -> u32 {
@@ -40,17 +41,22 @@ pub(crate) fn version_rank(version: &str) -> (u8, u32, u32) {
     (level, major.parse().unwrap_or(0), minor.parse().unwrap_or(0))
 }
 
-pub(crate) fn storage_version(group: &str, plural: &str) -> Option<&'static str> {
-    Some(match (group, plural) {
-        ("coordination.k8s.io", "leasecandidates") => "v1beta1",
-        ("admissionregistration.k8s.io", "mutatingadmissionpolicies" | "mutatingadmissionpolicybindings") => {
-            "v1beta1"
-        }
-        ("certificates.k8s.io", "clustertrustbundles" | "podcertificaterequests") => "v1beta1",
-        ("resource.k8s.io", "devicetaintrules" | "resourcepoolstatusrequests") => "v1alpha3",
-        ("scheduling.k8s.io", "workloads" | "podgroups") => "v1alpha2",
-        _ => return None,
-    })
+/// Versions that upstream disables by default, and whose kinds differ from those that isopod has rules for.
+pub(crate) fn is_unimplemented(group: &str, version: &str) -> bool {
+    matches!(
+        (group, version),
+        ("lifecycle.k8s.io" | "storagemigration.k8s.io", "v1alpha1")
+            | ("scheduling.k8s.io", "v1alpha1" | "v1alpha3" | "v1beta1")
+    )
+}
+
+/// The deprecations that upstream writes by hand.
+pub(crate) fn deprecation(group: &str, plural: &str) -> Option<&'static str> {
+    match (group, plural) {
+        ("", "componentstatuses") => Some("19 -"),
+        ("", "endpoints") => Some("33 - discovery.k8s.io/v1 EndpointSlice"),
+        _ => None,
+    }
 }
 
 /// The group a resource is stored in, where that is not its own: the two events resources are one store.
@@ -70,58 +76,12 @@ pub(crate) fn storage_path(group: &str, plural: &str) -> String {
     }
 }
 
-pub(crate) fn short_names(group: &str, plural: &str) -> &'static str {
-    match (group, plural) {
-        ("", "componentstatuses") => "cs",
-        ("", "configmaps") => "cm",
-        ("", "endpoints") => "ep",
-        ("" | "events.k8s.io", "events") => "ev",
-        ("", "limitranges") => "limits",
-        ("", "namespaces") => "ns",
-        ("", "nodes") => "no",
-        ("", "persistentvolumeclaims") => "pvc",
-        ("", "persistentvolumes") => "pv",
-        ("", "pods") => "po",
-        ("", "replicationcontrollers") => "rc",
-        ("", "resourcequotas") => "quota",
-        ("", "serviceaccounts") => "sa",
-        ("", "services") => "svc",
-        ("apiextensions.k8s.io", "customresourcedefinitions") => "crd,crds",
-        ("apps", "daemonsets") => "ds",
-        ("apps", "deployments") => "deploy",
-        ("apps", "replicasets") => "rs",
-        ("apps", "statefulsets") => "sts",
-        ("autoscaling", "horizontalpodautoscalers") => "hpa",
-        ("batch", "cronjobs") => "cj",
-        ("certificates.k8s.io", "certificatesigningrequests") => "csr",
-        ("networking.k8s.io", "ingresses") => "ing",
-        ("networking.k8s.io", "ipaddresses") => "ip",
-        ("networking.k8s.io", "networkpolicies") => "netpol",
-        ("policy", "poddisruptionbudgets") => "pdb",
-        ("scheduling.k8s.io", "priorityclasses") => "pc",
-        ("storage.k8s.io", "storageclasses") => "sc",
-        ("storage.k8s.io", "volumeattributesclasses") => "vac",
-        _ => "",
-    }
-}
-
-pub(crate) fn categories(group: &str, plural: &str) -> &'static str {
-    match (group, plural) {
-        ("", "pods" | "services" | "replicationcontrollers") => "all",
-        ("apps", "daemonsets" | "deployments" | "replicasets" | "statefulsets") => "all",
-        ("autoscaling", "horizontalpodautoscalers") => "all",
-        ("batch", "cronjobs" | "jobs") => "all",
-        ("apiextensions.k8s.io", "customresourcedefinitions") => "api-extensions",
-        ("apiregistration.k8s.io", "apiservices") => "api-extensions",
-        (
-            "admissionregistration.k8s.io",
-            "mutatingwebhookconfigurations"
-            | "validatingwebhookconfigurations"
-            | "validatingadmissionpolicies"
-            | "validatingadmissionpolicybindings"
-            | "mutatingadmissionpolicies"
-            | "mutatingadmissionpolicybindings",
-        ) => "api-extensions",
-        _ => "",
+/// The OpenAPI generator of v1.34 loses the marker of an enumeration that another package has an alias for.
+pub(crate) fn forget_unpublished_enums(packages: &mut super::go::Packages, minor: u8) {
+    let package = packages.get_mut("k8s.io/api/admissionregistration/v1").filter(|_| minor <= 34);
+    for (name, ty) in package.into_iter().flat_map(|package| &mut package.types) {
+        if ["ReinvocationPolicyType", "ScopeType"].contains(&name.as_str()) {
+            ty.markers.retain(|marker| marker != "enum");
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask import-api`: generates the committed tables of `isopod-api` from external checkouts of upstream's API
-//! repositories.
+//! `cargo xtask import-api RELEASE TREE`: enters one release into the committed tables of `isopod-api`, from a checkout of
+//! Kubernetes.
 //!
 //! Only facts are imported: names, types, protobuf tags, JSON options, list types and keys, defaults and enumerations.
 //! The Go declarations are the source, since only they define the JSON form. Every tag is cross-checked against
@@ -7,6 +7,7 @@
 
 mod go;
 mod known;
+mod merge;
 mod proto;
 mod resources;
 mod types;
@@ -14,14 +15,10 @@ mod types;
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 
-struct Options {
-    api: PathBuf,
-    apimachinery: PathBuf,
-    apiextensions: PathBuf,
-    aggregator: PathBuf,
-    endpoints: PathBuf,
-    out: PathBuf,
-}
+const GATES_HEADER: &str = "\
+# Feature gates of Kubernetes. Made by `cargo xtask import-api`; do not edit.
+# Name Alpha|Beta|GA|Deprecated on|off [locked]
+";
 
 /// A directory of Go types that becomes one package of the table.
 pub(crate) struct PackageDir {
@@ -33,57 +30,47 @@ pub(crate) struct PackageDir {
 }
 
 pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
-    let options = parse(args)?;
-    let dirs = package_dirs(&options)?;
-    let packages = go::load(&dirs)?;
+    let [release, tree] = &args.collect::<Vec<_>>()[..] else {
+        bail!("usage: cargo xtask import-api 1.MINOR KUBERNETES_DIR")
+    };
+    let minor = release.strip_prefix("1.").and_then(|minor| minor.parse().ok());
+    let minor: u8 = minor.with_context(|| format!("{release:?} is not a release such as 1.36"))?;
+    let tree = Path::new(tree);
+    let dirs = package_dirs(&tree.join("staging/src/k8s.io"))?;
+    let mut packages = go::load(&dirs)?;
+    known::forget_unpublished_enums(&mut packages, minor);
     proto::cross_check(&dirs, &packages)?;
-    std::fs::create_dir_all(&options.out)?;
-    let table = types::render(&packages)?;
-    std::fs::write(options.out.join("types.txt"), &table)?;
-    let resources = resources::render(&options.endpoints)?;
-    std::fs::write(options.out.join("resources.txt"), &resources)?;
-    println!("types.txt: {} bytes, resources.txt: {} bytes", table.len(), resources.len());
+    let gates = crate::upstream_diff::gates(tree)?;
+    let gates = gates.iter().map(|(name, state)| format!("{name} {}\n", state.replace(',', "")));
+    let out = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../protocols/api/facts");
+    for (name, table) in [
+        ("types.txt", types::render(&packages)?),
+        ("resources.txt", resources::render(tree, minor, &dirs, &packages)?),
+        ("gates.txt", GATES_HEADER.to_owned() + &gates.collect::<String>()),
+    ] {
+        let path = out.join(name);
+        let committed = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let merged = merge::enter(&committed, minor, &table).context(name)?;
+        std::fs::write(path, &merged)?;
+        println!("{name}: {} lines", merged.lines().count());
+    }
     Ok(())
 }
 
-fn parse(mut args: impl Iterator<Item = String>) -> Result<Options> {
-    let mut found = std::collections::BTreeMap::new();
-    while let Some(flag) = args.next() {
-        let Some(name) = flag.strip_prefix("--") else { bail!("unexpected argument {flag:?}") };
-        let value = args.next().with_context(|| format!("--{name} needs a value"))?;
-        found.insert(name.to_owned(), PathBuf::from(value));
-    }
-    let mut take = |name: &str| found.remove(name).with_context(|| format!("--{name} is required"));
-    let options = Options {
-        api: take("api")?,
-        apimachinery: take("apimachinery")?,
-        apiextensions: take("apiextensions-apiserver")?,
-        aggregator: take("kube-aggregator")?,
-        endpoints: take("endpoints")?,
-        out: take("out")?,
-    };
-    match found.keys().next() {
-        Some(unknown) => bail!("unknown flag --{unknown}"),
-        None => Ok(options),
-    }
-}
-
-fn package_dirs(options: &Options) -> Result<Vec<PackageDir>> {
-    let meta = "pkg/apis/meta/v1";
-    let mut dirs =
-        vec![package("meta/v1", &format!("k8s.io/apimachinery/{meta}"), options.apimachinery.join(meta))];
-    for (group, module, checkout) in [
-        ("apiextensions", "apiextensions-apiserver", &options.apiextensions),
-        ("apiregistration", "kube-aggregator", &options.aggregator),
-    ] {
+fn package_dirs(staging: &Path) -> Result<Vec<PackageDir>> {
+    let meta = "apimachinery/pkg/apis/meta/v1";
+    let mut dirs = vec![package("meta/v1", &format!("k8s.io/{meta}"), staging.join(meta))];
+    for (group, module) in
+        [("apiextensions", "apiextensions-apiserver"), ("apiregistration", "kube-aggregator")]
+    {
         // v1beta1 is not served, but etcd holds objects in it.
         for version in ["v1", "v1beta1"] {
             let key = format!("{group}/{version}");
-            let path = format!("pkg/apis/{key}");
-            dirs.push(package(&key, &format!("k8s.io/{module}/{path}"), checkout.join(path)));
+            let path = format!("{module}/pkg/apis/{key}");
+            dirs.push(package(&key, &format!("k8s.io/{path}"), staging.join(path)));
         }
     }
-    for group in sorted_dirs(&options.api)? {
+    for group in sorted_dirs(&staging.join("api"))? {
         for version in sorted_dirs(&group)? {
             if version.join("types.go").exists() && version.join("generated.proto").exists() {
                 let key = format!("{}/{}", file_name(&group), file_name(&version));

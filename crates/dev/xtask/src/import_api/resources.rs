@@ -1,74 +1,105 @@
-//! Writes the resources table from the list of upstream's endpoints and what [`super::known`] adds.
+//! Writes the resources table from upstream's discovery documents, its generated API lifecycles, and what
+//! [`super::known`] adds.
 
-use super::known;
+use super::go::Packages;
+use super::{PackageDir, known};
 use anyhow::{Context, Result};
-use std::collections::{BTreeMap, BTreeSet};
+use base64::Engine as _;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
 const HEADER: &str = "\
-# Resources of the Kubernetes API v1.36. Made by `cargo xtask import-api`; do not edit.
+# Resources of the Kubernetes API. Made by `cargo xtask import-api`; do not edit.
 # G group(- is core) priority version…           group with its versions, preferred first
 # R group version plural Kind N|C served verbs storage-group/version storage-path short-names categories
 # S name group version Kind verbs                subresource of the resource above
+# D since removed [apiVersion Kind]              deprecation of the resource above, and its replacement
+# X group version                                version that isopod does not implement
 ";
 
-type Key = (String, String, String);
-
-#[derive(Default)]
-struct Entry {
-    group: String,
-    version: String,
-    kind: String,
-    namespaced: bool,
-    stable: bool,
-    verbs: BTreeSet<&'static str>,
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ResourceList {
+    group_version: String,
+    resources: Vec<Resource>,
 }
 
-pub(crate) fn render(endpoints: &Path) -> Result<String> {
-    let text = std::fs::read_to_string(endpoints).with_context(|| format!("read {}", endpoints.display()))?;
-    let mut resources: BTreeMap<Key, Entry> = BTreeMap::new();
-    let mut subresources: BTreeMap<Key, BTreeMap<String, Entry>> = BTreeMap::new();
-    for line in text.lines().skip(1) {
-        let columns: Vec<&str> = line.split('\t').collect();
-        let [operation, path, action, group, version, kind, level, ..] = columns[..] else { continue };
-        let Some((key, subresource, namespaced)) = classify(path) else { continue };
-        let Some(verb) = verb(operation, action) else { continue };
-        let entry = match &subresource {
-            Some(name) => subresources.entry(key).or_default().entry(name.clone()).or_default(),
-            None => resources.entry(key).or_default(),
-        };
-        entry.group = group.into();
-        entry.version = version.into();
-        entry.kind = kind.into();
-        entry.namespaced |= namespaced;
-        entry.stable = level == "stable";
-        entry.verbs.insert(verb);
-        if verb == "list" && kind != "ComponentStatus" {
-            entry.verbs.insert("watch");
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Resource {
+    name: String,
+    group: Option<String>,
+    version: Option<String>,
+    kind: String,
+    namespaced: bool,
+    verbs: Vec<String>,
+    short_names: Vec<String>,
+    categories: Vec<String>,
+    storage_version_hash: String,
+}
+
+/// The resources and subresources of each group and version.
+type Discovery = BTreeMap<(String, String), Vec<Resource>>;
+
+fn discovery(tree: &Path) -> Result<Discovery> {
+    let mut found = Discovery::new();
+    let directory = tree.join("api/discovery");
+    for entry in std::fs::read_dir(&directory).with_context(|| format!("read {}", directory.display()))? {
+        let path = entry?.path();
+        let name = super::file_name(&path);
+        if name.starts_with("api__") || name.matches("__").count() == 2 {
+            let mut list: ResourceList = serde_json::from_slice(&std::fs::read(&path)?).context(name)?;
+            list.resources.sort_by(|a, b| a.name.split('/').cmp(b.name.split('/')));
+            let (group, version) = list.group_version.split_once('/').unwrap_or(("", &list.group_version));
+            found.insert((group.to_owned(), version.to_owned()), list.resources);
         }
     }
+    Ok(found)
+}
+
+pub(crate) fn render(tree: &Path, minor: u8, dirs: &[PackageDir], packages: &Packages) -> Result<String> {
+    let (missing, discovery): (Discovery, Discovery) = discovery(tree)?
+        .into_iter()
+        .partition(|((group, version), _)| known::is_unimplemented(group, version));
     let mut out = String::from(HEADER);
-    render_groups(&resources, &mut out)?;
-    for (key, entry) in &resources {
-        render_resource(&resources, key, entry, &mut out)?;
-        for (name, sub) in subresources.get(key).into_iter().flatten() {
-            let verbs = join(sub.verbs.iter().copied());
-            writeln!(out, "S {name} {} {} {} {verbs}", dash(&sub.group), sub.version, sub.kind)?;
+    render_groups(&discovery, &mut out)?;
+    for (group, version) in missing.keys() {
+        writeln!(out, "X {group} {version}")?;
+    }
+    for ((group, version), resources) in &discovery {
+        let is_home = |dir: &&PackageDir| {
+            packages[&dir.import].group == *group && dir.key.ends_with(&format!("/{version}"))
+        };
+        let home = dirs.iter().find(is_home).with_context(|| format!("no types for {group}/{version}"))?;
+        let lifecycles = std::fs::read_to_string(home.dir.join("zz_generated.prerelease-lifecycle.go"));
+        let lifecycles = lifecycles.unwrap_or_default();
+        for resource in resources {
+            if let Some((_, name)) = resource.name.split_once('/') {
+                let group = dash(resource.group.as_ref().unwrap_or(group));
+                let version = resource.version.as_ref().unwrap_or(version);
+                writeln!(out, "S {name} {group} {version} {} {}", resource.kind, list(&resource.verbs))?;
+                continue;
+            }
+            render_resource(packages, (group, version), resource, &mut out)?;
+            let deprecation = deprecation(&lifecycles, &resource.kind, minor);
+            let deprecation = deprecation.or(known::deprecation(group, &resource.name).map(str::to_owned));
+            deprecation.map_or(Ok(()), |deprecation| writeln!(out, "D {deprecation}"))?;
         }
     }
     Ok(out)
 }
 
-fn render_groups(resources: &BTreeMap<Key, Entry>, out: &mut String) -> Result<()> {
-    let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (group, version, _) in resources.keys() {
-        groups.entry(group).or_default().insert(version);
+fn render_groups(discovery: &Discovery, out: &mut String) -> Result<()> {
+    let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (group, version) in discovery.keys() {
+        groups.entry(group).or_default().push(version);
     }
     let mut ordered: Vec<_> = groups.into_iter().collect();
     ordered.sort_by_key(|(group, _)| std::cmp::Reverse(known::group_priority(group)));
-    for (group, versions) in ordered {
-        let mut versions: Vec<&str> = versions.into_iter().collect();
+    for (group, mut versions) in ordered {
         versions.sort_by_key(|version| std::cmp::Reverse(known::version_rank(version)));
         writeln!(out, "G {} {} {}", dash(group), known::group_priority(group), versions.join(" "))?;
     }
@@ -76,81 +107,61 @@ fn render_groups(resources: &BTreeMap<Key, Entry>, out: &mut String) -> Result<(
 }
 
 fn render_resource(
-    resources: &BTreeMap<Key, Entry>,
-    key: &Key,
-    entry: &Entry,
+    packages: &Packages,
+    (group, version): (&str, &str),
+    resource: &Resource,
     out: &mut String,
 ) -> Result<()> {
-    let (group, version, plural) = key;
-    let stored = known::storage_version(group, plural).map(str::to_owned).unwrap_or_else(|| {
-        let versions = resources.keys().filter(|(g, _, p)| g == group && p == plural).map(|(_, v, _)| v);
-        versions.max_by_key(|version| known::version_rank(version)).unwrap_or(version).clone()
-    });
+    let Resource { name: plural, kind, .. } = resource;
+    let storage_group = known::storage_group(group, plural);
+    // Discovery gives the storage version only as a hash.
+    let is_stored = |version: &&str| {
+        let digest = Sha256::digest(format!("{storage_group}/{version}/{kind}"));
+        base64::engine::general_purpose::STANDARD.encode(&digest[..8]) == resource.storage_version_hash
+    };
+    let stored = match resource.storage_version_hash.as_str() {
+        "" => Some(version),
+        // Upstream stores them in v1beta1, which it no longer serves, and reads v1 too.
+        _ if group == "apiextensions.k8s.io" => Some(version),
+        _ => packages.values().filter_map(|package| package.key.rsplit('/').next()).find(is_stored),
+    };
     writeln!(
         out,
-        "R {} {version} {plural} {} {} {} {} {}/{stored} {} {} {}",
+        "R {} {version} {plural} {kind} {} {} {} {}/{} {} {} {}",
         dash(group),
-        entry.kind,
-        if entry.namespaced { "N" } else { "C" },
-        u8::from(entry.stable),
-        join(entry.verbs.iter().copied()),
-        dash(known::storage_group(group, plural)),
+        if resource.namespaced { "N" } else { "C" },
+        u8::from(!version.contains("alpha") && !version.contains("beta")),
+        list(&resource.verbs),
+        dash(storage_group),
+        stored.with_context(|| format!("no storage version of {plural}.{group} has the published hash"))?,
         known::storage_path(group, plural),
-        dash(known::short_names(group, plural)),
-        dash(known::categories(group, plural)),
+        list(&resource.short_names),
+        list(&resource.categories),
     )?;
     Ok(())
 }
 
-fn join<'a>(words: impl Iterator<Item = &'a str>) -> String {
-    words.collect::<Vec<_>>().join(",")
+/// The words of a `D` line, if the kind is deprecated in the release `minor`.
+fn deprecation(lifecycles: &str, kind: &str, minor: u8) -> Option<String> {
+    let returned = |method: &str| {
+        let (_, body) = lifecycles.split_once(&format!("func (in *{kind}) APILifecycle{method}("))?;
+        body.split_once("return ")?.1.lines().next()
+    };
+    let release = |method: &str| returned(method)?.strip_prefix("1, ")?.parse::<u8>().ok();
+    let since = release("Deprecated").filter(|since| *since <= minor)?;
+    let removed = release("Removed").map_or("-".to_owned(), |removed| removed.to_string());
+    let replacement: Vec<&str> =
+        returned("Replacement").unwrap_or_default().split('"').skip(1).step_by(2).collect();
+    Some(match replacement[..] {
+        [group, version, kind] => format!("{since} {removed} {group}/{version} {kind}"),
+        _ => format!("{since} {removed}"),
+    })
+}
+
+fn list(words: &[String]) -> String {
+    dash(&words.join(",")).to_owned()
 }
 
 fn dash(text: &str) -> &str {
     if text.is_empty() { "-" } else { text }
-}
-
-/// Resource, subresource and whether the path is a namespaced one.
-fn classify(path: &str) -> Option<(Key, Option<String>, bool)> {
-    let mut parts = path.trim_matches('/').split('/').peekable();
-    let group = match parts.next()? {
-        "api" => String::new(),
-        "apis" => parts.next()?.to_owned(),
-        _ => return None,
-    };
-    let version = parts.next()?.to_owned();
-    let mut rest: Vec<&str> = parts.collect();
-    let namespaced = rest.len() > 2 && rest[0] == "namespaces" && rest[1] == "{namespace}";
-    if namespaced {
-        rest.drain(..2);
-    }
-    match rest[..] {
-        ["watch", ..] | [] => None,
-        [plural] | [plural, "{name}"] => Some(((group, version, plural.into()), None, namespaced)),
-        [plural, "{name}", sub] => Some(((group, version, plural.into()), Some(sub.into()), namespaced)),
-        _ => None,
-    }
-}
-
-fn verb(operation: &str, action: &str) -> Option<&'static str> {
-    Some(match action {
-        "get" => "get",
-        "list" => "list",
-        "post" => "create",
-        "put" => "update",
-        "patch" => "patch",
-        "delete" => "delete",
-        "deletecollection" => "deletecollection",
-        "connect" => {
-            let methods = [
-                ("Get", "get"),
-                ("Post", "create"),
-                ("Put", "update"),
-                ("Patch", "patch"),
-                ("Delete", "delete"),
-            ];
-            methods.iter().find(|(method, _)| operation.contains(&format!("V1{method}")))?.1
-        }
-        _ => return None,
-    })
 }

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use std::fmt::Write as _;
 
 const HEADER: &str = "\
-# Types of the Kubernetes API v1.36, one fact a line. Made by `cargo xtask import-api`; do not edit.
+# Types of the Kubernetes API, one fact a line. Made by `cargo xtask import-api`; do not edit.
 # P key model-prefix group(- is core) version    package
 # E name value|…                                 enumeration of the package
 # T name [k][s][u]                               type; k: has apiVersion and kind; s: atomic; u: keeps unknown fields

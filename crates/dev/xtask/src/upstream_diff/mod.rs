@@ -6,6 +6,8 @@
 mod own;
 mod upstream;
 
+pub(crate) use upstream::gates;
+
 use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

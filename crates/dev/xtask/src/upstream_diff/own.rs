@@ -12,8 +12,10 @@ fn among(names: HashSet<String>) -> Support {
     Box::new(move |name, _| Some(names.contains(name)))
 }
 
+/// The lines of a table for all its releases, without the marks of releases and gates.
 fn facts(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty())
+    let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty());
+    lines.filter_map(|line| line.split(" r=").next()?.split(" if=").next())
 }
 
 /// By name: a field whose type has changed counts as present.
@@ -70,12 +72,14 @@ fn headings(text: &str) -> HashMap<String, String> {
 
 /// isopod has a gate if it knows it at that stage, and implements it or has no use for it.
 pub(super) fn gates(checkout: &Path) -> Result<Support> {
-    let stages = headings(&read(checkout, &format!("{TABLES}/stages.txt"))?);
+    let table = read(checkout, "crates/protocols/api/facts/gates.txt")?;
+    let stages: HashSet<String> =
+        facts(&table).map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect();
     let states = headings(&read(checkout, &format!("{TABLES}/gates.txt"))?);
     Ok(Box::new(move |name, properties| {
         let stage = properties.split(',').next().unwrap_or_default();
-        let is_current = stages.get(name).is_some_and(|own| own.eq_ignore_ascii_case(stage));
-        Some(is_current && states.get(name).is_none_or(|state| state != "missing"))
+        let is_known = stages.contains(&format!("{name} {stage}"));
+        Some(is_known && states.get(name).is_none_or(|state| state != "missing"))
     }))
 }
 

@@ -83,7 +83,7 @@ fn value(item: &str, key: &str) -> Option<String> {
 }
 
 /// Each gate with its newest stage and default.
-pub(super) fn gates(tree: &Path) -> Result<Facts> {
+pub(crate) fn gates(tree: &Path) -> Result<Facts> {
     Ok(parse_gates(&read(tree, "test/compatibility_lifecycle/reference/versioned_feature_list.yaml")?))
 }
 

@@ -34,14 +34,14 @@ const ALLOWED: &[(&str, &str)] = &[
     ("debug endpoints of API Priority and Fairness", "includeRequestDetails"),
     (
         "JWT, JWK, OIDC discovery",
-        "_claim_names _claim_sources alg aud email_verified exp iat isopod iss issuer jti jwks_uri kid nbf node pod \
+        "_claim_names _claim_sources alg aud email_verified exp iat isopod iss issuer jti jwks_uri kid nbf node \
          serviceaccount sub use",
     ),
     (
         "kubeconfig and component configuration",
         "certificateAuthority cluster clusterDNS clusterDomain clusters context contexts ignoredResources imagePolicy \
          extension extensions httpCheckFrequency numaNode password staticPodURL staticPodURLHeader \
-         shutdownGracePeriodSeconds tokenFile tracing users",
+         maxContainerRestartPeriod shutdownGracePeriodSeconds staticManifestsDir tokenFile tracing users",
     ),
     (
         "arguments of scheduler plugins",

@@ -116,7 +116,9 @@ pub(crate) struct Flags {
     #[command(flatten)]
     oidc: oidc_flags::OidcFlags,
     #[command(flatten)]
-    api: crate::flags::ApiFlags,
+    pub(crate) api: crate::flags::ApiFlags,
+    #[command(flatten)]
+    pub(crate) release: super::release::EmulationFlags,
 }
 
 fn key_files(flags: &Flags) -> Result<TokenKeys> {

@@ -7,11 +7,10 @@ pub(crate) mod token_signer;
 
 pub(crate) use settings::Settings;
 
-use super::{feature_gates, serving};
+use super::serving;
 use anyhow::{Context, Result, bail};
 use certificate_signer::SigningCas;
 use clap::Args;
-use isopod_apiserver::Gate;
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_cli::flag_file;
 use isopod_cli::tls_files::TlsFile;
@@ -91,9 +90,11 @@ pub(crate) struct Flags {
     use_service_account_credentials: bool,
     /// Feature gates to enable or disable, e.g. MaxUnavailableStatefulSet=true; the API server needs the same gates
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
-    feature_gates: Vec<String>,
+    pub(crate) feature_gates: Vec<String>,
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    pub(crate) release: super::release::EmulationFlags,
 }
 
 /// The signing CAs given by the flags.
@@ -164,13 +165,10 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         root_ca,
         token_signer,
         certificate_signer,
-        max_unavailable_stateful_set: feature_gates::parse(&flags.feature_gates)?
-            .has(Gate::MaxUnavailableStatefulSet),
         ..Config::default()
     };
     flags.settings.apply(&mut config);
     config.validate()?;
-    feature_gates::warn_about_ignored(&flags.feature_gates);
     let client = super::client(
         &flags.kubeconfig,
         flags.master.as_deref(),

@@ -8,8 +8,9 @@ use crate::identities::{component, controller_clients};
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
+use isopod_api::release::{Gate, Release};
 use isopod_apiserver::authn::ServiceAccountTokens;
-use isopod_apiserver::{ApiServer, Controllers, Gate};
+use isopod_apiserver::{ApiServer, Controllers};
 use isopod_client::Informers;
 use isopod_fake_nodes::{COUNT_MAX, IpFamily};
 use k8s_openapi::api::core::v1::Node;
@@ -114,7 +115,6 @@ impl Components {
                 token_signer: tokens.map(|tokens| {
                     Arc::new(Signer::new(tokens)) as Arc<dyn isopod_controller_manager::TokenSigner>
                 }),
-                max_unavailable_stateful_set: api_config.gates.has(Gate::MaxUnavailableStatefulSet),
                 ..isopod_controller_manager::Config::default()
             };
             let clients = controller_clients(api.clone());
@@ -123,7 +123,7 @@ impl Components {
             tasks.spawn(async { running.await.context("kube-controller-manager") });
         }
         if self.scheduler {
-            let gang_scheduling = api_config.gates.has(Gate::GangScheduling);
+            let gang_scheduling = Gate::GangScheduling.is_on();
             let config =
                 isopod_scheduler::Config { leader_elect: None, gang_scheduling, ..Default::default() };
             let client = api.in_process(component("system:kube-scheduler"));
@@ -135,7 +135,7 @@ impl Components {
             let family = |cidr: &IpNet| if cidr.addr().is_ipv4() { IpFamily::V4 } else { IpFamily::V6 };
             let config = isopod_fake_nodes::Config {
                 ip_families: api_config.service_cidrs.iter().map(family).collect(),
-                ..isopod_fake_nodes::Config::new(count, isopod_apiserver::GIT_VERSION)
+                ..isopod_fake_nodes::Config::new(count, Release::current().git_version())
             };
             let running = isopod_fake_nodes::run(config, admin.clone(), informers, shutdown.clone());
             tasks.spawn(async {

@@ -10,6 +10,7 @@ pub(super) use components::Components;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use isopod_api::release::Release;
 use isopod_atomic_file::Options;
 use isopod_daemon::restart;
 use std::fs;
@@ -30,12 +31,14 @@ pub(crate) struct EnvtestArgs {
     /// Directory to write etcd, kube-apiserver and a link to kubectl into; its absolute path is printed
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    #[command(flatten)]
+    release: super::release::ReleaseFlag,
 }
 
 /// Runs the command.
 pub(crate) fn run(args: &EnvtestArgs) -> Result<()> {
     let directory = std::path::absolute(&args.directory).context("DIR")?;
-    write_scripts(&directory, &restart::program())?;
+    write_scripts(&directory, &restart::program(), args.release.kubernetes_version)?;
     let search = std::env::var_os("PATH").unwrap_or_default();
     if !link_kubectl(&directory, std::env::split_paths(&search))? {
         eprintln!("isopod: kubectl is not in PATH; tests that run it need TEST_ASSET_KUBECTL");
@@ -45,7 +48,7 @@ pub(crate) fn run(args: &EnvtestArgs) -> Result<()> {
 }
 
 /// Writes all scripts, or none if another file is in the way of one.
-fn write_scripts(directory: &Path, isopod: &Path) -> Result<()> {
+fn write_scripts(directory: &Path, isopod: &Path, release: Option<Release>) -> Result<()> {
     fs::create_dir_all(directory).with_context(|| format!("failed to create {}", directory.display()))?;
     for (name, _) in PROGRAMS {
         let path = directory.join(name);
@@ -58,7 +61,9 @@ fn write_scripts(directory: &Path, isopod: &Path) -> Result<()> {
     }
     for (name, flags) in PROGRAMS {
         let path = directory.join(name);
-        let arguments = format!(" {name}{flags} \"$@\"\n");
+        let release =
+            release.filter(|_| name != "etcd").map(|release| format!(" --kubernetes-version={release}"));
+        let arguments = format!(" {name}{flags}{} \"$@\"\n", release.unwrap_or_default());
         let script = [HEADER.as_bytes(), b"exec ", &quoted(isopod), arguments.as_bytes()].concat();
         isopod_atomic_file::write(&path, script, Options { mode: 0o755, ..Options::DURABLE })
             .with_context(|| format!("failed to write {}", path.display()))?;
@@ -116,8 +121,12 @@ mod tests {
         // The shell, standing in for isopod, takes the subcommand for a file to run.
         fs::write(directory.path().join("kube-apiserver"), r#"printf '%s|' "$@""#)?;
         let assets = directory.path().join("assets");
-        write_scripts(&assets, Path::new("/former/isopod"))?;
-        write_scripts(&assets, &program)?;
+        write_scripts(&assets, Path::new("/former/isopod"), Some(Release::V1_34))?;
+        assert!(
+            fs::read_to_string(assets.join("kube-apiserver"))?
+                .ends_with(" --kubernetes-version=1.34 \"$@\"\n")
+        );
+        write_scripts(&assets, &program, None)?;
         let mut command = Command::new("/bin/sh");
         command.arg(assets.join("kube-apiserver")).args(["--a=b c", ""]).current_dir(&directory);
         let output = command.env("ISOPOD_ENVTEST", "nodes=2, all").output()?;
@@ -130,7 +139,7 @@ mod tests {
         let directory = tempfile::tempdir()?;
         let path = directory.path().join("kube-apiserver");
         fs::write(&path, "upstream's")?;
-        let error = write_scripts(directory.path(), Path::new("/isopod")).expect_err("in the way");
+        let error = write_scripts(directory.path(), Path::new("/isopod"), None).expect_err("in the way");
         assert!(error.to_string().contains("kube-apiserver was not written by isopod"), "{error}");
         assert_eq!(fs::read_to_string(path)?, "upstream's");
         assert!(!directory.path().join("etcd").exists());

@@ -111,6 +111,8 @@ pub(crate) struct Flags {
     rotate_server_certificates: bool,
     #[command(flatten)]
     tuning: Tuning,
+    #[command(flatten)]
+    pub(crate) release: super::release::ReleaseFlag,
 }
 
 impl Flags {

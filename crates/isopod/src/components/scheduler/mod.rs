@@ -1,7 +1,6 @@
 //! `isopod kube-scheduler`.
 
 use super::election::ElectionFlags;
-use super::feature_gates;
 use super::serving::{self, ServingFlags};
 use anyhow::{Context, Result};
 use clap::Args;
@@ -21,9 +20,11 @@ pub(crate) struct Flags {
     master: Option<String>,
     /// Feature gates to enable or disable, e.g. GangScheduling=true
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
-    feature_gates: Vec<String>,
+    pub(crate) feature_gates: Vec<String>,
     #[command(flatten)]
     settings: Settings,
+    #[command(flatten)]
+    pub(crate) release: super::release::EmulationFlags,
 }
 
 /// The settings that mean the same in a standalone and in an embedded scheduler.
@@ -47,17 +48,10 @@ impl Settings {
     }
 }
 
-/// Whether the GangScheduling gate is enabled; it is the scheduler's only gate.
-fn gangs(pairs: &[String]) -> Result<bool> {
-    let named = pairs.iter().rfind(|pair| pair.starts_with("GangScheduling="));
-    named.map_or(Ok(false), |pair| Ok(feature_gates::switch(pair)?.1))
-}
-
 /// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     let mut config = flags.settings.config()?;
-    config.gang_scheduling = gangs(&flags.feature_gates)?;
-    feature_gates::warn_about_ignored(&flags.feature_gates);
+    config.gang_scheduling = isopod_api::release::Gate::GangScheduling.is_on();
     config.leader_elect = flags.settings.election.config(config.election.clone(), leader_election)?;
     let client =
         super::client(&flags.kubeconfig, flags.master.as_deref(), isopod_client::Component::Scheduler)

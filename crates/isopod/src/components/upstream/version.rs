@@ -6,7 +6,7 @@
 use super::{COMPONENTS, flag};
 use anyhow::{Result, bail, ensure};
 use isopod_api::boolean::parse_bool;
-use isopod_apiserver::GIT_VERSION;
+use isopod_api::release::{Release, Selection};
 use std::ffi::{OsStr, OsString};
 
 /// What a command line asks for.
@@ -23,7 +23,7 @@ pub(crate) fn take(part: Option<&OsStr>, arguments: &mut Vec<OsString>) -> Resul
     let Some(part) = COMPONENTS.into_iter().find(|name| part.is_some_and(|part| part == *name)) else {
         return Ok(None);
     };
-    let mut values = Vec::new();
+    let (mut values, release) = (Vec::new(), release(arguments));
     arguments.retain(|word| {
         let Some(("version", value)) = word.to_str().and_then(flag) else { return true };
         values.push(value.unwrap_or("true").to_owned());
@@ -31,7 +31,7 @@ pub(crate) fn take(part: Option<&OsStr>, arguments: &mut Vec<OsString>) -> Resul
     });
     let (mut reported, mut printed) = (None::<String>, None);
     for value in values {
-        let version = reported.as_deref().unwrap_or(GIT_VERSION);
+        let version = reported.as_deref().unwrap_or(release.git_version());
         printed = match (parse_bool(&value), part) {
             (Some(false), _) => None,
             (Some(true), "etcd") => {
@@ -39,9 +39,9 @@ pub(crate) fn take(part: Option<&OsStr>, arguments: &mut Vec<OsString>) -> Resul
             }
             (None, "etcd") => bail!("--version: {value:?} is not a boolean"),
             (Some(true), _) => Some(format!("Kubernetes {version}")),
-            (None, _) if value == "raw" => Some(raw(version)),
+            (None, _) if value == "raw" => Some(raw(release, version)),
             (None, _) => {
-                check(part, &value)?;
+                check(part, release.git_version(), &value)?;
                 reported = Some(value);
                 None
             }
@@ -50,16 +50,30 @@ pub(crate) fn take(part: Option<&OsStr>, arguments: &mut Vec<OsString>) -> Resul
     Ok(printed.map(VersionRequest::Print).or(reported.map(VersionRequest::Report)))
 }
 
+/// The release of the component, before its flags are parsed.
+fn release(arguments: &[OsString]) -> Release {
+    let given = |name: &str| {
+        arguments.iter().enumerate().find_map(|(at, word)| {
+            let (_, value) = word.to_str().and_then(flag).filter(|(found, _)| *found == name)?;
+            let value = value.or_else(|| arguments.get(at + 1)?.to_str())?;
+            Release::parse_served(value.trim_start_matches("kube=")).ok()
+        })
+    };
+    given("kubernetes-version")
+        .or(given("emulated-version").max(Some(Release::DEFAULT)))
+        .unwrap_or(Release::DEFAULT)
+}
+
 /// The fields of `/version` in Go's syntax.
-fn raw(version: &str) -> String {
-    let fields = isopod_apiserver::version_info(version)
+fn raw(release: Release, version: &str) -> String {
+    let fields = isopod_apiserver::version_info(&Selection::of(release), version)
         .map(|(key, value)| format!("{}{}:{value:?}", key[..1].to_uppercase(), &key[1..]));
     format!("version.Info{{{}}}", fields.join(", "))
 }
 
 /// Checks that a version is the component's own with another suffix, in the syntax of semantic versions.
-fn check(part: &str, version: &str) -> Result<()> {
-    let (release, build) = GIT_VERSION.split_at(GIT_VERSION.find('+').unwrap_or(GIT_VERSION.len()));
+fn check(part: &str, own: &str, version: &str) -> Result<()> {
+    let (release, build) = own.split_at(own.find('+').unwrap_or(own.len()));
     let is_identifier =
         |id: &str| !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     let is_part = |text: &str, start: char| {
@@ -83,6 +97,18 @@ fn check(part: &str, version: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const GIT_VERSION: &str = Release::DEFAULT.git_version();
+
+    #[test]
+    fn the_version_is_that_of_the_selected_release() {
+        let take =
+            |words: [&str; 3]| take(Some("kube-apiserver".as_ref()), &mut words.map(OsString::from).into());
+        let printed = VersionRequest::Print("Kubernetes v1.34.3+isopod".into());
+        assert_eq!(take(["--kubernetes-version", "1.34", "--version"]).unwrap(), Some(printed));
+        let reported = VersionRequest::Report("v1.37.0-a".into());
+        assert_eq!(take(["--emulated-version=1.37", "-v=1", "--version=v1.37.0-a"]).unwrap(), Some(reported));
+    }
 
     fn request(part: &str, word: &str) -> Result<Option<VersionRequest>> {
         take(Some(part.as_ref()), &mut vec![word.into()])

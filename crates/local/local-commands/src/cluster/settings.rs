@@ -7,6 +7,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use isopod_api::names::{is_label_value, is_qualified_name};
 use isopod_api::quantity::Quantity;
+use isopod_api::release::Release;
 use isopod_cli::config_file;
 use isopod_cli::flags::ParsedFlags;
 use isopod_cli::output::format_error;
@@ -70,6 +71,9 @@ pub(super) struct Settings {
     /// Start from a copy of this snapshot, which determines the nodes
     #[arg(long, value_name = "SNAPSHOT", help_heading = "Cluster")]
     pub(super) from: Option<Name>,
+    /// Kubernetes release, from 1.34 to 1.37, with exactly its APIs and feature gates [default: 1.36]
+    #[arg(long, value_parser = Release::parse_served, value_name = "VERSION", help_heading = "Cluster")]
+    kubernetes_version: Option<Release>,
     /// Host file or directory to mount into every node, as HOST_PATH[:NODE_PATH][:ro]; can be repeated
     #[arg(long, value_parser = parse_mount, value_name = "MOUNT", help_heading = "Cluster")]
     mount: Vec<HostMount>,
@@ -144,6 +148,8 @@ impl Description {
         }
         spec.fake_nodes = settings.fake_nodes.unwrap_or(spec.fake_nodes);
         spec.api_port = settings.api_port;
+        spec.server_args
+            .extend(settings.kubernetes_version.map(|release| format!("--kubernetes-version={release}")));
         spec.server_args.extend_from_slice(&settings.server_arg);
         spec.agent_args.extend_from_slice(&settings.agent_arg);
         // A mount or port of the flags replaces the snapshot's.
@@ -161,6 +167,10 @@ impl Description {
         if let Some(flag) = ONLY_WHEN_NEW.iter().find(|flag| self.flags.values.0.contains_key(**flag)) {
             bail!("--{flag} cannot be used with --from: a copy has the nodes of its snapshot");
         }
+        ensure!(
+            self.flags.args.kubernetes_version.is_none(),
+            "--kubernetes-version cannot be used with --from: a copy has the version of its snapshot"
+        );
         match self.nodes.iter().find(|(_, entry)| entry.zone.is_some() || !entry.labels.is_empty()) {
             Some((name, _)) => bail!("nodes.{name}: a copy has the labels and zones of its snapshot"),
             None => Ok(()),

@@ -5,8 +5,16 @@ use super::objects;
 use crate::{Map, Value};
 
 /// Fields of an exact request.
-const EXACT: [&str; 7] =
-    ["deviceClassName", "selectors", "allocationMode", "count", "adminAccess", "tolerations", "capacity"];
+const EXACT: [&str; 8] = [
+    "deviceClassName",
+    "selectors",
+    "allocationMode",
+    "count",
+    "adminAccess",
+    "tolerations",
+    "capacity",
+    "derivedAttributes",
+];
 
 pub(super) fn reshape(map: &mut Map, kind: &str, from: &str, to: &str) {
     let (nest, flatten) = (from == "v1beta1" && to != "v1beta1", from != "v1beta1" && to == "v1beta1");

@@ -60,6 +60,24 @@ fn resource_claims_and_slices_round_trip_between_versions() {
 }
 
 #[test]
+fn kinds_of_v1_37_convert_between_their_versions() {
+    use crate::release::{Release, Selection};
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_37).apply();
+    let request = |version: &str, spec: Value| json!({"apiVersion": format!("certificates.k8s.io/{version}"), "kind": "PodCertificateRequest", "spec": spec});
+    round_trip(request("v1", json!({"stubPKCS10Request": "eA=="})), ("certificates.k8s.io", "v1beta1"));
+    let deprecated = request("v1beta1", json!({"podName": "p", "pkixPublicKey": "eA=="}));
+    let shown = convert(deprecated, "certificates.k8s.io", "v1").unwrap();
+    assert_eq!((&shown["spec"]["podName"], shown["spec"].get("pkixPublicKey")), (&json!("p"), None));
+
+    let derived = json!([{"name": "a.b/c", "expression": "1"}]);
+    let claim = json!({"apiVersion": "resource.k8s.io/v1beta1", "kind": "ResourceClaim", "metadata": {},
+        "spec": {"devices": {"requests": [{"name": "a", "deviceClassName": "gpu", "derivedAttributes": derived}]}}});
+    let there = round_trip(claim, ("resource.k8s.io", "v1"));
+    assert_eq!(there["spec"]["devices"]["requests"][0]["exactly"]["derivedAttributes"], derived);
+}
+
+#[test]
 fn crds_round_trip_between_v1_and_v1beta1() {
     let version = |name: &str, column: &str| {
         json!({"name": name, "served": true, "storage": name == "v1", "subresources": {"status": {}},

@@ -2,6 +2,7 @@
 
 use super::{is_empty, object, object_or_new, set};
 use crate::quantity::Quantity;
+use crate::release::Gate;
 use crate::resource_list::{ResourceList, peak};
 use crate::{Map, Text, Value};
 use std::collections::BTreeMap;
@@ -19,12 +20,41 @@ pub(super) fn requests_from_limits(container: &mut Map) {
     }
 }
 
-/// Defaults the pod-level requests if pod-level limits are set: to the containers' total, or else to the limits.
-pub(super) fn pod_level(spec: &mut Map) {
-    let Some(resources) = spec.get("resources").and_then(Value::as_object) else { return };
-    if is_empty(resources, "limits") && is_empty(resources, "requests") {
+/// Defaults the pod-level resources of a pod that is decoded, unless [`pod_level_resources`] does that later.
+pub(super) fn pod_level_on_decode(spec: &mut Map) {
+    if !has_pod_level(spec) || Gate::PodLevelResourcesFixDefaulting.is_on() {
         return;
     }
+    huge_page_limits(spec);
+    if !is_empty(object_or_new(spec, "resources"), "limits") {
+        pod_requests(spec);
+    }
+}
+
+/// Defaults the pod-level resources of a pod that is created or resized, after admission has changed its containers.
+/// It does nothing while the gate `PodLevelResourcesFixDefaulting` is off, since they are then defaulted on decoding.
+pub fn pod_level_resources(pod: &mut Value) {
+    if pod["spec"].as_object().is_some_and(has_pod_level)
+        && Gate::PodLevelResourcesFixDefaulting.is_on()
+        && let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut)
+    {
+        huge_page_limits(spec);
+        pod_requests(spec);
+        pod_limits(spec);
+    }
+}
+
+fn has_pod_level(spec: &Map) -> bool {
+    let resources = spec.get("resources").and_then(Value::as_object);
+    resources.is_some_and(|resources| !is_empty(resources, "limits") || !is_empty(resources, "requests"))
+}
+
+fn is_pod_level(name: &str) -> bool {
+    matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
+}
+
+/// The limit on huge pages that the pod does not mention is the containers' total.
+fn huge_page_limits(spec: &mut Map) {
     let huge = aggregate(spec, "limits");
     let resources = object_or_new(spec, "resources");
     for (name, amount) in huge.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES)) {
@@ -32,10 +62,11 @@ pub(super) fn pod_level(spec: &mut Map) {
             set(object_or_new(resources, "limits"), name, amount.to_string());
         }
     }
-    let limits = resources.get("limits").and_then(Value::as_object).cloned().unwrap_or_default();
-    if limits.is_empty() {
-        return;
-    }
+}
+
+/// A missing request is the containers' total, or else the pod's limit.
+fn pod_requests(spec: &mut Map) {
+    let limits = spec["resources"]["limits"].as_object().cloned().unwrap_or_default();
     let together = aggregate(spec, "requests");
     let requests = object_or_new(object_or_new(spec, "resources"), "requests");
     for (name, amount) in &together {
@@ -44,8 +75,26 @@ pub(super) fn pod_level(spec: &mut Map) {
         }
     }
     for (name, amount) in limits {
-        if matches!(name.as_str(), "cpu" | "memory") || name.starts_with(HUGE_PAGES) {
+        if is_pod_level(&name) {
             set(requests, &name, amount);
+        }
+    }
+}
+
+/// A missing limit that every container has is their total, or the pod's request if that is higher.
+fn pod_limits(spec: &mut Map) {
+    for (name, total) in aggregate(spec, "limits") {
+        let lists = ["containers", "initContainers", "ephemeralContainers"].into_iter();
+        let is_limited = lists
+            .flat_map(|list| spec[list].as_array().into_iter().flatten())
+            .all(|container| container["resources"]["limits"].get(name.as_str()).is_some());
+        let request = spec["resources"]["requests"][name.as_str()].as_str();
+        if let Some(request) = request.and_then(|text| text.parse::<Quantity>().ok())
+            && is_limited
+            && is_pod_level(&name)
+        {
+            let limit = if request > total { request } else { total };
+            set(object_or_new(object_or_new(spec, "resources"), "limits"), &name, limit.to_string());
         }
     }
 }

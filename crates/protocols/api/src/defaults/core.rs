@@ -3,6 +3,7 @@
 use super::{
     Hook, container_resources, is_empty, missing, object, object_or_new, objects, set, set_number, text,
 };
+use crate::release::Gate;
 use crate::{Map, Value, json};
 
 pub(super) fn hook(name: &str) -> Option<Hook> {
@@ -42,7 +43,7 @@ fn pod(pod: &mut Map) {
     for list in ["containers", "initContainers"] {
         objects(spec, list).for_each(container_resources::requests_from_limits);
     }
-    container_resources::pod_level(spec);
+    container_resources::pod_level_on_decode(spec);
     set(spec, "enableServiceLinks", true);
     if spec.get("hostNetwork") == Some(&Value::Bool(true)) {
         for list in ["containers", "initContainers"] {
@@ -119,7 +120,9 @@ fn volume(volume: &mut Map) {
     if volume.iter().all(|(key, value)| key == "name" || value.is_null()) {
         volume.insert("emptyDir", json!({}));
     }
-    if let Some(image) = object(volume, "image") {
+    if let Some(image) = object(volume, "image")
+        && Gate::ImageVolume.is_on()
+    {
         let policy = pull_policy(text(image, "reference"));
         set(image, "pullPolicy", policy);
     }

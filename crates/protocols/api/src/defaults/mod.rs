@@ -21,12 +21,14 @@ mod storage;
 
 use crate::codec::zero;
 use crate::facts;
+use crate::release::Selection;
 use crate::schema::{FieldDef, Schema, Ty, TypeId, Types, flag};
 use crate::{Map, Value};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 pub(crate) use apps::name_claims;
 pub(crate) use autoscaling::{CPU_UTILIZATION_DEFAULT, cpu_metric};
+pub use container_resources::pod_level_resources;
 pub(crate) use extensions::PRESERVE_ZERO_SHARES;
 
 /// Applies the defaults of one type, without recursing.
@@ -41,13 +43,14 @@ struct Plan {
     fields: Vec<Box<[u32]>>,
 }
 
-static BUILTIN: LazyLock<Plan> = LazyLock::new(|| Plan::new(facts::builtin().types(), hook));
-
 /// Fills in the defaults of an object of a built-in kind; other kinds are left alone.
 pub fn apply(group: &str, version: &str, kind: &str, value: &mut Value) {
-    if let Some(facts) = facts::builtin().kind(group, version, kind) {
-        let root = facts.schema.root();
-        walk(root.types, Some(&BUILTIN), root.ty, value);
+    static PLANS: [OnceLock<Box<Plan>>; Selection::TABLES] = [const { OnceLock::new() }; Selection::TABLES];
+    let selection = Selection::current();
+    if let Some(known) = facts::of(&selection).kind(group, version, kind) {
+        let root = known.schema.root();
+        let plan = PLANS[selection.table_index()].get_or_init(|| Box::new(Plan::new(root.types, hook)));
+        walk(root.types, Some(plan), root.ty, value);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Defaults of the storage.k8s.io and resource.k8s.io groups.
 
 use super::{Hook, is_empty, object_or_new, set, set_number, text};
+use crate::release::Gate;
 use crate::{Map, json};
 
 pub(super) fn hook(package: &str, name: &str) -> Option<Hook> {
@@ -23,6 +24,9 @@ fn csi_driver(driver: &mut Map) {
     set(spec, "attachRequired", true);
     for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
         set(spec, field, false);
+    }
+    if Gate::VolumeLimitScaling.is_on() {
+        set(spec, "preventPodSchedulingIfMissing", false);
     }
     set(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
     if is_empty(spec, "volumeLifecycleModes") {

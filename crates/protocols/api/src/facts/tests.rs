@@ -42,3 +42,63 @@ fn resource_facts_give_storage_paths_versions_and_subresources() {
 fn type_tables_take_less_than_a_mebibyte() {
     assert!(builtin().types().size_bytes() < 1 << 20, "{}", builtin().types().size_bytes());
 }
+
+#[test]
+fn deprecated_versions_have_the_warnings_of_upstream() {
+    let resources = builtin().resources().iter();
+    let warnings = resources.filter_map(|facts| {
+        let deprecation = facts.deprecation?;
+        Some(deprecation.warning(&crate::object::api_version(&facts.group, &facts.version), &facts.kind))
+    });
+    let mut warnings: Vec<String> = warnings.collect();
+    warnings.sort();
+    assert_eq!(
+        warnings,
+        [
+            "admissionregistration.k8s.io/v1alpha1 MutatingAdmissionPolicy is deprecated in v1.35+, unavailable in v1.38+",
+            "admissionregistration.k8s.io/v1alpha1 MutatingAdmissionPolicyBinding is deprecated in v1.35+, unavailable in v1.38+",
+            "certificates.k8s.io/v1alpha1 ClusterTrustBundle is deprecated in v1.34+, unavailable in v1.37+",
+            "coordination.k8s.io/v1alpha2 LeaseCandidate is deprecated in v1.35+, unavailable in v1.38+",
+            "coordination.k8s.io/v1beta1 LeaseCandidate is deprecated in v1.36+, unavailable in v1.39+",
+            "networking.k8s.io/v1beta1 IPAddress is deprecated in v1.34+, unavailable in v1.37+",
+            "networking.k8s.io/v1beta1 ServiceCIDR is deprecated in v1.34+, unavailable in v1.37+",
+            "resource.k8s.io/v1alpha3 DeviceTaintRule is deprecated in v1.36+, unavailable in v1.39+",
+            "resource.k8s.io/v1beta1 DeviceClass is deprecated in v1.35+, unavailable in v1.38+",
+            "resource.k8s.io/v1beta1 ResourceClaim is deprecated in v1.35+, unavailable in v1.38+",
+            "resource.k8s.io/v1beta1 ResourceClaimTemplate is deprecated in v1.35+, unavailable in v1.38+",
+            "resource.k8s.io/v1beta1 ResourceSlice is deprecated in v1.35+, unavailable in v1.38+",
+            "resource.k8s.io/v1beta2 DeviceClass is deprecated in v1.36+, unavailable in v1.39+",
+            "resource.k8s.io/v1beta2 ResourceClaim is deprecated in v1.36+, unavailable in v1.39+",
+            "resource.k8s.io/v1beta2 ResourceClaimTemplate is deprecated in v1.36+, unavailable in v1.39+",
+            "resource.k8s.io/v1beta2 ResourceSlice is deprecated in v1.36+, unavailable in v1.39+",
+            "storage.k8s.io/v1beta1 VolumeAttributesClass is deprecated in v1.34+, unavailable in v1.37+; use storage.k8s.io/v1 VolumeAttributesClass",
+            "v1 ComponentStatus is deprecated in v1.19+",
+            "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
+        ]
+    );
+}
+
+#[test]
+fn every_line_of_a_release_becomes_a_resource() {
+    for release in Release::served() {
+        let rows = crate::release::lines(RESOURCES, release).filter(|line| line.starts_with('R')).count();
+        assert_eq!(Facts::load(&Selection::of(release)).resources().len(), rows, "{release}");
+    }
+}
+
+#[test]
+fn fields_resources_and_storage_versions_follow_the_selection() {
+    let describe = |selection: Selection| {
+        let facts = Facts::load(&selection);
+        let has_field = facts.schema("core/v1", "NodeStatus").unwrap().field("declaredFeatures").is_some();
+        let policies =
+            facts.preferred_resource("admissionregistration.k8s.io", "mutatingadmissionpolicies").unwrap();
+        format!("{has_field} {} {}", policies.version, policies.storage_version)
+    };
+    let emulating = |binary, emulated, min| describe(Selection::emulating(binary, emulated, min).unwrap());
+    assert_eq!(describe(Selection::of(Release::V1_34)), "false v1beta1 v1alpha1");
+    assert_eq!(describe(Selection::of(Release::V1_36)), "true v1 v1beta1");
+    assert_eq!(describe(Selection::of(Release::V1_37)), "true v1 v1");
+    assert_eq!(emulating(Release::V1_36, Release::V1_34, None), "true v1beta1 v1alpha1");
+    assert_eq!(emulating(Release::V1_37, Release::V1_37, Some(Release::V1_35)), "true v1 v1beta1");
+}

@@ -6,6 +6,7 @@
 mod descriptions;
 
 use crate::facts::{self, KindFacts, ResourceFacts};
+use crate::release::changes::requests as changes;
 use crate::schema::{Field, ListType, Node, Ty, TypeId, Types};
 use crate::{Map, Value, json};
 use descriptions::Texts;
@@ -175,6 +176,7 @@ impl Builder<'_> {
         if let Some(values) = field.enum_values() {
             let target = match field.node().ty() {
                 Ty::List(_) => map.get_mut("items").and_then(Value::as_object_mut),
+                Ty::Map(_) => map.get_mut("additionalProperties").and_then(Value::as_object_mut),
                 _ => Some(&mut *map),
             };
             if let Some(target) = target.filter(|target| target.get("type") == Some(&json!("string"))) {
@@ -222,6 +224,19 @@ impl Builder<'_> {
         property
     }
 
+    /// The items of a list, or the values of a map.
+    fn element(&mut self, node: Node<'_>) -> Value {
+        let mut element = self.ty(node);
+        if self.flavor == Flavor::V3
+            && !changes::OPENAPI_ELEMENTS_HAVE_NO_DEFAULT.is_on()
+            && let Some(default) = zero_of(node.ty())
+        {
+            element = if element.get("$ref").is_some() { json!({"allOf": [element]}) } else { element };
+            element["default"] = default;
+        }
+        element
+    }
+
     fn ty(&mut self, node: Node<'_>) -> Value {
         match node.ty() {
             Ty::Bool => json!({"type": "boolean"}),
@@ -237,11 +252,11 @@ impl Builder<'_> {
                 self.flavor.reference(&name)
             }
             Ty::List(_) | Ty::Wrapped => {
-                let items = node.element().map(|element| self.ty(element));
+                let items = node.element().map(|element| self.element(element));
                 json!({"type": "array", "items": items})
             }
             Ty::Map(_) => {
-                let values = node.element().map(|element| self.ty(element));
+                let values = node.element().map(|element| self.element(element));
                 json!({"type": "object", "additionalProperties": values})
             }
             special => self.special(special),
@@ -294,6 +309,13 @@ fn zero(field: Field<'_>) -> Option<Value> {
         _ if field.is_pointer() => None,
         Ty::Struct(_) => Some(json!({})),
         _ if field.omits_empty() => None,
+        ty => zero_of(ty),
+    }
+}
+
+fn zero_of(ty: Ty) -> Option<Value> {
+    match ty {
+        Ty::Struct(_) => Some(json!({})),
         Ty::String => Some("".into()),
         Ty::Int32 | Ty::Int64 => Some(0.into()),
         Ty::Bool => Some(false.into()),

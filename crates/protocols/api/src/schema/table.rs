@@ -1,6 +1,7 @@
 //! Parses the committed types table, whose header describes its format.
 
 use super::{ElementId, FieldDef, ListType, PackageDef, Span, Ty, TypeDef, TypeId, Types, flag};
+use crate::release::{self, Release};
 use std::borrow::Cow;
 use std::collections::HashMap;
 
@@ -9,6 +10,7 @@ pub(crate) const FIELDS_MAX: usize = 128;
 
 struct Parser {
     text: &'static str,
+    release: Release,
     types: Types,
     names: HashMap<(&'static str, &'static str), u32>,
     enums: HashMap<(&'static str, &'static str), u16>,
@@ -16,13 +18,14 @@ struct Parser {
     package: &'static str,
 }
 
-/// Builds the arena of the built-in types.
+/// Builds the arena of the built-in types of a release.
 ///
 /// # Panics
 /// When the table is malformed, which its tests exclude.
-pub(crate) fn parse(text: &'static str) -> Types {
+pub(crate) fn parse(text: &'static str, release: Release) -> Types {
     let mut parser = Parser {
         text,
+        release,
         types: Types { text: Cow::Borrowed(text), ..Types::default() },
         names: HashMap::new(),
         enums: HashMap::new(),
@@ -49,7 +52,7 @@ impl Parser {
 
     /// First pass: names, so that references resolve whatever the order.
     fn declare(&mut self) {
-        for line in self.text.lines() {
+        for line in release::lines(self.text, self.release) {
             match line.as_bytes().first() {
                 Some(b'P') => self.declare_package(line),
                 Some(b'E') => {
@@ -93,7 +96,7 @@ impl Parser {
     fn define(&mut self) {
         let mut current: Option<usize> = None;
         let mut next = 0;
-        for line in self.text.lines() {
+        for line in release::lines(self.text, self.release) {
             match line.as_bytes().first() {
                 Some(b'P') => self.package = line.split(' ').nth(1).expect("a package has a key"),
                 Some(b'T') => {

@@ -3,6 +3,7 @@
 //! Some fields follow from others in objects that were stored before the field existed, while in a request their absence
 //! has a meaning. Matches `defaultOnRead` of upstream's Service and PersistentVolumeClaim storage.
 
+use crate::release::Gate;
 use crate::{Map, Value, json};
 
 /// An IP family.
@@ -39,7 +40,9 @@ impl GatedDefault {
     /// The gated field of a kind, if a stored object lacks it.
     pub(super) fn absent_from(kind: &str, object: &Value) -> GatedDefault {
         let field = match kind {
-            "StatefulSet" => Some(("/spec/updateStrategy/rollingUpdate", "maxUnavailable")),
+            "StatefulSet" if !Gate::MaxUnavailableStatefulSet.is_on() => {
+                Some(("/spec/updateStrategy/rollingUpdate", "maxUnavailable"))
+            }
             "PodGroup" => Some(("/spec", "disruptionMode")),
             _ => None,
         };

@@ -248,6 +248,16 @@ fn a_default_behind_a_feature_gate_is_not_added() {
 }
 
 #[test]
+fn a_default_behind_an_enabled_feature_gate_is_added() {
+    use crate::release::{Release, Selection};
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_37).apply();
+    let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}});
+    let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "spec": {"updateStrategy": strategy}});
+    assert_eq!(read(&set, "apps/v1")["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"], 1);
+}
+
+#[test]
 fn a_string_that_is_not_utf8_is_read_as_upstream_serves_it() {
     let event = json!({"apiVersion": "v1", "kind": "Event", "message": "cut: €"});
     let mut bytes = proto::encode(kind_of(&event), &event);

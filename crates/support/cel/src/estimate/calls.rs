@@ -107,7 +107,15 @@ impl<'e> Estimator<'e> {
                 let requirements = length.each(REQUIREMENTS).each(REQUIREMENT);
                 plain(CostRange::exactly(LIST).plus(length.each(TRAVERSAL)).plus(requirements))
             }
-            ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", Some(target), _) => {
+            // A value of unknown type may be a list.
+            ("includes", Some(target), _) if !matches!(target.ty, Type::List(_)) => {
+                plain(self.known(target).times(ONE))
+            }
+            (
+                "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" | "includes",
+                Some(target),
+                _,
+            ) => {
                 let Type::List(item) = target.ty else { return plain(walk(target, 1.0)) };
                 let mut each = ONE;
                 if matches!(**item, Type::String | Type::Bytes) {

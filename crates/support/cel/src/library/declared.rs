@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use isopod_api::release::Release;
+
 use crate::types::{Opaque, Type};
 
 /// One overload of a function.
@@ -17,6 +19,8 @@ pub(crate) struct Overload {
     pub(crate) result: Type,
     /// The number of type variables.
     pub(crate) variables: u32,
+    /// The release that introduced it.
+    pub(crate) since: Release,
 }
 
 /// Overloads by the name of their function, in upstream's order.
@@ -40,6 +44,8 @@ pub(crate) static FUNCTIONS: LazyLock<HashMap<Box<str>, Vec<Overload>>> = LazyLo
 });
 
 fn read(line: &str) -> Option<(&str, Overload)> {
+    let (line, since) = line.rsplit_once(" r=").unwrap_or((line, "0-"));
+    let since = Release::from_minor(since.strip_suffix('-')?.parse().ok()?);
     let (name, rest) = line.split_once(' ')?;
     let (id, mut rest) = rest.split_once(' ')?;
     let mut args = Vec::new();
@@ -56,7 +62,7 @@ fn read(line: &str) -> Option<(&str, Overload)> {
     }
     rest = rest.strip_prefix(") ")?;
     let result = ty(&mut rest, &mut letters).filter(|_| rest.is_empty())?;
-    Some((name, Overload { id: id.into(), member, args, result, variables: letters.len() as u32 }))
+    Some((name, Overload { id: id.into(), member, args, result, variables: letters.len() as u32, since }))
 }
 
 /// Parses a type from the start of a string.

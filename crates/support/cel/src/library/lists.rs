@@ -28,6 +28,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
             listed(work, items)
         },
         "distinct" => distinct,
+        "includes" => includes,
         "first" => |_, args| end(&args[0], |list| list.iter().next()),
         "last" => |_, args| end(&args[0], |list| list.iter().next_back()),
         "optional.unwrap" | "unwrapOpt" => unwrapped,
@@ -66,6 +67,14 @@ pub(super) fn index_of<'v>(work: &mut Work, args: &[Value<'v>], from_end: bool) 
         }
     }
     Ok(Value::Int(-1))
+}
+
+/// Whether a list contains a value, or anything else equals it.
+fn includes<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
+    Ok(Value::Bool(match &args[0] {
+        Value::List(list) => contains(list, &args[1], work)?,
+        other => equal(other, &args[1], work)?,
+    }))
 }
 
 fn is_sorted<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {

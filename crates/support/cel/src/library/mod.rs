@@ -1,4 +1,4 @@
-//! The CEL function libraries of Kubernetes 1.36, one file per library.
+//! The CEL function libraries of Kubernetes, one file per library.
 
 mod authorizer;
 mod declared;

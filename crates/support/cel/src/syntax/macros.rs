@@ -2,6 +2,8 @@
 //!
 //! Expansions match upstream's node for node, since cost is charged per node.
 
+use isopod_api::release::Release;
+
 use super::parser::{Parsed, Parser, Stop};
 use super::{Expr, Fold, Item, Kind, Literal, Name, RESULT, operator};
 
@@ -26,6 +28,16 @@ enum Condition {
     WhileFalse,
 }
 
+/// The release that introduced the macro with this name and number of arguments. Before, it is an undeclared function.
+fn introduced(name: &str, args: usize) -> Release {
+    Release::from_minor(match (name, args) {
+        ("all" | "exists" | "exists_one" | "existsOne", 3) => 32,
+        ("transformList" | "transformMap" | "transformMapEntry", _) => 32,
+        ("sortBy", _) => 34,
+        _ => 0,
+    })
+}
+
 impl Parser<'_, '_> {
     /// A call, or its macro expansion.
     pub(super) fn function(
@@ -42,6 +54,9 @@ impl Parser<'_, '_> {
             };
         };
         match (name, args.len()) {
+            (_, count) if self.release < introduced(name, count) => {
+                self.make(at, Kind::Call { name: name.into(), target: Some(Box::new(target)), args })
+            }
             ("all" | "exists" | "exists_one" | "existsOne", 2 | 3) => self.quantifier(at, name, target, args),
             ("map", 2 | 3) | ("filter", 2) => self.mapped(at, name, target, args),
             ("transformList" | "transformMap" | "transformMapEntry", 3 | 4) => {

@@ -1,5 +1,7 @@
 //! The parser.
 
+use isopod_api::release::Release;
+
 use crate::escape::RESERVED;
 use crate::faults::Faults;
 
@@ -31,7 +33,12 @@ pub(super) struct Stop;
 pub(super) type Parsed<T> = Result<T, Stop>;
 
 /// Parses an expression. `None` if there are errors.
-pub(crate) fn parse<'s>(source: &'s str, binds: bool, faults: &mut Faults<'s>) -> Option<(Expr, u32)> {
+pub(crate) fn parse<'s>(
+    source: &'s str,
+    binds: bool,
+    release: Release,
+    faults: &mut Faults<'s>,
+) -> Option<(Expr, u32)> {
     let size = source.chars().count();
     if size > SIZE_MAX {
         let message = format!("expression code point size exceeds limit: size: {size}, limit {SIZE_MAX}");
@@ -39,7 +46,7 @@ pub(crate) fn parse<'s>(source: &'s str, binds: bool, faults: &mut Faults<'s>) -
         return None;
     }
     let tokens = words(source, faults);
-    let mut parser = Parser { source, tokens, next: 0, binds, faults, parts: 0, nesting: 0 };
+    let mut parser = Parser { source, tokens, next: 0, binds, release, faults, parts: 0, nesting: 0 };
     let whole = parser.whole().ok();
     let parts = parser.parts;
     whole.filter(|_| faults.is_empty()).map(|whole| (whole, parts))
@@ -51,6 +58,8 @@ pub(super) struct Parser<'s, 'f> {
     next: usize,
     /// Whether `cel.bind` is available.
     pub(super) binds: bool,
+    /// The release whose macros are available.
+    pub(super) release: Release,
     pub(super) faults: &'f mut Faults<'s>,
     parts: u32,
     nesting: u16,

@@ -3,9 +3,10 @@
 use std::fmt;
 
 use isopod_api::Value;
+use isopod_api::release::Selection;
 
 use super::subject::Subject;
-use super::{LATEST_MINOR, Level, LevelVersion, baseline, restricted};
+use super::{Level, LevelVersion, baseline, restricted};
 
 /// A failed Pod Security check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,12 +36,14 @@ pub(super) struct Check {
     pub(super) run: fn(&Subject<'_>) -> Option<Violation>,
 }
 
-/// The violations of a pod or pod template: baseline checks first, each level sorted by name.
+/// The violations of a pod or pod template: baseline checks first, each level sorted by name. `latest`, and
+/// any version after it, is the emulated release.
 pub fn evaluate(policy: LevelVersion, pod: &Value) -> Vec<Violation> {
     if policy.level == Level::Privileged {
         return Vec::new();
     }
-    let minor = policy.minor.unwrap_or(LATEST_MINOR).min(LATEST_MINOR);
+    let latest = u32::from(Selection::current().emulated.minor());
+    let minor = policy.minor.unwrap_or(latest).min(latest);
     let subject = Subject::new(pod, minor);
     let is_restricted = policy.level == Level::Restricted;
     let replaced = |check: &&Check| is_restricted && check.replaced_since.is_some_and(|since| minor >= since);

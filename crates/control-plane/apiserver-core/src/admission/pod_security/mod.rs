@@ -19,7 +19,7 @@ use isopod_api::status::Status;
 
 use config::PodSecurityConfig;
 pub use evaluate::{Violation, evaluate};
-pub use policy::{LATEST_MINOR, Level, LevelVersion, Policy};
+pub use policy::{Level, LevelVersion, Policy};
 
 use super::value::{items, list, text};
 use super::{Operation, Plugin, Query, Request, View};

@@ -5,9 +5,6 @@ use std::fmt;
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 
-/// The version of the checks that `latest` means.
-pub const LATEST_MINOR: u32 = 36;
-
 /// A Pod Security Standards level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {

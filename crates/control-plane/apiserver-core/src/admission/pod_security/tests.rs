@@ -1,5 +1,6 @@
 //! Every check, with its message.
 
+use isopod_api::release::{Release, Selection};
 use isopod_api::{Value, json};
 
 use super::super::tests_support::Change;
@@ -180,6 +181,24 @@ fn checks_depend_on_the_policy_version() {
     assert_eq!(verdict(Level::Restricted, None, &windows), "");
     assert_ne!(verdict(Level::Restricted, Some(24), &windows), "");
     assert_eq!(verdict(Level::Restricted, Some(99), &pod(&[])), "", "the future is the latest");
+}
+
+#[test]
+fn latest_and_later_versions_are_the_emulated_release() {
+    isopod_testkit::own_process!();
+    let root = pod(&[("/spec/securityContext/runAsUser", json!(0)), ("/spec/hostUsers", json!(false))]);
+    let sysctls =
+        json!([{"name": "net.ipv4.tcp_slow_start_after_idle"}, {"name": "net.ipv4.tcp_notsent_lowat"}]);
+    let sysctls = pod(&[("/spec/securityContext/sysctls", sysctls)]);
+    for (emulated, allowed) in
+        Release::served().zip([[false, false], [true, false], [true, false], [true, true]])
+    {
+        Selection::emulating(Release::V1_37, emulated, None).unwrap().apply();
+        for minor in [None, Some(37)] {
+            let found = [&root, &sysctls].map(|pod| verdict(Level::Restricted, minor, pod).is_empty());
+            assert_eq!(found, allowed, "{emulated} {minor:?}");
+        }
+    }
 }
 
 fn namespace(labels: Value) -> Value {

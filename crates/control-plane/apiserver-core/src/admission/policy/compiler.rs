@@ -55,12 +55,19 @@ pub struct Compiler {
 }
 
 impl Compiler {
-    /// A compiler for a policy with or without parameters. Objects are dynamically typed.
+    /// A compiler that validates the new expressions of a policy with or without parameters. Objects are dynamically
+    /// typed.
     pub fn new(has_params: bool) -> Compiler {
+        let Compiler { full, message, variables } = Compiler::stored(has_params);
+        Compiler { full: full.for_new_expressions(), message: message.for_new_expressions(), variables }
+    }
+
+    /// The same for stored expressions, which may use the libraries of the newest release too.
+    pub fn stored(has_params: bool) -> Compiler {
         Compiler::typed(&Type::Dyn, has_params.then_some(Type::Dyn))
     }
 
-    /// A compiler for objects and parameters of the given types.
+    /// A compiler for stored expressions about objects and parameters of the given types.
     pub fn typed(object: &Type, params: Option<Type>) -> Compiler {
         let mut message = Environment::new()
             .variable("object", object.clone())
@@ -134,5 +141,24 @@ fn erased_type(of: &Type) -> Type {
         | Type::Timestamp
         | Type::Uint => of.clone(),
         _ => Type::Dyn,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::release::{Release, Selection};
+
+    use super::*;
+
+    #[test]
+    fn only_stored_expressions_have_the_newest_libraries() {
+        isopod_testkit::own_process!();
+        Selection::of(Release::V1_34).apply();
+        for (source, purpose) in
+            [("[1].sort() == []", Purpose::Boolean), ("['a'].sort()[0]", Purpose::Message)]
+        {
+            assert!(Compiler::stored(false).compile(source, purpose).is_ok(), "{source}");
+            assert!(Compiler::new(false).compile(source, purpose).is_err(), "{source}");
+        }
     }
 }

@@ -18,7 +18,7 @@ impl Conditions {
         match list(webhook, "matchConditions") {
             // Most webhooks have none, so no compiler is built.
             [] => Conditions::default(),
-            _ => Conditions::new(webhook, &Compiler::new(false)),
+            _ => Conditions::new(webhook, &Compiler::stored(false)),
         }
     }
 

@@ -46,7 +46,7 @@ impl MutatingPolicy {
     /// Compiles a policy. Compile errors surface when the expression is evaluated.
     pub fn new(policy: &Value) -> MutatingPolicy {
         let spec = &policy["spec"];
-        let mut compiler = Compiler::new(!spec["paramKind"].is_null()).with_variables();
+        let mut compiler = Compiler::stored(!spec["paramKind"].is_null()).with_variables();
         let variables = variables(spec, &mut compiler);
         let mutation = |mutation: &Value| {
             let source = |field: &str| mutation.get(field).map_or("", |patch| text(patch, "expression"));

@@ -58,7 +58,7 @@ impl ValidatingPolicy {
     /// Compiles a policy. Compile errors surface when the expression is evaluated.
     pub fn new(policy: &Value) -> ValidatingPolicy {
         let spec = &policy["spec"];
-        let mut compiler = Compiler::new(!spec["paramKind"].is_null()).with_variables();
+        let mut compiler = Compiler::stored(!spec["paramKind"].is_null()).with_variables();
         let variables = variables(spec, &mut compiler);
         let validation = |validation: &Value| Validation {
             expression: compiler.expression(text(validation, "expression"), Purpose::Boolean),

@@ -6,7 +6,9 @@ mod policies;
 pub(super) mod validate;
 
 use isopod_api::Value;
-use isopod_api::field::ErrorList;
+use isopod_api::field::{Error, ErrorList, Path};
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kinds as changes;
 
 use super::Strategy;
 use super::shared::{keep_metadata, str_at};
@@ -22,11 +24,25 @@ fn fresh(new: &Value, old: &Value, faults: fn(&Value, Option<&Value>) -> ErrorLi
     errors
 }
 
+const RESERVED: &str = r#"names ending with ".static.k8s.io" are reserved for static manifest-based configurations and cannot be managed via the API"#;
+
+/// The name of an object, if it is reserved for configurations that are loaded from files.
+fn reserved_name(object: &Value) -> Option<&str> {
+    Some(str_at(object, "metadata.name")).filter(|name| name.ends_with(".static.k8s.io"))
+}
+
+/// Adds to the errors of a new object that its name is reserved. Stored objects with such a name only get a warning.
+fn with_reserved_name(object: &Value, mut errors: ErrorList) -> ErrorList {
+    let name = reserved_name(object).filter(|_| Gate::ManifestBasedAdmissionControlConfig.is_on());
+    errors.extend(name.map(|name| Error::invalid(&Path::new("metadata.name"), name, RESERVED)));
+    errors
+}
+
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &webhooks("ValidatingWebhookConfiguration"),
     &webhooks("MutatingWebhookConfiguration"),
     &Strategy {
-        validate: |policy, _| policies::validating(policy, None),
+        validate: |policy, _| with_reserved_name(policy, policies::validating(policy, None)),
         validate_update: |new, old, _| fresh(new, old, policies::validating),
         validate_status_update: |new, _, _| policies::status(new),
         columns: columns::VALIDATING_POLICY,
@@ -34,14 +50,14 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..registration("ValidatingAdmissionPolicy")
     },
     &Strategy {
-        validate: |policy, _| policies::mutating(policy, None),
+        validate: |policy, _| with_reserved_name(policy, policies::mutating(policy, None)),
         validate_update: |new, old, _| fresh(new, old, policies::mutating),
         columns: columns::MUTATING_POLICY,
         row: columns::mutating_policy,
         ..registration("MutatingAdmissionPolicy")
     },
     &Strategy {
-        validate: |binding, _| bindings::validating(binding),
+        validate: |binding, _| with_reserved_name(binding, bindings::validating(binding)),
         validate_update: |new, old, _| fresh(new, old, |binding, _| bindings::validating(binding)),
         ..binding("ValidatingAdmissionPolicyBinding")
     },
@@ -56,10 +72,8 @@ const fn registration(kind: &'static str) -> Strategy {
         unconditional_update: false,
         prepare_for_status_update: keep_metadata,
         warnings: |new, _| {
-            let reserved = r#"metadata.name: names ending with ".static.k8s.io" are reserved for static manifest-based configurations and cannot be managed via the API"#;
-            Vec::from_iter(
-                str_at(new, "metadata.name").ends_with(".static.k8s.io").then(|| reserved.to_owned()),
-            )
+            let applies = reserved_name(new).is_some() && changes::STATIC_SUFFIX_WARNING.is_on();
+            Vec::from_iter(applies.then(|| format!("metadata.name: {RESERVED}")))
         },
         ..Strategy::DEFAULT
     }
@@ -67,7 +81,9 @@ const fn registration(kind: &'static str) -> Strategy {
 
 const fn webhooks(kind: &'static str) -> Strategy {
     Strategy {
-        validate: |configuration, _| validate::webhooks(configuration, None),
+        validate: |configuration, _| {
+            with_reserved_name(configuration, validate::webhooks(configuration, None))
+        },
         validate_update: |new, old, _| fresh(new, old, validate::webhooks),
         columns: columns::WEBHOOKS,
         row: columns::webhooks,
@@ -77,7 +93,7 @@ const fn webhooks(kind: &'static str) -> Strategy {
 
 const fn binding(kind: &'static str) -> Strategy {
     Strategy {
-        validate: |binding, _| bindings::mutating(binding),
+        validate: |binding, _| with_reserved_name(binding, bindings::mutating(binding)),
         validate_update: |new, old, _| fresh(new, old, |binding, _| bindings::mutating(binding)),
         columns: columns::BINDING,
         row: columns::binding,

@@ -7,18 +7,19 @@ use std::collections::BTreeSet;
 
 use isopod_api::field::{ErrorList, Path};
 use isopod_api::object::child_mut;
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Map, Value, json, names};
 
 use super::validate::{always_restarts, not_negative, selected, selector};
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
-use crate::kinds::check::{Cursor, check_gated, check_update_gated};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::pod;
 use crate::kinds::podspec::{self, claim_spec};
 use crate::kinds::shared::{int_at, list_at, str_at};
 
-pub(super) fn create(set: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(set, context, |set| {
+pub(super) fn create(set: &Value, _: &Context<'_>) -> ErrorList {
+    check(set, |set| {
         let spec = set.field("spec");
         for claim in spec.field("volumeClaimTemplates").items() {
             claim_spec(&claim.field("spec"));
@@ -38,11 +39,17 @@ const MUTABLE: [&str; 7] = [
     "minReadySeconds",
 ];
 
-pub(super) fn update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    let was_valid = check_gated(old, context, |old| changeable(&old.field("spec"), true)).is_empty();
-    check_update_gated(new, old, context, |new, old| {
+pub(super) fn update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    let was_valid = check(old, |old| changeable(&old.field("spec"), true)).is_empty();
+    check_update(new, old, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         changeable(&spec, was_valid);
+        if changes::STATEFUL_SET_IMMUTABLE_FIELDS.is_on() {
+            for field in ["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"] {
+                spec.field(field).unchanged(&before.field(field));
+            }
+            return;
+        }
         let fixed = |spec: &Cursor<'_>| {
             let mut map: Map = spec.value().as_object().cloned().unwrap_or_default();
             map.retain(|key, _| !MUTABLE.contains(&key.as_str()));

@@ -6,15 +6,15 @@ use isopod_api::selector::LabelSelector;
 
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
-use crate::kinds::check::{Cursor, check, check_gated, check_update, check_update_gated};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{self, label_selector};
 use crate::kinds::shared::text_map;
 
 /// Runs a rule over `spec`.
 macro_rules! of_spec {
     ($name:ident, $rule:expr) => {
-        pub(super) fn $name(object: &Value, context: &Context<'_>) -> ErrorList {
-            check_gated(object, context, |object| $rule(&object.field("spec")))
+        pub(super) fn $name(object: &Value, _: &Context<'_>) -> ErrorList {
+            check(object, |object| $rule(&object.field("spec")))
         }
     };
 }
@@ -26,8 +26,8 @@ of_spec!(daemon_set, daemon_set_spec);
 /// Runs a rule over the new `spec`, and checks that the selector is unchanged.
 macro_rules! of_spec_update {
     ($name:ident, $rule:expr) => {
-        pub(super) fn $name(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-            check_update_gated(new, old, context, |new, old| {
+        pub(super) fn $name(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+            check_update(new, old, |new, old| {
                 $rule(&new.field("spec"));
                 new.field("spec.selector").unchanged(&old.field("spec.selector"));
             })

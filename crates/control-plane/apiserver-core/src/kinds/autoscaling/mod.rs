@@ -5,7 +5,9 @@ mod validate;
 
 use super::Strategy;
 
-pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
+pub(super) const STRATEGIES: &[&Strategy] = &[&AUTOSCALER];
+
+const AUTOSCALER: Strategy = Strategy {
     group: "autoscaling",
     kind: "HorizontalPodAutoscaler",
     validate: validate::autoscaler,
@@ -14,4 +16,6 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     columns: columns::AUTOSCALER,
     row: columns::autoscaler,
     ..Strategy::DEFAULT
-}];
+};
+
+pub(super) const WITH_GENERATION: Strategy = Strategy { generation: true, ..AUTOSCALER };

@@ -1,6 +1,7 @@
 //! Validation of HorizontalPodAutoscalers.
 
 use isopod_api::field::ErrorList;
+use isopod_api::release::Gate;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
@@ -62,8 +63,9 @@ fn all(object: &Value, accepted: Grandfathered) -> ErrorList {
     check(object, |autoscaler| {
         let spec = autoscaler.field("spec");
         let (min, max) = (spec.field("minReplicas"), spec.field("maxReplicas"));
-        if min.int().is_some_and(|m| m < 1) {
-            min.invalid("must be greater than or equal to 1");
+        let least = if Gate::HPAScaleToZero.is_on() { 0 } else { 1 };
+        if min.int().is_some_and(|m| m < least) {
+            min.invalid(format!("must be greater than or equal to {least}"));
         }
         let most = max.int().unwrap_or(0);
         if most == 0 {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use isopod_api::Value;
 use isopod_api::field::ErrorList;
+use isopod_api::release::changes::kinds as changes;
 use jiff::Timestamp;
 
 use super::indexes;
@@ -172,7 +173,11 @@ impl Change<'_> {
             && !self.spec.field("suspend").is_true()
             && !resumed
         {
-            start.invalid("field is immutable for unsuspended job once set");
+            if changes::IMMUTABLE_START_TIME_ERROR.is_on() {
+                start.invalid("field is immutable for unsuspended job once set");
+            } else {
+                start.required("startTime cannot be removed for unsuspended job");
+            }
         }
     }
 

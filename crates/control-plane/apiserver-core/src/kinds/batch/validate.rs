@@ -1,6 +1,7 @@
 //! Validation of Jobs and CronJobs, worded as upstream's `pkg/apis/batch/validation`.
 
 use isopod_api::field::ErrorList;
+use isopod_api::release::Gate;
 use isopod_api::selector::LabelSelector;
 use isopod_api::{Value, names};
 
@@ -8,8 +9,7 @@ use super::policies::{failure_policy, success_policy};
 use super::schedule;
 use crate::kinds::Context;
 use crate::kinds::bounds::domain_prefixed_path;
-use crate::kinds::check::{Cursor, IMMUTABLE, check_gated, check_update_gated};
-use crate::kinds::gates::Gate;
+use crate::kinds::check::{Cursor, IMMUTABLE, check, check_update};
 use crate::kinds::podspec::{self, label_selector};
 use crate::kinds::shared::{bool_at, int_at, list_at, text_map};
 
@@ -25,8 +25,8 @@ const CRON_NAME_BYTES_MAX: usize = 52;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
-pub(super) fn job(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |job| {
+pub(super) fn job(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |job| {
         generated_selector(&job);
         job_with_selector(&job.field("spec"));
         indexed_names(&job);
@@ -172,7 +172,7 @@ fn failed_indexes(spec: &Cursor<'_>) {
 
 pub(super) fn job_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     let mut errors = job(new, context);
-    errors.extend(check_update_gated(new, old, context, |new, old| {
+    errors.extend(check_update(new, old, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         completions(&spec, &before);
         spec.field("selector").unchanged(&before.field("selector"));
@@ -207,13 +207,19 @@ fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
     }
     // The condition tells that the controller has seen the suspension, and so creates no more pods.
     let is_stopped = |c: &Value| c["type"] == "Suspended" && c["status"] == "True";
-    let is_idle = bool_at(old.value(), "spec.suspend")
+    let (is_suspended, has_started) =
+        (bool_at(old.value(), "spec.suspend"), old.field("status.startTime").is_set());
+    let is_idle = is_suspended
         && int_at(old.value(), "status.active") == 0
-        && (!old.field("status.startTime").is_set()
-            || list_at(old.value(), "status.conditions").iter().any(is_stopped));
-    let can_resize = is_idle && new.is_on(Gate::MutablePodResourcesForSuspendedJobs);
+        && (!has_started || list_at(old.value(), "status.conditions").iter().any(is_stopped));
+    let can_resize = is_idle && Gate::MutablePodResourcesForSuspendedJobs.is_on();
+    let can_reschedule = if Gate::MutableSchedulingDirectivesForSuspendedJobs.is_on() {
+        is_idle
+    } else {
+        is_suspended && !has_started
+    };
     let mut masked = template.value().clone();
-    if is_idle {
+    if can_reschedule {
         for field in ["labels", "annotations"] {
             take(&mut masked["metadata"], &before.value()["metadata"], field);
         }
@@ -254,8 +260,8 @@ fn take(to: &mut Value, from: &Value, key: &str) {
     };
 }
 
-pub(super) fn cron_job(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |object| {
+pub(super) fn cron_job(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |object| {
         let name = object.field("metadata.name");
         if name.str().len() > CRON_NAME_BYTES_MAX {
             name.invalid(format!("must be no more than {CRON_NAME_BYTES_MAX} characters"));
@@ -265,8 +271,8 @@ pub(super) fn cron_job(object: &Value, context: &Context<'_>) -> ErrorList {
 }
 
 /// Names that are too long, and time zones in schedules, are accepted if they are already stored.
-pub(super) fn cron_job_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update_gated(new, old, context, |new, old| cron_spec(&new.field("spec"), Some(&old.field("spec"))))
+pub(super) fn cron_job_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    check_update(new, old, |new, old| cron_spec(&new.field("spec"), Some(&old.field("spec"))))
 }
 
 fn cron_spec(spec: &Cursor<'_>, old: Option<&Cursor<'_>>) {

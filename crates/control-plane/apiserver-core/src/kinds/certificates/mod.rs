@@ -1,6 +1,7 @@
-//! CertificateSigningRequests.
+//! CertificateSigningRequests, ClusterTrustBundles and PodCertificateRequests.
 
 mod columns;
+mod pod_request;
 mod signers;
 mod validate;
 
@@ -8,7 +9,7 @@ use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
 use super::check::check_update;
-use super::shared::{items_mut, list_at};
+use super::shared::{items_mut, keep_metadata, list_at};
 use super::{Context, Strategy, meta};
 
 pub(super) use signers::{bundle_name, pod_certificate_seconds, signer_name, user_annotations};
@@ -41,6 +42,7 @@ const TRUST_BUNDLE: Strategy = Strategy {
     group: "certificates.k8s.io",
     kind: "ClusterTrustBundle",
     name: bundle_name,
+    unconditional_update: false,
     validate: validate::trust_bundle,
     validate_update: validate::trust_bundle_update,
     selectable: &[("spec.signerName", "spec.signerName")],
@@ -53,6 +55,9 @@ const TRUST_BUNDLE: Strategy = Strategy {
 const POD_REQUEST: Strategy = Strategy {
     group: "certificates.k8s.io",
     kind: "PodCertificateRequest",
+    unconditional_update: false,
+    prepare_for_update: |new, old, _| pod_request::keep_key(new, old),
+    prepare_for_status_update: keep_metadata,
     validate: validate::pod_request,
     validate_status_update: validate::pod_request_status,
     validate_update: |new, old, _| {

@@ -4,7 +4,7 @@ use isopod_api::field::Error;
 use isopod_api::names;
 
 use crate::kinds::check::Cursor;
-use crate::kinds::meta::validate_annotations;
+use crate::kinds::meta::{subdomain, validate_annotations};
 
 /// Maximum lengths of a signer's domain and of its whole name: domain, namespace, name and separators.
 const SUBDOMAIN_BYTES_MAX: usize = 253;
@@ -43,8 +43,8 @@ pub(in crate::kinds) fn signer_name(name: &Cursor<'_>) {
 }
 
 /// A ClusterTrustBundle's name starts with its signer's name, with colons in place of slashes.
-pub(in crate::kinds) fn bundle_name(name: &str, _: bool) -> Vec<String> {
-    name.rsplit(':').next().map(names::is_dns1123_subdomain).unwrap_or_default()
+pub(in crate::kinds) fn bundle_name(name: &str, is_prefix: bool) -> Vec<String> {
+    name.rsplit(':').next().map(|own| subdomain(own, is_prefix)).unwrap_or_default()
 }
 
 /// The shortest and the longest lifetime of a pod certificate from a signer, in seconds.

@@ -1,12 +1,15 @@
 //! Validation of CertificateSigningRequests, PodCertificateRequests and ClusterTrustBundles.
 //!
-//! Unlike upstream, the keys of PodCertificateRequests are not verified cryptographically; the signer must do that.
+//! The keys and certificates of PodCertificateRequests are verified only while their gate is on. Upstream does not serve
+//! the kind otherwise, and no kubelet uses it.
 
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
+use isopod_api::release::Gate;
 use isopod_api::{Value, names};
 
+use super::pod_request::{outcome, requested_key};
 use super::signers::{pod_certificate_seconds, signer_name, user_annotations};
 use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::pem::{bytes_of, chain_fault, trust_anchor_faults};
@@ -164,6 +167,8 @@ fn bundle_rules(bundle: &Cursor<'_>) {
                 "ClusterTrustBundle for signerName {} must be named with prefix {prefix}",
                 signer.str()
             ));
+        } else if let Some(own) = name.str().strip_prefix(&prefix).filter(|own| own.contains(':')) {
+            names::is_dns1123_subdomain(own).into_iter().for_each(|why| name.invalid(why));
         }
     }
 }
@@ -214,32 +219,44 @@ pub(super) fn pod_request(object: &Value, _: &Context<'_>) -> ErrorList {
             Some(wanted) if (least..=most).contains(&wanted) => {}
             Some(_) => seconds.invalid(format!("must be in the range [{least}, {most}]")),
         }
+        if Gate::PodCertificateRequest.is_on() {
+            requested_key(&spec);
+        }
     })
 }
 
 /// The terminal conditions of a PodCertificateRequest, of which it can have one.
 const TERMINAL_CONDITIONS: [&str; 3] = ["Issued", "Denied", "Failed"];
 
-pub(super) fn pod_request_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+pub(super) fn pod_request_status(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
         let (status, before) = (new.field("status"), old.field("status"));
-        let mut ends = 0;
-        for condition in status.field("conditions").items() {
-            let kind = condition.field("type");
-            kind.one_of(&TERMINAL_CONDITIONS);
-            condition.field("status").one_of(&["True"]);
-            ends += 1;
-            if ends > 1 {
-                kind.invalid(
-                    r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#,
-                );
+        let list = status.field("conditions");
+        let is_gate_on = Gate::PodCertificateRequest.is_on();
+        let are_conditions_valid = list.passes(|| {
+            terminal_conditions(&list);
+            if is_gate_on {
+                crate::kinds::conditions::conditions(&list);
             }
-        }
+        });
         let has_ended = !before.field("conditions").is_empty();
         if has_ended && status.value() != before.value() {
             status.invalid("immutable after PodCertificateRequest is issued, denied, or failed");
+        } else if !has_ended && are_conditions_valid && is_gate_on {
+            outcome(&new, context.now);
         }
     })
+}
+
+fn terminal_conditions(list: &Cursor<'_>) {
+    for (index, condition) in list.items().enumerate() {
+        let kind = condition.field("type");
+        kind.one_of(&TERMINAL_CONDITIONS);
+        condition.field("status").one_of(&["True"]);
+        if index > 0 {
+            kind.invalid(r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -267,6 +284,12 @@ mod tests {
         assert_eq!(texts(&pod_request_status(&ended("Issued"), &json!({}), &Context::TEST)), [""; 0]);
         let again = texts(&pod_request_status(&ended("Denied"), &ended("Issued"), &Context::TEST));
         assert!(again[0].ends_with("immutable after PodCertificateRequest is issued, denied, or failed"));
+    }
+
+    #[test]
+    fn a_trust_bundles_generate_name_may_end_in_a_dash() {
+        let faults = |is_prefix| super::super::bundle_name("a.b:c:d-", is_prefix).len();
+        assert_eq!((faults(true), faults(false)), (0, 1));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, ip, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_gated, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::ip::{canonical_ip, legacy_ip, reachable_ip};
 
 const ENDPOINTS_MAX: usize = 1000;
@@ -15,8 +15,8 @@ const PORTS_MAX: usize = 20_000;
 const HINTS_MAX: usize = 8;
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
-pub(super) fn endpoints(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |endpoints| {
+pub(super) fn endpoints(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |endpoints| {
         for subset in endpoints.field("subsets").items() {
             let lists = ["addresses", "notReadyAddresses"].map(|list| subset.field(list));
             if lists.iter().all(|list| list.is_empty()) {
@@ -24,7 +24,7 @@ pub(super) fn endpoints(object: &Value, context: &Context<'_>) -> ErrorList {
             }
             for address in lists.iter().flat_map(|list| list.items()) {
                 let ip = address.field("ip");
-                ip.must_follow(legacy_ip(&ip));
+                ip.must_follow(legacy_ip);
                 ip.must_follow(reachable_ip);
                 address.field("hostname").follows(names::is_dns1123_label);
                 address.field("nodeName").follows_if_set(names::is_dns1123_subdomain);
@@ -47,8 +47,8 @@ pub(super) fn endpoints(object: &Value, context: &Context<'_>) -> ErrorList {
     })
 }
 
-pub(super) fn slice(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |slice| {
+pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |slice| {
         let kind = slice.field("addressType");
         kind.needs_one_of(&["FQDN", "IPv4", "IPv6"]);
         let endpoints = slice.field("endpoints");
@@ -68,7 +68,7 @@ fn one_endpoint(endpoint: &Cursor<'_>, kind: &str) {
         _ => {}
     }
     for address in addresses.items() {
-        let format = if kind == "IPv6" { canonical_ip } else { legacy_ip(endpoint) };
+        let format = if kind == "IPv6" { canonical_ip } else { legacy_ip };
         match kind {
             "FQDN" => domain_name(&address),
             "IPv4" | "IPv6" if address.passes(|| address.must_follow(format)) => {

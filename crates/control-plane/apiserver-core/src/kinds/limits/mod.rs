@@ -4,6 +4,7 @@ mod validate;
 
 use isopod_api::Value;
 use isopod_api::quantity::Quantity;
+use isopod_api::release::changes::kinds as changes;
 use jiff::Timestamp;
 
 use super::Strategy;
@@ -15,7 +16,10 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         group: "",
         kind: "ResourceQuota",
         validate: validate::quota,
-        warnings: |quota, old| if old.is_none() { quota_warnings(quota) } else { Vec::new() },
+        warnings: |quota, old| {
+            let applies = old.is_none() && changes::QUOTA_ABOVE_LIMIT_WARNING.is_on();
+            if applies { quota_warnings(quota) } else { Vec::new() }
+        },
         validate_update: validate::quota_update,
         validate_status_update: validate::quota_status,
         columns: &[

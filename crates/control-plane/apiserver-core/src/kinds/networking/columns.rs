@@ -1,6 +1,7 @@
 //! Table columns of Ingresses, IngressClasses, NetworkPolicies, IPAddresses and ServiceCIDRs.
 
 use isopod_api::Value;
+use isopod_api::release::changes::kinds as changes;
 use jiff::Timestamp;
 
 use crate::kinds::columns::{
@@ -66,7 +67,11 @@ pub(super) fn ingress_class(class: &Value, now: Timestamp) -> Vec<Value> {
             format!("{}{dot}{group}/{}", str_at(parameters, "kind"), str_at(parameters, "name"))
         },
     );
-    let name = name_and_default(class, &["ingressclass.kubernetes.io/is-default-class"]);
+    let name = if changes::INGRESS_CLASS_TABLE_DEFAULT.is_on() {
+        name_and_default(class, &["ingressclass.kubernetes.io/is-default-class"])
+    } else {
+        name(class)
+    };
     vec![name, str_at(class, "spec.controller").into(), parameters.into(), age_cell(class, now)]
 }
 

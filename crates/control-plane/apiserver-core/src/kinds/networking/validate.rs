@@ -5,7 +5,7 @@ use isopod_api::{Value, ip, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::domain_prefixed_path;
-use crate::kinds::check::{Cursor, check, check_gated, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::ip::{canonical_cidr, canonical_ip, legacy_cidr, repeats_a_family};
 use crate::kinds::podspec::{label_selector, port_or_name};
 use crate::kinds::service::{load_balancer_ingress, name_rule};
@@ -13,8 +13,8 @@ use crate::kinds::shared::list_at;
 
 pub(super) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
-pub(super) fn ingress(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |ingress| {
+pub(super) fn ingress(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |ingress| {
         ingress_spec(&ingress.field("spec"));
         let annotation = ingress.field("metadata.annotations").entry(CLASS_ANNOTATION);
         let class = ingress.field("spec.ingressClassName");
@@ -26,12 +26,12 @@ pub(super) fn ingress(object: &Value, context: &Context<'_>) -> ErrorList {
     })
 }
 
-pub(super) fn ingress_update(new: &Value, _: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(new, context, |ingress| ingress_spec(&ingress.field("spec")))
+pub(super) fn ingress_update(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
+    check(new, |ingress| ingress_spec(&ingress.field("spec")))
 }
 
-pub(super) fn ingress_status(new: &Value, _: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(new, context, |ingress| load_balancer_ingress(&ingress.field("status.loadBalancer.ingress")))
+pub(super) fn ingress_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
+    check(new, |ingress| load_balancer_ingress(&ingress.field("status.loadBalancer.ingress")))
 }
 
 fn ingress_spec(spec: &Cursor<'_>) {
@@ -122,7 +122,7 @@ fn backend(backend: &Cursor<'_>) {
             resource.field("name").needs(names::is_path_segment_name);
         }
         (true, false) => {
-            service.field("name").needs(name_rule(backend));
+            service.field("name").needs(name_rule);
             let (name, number) = (service.field("port.name"), service.field("port.number"));
             match (name.is_empty(), number.int().unwrap_or(0)) {
                 (false, n) if n != 0 => backend.invalid_as("", "cannot set both port name & port number"),
@@ -171,8 +171,8 @@ pub(super) fn ingress_class_update(new: &Value, old: &Value, _: &Context<'_>) ->
 const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 /// `old` is the stored policy, or null.
-pub(super) fn network_policy(object: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |policy| {
+pub(super) fn network_policy(object: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |policy| {
         let spec = policy.field("spec");
         label_selector(&spec.field("podSelector"));
         for (direction, peers) in DIRECTIONS {
@@ -224,11 +224,10 @@ fn policy_peer(peer: &Cursor<'_>, old: &Value) {
 }
 
 fn ip_block(block: &Cursor<'_>, old: &Value) {
-    let rule = legacy_cidr(block);
     let validate = |range: &Cursor<'_>| {
         // A stored CIDR may be used anywhere in the policy.
-        if !rule(range.str()).is_empty() && !has_cidr(old, range.value()) {
-            range.must_follow(rule);
+        if !legacy_cidr(range.str()).is_empty() && !has_cidr(old, range.value()) {
+            range.must_follow(legacy_cidr);
         }
         ip::parse_cidr(range.str())
     };

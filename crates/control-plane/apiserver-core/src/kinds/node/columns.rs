@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use isopod_api::Value;
+use isopod_api::release::changes::kinds as changes;
 use jiff::Timestamp;
 
 use crate::kinds::columns::{AGE, Column, NAME, age_cell, name, or};
@@ -35,11 +36,11 @@ pub(super) fn node(node: &Value, now: Timestamp) -> Vec<Value> {
         Value::from(or(info, "<unknown>"))
     };
     let kernel = match str_at(node, "status.nodeInfo.architecture") {
-        "" => info("kernelVersion"),
-        architecture => {
+        architecture if !architecture.is_empty() && changes::NODE_TABLE_ARCHITECTURE.is_on() => {
             format!("{} ({architecture})", or(str_at(node, "status.nodeInfo.kernelVersion"), "<unknown>"))
                 .into()
         }
+        _ => info("kernelVersion"),
     };
     vec![
         name(node),

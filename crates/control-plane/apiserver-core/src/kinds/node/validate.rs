@@ -6,7 +6,7 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Map, Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check, check_gated, check_update, check_update_gated};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::ip::{legacy_cidr, repeats_a_family};
 use crate::kinds::podspec::{json_annotation, resource_quantity};
 use crate::kinds::{meta, podspec};
@@ -15,8 +15,8 @@ const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 const AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 const FEATURE_BYTES_MAX: usize = 253;
 
-pub(super) fn node(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |node| rules(&node))
+pub(super) fn node(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |node| rules(&node))
 }
 
 fn taints(taints: &Cursor<'_>) {
@@ -86,7 +86,7 @@ fn rules(node: &Cursor<'_>) {
     }
     declared_features(&node.field("status.declaredFeatures"));
     let ranges = spec.field("podCIDRs");
-    ranges.items().for_each(|range| range.must_follow(legacy_cidr(node)));
+    ranges.items().for_each(|range| range.must_follow(legacy_cidr));
     let list: Vec<&str> = ranges.texts().collect();
     if repeats_a_family(&list) {
         ranges.invalid("may specify no more than one CIDR for each IP family");
@@ -112,8 +112,8 @@ fn addresses(status: &Cursor<'_>) {
     }
 }
 
-pub(super) fn node_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update_gated(new, old, context, |new, old| {
+pub(super) fn node_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    check_update(new, old, |new, old| {
         rules(&new);
         addresses(&new.field("status"));
         if new.field("spec.externalID").str() != old.field("spec.externalID").str() {

@@ -1,6 +1,7 @@
 //! Table columns of pods. The status column is derived from the phase, conditions and container states.
 
 use isopod_api::Value;
+use isopod_api::release::changes::kinds as changes;
 use isopod_rules::pod::is_terminal_phase;
 use isopod_rules::pod::untyped::is_sidecar;
 use jiff::Timestamp;
@@ -199,7 +200,7 @@ fn containers<'v>(pod: &'v Value, conditions: &[Value], summary: &mut Summary<'v
     }
     // A completed first container does not speak for one that runs or has failed.
     if summary.reason == "Completed" {
-        match failure {
+        match failure.filter(|_| changes::POD_TABLE_PREFERS_FAILURE.is_on()) {
             _ if running && condition(conditions, "Ready") => summary.reason = "Running".to_owned(),
             Some(failure) => summary.reason = failure,
             None if running => summary.reason = "NotReady".to_owned(),

@@ -10,15 +10,17 @@ mod subresources;
 mod update;
 mod warnings;
 
+use isopod_api::defaults::pod_level_resources;
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
+use isopod_api::release::Gate;
 use isopod_api::{Value, json};
 use isopod_rules::pod::MIRROR;
 use isopod_rules::pod::untyped::is_terminal;
 use isopod_rules::qos::QosClass;
 use isopod_rules::volumes::ephemeral_claim_name;
 
-use super::check::{Cursor, check_gated};
+use super::check::{Cursor, check};
 use super::podspec::{self, Owner};
 use super::shared::{at, list_at, str_at};
 use super::{Absent, Context, Strategy};
@@ -33,8 +35,13 @@ const POD: Strategy = Strategy {
     generation: true,
     graceful_seconds: Some(graceful_seconds),
     prepare_for_create,
-    prepare_for_update: |new, _, _| shortest_grace(new),
+    prepare_for_update,
     prepare_for_status_update: status::prepare,
+    prepare_for_subresource: |pod, context| {
+        if context.subresource == "resize" {
+            pod_level_resources(pod);
+        }
+    },
     validate,
     validate_update: update::validate,
     validate_status_update: status::validate,
@@ -65,12 +72,8 @@ const POD_TEMPLATE: Strategy = Strategy {
     group: "",
     kind: "PodTemplate",
     generation: true,
-    validate: |object, context| {
-        check_gated(object, context, |object| podspec::template(&object.field("template")))
-    },
-    validate_update: |new, _, context| {
-        check_gated(new, context, |new| podspec::template(&new.field("template")))
-    },
+    validate: |object, _| check(object, |object| podspec::template(&object.field("template"))),
+    validate_update: |new, _, _| check(new, |new| podspec::template(&new.field("template"))),
     warnings: |new, old| template_warnings(new, old, "template"),
     columns: columns::POD_TEMPLATE,
     row: columns::pod_template,
@@ -79,6 +82,10 @@ const POD_TEMPLATE: Strategy = Strategy {
 };
 
 fn prepare_for_create(pod: &mut Value, _: &Context<'_>) {
+    // A mirror pod must have the QoS class of the static pod, whose defaults are the kubelet's.
+    if pod["metadata"]["annotations"].get(isopod_rules::pod::MIRROR).is_none() {
+        pod_level_resources(pod);
+    }
     pod["status"] = json!({"phase": "Pending", "qosClass": QosClass::compute(&pod["spec"]).name()});
     if !list_at(pod, "spec.schedulingGates").is_empty() {
         pod["status"]["conditions"] = json!([{
@@ -89,6 +96,17 @@ fn prepare_for_create(pod: &mut Value, _: &Context<'_>) {
     shortest_grace(pod);
     labels::merge_match_label_keys(pod);
     annotations::copy_apparmor(pod);
+}
+
+fn prepare_for_update(new: &mut Value, old: &Value, _: &Context<'_>) {
+    shortest_grace(new);
+    // A client that does not know pod-level resources omits them.
+    if let Some(stored) = at(old, "spec.resources")
+        && new["spec"]["resources"].is_null()
+        && Gate::PodLevelResourcesFixDefaulting.is_on()
+    {
+        child_mut(new, "spec").insert("resources", stored.clone());
+    }
 }
 
 /// A negative grace period means the shortest one.
@@ -110,8 +128,8 @@ fn graceful_seconds(pod: &Value, asked: Option<i64>) -> Option<i64> {
     Some(if seconds < 0 { 1 } else { seconds })
 }
 
-fn validate(pod: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(pod, context, |pod| {
+fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
+    check(pod, |pod| {
         rules(&pod);
         podspec::annotations(&pod.field("metadata.annotations"), &pod.field("spec"), true);
         podspec::deletion_cost(&pod.field("metadata.annotations"));

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_update_gated};
+use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::ip::{legacy_ip, repeats_a_family};
 use crate::kinds::shared::{at, int_at, items_mut, list_at, str_at};
 
@@ -26,6 +28,22 @@ pub(super) fn prepare(new: &mut Value, old: &Value, _: &Context<'_>) {
         child_mut(new, "status").insert("qosClass", class.clone());
     }
     keep_observed_generations(new, old);
+    keep_claim_statuses(new, old);
+}
+
+/// A writer that does not know the status of claims does not erase it. Unlike in upstream, an empty list does not
+/// either, since it is decoded as absent.
+fn keep_claim_statuses(new: &mut Value, old: &Value) {
+    for field in
+        ["resourceClaimStatuses", "extendedResourceClaimStatus", "nodeAllocatableResourceClaimStatuses"]
+    {
+        if let Some(stored) = old["status"].get(field)
+            && new["status"][field].is_null()
+            && changes::KEEP_CLAIM_STATUSES.is_on()
+        {
+            child_mut(new, "status").insert(field, stored.clone());
+        }
+    }
 }
 
 const OBSERVED: &str = "observedGeneration";
@@ -54,8 +72,8 @@ fn observed_generation(owner: &Cursor<'_>) {
     }
 }
 
-pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update_gated(new, old, context, |new, old| {
+pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    check_update(new, old, |new, old| {
         let (status, before) = (new.field("status"), old.field("status"));
         super::annotations::changes(&new, &old);
         conditions(&status);
@@ -67,7 +85,7 @@ pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> Error
         let nominated = status.field("nominatedNodeName");
         if !nominated.is_empty() && nominated.str() != before.field("nominatedNodeName").str() {
             nominated.must_follow(names::is_dns1123_subdomain);
-            if !old.field("spec.nodeName").is_empty() {
+            if !old.field("spec.nodeName").is_empty() && Gate::ClearingNominatedNodeNameAfterBinding.is_on() {
                 nominated.forbidden("may not be set on pods that are already bound to a node");
             }
         }
@@ -101,7 +119,9 @@ fn claims(pod: &Cursor<'_>) {
             name.invalid("must match the name of an entry in `spec.resourceClaims`");
         }
         name.unique(&mut seen);
-        status.field("resourceClaimName").follows_if_set(names::is_dns1123_subdomain);
+        let claim = status.field("resourceClaimName");
+        let place = if changes::CLAIM_STATUS_ERROR_PATH.is_on() { &claim } else { &name };
+        place.reading(claim.value()).follows_if_set(names::is_dns1123_subdomain);
     }
 }
 
@@ -147,7 +167,7 @@ fn addresses(status: &Cursor<'_>) {
         let list = status.field(list);
         for item in list.items() {
             let ip = item.field("ip").str();
-            legacy_ip(status)(ip).into_iter().for_each(|message| item.invalid_as(ip, message));
+            legacy_ip(ip).into_iter().for_each(|message| item.invalid_as(ip, message));
         }
         let ips: Vec<&str> = list.list().iter().map(|item| str_at(item, "ip")).collect();
         if repeats_a_family(&ips) {

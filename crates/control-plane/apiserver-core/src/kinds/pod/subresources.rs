@@ -2,17 +2,19 @@
 
 use isopod_api::Value;
 use isopod_api::field::ErrorList;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kinds as changes;
 use isopod_rules::pod::MIRROR;
 use isopod_rules::pod::untyped::is_sidecar;
 use isopod_rules::qos::QosClass;
 
 use super::annotations;
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_update_gated};
+use crate::kinds::check::{Cursor, check_update};
 
 /// Validates the pod that results from a subresource request. Errors about the whole pod have upstream's path `[]`.
 pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update_gated(new, old, context, |new, old| match context.subresource {
+    check_update(new, old, |new, old| match context.subresource {
         "ephemeralcontainers" => {
             super::rules(&new);
             annotations::changes(&new, &old);
@@ -33,6 +35,11 @@ const CPU_AND_MEMORY: [&str; 2] = ["cpu", "memory"];
 
 fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (spec, was) = (new.field("spec"), old.field("spec"));
+    let is_pod_level_refused = (has_pod_level(&spec) || has_pod_level(&was))
+        && !Gate::InPlacePodLevelResourcesVerticalScaling.is_on();
+    if is_pod_level_refused && !changes::POD_LEVEL_RESIZE_GATE.is_on() {
+        return new.entry("").forbidden("pods with pod-level resources cannot be resized");
+    }
     if old.field("metadata.annotations").entry(MIRROR).is_set() {
         return new.entry("").forbidden("static pods cannot be resized");
     }
@@ -53,21 +60,20 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
     if !old.field("status.nodeAllocatableResourceClaimStatuses").is_empty() {
         spec.forbidden("pods with node allocatable resource claims cannot be resized");
     }
+    if is_pod_level_refused {
+        return new.entry("").forbidden(
+            "resize of pods with pod-level resources is forbidden when InPlacePodLevelResourcesVerticalScalingEnabled feature gate is disabled",
+        );
+    }
     resources_not_removed(&spec, &was, "pod-level resource");
     if others_changed(&spec, &was) {
         spec.forbidden("only cpu and memory resources are mutable at pod-level");
     }
     for (container, before) in spec.field("initContainers").items().zip(was.field("initContainers").items()) {
-        resources_not_removed(&container, &before, "resource");
-        if others_changed(&container, &before) {
-            container.forbidden("only cpu and memory resources for init or sidecar containers are mutable");
-        }
-        let restarts =
-            container.field("resizePolicy").list().iter().any(|p| p["restartPolicy"] == "RestartContainer");
-        if restarts && !is_sidecar(before.value()) && changed(&container, &before) {
-            container.forbidden(
-                "non-sidecar init containers with a resize policy of RestartContainer cannot be resized",
-            );
+        if Gate::InPlacePodVerticalScalingInitContainers.is_on() {
+            init_container(&container, &before);
+        } else {
+            sidecar_only(&spec, &container, &before);
         }
     }
     for (container, before) in spec.field("containers").items().zip(was.field("containers").items()) {
@@ -75,6 +81,37 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
         if others_changed(&container, &before) {
             spec.forbidden("only cpu and memory resources are mutable");
         }
+    }
+}
+
+fn has_pod_level(spec: &Cursor<'_>) -> bool {
+    !spec.field("resources.requests").is_empty() || !spec.field("resources.limits").is_empty()
+}
+
+/// Validates the resize of an init container where all of them can be resized.
+fn init_container(container: &Cursor<'_>, before: &Cursor<'_>) {
+    resources_not_removed(container, before, "resource");
+    if others_changed(container, before) {
+        container.forbidden("only cpu and memory resources for init or sidecar containers are mutable");
+    }
+    let restarts =
+        container.field("resizePolicy").list().iter().any(|p| p["restartPolicy"] == "RestartContainer");
+    if restarts && !is_sidecar(before.value()) && changed(container, before) {
+        container.forbidden(
+            "non-sidecar init containers with a resize policy of RestartContainer cannot be resized",
+        );
+    }
+}
+
+/// Validates the resize of an init container where only sidecars can be resized.
+fn sidecar_only(spec: &Cursor<'_>, container: &Cursor<'_>, before: &Cursor<'_>) {
+    if is_sidecar(before.value()) {
+        resources_not_removed(container, before, "resource");
+        if others_changed(container, before) {
+            spec.forbidden("only cpu and memory resources for sidecar containers are mutable");
+        }
+    } else if changed(container, before) {
+        spec.forbidden("resources for non-sidecar init containers are immutable");
     }
 }
 

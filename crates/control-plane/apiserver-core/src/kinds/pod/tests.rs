@@ -404,3 +404,21 @@ fn whitespace_in_images_is_refused_in_pods_but_not_templates() {
         ]],
     );
 }
+
+#[test]
+fn a_mirror_pod_keeps_the_pod_level_resources_of_its_static_pod() {
+    use isopod_api::release::{Release, Selection};
+    isopod_testkit::own_process!();
+    Selection::of(Release::V1_37).apply();
+    let class = |annotations: Value| {
+        let amounts = json!({"cpu": "1", "memory": "1Gi"});
+        let mut pod = json!({"metadata": {"annotations": annotations}, "spec": {"resources": {"requests": {"memory": "1Gi"}},
+            "containers": [{"resources": {"requests": amounts, "limits": amounts}}]}});
+        super::prepare_for_create(&mut pod, &Context::TEST);
+        pod["status"]["qosClass"].clone()
+    };
+    assert_eq!(
+        [class(json!({})), class(json!({"kubernetes.io/config.mirror": "a"}))],
+        ["Guaranteed", "Burstable"]
+    );
+}

@@ -4,14 +4,14 @@ use isopod_api::field::ErrorList;
 use isopod_api::{Map, Value};
 
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_update_gated};
+use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::podspec::INT32_MAX;
 use crate::kinds::shared::{int_at, list_at, str_at};
 
 const UPDATABLE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
-pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update_gated(new, old, context, |new, old| {
+pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    check_update(new, old, |new, old| {
         super::rules(&new);
         super::annotations::changes(&new, &old);
         let (spec, before) = (new.field("spec"), old.field("spec"));

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::field::Error;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Value, names};
 use isopod_rules::pod::untyped::is_sidecar;
 
@@ -14,6 +16,8 @@ const NO_RESTARTS: &str = "may not be set for init containers without restartPol
 const NOT_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
 /// Maximum number of `restartPolicyRules` of a container.
 const RESTART_RULES_MAX: usize = 20;
+/// Maximum number of exit codes in one rule.
+const EXIT_CODES_MAX: usize = 255;
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
 
 /// The pod's valid volumes by name.
@@ -52,12 +56,23 @@ pub(super) fn init_containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
             }
             for policy in container.field("resizePolicy").items().map(|policy| policy.field("restartPolicy"))
             {
-                if policy.str() == "RestartContainer" {
+                if policy.str() == "RestartContainer" && changes::NO_RESIZE_RESTART_OF_INIT_CONTAINERS.is_on()
+                {
                     policy.invalid("must not be set to 'RestartContainer' for non-sidecar initContainers");
                 }
             }
         }
-        restart_rules(&container);
+        let rules = container.field("restartPolicyRules");
+        if !rules.is_empty()
+            && is_sidecar(container.value())
+            && !Gate::RestartAllContainersOnContainerExits.is_on()
+        {
+            rules.forbidden(
+                "restartPolicyRules are not allowed for init containers with restart policy Always",
+            );
+        } else {
+            restart_rules(&container);
+        }
         host_ports_of(&container, &mut BTreeSet::new());
     }
 }
@@ -183,21 +198,29 @@ fn restart_rules(container: &Cursor<'_>) {
     if !rules.is_empty() && !policy.is_set() {
         policy.required("must specify restartPolicy when restart rules are used");
     }
-    if rules.len() > RESTART_RULES_MAX {
-        rules.report(Error::too_many(&rules.path(), rules.len(), RESTART_RULES_MAX));
-    }
+    restart_list_length(&rules, RESTART_RULES_MAX);
     for rule in rules.items() {
-        rule.field("action").always_one_of(&["Restart", "RestartAllContainers"]);
+        let actions: &[&str] = if Gate::RestartAllContainersOnContainerExits.is_on() {
+            &["Restart", "RestartAllContainers"]
+        } else {
+            &["Restart"]
+        };
+        rule.field("action").always_one_of(actions);
         let codes = rule.field("exitCodes");
         if !codes.is_set() {
             codes.required("must be specified");
             continue;
         }
         codes.field("operator").always_one_of(&["In", "NotIn"]);
-        let values = codes.field("values");
-        if values.len() > 255 {
-            values.report(Error::too_many(&values.path(), values.len(), 255));
-        }
+        restart_list_length(&codes.field("values"), EXIT_CODES_MAX);
+    }
+}
+
+fn restart_list_length(list: &Cursor<'_>, max: usize) {
+    if list.len() > max && !changes::RESTART_RULES_TOO_MANY.is_on() {
+        list.report(Error::too_long(&list.path(), max));
+    } else {
+        list.at_most(max);
     }
 }
 
@@ -371,7 +394,11 @@ fn resize_policy(policies: &Cursor<'_>, pod_restarts: &str) {
         needs(name, &["cpu", "memory"]);
         needs(restarts, &["NotRequired", "RestartContainer"]);
         if pod_restarts == "Never" && restarts != "NotRequired" {
-            policies.invalid_as(restarts, "must be 'NotRequired' when pod `restartPolicy` is 'Never'");
+            let whose = if changes::RESIZE_POLICY_ERROR_NAMES_POD.is_on() { "pod " } else { "" };
+            policies.invalid_as(
+                restarts,
+                format!("must be 'NotRequired' when {whose}`restartPolicy` is 'Never'"),
+            );
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
     if nameservers.len() > NAMESERVERS_MAX {
         nameservers.invalid(format!("must not have more than {NAMESERVERS_MAX} nameservers"));
     }
-    nameservers.items().for_each(|server| server.must_follow(legacy_ip(spec)));
+    nameservers.items().for_each(|server| server.must_follow(legacy_ip));
     let searches = config.field("searches");
     if searches.len() > SEARCHES_MAX {
         searches.invalid(format!("must not have more than {SEARCHES_MAX} search paths"));
@@ -57,7 +57,7 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
 /// Validates `hostAliases`.
 pub(super) fn host_aliases(aliases: &Cursor<'_>) {
     for alias in aliases.items() {
-        alias.field("ip").must_follow(legacy_ip(aliases));
+        alias.field("ip").must_follow(legacy_ip);
         alias.field("hostnames").items().for_each(|name| name.must_follow(names::is_dns1123_subdomain));
     }
 }

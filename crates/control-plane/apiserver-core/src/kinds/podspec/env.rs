@@ -2,6 +2,7 @@
 
 use isopod_api::field::Error;
 use isopod_api::names;
+use isopod_api::release::Gate;
 
 use crate::kinds::check::Cursor;
 use crate::kinds::meta;
@@ -66,6 +67,10 @@ fn value_from(variable: &Cursor<'_>) {
         }
     }
     match sources.iter().filter(|s| s.is_set()).count() {
+        0 if !Gate::EnvFiles.is_on() => from.invalid_as(
+            "",
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+        ),
         0 => from.invalid_as(
             "",
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",

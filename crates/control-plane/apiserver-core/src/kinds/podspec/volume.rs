@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::names;
+use isopod_api::release::changes::kinds as changes;
 
 use super::container::{Volumes, descending_path, no_backsteps};
 use super::{Owner, affinity, env, in_tree_source, resources};
@@ -61,8 +62,10 @@ pub(super) fn volumes<'v>(volumes: &Cursor<'v>, owner: Owner) -> Volumes<'v> {
         let name = volume.field("name");
         let is_valid = volume.passes(|| {
             source(&volume);
-            // In a template, a controller may fill in the reference.
-            if owner == Owner::Pod && volume.field("image").is_set() {
+            // Some releases let a controller fill in the reference of a template.
+            if volume.field("image").is_set()
+                && (owner == Owner::Pod || changes::IMAGE_REFERENCE_IN_TEMPLATES.is_on())
+            {
                 volume.field("image.reference").needs_text();
             }
             name.needs(names::is_dns1123_label);

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use isopod_api::quantity::Quantity;
+use isopod_api::release::changes::kinds as changes;
 
-use crate::kinds::check::Cursor;
+use crate::kinds::check::{Cursor, NOT_NEGATIVE};
 
 const VALID_VALUES_MAX: usize = 10;
 
@@ -64,13 +65,15 @@ fn valid_range(range: &Cursor<'_>, default: Quantity, capacity: Quantity) {
             range.field(field).invalid_as(shown.to_string(), detail);
         }
     };
+    let is_strict = changes::NON_NEGATIVE_REQUEST_RANGE.is_on();
+    let (below, above) = if is_strict { ("default", "default") } else { ("min", "max") };
     refuse(min > capacity, "min", min, format!("min is larger than capacity value: {capacity}"));
-    refuse(default < min, "min", default, format!("default is less than min: {min}"));
+    refuse(default < min, below, default, format!("default is less than min: {min}"));
     let max = range.field("max").quantity();
     if let Some(max) = max {
         refuse(min > max, "max", min, format!("min is larger than max: {max}"));
         refuse(max > capacity, "max", max, format!("max is larger than capacity value: {capacity}"));
-        refuse(default > max, "max", default, format!("default is more than max: {max}"));
+        refuse(default > max, above, default, format!("default is more than max: {max}"));
     }
     let Some(step) = range.field("step").quantity() else { return };
     if step.value() <= 0 {
@@ -83,6 +86,13 @@ fn valid_range(range: &Cursor<'_>, default: Quantity, capacity: Quantity) {
         step,
         format!("one step {next} is larger than capacity value: {capacity}"),
     );
+    if is_strict && min.signum() < 0 {
+        for (field, amount) in [("default", Some(default)), ("min", Some(min)), ("max", max)] {
+            let amount = amount.unwrap_or_default();
+            refuse(amount.signum() < 0, field, amount, NOT_NEGATIVE.to_owned());
+        }
+        return;
+    }
     for value in [Some(default), max].into_iter().flatten() {
         let is_off = value.value().saturating_sub(min.value()) % step.value() != 0;
         refuse(

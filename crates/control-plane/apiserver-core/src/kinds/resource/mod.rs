@@ -8,6 +8,7 @@ mod status;
 mod validate;
 
 use isopod_api::Value;
+use isopod_api::release::changes::kinds as changes;
 
 use super::shared::{at, items_mut, keep_metadata, str_at};
 use super::{Context, Strategy};
@@ -34,26 +35,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate_update: validate::device_class_update,
         ..resource("DeviceClass")
     },
-    &Strategy {
-        generation: true,
-        prepare_for_create: date_device_taints,
-        prepare_for_update: |new, _, context| date_device_taints(new, context),
-        validate: slices::slice,
-        warnings: |slice, _| {
-            let driver = str_at(slice, "spec.driver");
-            let warning = || {
-                format!(
-                    "spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters"
-                )
-            };
-            Vec::from_iter(driver.contains(char::is_uppercase).then(warning))
-        },
-        validate_update: slices::slice_update,
-        selectable: &[("spec.nodeName", "spec.nodeName"), ("spec.driver", "spec.driver")],
-        columns: columns::SLICE,
-        row: columns::slice,
-        ..resource("ResourceSlice")
-    },
+    &SLICE,
     &Strategy {
         generation: true,
         prepare_for_create: |new, context| date_taint(new, None, context),
@@ -72,6 +54,35 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..resource("ResourcePoolStatusRequest")
     },
 ];
+
+const SLICE: Strategy = Strategy {
+    generation: true,
+    prepare_for_create: date_device_taints,
+    prepare_for_update: |new, _, context| date_device_taints(new, context),
+    validate: slices::slice,
+    warnings: |slice, _| {
+        let driver = str_at(slice, "spec.driver");
+        let applies = driver.contains(char::is_uppercase) && changes::UPPERCASE_DRIVER_WARNING.is_on();
+        let warning = || {
+            format!("spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters")
+        };
+        Vec::from_iter(applies.then(warning))
+    },
+    validate_update: slices::slice_update,
+    selectable: &[("spec.nodeName", "spec.nodeName"), ("spec.driver", "spec.driver")],
+    columns: columns::SLICE,
+    row: columns::slice,
+    ..resource("ResourceSlice")
+};
+
+pub(super) const SLICE_WITH_POOL_SELECTOR: Strategy = Strategy {
+    selectable: &[
+        ("spec.nodeName", "spec.nodeName"),
+        ("spec.driver", "spec.driver"),
+        ("spec.pool.name", "spec.pool.name"),
+    ],
+    ..SLICE
+};
 
 const fn resource(kind: &'static str) -> Strategy {
     Strategy { group: "resource.k8s.io", kind, prepare_for_status_update: keep_metadata, ..Strategy::DEFAULT }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::ErrorList;
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Value, names};
 
-use super::validate::{EFFECTS, pool_name};
+use super::validate::{effects, pool_name};
 use super::{attributes, capacity};
 use crate::kinds::Context;
 use crate::kinds::bounds::driver_name;
@@ -38,7 +39,10 @@ pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
             count.invalid_as(count.int().unwrap_or(0), "must be greater than zero");
         }
         node_selection(&spec);
-        if !spec.field("sharedCounters").is_empty() && !spec.field("devices").is_empty() {
+        if !spec.field("sharedCounters").is_empty()
+            && !spec.field("devices").is_empty()
+            && changes::COUNTERS_IN_SEPARATE_SLICES.is_on()
+        {
             spec.invalid_as("", "only one of `sharedCounters` or `devices` is allowed");
         }
         devices(&spec.field("devices"), spec.field("perDeviceNodeSelection").is_true());
@@ -176,7 +180,7 @@ pub(super) fn binding_conditions(owner: &Cursor<'_>) {
 fn taint(taint: &Cursor<'_>) {
     taint.field("key").must_follow(names::is_qualified_name);
     taint.field("value").follows(names::is_label_value);
-    taint.field("effect").needs_one_of(EFFECTS);
+    taint.field("effect").needs_one_of(effects());
 }
 
 pub(super) fn slice_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {

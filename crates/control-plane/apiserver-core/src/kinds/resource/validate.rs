@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::field::{Error, ErrorList};
+use isopod_api::release::changes::kinds as changes;
 use isopod_api::{Value, names};
 use isopod_cel::device::Selector;
 use isopod_rules::resource_names::is_extended;
@@ -23,12 +24,19 @@ const CONFIGS_MAX: usize = 32;
 /// Maximum sizes of a pool name and of opaque driver parameters, in bytes.
 const POOL_BYTES_MAX: usize = 253;
 const PARAMETERS_BYTES_MAX: usize = 10 * 1024;
-/// The effects of device taints.
-pub(super) const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 /// Maximum size of a selector's CEL expression, in bytes.
 const EXPRESSION_MAX: usize = 10 * 1024;
 /// Maximum estimated cost of a selector.
 const COST_MAX: u64 = 1_000_000;
+
+/// The effects of device taints.
+pub(super) fn effects() -> &'static [&'static str] {
+    if changes::DEVICE_TAINT_EFFECT_NONE.is_on() {
+        &["NoExecute", "NoSchedule", "None"]
+    } else {
+        &["NoExecute", "NoSchedule"]
+    }
+}
 
 pub(super) fn claim(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |claim| claim_spec(&claim.field("spec")))
@@ -180,7 +188,7 @@ fn toleration(toleration: &Cursor<'_>) {
         _ => operator.needs_one_of(&["Equal", "Exists"]),
     }
     if !toleration.field("effect").is_empty() {
-        toleration.field("effect").one_of(EFFECTS);
+        toleration.field("effect").one_of(effects());
     }
 }
 

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
+use isopod_api::release::Gate;
 use isopod_api::{Value, ip, json, names};
 
 use super::needs_health_check_port;
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check_gated, check_update_gated};
-use crate::kinds::gates::Gate;
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::ip::{legacy_cidr, legacy_ip, reachable_ip, repeats_a_family};
 use crate::kinds::meta;
 use crate::kinds::podspec::port_or_name;
@@ -24,12 +24,12 @@ const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ran
 /// Maximum session affinity timeout, in seconds.
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
 
-pub(super) fn service(object: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(object, context, |service| {
+pub(super) fn service(object: &Value, _: &Context<'_>) -> ErrorList {
+    check(object, |service| {
         // Other invalid names are reported with the metadata.
         let name = service.field("metadata.name");
         if names::is_dns1123_label(name.str()).is_empty() {
-            name.must_follow(name_rule(&service));
+            name.must_follow(name_rule);
         }
         let spec = service.field("spec");
         annotations(&service);
@@ -41,12 +41,12 @@ pub(super) fn service(object: &Value, context: &Context<'_>) -> ErrorList {
     })
 }
 
-/// The rule for the name of a Service.
-pub(in crate::kinds) fn name_rule(at: &Cursor<'_>) -> fn(&str) -> Vec<String> {
-    if at.is_on(Gate::RelaxedServiceNameValidation) {
-        names::is_dns1123_label
+/// Validates the name of a Service.
+pub(in crate::kinds) fn name_rule(name: &str) -> Vec<String> {
+    if Gate::RelaxedServiceNameValidation.is_on() {
+        names::is_dns1123_label(name)
     } else {
-        names::is_dns1035_label
+        names::is_dns1035_label(name)
     }
 }
 
@@ -65,7 +65,7 @@ fn annotations(service: &Cursor<'_>) {
         ranges.forbidden(LOAD_BALANCER_ONLY);
     }
     for range in ranges.str().split(',').map(str::trim).filter(|_| !ranges.str().trim().is_empty()) {
-        legacy_cidr(service)(range).into_iter().for_each(|message| ranges.invalid_as(range, message));
+        legacy_cidr(range).into_iter().for_each(|message| ranges.invalid_as(range, message));
     }
 }
 
@@ -96,7 +96,7 @@ fn rules(spec: &Cursor<'_>) {
         addresses(spec);
     }
     for ip in spec.field("externalIPs").items() {
-        if ip.passes(|| ip.must_follow(legacy_ip(spec))) {
+        if ip.passes(|| ip.must_follow(legacy_ip)) {
             ip.must_follow(reachable_ip);
         }
     }
@@ -194,7 +194,7 @@ fn addresses(spec: &Cursor<'_>) {
     let list = if list.is_empty() && !first.is_empty() { vec![first.str()] } else { list };
     let is_valid = all.passes(|| {
         for (i, ip) in list.iter().enumerate().filter(|at| *at != (0, &"None")) {
-            legacy_ip(spec)(ip)
+            legacy_ip(ip)
                 .into_iter()
                 .for_each(|why| all.report(Error::invalid(&all.path().index(i), *ip, why)));
         }
@@ -244,7 +244,7 @@ fn load_balancer(spec: &Cursor<'_>) {
         ranges.report(Error::forbidden(&path, LOAD_BALANCER_ONLY));
     }
     for (i, range) in ranges.texts().enumerate() {
-        for message in legacy_cidr(spec)(range.trim()) {
+        for message in legacy_cidr(range.trim()) {
             ranges.report(Error::invalid(&path.index(i), range.trim(), message));
         }
     }
@@ -284,8 +284,8 @@ fn traffic(spec: &Cursor<'_>) {
     spec.field("trafficDistribution").one_of(&["PreferClose", "PreferSameZone", "PreferSameNode"]);
 }
 
-pub(super) fn service_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    check_update_gated(new, old, context, |new, old| {
+pub(super) fn service_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
+    check_update(new, old, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         annotations(&new);
         rules(&spec);
@@ -347,8 +347,8 @@ fn class_unchanged(new: &Cursor<'_>, old: &Cursor<'_>) {
     }
 }
 
-pub(super) fn service_status(new: &Value, _: &Value, context: &Context<'_>) -> ErrorList {
-    check_gated(new, context, |new| {
+pub(super) fn service_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
+    check(new, |new| {
         let ingress = new.field("status.loadBalancer.ingress");
         if new.field("spec.type").str() != "LoadBalancer" && !ingress.is_empty() {
             return ingress.forbidden("may only be used when `spec.type` is 'LoadBalancer'");
@@ -360,7 +360,7 @@ pub(super) fn service_status(new: &Value, _: &Value, context: &Context<'_>) -> E
 /// Validates the IPs and hostnames of a load balancer.
 pub(in crate::kinds) fn load_balancer_ingress(ingress: &Cursor<'_>) {
     for point in ingress.items() {
-        point.field("ip").follows(legacy_ip(ingress));
+        point.field("ip").follows(legacy_ip);
         let host = point.field("hostname");
         host.follows(names::is_dns1123_subdomain);
         if ip::parse(host.str()).is_some() {

@@ -2,6 +2,7 @@
 
 use isopod_api::Value;
 use isopod_api::field::Path;
+use isopod_api::release::changes::kinds as changes;
 
 use super::validate::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::kinds::ip::{cidr_warnings, ip_warning, list_warnings};
@@ -26,7 +27,7 @@ pub(super) fn service(service: &Value) -> Vec<String> {
             "spec.SessionAffinity is ignored for headless services",
         ),
         (
-            has_external_ips && !is_headless && !is_alias,
+            has_external_ips && !is_headless && !is_alias && changes::EXTERNAL_IPS_WARNING.is_on(),
             "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
         ),
         (is_alias && has_external_ips, r#"spec.externalIPs is ignored when spec.type is "ExternalName""#),
@@ -35,7 +36,7 @@ pub(super) fn service(service: &Value) -> Vec<String> {
             r#"spec.externalName is ignored when spec.type is not "ExternalName""#,
         ),
         (
-            spec["trafficDistribution"] == "PreferClose",
+            spec["trafficDistribution"] == "PreferClose" && changes::PREFER_CLOSE_WARNING.is_on(),
             r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#,
         ),
     ];

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
+use isopod_api::release::Gate;
 use isopod_api::{Value, names};
 
 use super::validate::{inline_volume, without};
@@ -110,12 +111,13 @@ pub(super) fn csi_node(object: &Value, _: &Context<'_>) -> ErrorList {
 
 pub(super) fn csi_node_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     let mut errors = csi_node(new, context);
+    let mutable: &[&str] = if Gate::MutableCSINodeAllocatableCount.is_on() { &["allocatable"] } else { &[] };
     errors.extend(check_update(new, old, |new, old| {
         let (news, olds) = (new.field("spec.drivers"), old.field("spec.drivers"));
         for driver in news.items() {
             let before = olds.items().find(|o| o.field("name").str() == driver.field("name").str());
             if let Some(before) = before {
-                let fixed = |d: &Cursor<'_>| without(d, &["allocatable"]);
+                let fixed = |d: &Cursor<'_>| without(d, mutable);
                 if fixed(&driver) != fixed(&before) {
                     // The error is reported at the path of the list, with the driver as its value.
                     news.invalid_as(driver.value().clone(), "field is immutable");

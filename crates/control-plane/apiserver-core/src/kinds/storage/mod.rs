@@ -75,6 +75,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..storage("VolumeAttributesClass")
     },
     &Strategy {
+        prepare_for_status_update: keep_metadata,
         validate: csi::csi_node,
         validate_update: csi::csi_node_update,
         columns: columns::CSI_NODE,

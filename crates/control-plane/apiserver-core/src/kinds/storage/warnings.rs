@@ -2,6 +2,7 @@
 
 use isopod_api::Value;
 use isopod_api::field::Path;
+use isopod_api::release::Gate;
 
 use crate::kinds::deprecated::{NODE_LABELS, VOLUMES, node_expressions, node_label};
 use crate::kinds::pod::claim_warnings;
@@ -61,7 +62,10 @@ pub(super) fn capacity(capacity: &Value) -> Vec<String> {
 pub(super) fn csi_driver(new: &Value, old: Option<&Value>) -> Vec<String> {
     let tokens = list_at(new, "spec.tokenRequests");
     let is_new = !tokens.is_empty() && old.is_none_or(|old| list_at(old, "spec.tokenRequests") != tokens);
-    if !is_new || !new["spec"]["serviceAccountTokenInSecrets"].is_null() {
+    if !is_new
+        || !new["spec"]["serviceAccountTokenInSecrets"].is_null()
+        || !Gate::CSIServiceAccountTokenSecrets.is_on()
+    {
         return Vec::new();
     }
     vec!["spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes".to_owned()]

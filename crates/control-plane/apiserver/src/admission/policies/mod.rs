@@ -21,7 +21,7 @@ use crate::layers::Operation;
 
 pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Policies do not apply to policies and bindings, so that one that denies everything can still be fixed.
+/// The policies of the API do not apply to policies and bindings, so that one that denies everything can still be fixed.
 const EXEMPT_RESOURCES: [&str; 4] = [
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
@@ -31,7 +31,7 @@ const EXEMPT_RESOURCES: [&str; 4] = [
 
 /// Whether policies apply to a resource. Authentication and authorization reviews are exempt, because other components
 /// depend on them for every action.
-pub(super) fn is_open_to_policies(group: &str, resource: &str) -> bool {
+fn is_open_to_policies(group: &str, resource: &str) -> bool {
     match group {
         GROUP => !EXEMPT_RESOURCES.contains(&resource),
         "authentication.k8s.io" => !matches!(resource, "selfsubjectreviews" | "tokenreviews"),

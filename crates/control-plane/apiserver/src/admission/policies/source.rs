@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use isopod_api::Value;
@@ -14,7 +15,8 @@ use isopod_apiserver_core::admission::{Criteria, Target};
 
 use super::error::{PolicyError, UnknownParamKind};
 use super::params::{DEFINITIONS, ParamKind};
-use super::{GROUP, text};
+use super::{GROUP, is_open_to_policies, text};
+use crate::admission::manifests::{ManifestDirectory, Manifests};
 use crate::layers::{AdmissionRequest, Objects};
 
 /// A policy with its bindings.
@@ -30,6 +32,8 @@ pub(in crate::admission) struct Hook<P> {
     /// Its bindings, by name.
     pub bindings: Vec<Binding>,
     version: String,
+    /// Whether it is from a static manifest.
+    is_static: bool,
 }
 
 /// A binding.
@@ -50,6 +54,9 @@ impl<P> Hook<P> {
         request: &AdmissionRequest<'a>,
         objects: &dyn Objects,
     ) -> Result<Option<Target<'a>>, PolicyError> {
+        if !self.is_static && !is_open_to_policies(request.group, request.resource) {
+            return Ok(None);
+        }
         let criteria = self.criteria.as_ref().map_err(|error| PolicyError::Criteria(error.to_string()))?;
         let target = request.wanted(criteria, objects).await?;
         let target = target.filter(|_| !is_spared(request, criteria, None));
@@ -81,8 +88,8 @@ impl<P> Hook<P> {
 }
 
 struct CompiledPolicies<P> {
-    /// The cache revisions that it was built from.
-    seen: [i64; 4],
+    /// The cache revisions that it was built from, and the edition of the static manifests.
+    seen: [i64; 5],
     /// Whether it depends on CRDs and extension API servers.
     custom: bool,
     hooks: Arc<Vec<Hook<P>>>,
@@ -93,6 +100,9 @@ pub(in crate::admission) struct Source<P> {
     objects: Arc<dyn Objects>,
     policies: &'static str,
     bindings: &'static str,
+    /// Whether the server has both resources. Before they are stable, that takes `--runtime-config`.
+    has_resources: bool,
+    manifests: Option<ManifestDirectory>,
     compile: fn(&Value) -> P,
     unbound: fn(&str, &str),
     compiled: ArcSwap<CompiledPolicies<P>>,
@@ -105,13 +115,16 @@ impl<P> Source<P> {
     pub(in crate::admission) fn new(
         objects: &Arc<dyn Objects>,
         [policies, bindings]: [&'static str; 2],
+        manifests: Option<ManifestDirectory>,
         compile: fn(&Value) -> P,
     ) -> Source<P> {
-        let none = CompiledPolicies { seen: [-1; 4], custom: false, hooks: Arc::default() };
+        let none = CompiledPolicies { seen: [-1; 5], custom: false, hooks: Arc::default() };
         Source {
             objects: Arc::clone(objects),
             policies,
             bindings,
+            has_resources: objects.has_resource(GROUP, policies) && objects.has_resource(GROUP, bindings),
+            manifests,
             compile,
             unbound: |_, _| {},
             compiled: ArcSwap::from_pointee(none),
@@ -124,7 +137,19 @@ impl<P> Source<P> {
         Source { unbound, ..self }
     }
 
-    /// The policies that are bound now, by name.
+    /// Whether any policy can apply to a resource.
+    pub(in crate::admission) fn applies_to(&self, group: &str, resource: &str) -> bool {
+        match self.manifests {
+            Some(_) => group == GROUP || is_open_to_policies(group, resource),
+            None => self.has_resources && is_open_to_policies(group, resource),
+        }
+    }
+
+    fn manifests(&self) -> Option<Arc<Manifests>> {
+        self.manifests.as_ref().map(|directory| directory.current(Instant::now()))
+    }
+
+    /// The policies that are bound now, by name, those of static manifests first.
     pub(in crate::admission) async fn hooks(&self) -> Result<Arc<Vec<Hook<P>>>, Status> {
         let now = self.revisions().await?;
         if let Some(hooks) = self.fresh(now) {
@@ -150,27 +175,51 @@ impl<P> Source<P> {
         Ok(hooks)
     }
 
-    async fn revisions(&self) -> Result<[i64; 4], Status> {
+    async fn revisions(&self) -> Result<[i64; 5], Status> {
+        let edition = self.manifests().map_or(0, |manifests| manifests.edition);
+        if !self.has_resources {
+            return Ok([0, 0, 0, 0, edition]);
+        }
         let (definitions, aggregated) = match self.compiled.load().custom {
             true => {
-                let edition = self.objects.loopback().map_or(0, |server| server.aggregated_edition());
-                (self.objects.revision(DEFINITIONS.0, DEFINITIONS.1).await?, edition as i64)
+                let aggregated = self.objects.loopback().map_or(0, |server| server.aggregated_edition());
+                (self.objects.revision(DEFINITIONS.0, DEFINITIONS.1).await?, aggregated as i64)
             }
             false => (0, 0),
         };
         let policies = self.objects.revision(GROUP, self.policies).await?;
-        Ok([policies, self.objects.revision(GROUP, self.bindings).await?, definitions, aggregated])
+        Ok([policies, self.objects.revision(GROUP, self.bindings).await?, definitions, aggregated, edition])
     }
 
-    fn fresh(&self, now: [i64; 4]) -> Option<Arc<Vec<Hook<P>>>> {
+    fn fresh(&self, now: [i64; 5]) -> Option<Arc<Vec<Hook<P>>>> {
         let compiled = self.compiled.load();
         let is_fresh = compiled.seen.iter().zip(now).all(|(seen, now)| *seen >= now);
         is_fresh.then(|| Arc::clone(&compiled.hooks))
     }
 
     async fn make(&self) -> Result<Vec<Hook<P>>, Status> {
+        let mut hooks = Vec::new();
+        if let Some(manifests) = self.manifests() {
+            let Manifests { edition, objects, bindings } = &*manifests;
+            hooks = self.bind(objects.clone(), bindings.clone(), Some(*edition)).await?;
+        }
+        if self.has_resources {
+            let bindings = self.objects.list(GROUP, self.bindings, "").await?;
+            let policies = self.objects.list(GROUP, self.policies, "").await?;
+            hooks.extend(self.bind(policies, bindings, None).await?);
+        }
+        Ok(hooks)
+    }
+
+    /// Compiles the policies that these bindings name. `edition` is that of the static manifests that they come from.
+    async fn bind(
+        &self,
+        policies: Vec<Value>,
+        bindings: Vec<Value>,
+        edition: Option<i64>,
+    ) -> Result<Vec<Hook<P>>, Status> {
         let mut bound: HashMap<String, Vec<Binding>> = HashMap::new();
-        for object in self.objects.list(GROUP, self.bindings, "").await? {
+        for object in bindings {
             let criteria =
                 Criteria::of_resources(&object["spec"]["matchResources"]).map_err(|error| error.to_string());
             let binding = Binding { name: text(&object, "/metadata/name").to_owned(), criteria, object };
@@ -178,11 +227,14 @@ impl<P> Source<P> {
         }
         let before = Arc::clone(&self.compiled.load().hooks);
         let mut hooks = Vec::new();
-        for policy in self.objects.list(GROUP, self.policies, "").await? {
+        for policy in policies {
             let name = text(&policy, "/metadata/name").to_owned();
             // A policy without bindings has no effect.
             let Some(bindings) = bound.remove(&name) else { continue };
-            let version = text(&policy, "/metadata/resourceVersion").to_owned();
+            let version = match edition {
+                Some(edition) => format!("manifest {edition}"),
+                None => text(&policy, "/metadata/resourceVersion").to_owned(),
+            };
             let same = before.iter().find(|known| known.name == name && known.version == version);
             hooks.push(Hook {
                 criteria: Criteria::of_resources(&policy["spec"]["matchConstraints"])
@@ -192,6 +244,7 @@ impl<P> Source<P> {
                     .map_or_else(|| Arc::new((self.compile)(&policy)), |same| Arc::clone(&same.policy)),
                 bindings,
                 version,
+                is_static: edition.is_some(),
                 name,
             });
         }

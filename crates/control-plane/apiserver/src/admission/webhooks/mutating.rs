@@ -7,10 +7,10 @@ use isopod_api::json;
 use isopod_api::patch::json_patch;
 use isopod_api::status::Status;
 use isopod_api::{Value, facts::Name};
-use isopod_apiserver_core::admission::webhook::is_exempt;
 
 use super::configured::HookSource;
 use super::hook::Hook;
+use crate::admission::manifests::ManifestDirectory;
 use crate::admission::policies::AuthzChecks;
 use crate::layers::{
     Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
@@ -29,8 +29,9 @@ impl Mutating {
         objects: &Arc<dyn Objects>,
         authorizers: &[Arc<dyn Authorizer>],
         users: &WebhookUsers,
+        manifests: Option<ManifestDirectory>,
     ) -> Self {
-        let configured = HookSource::new(objects, AdmissionPhase::Mutating, users);
+        let configured = HookSource::new(objects, AdmissionPhase::Mutating, users, manifests);
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 
@@ -121,14 +122,15 @@ impl Admission for Mutating {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        let hooks = self.configured.now().await?;
-        if hooks.is_empty() || is_exempt(request) {
+        let configured = self.configured.now().await?;
+        let hooks = configured.for_request(&request.change);
+        if hooks.is_empty() {
             return Ok(());
         }
         if request.reinvocation.again {
             request.reinvocation.webhooks.enter(request.change.object);
         }
-        let result = self.call_in_order(&hooks, request).await;
+        let result = self.call_in_order(hooks, request).await;
         request.reinvocation.webhooks.leave(request.change.object);
         result
     }

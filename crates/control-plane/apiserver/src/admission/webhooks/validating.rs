@@ -5,9 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use isopod_api::status::Status;
-use isopod_apiserver_core::admission::webhook::is_exempt;
 
 use super::configured::HookSource;
+use crate::admission::manifests::ManifestDirectory;
 use crate::admission::policies::AuthzChecks;
 use crate::layers::{
     Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
@@ -26,8 +26,9 @@ impl Validating {
         objects: &Arc<dyn Objects>,
         authorizers: &[Arc<dyn Authorizer>],
         users: &WebhookUsers,
+        manifests: Option<ManifestDirectory>,
     ) -> Self {
-        let configured = HookSource::new(objects, AdmissionPhase::Validating, users);
+        let configured = HookSource::new(objects, AdmissionPhase::Validating, users, manifests);
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 }
@@ -51,12 +52,13 @@ impl Admission for Validating {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        let hooks = self.configured.now().await?;
-        if hooks.is_empty() || is_exempt(request) {
+        let configured = self.configured.now().await?;
+        let hooks = configured.for_request(&request.change);
+        if hooks.is_empty() {
             return Ok(());
         }
         let mut asked = Vec::new();
-        for hook in &*hooks {
+        for hook in hooks {
             if let Some(target) = hook.wants(request, &*self.objects, &self.layers).await? {
                 let object = request.versions.show(request.object, &target).await?;
                 asked.push((hook, target, object));

@@ -1,6 +1,7 @@
 //! Manifests published by other projects are accepted as upstream accepts them, and [`requests`] get its responses.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
+mod release;
 mod requests;
 mod response;
 #[allow(dead_code, reason = "the takeover test uses the rest")]
