@@ -1,7 +1,9 @@
 //! Evicts pods that use a device with a NoExecute taint, immediately or when their claim's toleration expires.
 //!
-//! Matches upstream's pkg/controller/devicetainteviction, except for DeviceTaintRules, which are off by default
-//! upstream.
+//! A taint comes from the device's ResourceSlice or from a DeviceTaintRule. Matches upstream's
+//! pkg/controller/devicetainteviction, except that pods that have finished are not deleted.
+
+pub mod rules;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use crate::meta::{Meta, plus_seconds, reference, until};
 use crate::node_lifecycle::eviction::disruption;
 use crate::plan::{Action, Event, Plan};
 use crate::pods;
+use crate::stable_kinds::DeviceTaintRule;
 
 /// A device's `NoExecute` taints. `slices` are those of its pool; only the newest generation counts.
 fn evicting(result: &DeviceRequestAllocationResult, slices: &[Arc<ResourceSlice>]) -> Vec<DeviceTaint> {
@@ -27,24 +30,38 @@ fn evicting(result: &DeviceRequestAllocationResult, slices: &[Arc<ResourceSlice>
     taints.unwrap_or_default().into_iter().filter(|taint| taint.effect == "NoExecute").collect()
 }
 
-/// When a device's taints evict, if they do. A taint without `timeAdded` counts from `seen`.
-fn due(
-    result: &DeviceRequestAllocationResult,
-    slices: &[Arc<ResourceSlice>],
-    seen: Timestamp,
-) -> Option<Timestamp> {
-    let of_taint = |taint: DeviceTaint| {
-        let tolerations = result.tolerations.iter().flatten();
-        let tolerations =
-            tolerations.filter(|t| t.effect.as_deref() == Some("NoExecute") && tolerates(t, &taint));
-        let seconds: Vec<Option<i64>> = tolerations.map(|toleration| toleration.toleration_seconds).collect();
-        if seconds.contains(&None) {
-            return None;
-        }
-        let since = taint.time_added.as_ref().map_or(seen, |time| time.0);
-        Some(plus_seconds(since, seconds.into_iter().flatten().min().unwrap_or(0).max(0)))
+/// When a taint evicts the users of a device if its effect is `NoExecute`; `None` if it is tolerated for ever. A taint
+/// without `timeAdded` counts from `seen`.
+fn due(result: &DeviceRequestAllocationResult, taint: &DeviceTaint, seen: Timestamp) -> Option<Timestamp> {
+    let taint = DeviceTaint { effect: "NoExecute".to_owned(), ..taint.clone() };
+    let tolerations = result.tolerations.iter().flatten();
+    let tolerations =
+        tolerations.filter(|t| t.effect.as_deref() == Some("NoExecute") && tolerates(t, &taint));
+    let seconds: Vec<Option<i64>> = tolerations.map(|toleration| toleration.toleration_seconds).collect();
+    if seconds.contains(&None) {
+        return None;
+    }
+    let since = taint.time_added.as_ref().map_or(seen, |time| time.0);
+    Some(plus_seconds(since, seconds.into_iter().flatten().min().unwrap_or(0).max(0)))
+}
+
+/// The devices that are allocated to a claim.
+pub fn devices_of(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+    let devices = allocation(claim).and_then(|allocation| allocation.devices.as_ref());
+    devices.and_then(|devices| devices.results.as_deref()).unwrap_or_default()
+}
+
+fn can_be_evicted(pod: &Pod) -> bool {
+    !pod.deleting() && !pods::is_terminal(pod) && !pods::node(pod).is_empty()
+}
+
+/// Whether a rule evicts a pod through one of its claims, at once or later, if the rule's effect is `NoExecute`.
+pub fn would_evict(rule: &DeviceTaintRule, pod: &Pod, claim: &ResourceClaim) -> bool {
+    let is_affected = |result: &DeviceRequestAllocationResult| {
+        rule.selects(&result.driver, &result.pool, &result.device)
+            && due(result, &rule.spec.taint, Timestamp::UNIX_EPOCH).is_some()
     };
-    evicting(result, slices).into_iter().filter_map(of_taint).min()
+    can_be_evicted(pod) && is_reserved_for(claim, pod.uid()) && devices_of(claim).iter().any(is_affected)
 }
 
 /// Reconciles one pod with its claims. `pool` returns the slices of a driver's pool; `scheduled` is when the pod's
@@ -53,19 +70,23 @@ pub fn reconcile(
     pod: &Pod,
     claims: &[Arc<ResourceClaim>],
     pool: impl Fn(&str, &str) -> Vec<Arc<ResourceSlice>>,
+    rules: &[Arc<DeviceTaintRule>],
     scheduled: Option<Timestamp>,
     now: Timestamp,
 ) -> Plan {
     let mut plan = Plan::nothing();
-    if pod.deleting() || pods::is_terminal(pod) || pods::node(pod).is_empty() {
+    if !can_be_evicted(pod) {
         return plan;
     }
-    let used =
-        claims.iter().filter(|claim| is_reserved_for(claim, pod.uid())).filter_map(|claim| allocation(claim));
-    let results =
-        used.flat_map(|used| used.devices.iter().flat_map(|devices| devices.results.iter().flatten()));
-    let seen = scheduled.unwrap_or(now);
-    let at = results.filter_map(|result| due(result, &pool(&result.driver, &result.pool), seen)).min();
+    let earliest = |result: &DeviceRequestAllocationResult| {
+        let mut taints = evicting(result, &pool(&result.driver, &result.pool));
+        let selecting =
+            rules.iter().filter(|rule| rule.selects(&result.driver, &result.pool, &result.device));
+        taints.extend(selecting.filter(|rule| rule.evicts()).map(|rule| rule.spec.taint.clone()));
+        taints.iter().filter_map(|taint| due(result, taint, scheduled.unwrap_or(now))).min()
+    };
+    let used = claims.iter().filter(|claim| is_reserved_for(claim, pod.uid()));
+    let at = used.flat_map(|claim| devices_of(claim)).filter_map(earliest).min();
     let event = |text: &str| Event::normal(reference(pod), "DeviceTaintManagerEviction", text);
     match at {
         None if scheduled.is_some() => plan.note(event("Cancelling deletion")),
@@ -103,7 +124,7 @@ mod tests {
                 "devices": [{"name": "v", "taints": [taint]}]}});
             let slice: Arc<ResourceSlice> = Arc::new(isopod_api::object::typed(&slice).unwrap());
             let claim = Arc::new(isopod_api::object::typed(&claim).unwrap());
-            let plan = reconcile(&pod, &[claim], |_, _| vec![slice.clone()], scheduled, now);
+            let plan = reconcile(&pod, &[claim], |_, _| vec![slice.clone()], &[], scheduled, now);
             describe(&plan)
                 .lines()
                 .map(|line| line.split(" {").next().unwrap().to_owned())

@@ -4,7 +4,8 @@
 //! writes to make, the events to record and when to requeue. Nothing here does IO, reads a clock or uses randomness;
 //! the controller-manager crate builds the views from its informers and applies the plans.
 //!
-//! Behaviour (fields, conditions, event reasons and messages, labels, names) matches kube-controller-manager 1.36.
+//! Behaviour (fields, conditions, event reasons and messages, labels, names) matches the kube-controller-manager of the
+//! selected release.
 //!
 //! Timestamps in objects come from other machines' clocks, so a heartbeat or lease is judged by when this process
 //! observed it change.
@@ -45,6 +46,7 @@ pub mod node_lifecycle;
 pub mod node_summary;
 pub mod node_ttl;
 pub mod plan;
+pub mod pod_certificate_cleaner;
 pub mod pod_gc;
 pub mod pod_labels;
 pub mod pods;
@@ -54,10 +56,13 @@ pub mod selinux_warning;
 pub mod service_account;
 pub mod service_cidr;
 pub mod service_lb;
+pub mod stable_kinds;
 pub mod statefulset;
+pub mod storage_migration;
 pub mod storage_protection;
 pub mod template;
 pub mod token_secret;
+pub mod trust_bundle;
 pub mod ttl_after_finished;
 pub mod validating_admission_policy_status;
 pub mod volume_binding;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use isopod_api::release::Gate;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{
@@ -228,12 +229,13 @@ fn report<O: Replicated>(
         None if present => conditions.retain(|condition| condition.type_ != "ReplicaFailure"),
         _ => {}
     }
+    let counts_terminating = O::COUNTS_TERMINATING && Gate::DeploymentReplicaSetTerminatingReplicas.is_on();
     let new = ReplicaSetStatus {
         replicas: count(&|_| true),
         fully_labeled_replicas: some(count(&|pod| labels::includes(pod.labels(), &template_labels))),
         ready_replicas: some(count(&pods::is_ready)),
         available_replicas: some(count(&|pod| pods::is_available(pod, owner.min_ready_seconds(), now))),
-        terminating_replicas: O::COUNTS_TERMINATING.then(|| i32::try_from(terminating).unwrap_or(i32::MAX)),
+        terminating_replicas: counts_terminating.then(|| i32::try_from(terminating).unwrap_or(i32::MAX)),
         conditions: (!conditions.is_empty()).then_some(conditions),
         observed_generation: Some(owner.generation()),
     };
@@ -259,6 +261,7 @@ mod tests {
     use crate::plan::{ApiError, Outcome, Write, describe};
     use expect_test::{Expect, expect};
     use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
 
     fn set(replicas: i32) -> Arc<ReplicaSet> {
         Arc::new(
@@ -389,5 +392,16 @@ mod tests {
         Arc::make_mut(&mut stray).metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
         let view = View { pods: vec![stray], settled: true, ..View::default() };
         assert_eq!(describe(&reconcile(&set(0), view, Timestamp::UNIX_EPOCH)), "");
+    }
+
+    #[test]
+    fn terminating_replicas_are_reported_only_under_their_gate() {
+        isopod_testkit::own_process!();
+        let mut set = set(0).as_ref().clone();
+        set.status = Some(ReplicaSetStatus { observed_generation: Some(2), ..ReplicaSetStatus::default() });
+        for (release, is_written) in [(Release::V1_34, false), (Release::V1_35, true)] {
+            Selection::of(release).apply();
+            assert_eq!(report(&set, &[], 1, None, Timestamp::UNIX_EPOCH).is_some(), is_written, "{release}");
+        }
     }
 }

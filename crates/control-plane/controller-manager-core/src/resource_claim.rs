@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use isopod_api::release::changes::controllers::CLAIMS_DO_NOT_BLOCK_POD_DELETION;
 use isopod_api::{Value, json};
 use isopod_rules::devices::{PROTECTION, allocation, claim_name, claims_of, is_made_for, is_reserved_for};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
@@ -43,12 +44,13 @@ fn base(pod: &str, entry: &str) -> String {
 
 fn claim_from_template(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
     let given = template.spec.metadata.clone().unwrap_or_default();
+    let block_owner_deletion = (!CLAIMS_DO_NOT_BLOCK_POD_DELETION.is_on()).then_some(true);
     let mut metadata = ObjectMeta {
         generate_name: Some(base(pod.name(), entry)),
         namespace: pod.metadata.namespace.clone(),
         labels: given.labels,
         annotations: given.annotations,
-        owner_references: Some(vec![OwnerReference { block_owner_deletion: None, ..controller_ref(pod) }]),
+        owner_references: Some(vec![OwnerReference { block_owner_deletion, ..controller_ref(pod) }]),
         ..ObjectMeta::default()
     };
     set_annotation(&mut metadata, ENTRY, entry);
@@ -252,6 +254,7 @@ mod tests {
     use super::*;
     use crate::plan::describe;
     use expect_test::{Expect, expect};
+    use isopod_api::release::{Release, Selection};
 
     fn pod(more: Value) -> Pod {
         let mut pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u", "resourceVersion": "1"},
@@ -407,5 +410,15 @@ mod tests {
         );
         let found = ClaimLookup { claim: &|_| Some(full.clone()), template: &|_| None, own: Vec::new() };
         assert!(for_pod(&pod, &found).is_idle());
+    }
+
+    #[test]
+    fn a_claim_blocks_the_deletion_of_its_pod_only_in_v1_34() {
+        isopod_testkit::own_process!();
+        for (release, want) in [(Release::V1_34, Some(true)), (Release::V1_35, None)] {
+            Selection::of(release).apply();
+            let made = claim_from_template(&ResourceClaimTemplate::default(), &pod(json!({})), "gpu");
+            assert_eq!(made.controller().unwrap().block_owner_deletion, want, "{release}");
+        }
     }
 }

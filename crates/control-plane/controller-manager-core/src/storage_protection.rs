@@ -1,13 +1,19 @@
 //! Storage object in use protection: keeps a PVC while pods use it, a PV while it is bound, and a VolumeAttributesClass
 //! while PVCs or PVs reference it.
 //!
-//! Admission adds a finalizer on creation; this controller removes it once a deleted object is unused. Matches
-//! upstream's pkg/controller/volume/{pvcprotection,pvprotection,vacprotection}.
+//! Admission adds a finalizer on creation; this controller removes it once a deleted object is unused. It also keeps
+//! the `Unused` condition of PVCs. Matches upstream's pkg/controller/volume/{pvcprotection,pvprotection,vacprotection}.
 
+use std::sync::Arc;
+
+use isopod_api::release::Gate;
 use isopod_rules::volumes::{claim_name, ephemeral_claim_name};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod,
+};
 
-use crate::meta::Meta;
+use crate::meta::{Meta, time};
 use crate::plan::{Action, Object, Plan};
 use crate::pods;
 
@@ -17,6 +23,9 @@ pub const CLAIM: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME: &str = "kubernetes.io/pv-protection";
 /// The protection finalizer of VolumeAttributesClasses.
 pub const ATTRIBUTES_CLASS: &str = "kubernetes.io/vac-protection";
+
+/// The type of the PVC condition that says whether pods refer to it.
+const UNUSED: &str = "Unused";
 
 /// Removes the finalizer from a deleted object that is not in use, and adds it to a live object that lacks it.
 pub fn reconcile<K: Object + Clone>(object: &K, finalizer: &str, in_use: bool) -> Plan {
@@ -51,18 +60,68 @@ pub fn is_shut_down(pod: &Pod) -> bool {
 /// Whether a pod keeps a PVC of its namespace from being deleted. An unscheduled pod does not: no kubelet starts it
 /// once the PVC is deleted.
 pub fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    // A pod that is deleted in the foreground waits for the PVCs that it owns, so they must not wait for it.
+    !pods::node(pod).is_empty() && refers_to(pod, claim, !is_shut_down(pod))
+}
+
+/// Whether one of a pod's volumes is the PVC. Generic ephemeral volumes count only `with_ephemeral`.
+fn refers_to(pod: &Pod, claim: &PersistentVolumeClaim, with_ephemeral: bool) -> bool {
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    !pods::node(pod).is_empty()
-        && volumes.any(|volume| match &volume.persistent_volume_claim {
-            Some(source) => source.claim_name == claim.name(),
-            // A pod that is deleted in the foreground waits for the PVCs that it owns, so they must not wait for it.
-            None => {
-                volume.ephemeral.is_some()
-                    && !is_shut_down(pod)
-                    && claim.controlled_by(pod.uid())
-                    && claim.name() == ephemeral_claim_name(pod.name(), &volume.name)
-            }
-        })
+    volumes.any(|volume| match &volume.persistent_volume_claim {
+        Some(source) => source.claim_name == claim.name(),
+        None => {
+            volume.ephemeral.is_some()
+                && with_ephemeral
+                && claim.controlled_by(pod.uid())
+                && claim.name() == ephemeral_claim_name(pod.name(), &volume.name)
+        }
+    })
+}
+
+/// Whether a pod has finished, or is being deleted and has no running container.
+pub fn is_terminated(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    let mut states = lists.flatten().flatten().map(|status| status.state.as_ref());
+    pods::is_terminal(pod)
+        || (pod.deleting()
+            && states.all(|state| {
+                state.is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
+            }))
+}
+
+/// Sets the `Unused` condition of a bound PVC. `users` are the pods that name it, scheduled or not.
+pub fn report_use(claim: &PersistentVolumeClaim, users: &[Arc<Pod>], now: Timestamp) -> Plan {
+    let mut plan = Plan::nothing();
+    let Some(old) = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound")) else {
+        return plan;
+    };
+    if claim.deleting() || !Gate::PersistentVolumeClaimUnusedSinceTime.is_on() {
+        return plan;
+    }
+    let (status, reason, message) =
+        if users.iter().any(|pod| !is_terminated(pod) && refers_to(pod, claim, true)) {
+            ("False", "PodUsingPVC", "A pod is currently referencing this PVC")
+        } else {
+            ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
+        };
+    if old.conditions.iter().flatten().any(|old| old.type_ == UNUSED && old.status == status) {
+        return plan;
+    }
+    let mut changed = claim.clone();
+    let conditions = changed.status.get_or_insert_default().conditions.get_or_insert_default();
+    conditions.retain(|old| old.type_ != UNUSED);
+    conditions.push(PersistentVolumeClaimCondition {
+        type_: UNUSED.to_owned(),
+        status: status.to_owned(),
+        reason: Some(reason.to_owned()),
+        message: Some(message.to_owned()),
+        last_transition_time: Some(time(now)),
+        last_probe_time: None,
+    });
+    plan.push(Action::update_status(&changed));
+    plan
 }
 
 /// Whether a claim is bound to the volume.
@@ -84,7 +143,8 @@ pub fn classes_of(claim: &PersistentVolumeClaim) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
+    use isopod_api::{Value, json};
 
     fn claim(deleted: bool, finalizers: &[&str]) -> PersistentVolumeClaim {
         let mut claim = json!({"metadata": {"name": "c", "namespace": "d", "finalizers": finalizers}});
@@ -132,5 +192,41 @@ mod tests {
         assert_eq!(held("n", "u", Some(30)), ["data", "p-scratch"]);
         assert_eq!(held("n", "u", Some(0)), ["data"]);
         assert_eq!(held("n", "successor", None), ["data"]);
+    }
+
+    #[test]
+    fn a_bound_pvc_is_unused_unless_a_pod_that_has_not_terminated_refers_to_it() {
+        isopod_testkit::own_process!();
+        let written = |status: &Value, pod: &Value| {
+            let claim = json!({"metadata": {"name": "c"}, "status": status});
+            let volumes = json!([{"name": "a", "persistentVolumeClaim": {"claimName": "c"}}]);
+            let mut user = json!({"spec": {"containers": [], "volumes": volumes}});
+            isopod_api::patch::merge_patch(&mut user, pod);
+            let user: Pod = isopod_api::object::typed(&user).unwrap();
+            let claim = isopod_api::object::typed(&claim).unwrap();
+            let plan = report_use(&claim, &[Arc::new(user)], Timestamp::UNIX_EPOCH);
+            let crate::plan::Write::Update { body, .. } = &plan.actions().next()?.write else { return None };
+            body.value()["status"]["conditions"][0]["reason"].as_str().map(str::to_owned)
+        };
+        let bound = json!({"phase": "Bound"});
+        let unused = json!({"phase": "Bound", "conditions": [{"type": "Unused", "status": "True"}]});
+        let (unscheduled, finished) = (json!({}), json!({"status": {"phase": "Succeeded"}}));
+        let deleted = |state: Value| {
+            let container = json!({"name": "a", "state": state});
+            json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "status": {"containerStatuses": [container]}})
+        };
+        assert_eq!(written(&bound, &unscheduled), None);
+        Selection::of(Release::V1_37).apply();
+        for (status, pod, want) in [
+            (&bound, &unscheduled, Some("PodUsingPVC")),
+            (&bound, &finished, Some("NoPodsUsingPVC")),
+            (&bound, &deleted(json!({"running": {}})), Some("PodUsingPVC")),
+            (&bound, &deleted(json!({"waiting": {}})), Some("NoPodsUsingPVC")),
+            (&unused, &finished, None),
+            (&unused, &unscheduled, Some("PodUsingPVC")),
+            (&json!({"phase": "Pending"}), &finished, None),
+        ] {
+            assert_eq!(written(status, pod).as_deref(), want, "{status} {pod}");
+        }
     }
 }

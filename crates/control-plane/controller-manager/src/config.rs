@@ -131,8 +131,6 @@ pub struct Config {
     pub owner_graph: OwnerGraph,
     /// HorizontalPodAutoscaler settings.
     pub autoscaling: isopod_controller_manager_core::autoscaling::Settings,
-    /// Feature gate `MaxUnavailableStatefulSet` (off): StatefulSet updates may replace several pods at once.
-    pub max_unavailable_stateful_set: bool,
 }
 
 impl Default for Config {
@@ -168,7 +166,6 @@ impl Default for Config {
             gc_sync_timeout: Duration::from_secs(30),
             owner_graph: OwnerGraph::default(),
             autoscaling: Default::default(),
-            max_unavailable_stateful_set: false,
         }
     }
 }

@@ -94,6 +94,11 @@ async fn run_loops(context: Context) {
                 let _running = metrics::RunningController::start(names::short(name));
                 running.await;
             });
+        } else if names::selection(&context.config.controllers, name) == Some(true) {
+            warn!(
+                controller = name,
+                "not starting controller: its feature gate is off, or it is not configured"
+            );
         }
     }
     while tasks.join_next().await.is_some() {}

@@ -4,7 +4,7 @@ use http::{Method, Request};
 use isopod_api::json;
 use isopod_api::status::Reason;
 use isopod_controller_manager_core::plan::{ApiError, PatchKind, Propagation, Resource, Target, Write};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The bytes that are escaped in a path segment or query value.
@@ -100,6 +100,47 @@ pub(crate) async fn metadata_list(
 ) -> Result<Vec<ObjectMeta>, ApiError> {
     let found: ListOfMeta = client.request(read(path(target, None), PARTIAL_LIST)).await.map_err(error)?;
     Ok(found.items.into_iter().flatten().map(|item| item.metadata).collect())
+}
+
+/// One page of the metadata of a collection.
+#[derive(serde::Deserialize)]
+pub(crate) struct MetadataPage {
+    #[serde(default)]
+    pub(crate) metadata: ListMeta,
+    items: Option<Vec<WithMeta>>,
+}
+
+impl MetadataPage {
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &ObjectMeta> {
+        self.items.iter().flatten().map(|item| &item.metadata)
+    }
+}
+
+/// Lists up to `limit` objects of all namespaces, from the `continue` token of the page before.
+///
+/// If that token has expired, the page is empty and has a token that continues in the current state of the collection.
+/// The pages therefore need not be one snapshot.
+pub(crate) async fn metadata_page(
+    client: &kube::Client,
+    resource: &Resource,
+    limit: usize,
+    token: Option<&str>,
+) -> Result<MetadataPage, ApiError> {
+    let all = Target { resource: resource.clone(), namespace: None, name: String::new() };
+    let mut path = format!("{}?limit={limit}", path(&all, None));
+    if let Some(token) = token {
+        path.push_str("&continue=");
+        push_segment(&mut path, token);
+    }
+    let continues = |metadata: &ListMeta| metadata.continue_.as_ref().is_some_and(|token| !token.is_empty());
+    match client.request::<MetadataPage>(read(path, PARTIAL_LIST)).await {
+        Err(kube::Error::Api(status))
+            if status.code == 410 && status.metadata.as_ref().is_some_and(continues) =>
+        {
+            Ok(MetadataPage { metadata: status.metadata.clone().unwrap_or_default(), items: None })
+        }
+        page => page.map_err(error),
+    }
 }
 
 /// Sends GET to a path with a query.
@@ -258,6 +299,21 @@ mod tests {
             let list: ListOfMeta = serde_json::from_str(text).expect("a list");
             assert!(list.items.is_none_or(|items| items.is_empty()), "{text}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_expired_continue_token_gives_an_empty_page_with_the_next_token() {
+        let service = tower::service_fn(|request: Request<kube::client::Body>| async move {
+            let token = if request.uri().query() == Some("limit=2&continue=old") { "new" } else { "" };
+            let status = json!({"kind": "Status", "status": "Failure", "code": 410, "reason": "Expired",
+                "message": "too old", "metadata": {"continue": token}});
+            http::Response::builder().status(410).body(status.to_string())
+        });
+        let client = kube::Client::new(service, "default");
+        let secrets = Resource { group: String::new(), version: "v1".into(), plural: "secrets".into() };
+        let page = metadata_page(&client, &secrets, 2, Some("old")).await.expect("a page");
+        assert_eq!((page.objects().count(), page.metadata.continue_.as_deref()), (0, Some("new")));
+        assert!(metadata_page(&client, &secrets, 2, Some("other")).await.is_err());
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub struct Memory {
     added: Vec<Entry>,
     /// Scale-down events.
     removed: Vec<Entry>,
+    /// The HPA scaled the workload to zero, where it has been since.
+    pub(super) is_scaled_to_zero: bool,
 }
 
 /// A replica count, with the reason and message for its condition.

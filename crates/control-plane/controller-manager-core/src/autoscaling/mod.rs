@@ -13,11 +13,13 @@ mod metric;
 mod query;
 mod replicas;
 mod requests;
+mod zero;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::release::Gate;
 use isopod_api::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::Scale;
@@ -37,6 +39,8 @@ pub use query::{MetricsQuery, MetricsRequest, MetricsResponse, Sample, Samples};
 use error::ComputeError;
 use memory::{LimitedReplicas, Range, limit};
 use replicas::{ReplicaCalculator, Tolerances};
+
+const BELOW_MIN: &str = "Current number of replicas below Spec.MinReplicas";
 
 /// HPA controller settings. Defaults are upstream's.
 #[derive(Clone, Debug, PartialEq)]
@@ -109,10 +113,10 @@ fn wanted(scale: &Scale) -> i32 {
     scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0)
 }
 
-/// Whether metrics are needed: not if the workload was scaled to zero or is outside its replica range.
+/// Whether metrics are needed: not if someone else scaled the workload to zero, or it is outside its replica range.
 pub fn wants_metrics(autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> bool {
     let (range, replicas) = (range(&autoscaler.spec), wanted(scale));
-    replicas != 0 && replicas >= range.min && replicas <= range.max
+    if replicas == 0 { zero::may_scale_up(autoscaler) } else { (range.min..=range.max).contains(&replicas) }
 }
 
 /// The selector of the target's pods.
@@ -159,12 +163,13 @@ impl Decision {
     }
 
     fn fill(&mut self, current: i32, desired: i32, metrics: Vec<MetricStatus>) {
+        let generation = self.autoscaler.metadata.generation.unwrap_or(0);
         let status = self.status();
         status.current_replicas = (current != 0).then_some(current);
         status.desired_replicas = desired;
         status.current_metrics = (!metrics.is_empty()).then_some(metrics);
-        // Upstream never sets it, and a value that is left behind would look outdated.
-        status.observed_generation = None;
+        // Without the gate, a value that is left behind would look outdated.
+        status.observed_generation = Gate::HPAGeneration.is_on().then_some(generation);
     }
 
     /// The plan for an HPA whose target's scale could not be read.
@@ -191,14 +196,16 @@ impl Decision {
         let (spec, from) = (&autoscaler.spec, wanted(scale));
         let range = range(spec);
         memory.begin(from, now);
-        let (to, reason, metrics) = if from == 0 {
+        memory.is_scaled_to_zero &= from == 0;
+        let (to, reason, metrics) = if from == 0 && !zero::may_scale_up(autoscaler) {
             let message = "scaling is disabled since the replica count of the target is zero";
             decision.condition("ScalingActive", false, "ScalingDisabled", message);
+            decision.restore_scaled_to_zero(memory);
             (0, String::new(), Vec::new())
         } else if from > range.max {
             (range.max, "Current number of replicas above Spec.MaxReplicas".to_owned(), Vec::new())
-        } else if from < range.min {
-            (range.min, "Current number of replicas below Spec.MinReplicas".to_owned(), Vec::new())
+        } else if from != 0 && from < range.min {
+            (range.min, BELOW_MIN.to_owned(), Vec::new())
         } else {
             let mut metrics = Vec::new();
             match decision.measure(spec, scale, seen, settings, &mut metrics) {
@@ -208,7 +215,11 @@ impl Decision {
                         Ordering::Less => "All metrics below target".to_owned(),
                         Ordering::Equal => String::new(),
                     };
-                    (decision.apply_behavior(spec, from, wanted, memory, settings), reason, metrics)
+                    let to = decision.apply_behavior(spec, from, wanted, memory, settings);
+                    // Scaling policies can hold a workload at zero after `minReplicas` was raised.
+                    let reason =
+                        if to < range.min && reason.is_empty() { BELOW_MIN.to_owned() } else { reason };
+                    (to.max(range.min), reason, metrics)
                 }
                 Err(error) => {
                     decision.warn("FailedComputeMetricsReplicas", error.to_string());
@@ -349,6 +360,7 @@ impl Decision {
                     let message = format!("New size: {to}; reason: {reason}");
                     let event = Event::normal(reference(&self.autoscaler), "SuccessfulRescale", message);
                     self.events.push(event);
+                    self.record_rescale(to, memory);
                     let now = time(self.now);
                     self.status().last_scale_time = Some(now);
                 }

@@ -1,5 +1,7 @@
 //! Tests of complete HPA passes: writes, conditions and events.
 
+mod releases;
+
 use super::*;
 use crate::meta::plus_seconds;
 use crate::plan::{Write, describe};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use isopod_api::release::Gate;
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
 
 use super::conditions::{
@@ -32,7 +33,8 @@ impl Pass {
             ready_replicas: some(sum(super::Replica::ready)),
             available_replicas: some(available),
             unavailable_replicas: some((total - available).max(0)),
-            terminating_replicas: terminating,
+            terminating_replicas: terminating
+                .filter(|_| Gate::DeploymentReplicaSetTerminatingReplicas.is_on()),
             collision_count: old.collision_count,
             conditions: old.conditions,
         };

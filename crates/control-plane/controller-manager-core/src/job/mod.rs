@@ -14,6 +14,7 @@ mod track;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
+use isopod_api::release::Gate;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec};
 use k8s_openapi::api::core::v1::Pod;
@@ -436,7 +437,9 @@ impl Pass {
         }
         let event = if suspended { "Suspended" } else { "Resumed" };
         self.events.push(Event::normal(about, event, message));
-        self.job.status.get_or_insert_default().start_time = (!suspended).then(|| time(now));
+        if !suspended || Gate::MutableSchedulingDirectivesForSuspendedJobs.is_on() {
+            self.job.status.get_or_insert_default().start_time = (!suspended).then(|| time(now));
+        }
         if let Some(deadline) = self.spec().active_deadline_seconds.filter(|_| !suspended) {
             self.requeue(until(plus_seconds(now, deadline), now));
         }

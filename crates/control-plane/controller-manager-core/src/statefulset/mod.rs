@@ -14,6 +14,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use isopod_api::release::changes::controllers::{
+    CAPITALIZED_STATEFUL_SET_EVENTS, ON_DELETE_UPDATES_COMPLETE,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -129,6 +132,11 @@ fn is_created(pod: &Pod) -> bool {
     !pods::phase(pod).is_empty()
 }
 
+/// A capitalized verb as the release spells it at the start of an event's message.
+fn event_verb(verb: &str) -> String {
+    if CAPITALIZED_STATEFUL_SET_EVENTS.is_on() { verb.to_owned() } else { verb.to_lowercase() }
+}
+
 impl<'a> Pass<'a> {
     fn new(
         set: &'a StatefulSet,
@@ -235,12 +243,14 @@ impl<'a> Pass<'a> {
 
     /// The event for a successful write to a pod; `verb` is `Create`, `Update` or `Delete`.
     fn succeeded(&self, verb: &str, reason: &'static str, pod: &Pod) -> Event {
+        let verb = event_verb(verb);
         let text = format!("{verb} Pod {} in StatefulSet {} successful", pod.name(), self.set.name());
         Event::normal(reference(self.set), reason, text)
     }
 
     /// The event for a failed write to a pod. The API server's error follows `cause`.
     fn failed(&self, verb: &str, reason: &'static str, pod: &Pod, cause: &str) -> Event {
+        let verb = event_verb(verb);
         let text =
             format!("{verb} Pod {} in StatefulSet {} failed error: {cause}", pod.name(), self.set.name());
         Event::warning(reference(self.set), reason, text).tail(Tail::Error)
@@ -254,11 +264,10 @@ impl<'a> Pass<'a> {
 
     /// When all pods are of the update revision and ready, that is the current one.
     fn complete_rollout(&mut self) {
+        let can_complete = self.is_rolling() || ON_DELETE_UPDATES_COMPLETE.is_on();
         let status = &mut self.status;
         let all = self.spec.replicas.unwrap_or(1);
-        let strategy = self.spec.update_strategy.as_ref().and_then(|s| s.type_.as_deref());
-        let rolling = strategy.is_none_or(|kind| kind == "RollingUpdate");
-        if rolling
+        if can_complete
             && status.updated_replicas == Some(status.replicas)
             && status.ready_replicas == Some(status.replicas)
             && status.replicas == all

@@ -118,9 +118,10 @@ impl Pass<'_> {
             let claim = owned_claim(self.set, pod, false, &claim).unwrap_or(claim);
             let (name, place) =
                 (claim.name(), format!("Pod {} in StatefulSet {}", pod.name(), self.set.name()));
+            let verb = super::event_verb("Create");
             let (ok, failed) = (
-                format!("Create Claim {name} {place} success"),
-                format!("Create Claim {name} for {place} failed error: "),
+                format!("{verb} Claim {name} {place} success"),
+                format!("{verb} Claim {name} for {place} failed error: "),
             );
             Action::create(&claim)
                 .ok_event(Event::normal(reference(self.set), "SuccessfulCreate", ok))

@@ -9,6 +9,7 @@ mod cluster_role;
 mod cronjob;
 mod daemonset;
 mod deployment;
+mod device_taints;
 mod devices;
 mod disruption;
 mod endpoints;
@@ -19,6 +20,7 @@ mod local_volumes;
 mod namespace;
 mod network_policy;
 mod node;
+mod pod_certificate_cleaner;
 mod pod_gc;
 mod replicaset;
 mod resource_quota;
@@ -28,13 +30,16 @@ mod service_account;
 mod service_cidr;
 mod service_lb;
 mod statefulset;
+mod storage_migration;
 mod storage_protection;
 mod token_cleaner;
+mod trust_bundle;
 mod ttl_after_finished;
 mod validating_admission_policy_status;
 mod volume_expansion;
 mod volumes;
 
+use isopod_api::release::Gate;
 use isopod_client::Informer;
 use isopod_controller_manager_core::pods;
 use k8s_openapi::api::core::v1::Pod;
@@ -42,7 +47,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::context::Context;
 use crate::control_loop::Running;
 
-/// Builds a loop; `None` if the configuration gives it nothing to do.
+/// Builds a loop; `None` if its feature gate is off, or the configuration gives it nothing to do.
 type Register = fn(&Context) -> Option<Running>;
 
 /// Every controller by upstream's name. Its permissions are the role of its service account in
@@ -90,12 +95,20 @@ pub(crate) const ALL: &[(&str, Register)] = &[
     ("persistentvolumeclaim-protection-controller", storage_protection::register_claims),
     ("persistentvolume-protection-controller", storage_protection::register_volumes),
     ("resourceclaim-controller", devices::register_claims),
-    ("device-taint-eviction-controller", devices::register_taints),
+    ("device-taint-eviction-controller", device_taints::register),
     ("volumeattributesclass-protection-controller", storage_protection::register_attributes_classes),
     ("garbage-collector-controller", garbage::register),
     ("network-policy-peers-controller", network_policy::register_peers),
     ("validatingadmissionpolicy-status-controller", validating_admission_policy_status::register),
+    ("storage-version-migrator-controller", storage_migration::register),
+    ("kube-apiserver-serving-clustertrustbundle-publisher-controller", trust_bundle::register),
+    ("podcertificaterequest-cleaner-controller", pod_certificate_cleaner::register),
 ];
+
+/// Whether a gate is on, and the release has the feature's kind in the version that its controller uses.
+fn has_feature<K: k8s_openapi::Resource>(gate: Gate) -> bool {
+    gate.is_on() && isopod_api::facts::builtin().resource(K::GROUP, K::VERSION, K::URL_PATH_SEGMENT).is_some()
+}
 
 /// Index of pods by the node they are bound to.
 const BY_NODE: &str = "node";
@@ -115,6 +128,7 @@ mod tests {
 
     use futures::FutureExt;
     use isopod_api::identity::UserInfo;
+    use isopod_api::release::{Release, Selection};
     use isopod_client::{Informers, SystemClock};
     use isopod_controller_manager_core::certificate::Subject;
     use jiff::Timestamp;
@@ -159,8 +173,39 @@ mod tests {
         }
     }
 
+    /// The controllers whose features are stable from v1.37.
+    const FROM_V1_37: [&str; 3] = [
+        "storage-version-migrator-controller",
+        "kube-apiserver-serving-clustertrustbundle-publisher-controller",
+        "podcertificaterequest-cleaner-controller",
+    ];
+
     #[tokio::test]
     async fn every_controller_acts_as_an_account_with_a_role() {
+        check_accounts(&FROM_V1_37);
+    }
+
+    #[tokio::test]
+    async fn controllers_run_only_under_their_gates_and_have_a_role_in_each_release() {
+        isopod_testkit::own_process!();
+        let oldest = [&FROM_V1_37[..], &["device-taint-eviction-controller"][..]].concat();
+        let newest = Selection::of(Release::V1_37);
+        for (selection, off) in [
+            (Selection::of(Release::V1_34), &oldest[..]),
+            (Selection::of(Release::V1_35), &oldest[..]),
+            (Selection::of(Release::V1_36).with_gate(Gate::PodCertificateRequest, true), &FROM_V1_37[..]),
+            (newest, &FROM_V1_37[..0]),
+            (newest.with_gate(Gate::StorageVersionMigrator, false), &FROM_V1_37[..1]),
+            (newest.with_gate(Gate::ClusterTrustBundle, false), &FROM_V1_37[1..2]),
+            (newest.with_gate(Gate::PodCertificateRequest, false), &FROM_V1_37[2..]),
+        ] {
+            selection.apply();
+            check_accounts(off);
+        }
+    }
+
+    /// Checks that all controllers but those that are `off` run, each as accounts that have a role.
+    fn check_accounts(off: &[&str]) {
         let silent =
             tower::service_fn(|_| std::future::pending::<Result<http::Response<String>, std::io::Error>>());
         let client = isopod_client::in_process(silent, UserInfo::default());
@@ -199,6 +244,10 @@ mod tests {
             assert_eq!(crate::names::canonical(name), Some(*name), "--controllers does not accept it");
             asked.lock().clear();
             let running = register(&context);
+            if off.contains(name) {
+                assert!(running.is_none(), "{name} runs without its gate");
+                continue;
+            }
             assert!(running.is_some(), "{name} does not run");
             // Some controllers create their client only when they start.
             assert!(running.and_then(FutureExt::now_or_never).is_none(), "{name} ends at once");

@@ -63,7 +63,11 @@ pub(crate) fn register_root_ca(context: &Context) -> Option<Running> {
 }
 
 /// Runs a loop, and calls `changed` whenever the root CA's file has changed.
-fn following(running: Running, bundle: Option<CaBundle>, changed: impl Fn() + Send + 'static) -> Running {
+pub(super) fn following(
+    running: Running,
+    bundle: Option<CaBundle>,
+    changed: impl Fn() + Send + 'static,
+) -> Running {
     let Some(bundle) = bundle.filter(CaBundle::has_file) else { return running };
     let mut seen = bundle.pem();
     let follow = async move {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use isopod_api::release::Gate;
 use isopod_client::ObjectKey;
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
@@ -49,7 +50,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
                     .into_iter()
                     .filter_map(|name| Some((name.clone(), claims.find(set.namespace(), &name)?)))
                     .collect();
-                let max_unavailable = context.config.max_unavailable_stateful_set;
+                let max_unavailable = Gate::MaxUnavailableStatefulSet.is_on();
                 reconcile(&set, View { pods, claims, revisions, settled, max_unavailable }, context.now())
             };
             let Some(spec) = &set.spec else { return Ok(Plan::nothing()) };

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_client::{Change, Informer, ObjectKey, Store, WorkQueue};
+use isopod_api::release::Gate;
+use isopod_client::{Change, Clock, Informer, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{ApiError, Plan};
 use isopod_controller_manager_core::storage_protection::{
-    self as protection, claims_of, classes_of, is_bound, is_shut_down, uses,
+    self as protection, claims_of, classes_of, is_bound, is_shut_down, is_terminated, uses,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
@@ -40,19 +41,34 @@ pub(crate) fn register_claims(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "pvcprotection", "pvc-protection-controller");
     control.of(&claims);
     control.on(&pods, move |queue, change| {
-        // A pod releases its PVCs when it is shut down or deleted; other updates do not matter.
+        // A pod releases its PVCs when it is shut down or deleted.
         let released = match change {
             Change::Deleted(pod) => held(pod),
             Change::Updated { old, new } if old.uid() != new.uid() || is_shut_down(new) => held(old),
             _ => Vec::new(),
         };
-        for claim in released {
+        let reported = match change {
+            _ if !Gate::PersistentVolumeClaimUnusedSinceTime.is_on() => Vec::new(),
+            Change::Added(pod) => held(pod),
+            Change::Updated { old, new }
+                if old.uid() != new.uid() || is_terminated(old) != is_terminated(new) =>
+            {
+                held(new)
+            }
+            _ => Vec::new(),
+        };
+        for claim in released.into_iter().chain(reported) {
             if let Some((namespace, name)) = claim.split_once('/') {
                 queue.add(ObjectKey::new(namespace, name));
             }
         }
     });
-    let users = Arc::new(ClaimUsers { claims: claims.store(), pods: pods.store(), unused: Mutex::default() });
+    let users = Arc::new(ClaimUsers {
+        claims: claims.store(),
+        pods: pods.store(),
+        clock: context.clock.clone(),
+        unused: Mutex::default(),
+    });
     let known = users.clone();
     control.on(&claims, move |_, change| {
         if let Change::Deleted(claim) = change {
@@ -70,6 +86,7 @@ pub(crate) fn register_claims(context: &Context) -> Option<Running> {
 struct ClaimUsers {
     claims: Store<PersistentVolumeClaim>,
     pods: Store<Pod>,
+    clock: Arc<dyn Clock>,
     /// UIDs of deleted PVCs that a list of pods has shown to be unused, so that one list serves a whole namespace.
     unused: Mutex<HashSet<String>>,
 }
@@ -77,9 +94,14 @@ struct ClaimUsers {
 impl ClaimUsers {
     async fn reconcile(&self, key: &ObjectKey, client: &kube::Client) -> Result<Plan, ApiError> {
         let Some(claim) = self.claims.get(key) else { return Ok(Plan::nothing()) };
-        let in_use = self.pods.by_index(BY_CLAIM, key.as_str()).iter().any(|pod| uses(pod, &claim));
+        let users = self.pods.by_index(BY_CLAIM, key.as_str());
+        let in_use = users.iter().any(|pod| uses(pod, &claim));
         let plan = protection::reconcile(claim.as_ref(), protection::CLAIM, in_use);
-        if claim.deleting() && !plan.is_idle() && !self.is_unused(&claim, client).await? {
+        if plan.is_idle() {
+            // A condition from a stale cache is corrected when the pod arrives, so it is not worth a list.
+            return Ok(protection::report_use(&claim, &users, self.clock.now()));
+        }
+        if claim.deleting() && !self.is_unused(&claim, client).await? {
             return Ok(Plan { requeue_after: Some(RECHECK), ..Plan::nothing() });
         }
         Ok(plan)

@@ -5,6 +5,7 @@ mod local_volumes;
 mod metrics;
 mod nodes;
 mod policies;
+mod releases;
 mod safety;
 mod storage;
 mod support;

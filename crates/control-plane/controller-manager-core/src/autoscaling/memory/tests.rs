@@ -125,7 +125,7 @@ fn earlier_changes_count_against_policies() {
         changes.iter().zip(seconds).map(|(replicas, s)| Entry { replicas: *replicas, at: at(s) }).collect()
     };
     for (rules, added, removed, (min, max), (current, wanted), want) in cases {
-        let memory = Memory { recommended: vec![], added: events(added), removed: events(removed) };
+        let memory = Memory { added: events(added), removed: events(removed), ..Memory::default() };
         let range = Range { min: *min, max: *max };
         let got = memory.limit_by(&behavior(rules.clone()), *current, *wanted, range, at(0));
         assert_eq!((got.replicas, got.reason), *want, "{current} to {wanted} by {rules}");

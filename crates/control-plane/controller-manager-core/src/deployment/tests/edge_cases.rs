@@ -1,5 +1,7 @@
 //! Lagging ReplicaSets, long names, failed writes and the rollback annotation.
 
+use isopod_api::release::{Release, Selection};
+
 use super::*;
 use crate::meta::set_annotation;
 use crate::plan::Step;
@@ -50,6 +52,17 @@ fn terminating_replicas_are_unknown_only_if_a_synced_set_lacks_them() {
         }
         w.settle();
         assert_eq!(w.deployment.status.as_ref().unwrap().terminating_replicas, want);
+    }
+}
+
+#[test]
+fn terminating_replicas_are_reported_only_under_their_gate() {
+    isopod_testkit::own_process!();
+    for (release, want) in [(Release::V1_34, None), (Release::V1_35, Some(0))] {
+        Selection::of(release).apply();
+        let mut w = world(1, json!({"type": "RollingUpdate"}));
+        w.settle();
+        assert_eq!(w.deployment.status.as_ref().unwrap().terminating_replicas, want, "{release}");
     }
 }
 

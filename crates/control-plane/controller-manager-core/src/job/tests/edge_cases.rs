@@ -1,5 +1,7 @@
 //! Jobs whose writes fail, whose pods misbehave, or which change while they run.
 
+use isopod_api::release::{Release, Selection};
+
 use super::*;
 
 impl World {
@@ -219,4 +221,22 @@ fn a_suspended_job_without_completions_to_make_completes() {
     let mut w = world(json!({"completions": 0, "suspend": true}));
     w.settle();
     assert_eq!((w.made, w.outcome()), (0, Some("CompletionsReached")));
+}
+
+#[test]
+fn suspending_clears_the_start_time_only_under_its_gate_and_resuming_always_resets_it() {
+    isopod_testkit::own_process!();
+    for (release, is_kept) in [(Release::V1_35, true), (Release::V1_36, false)] {
+        Selection::of(release).apply();
+        let mut w = world(json!({}));
+        w.settle();
+        let started = time(w.now);
+        w.pass(60);
+        w.spec().suspend = Some(true);
+        w.settle();
+        assert_eq!(w.status().start_time, is_kept.then_some(started), "{release}");
+        w.spec().suspend = Some(false);
+        w.settle();
+        assert_eq!(w.status().start_time, Some(time(w.now)), "{release}");
+    }
 }

@@ -1,6 +1,7 @@
 //! The conditions that the monitor writes for an unresponsive node and its pods.
 
 use isopod_api::json;
+use isopod_api::release::Gate;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition};
 
@@ -35,7 +36,14 @@ pub(super) fn unknown(node: &Node, now: Timestamp) -> Option<Action> {
     }
     (copy != *node).then(|| {
         let tolerate = Tolerate { not_found: true, ..Tolerate::default() };
-        Action::update_status(&copy).tolerating(tolerate)
+        if !Gate::KubeletInUserNamespace.is_on() {
+            return Action::update_status(&copy).tolerating(tolerate);
+        }
+        // An update would drop `nodeInfo.runningInUserNamespace`, which the type lacks.
+        let conditions = copy.status.as_ref().and_then(|status| status.conditions.as_ref());
+        let patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version},
+            "status": {"conditions": conditions}});
+        Action::patch_status(Target::of(node), PatchKind::Merge, patch).tolerating(tolerate)
     })
 }
 
@@ -57,4 +65,26 @@ pub(super) fn mark_unready(pod: &Pod, now: Timestamp) -> Option<Action> {
             .ok_event(warning)
             .tolerating(Tolerate { not_found: true, conflict: true, ..Tolerate::default() }),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Write;
+    use isopod_api::release::{Release, Selection};
+
+    #[test]
+    fn marking_a_node_as_unknown_keeps_the_status_fields_of_v1_37() {
+        isopod_testkit::own_process!();
+        Selection::of(Release::V1_37).apply();
+        let mut stored = json!({"metadata": {"name": "n", "resourceVersion": "7"},
+            "status": {"nodeInfo": {"runningInUserNamespace": true}}});
+        let node: Node = isopod_api::object::typed(&stored).unwrap();
+        let action = unknown(&node, Timestamp::UNIX_EPOCH).unwrap();
+        let Write::Patch { body, .. } = &action.write else { panic!("not a patch") };
+        assert_eq!(body.value()["metadata"]["resourceVersion"], "7");
+        isopod_api::patch::merge_patch(&mut stored, &body.value());
+        assert_eq!(stored["status"]["conditions"][0]["status"], "Unknown");
+        assert_eq!(stored["status"]["nodeInfo"]["runningInUserNamespace"].as_bool(), Some(true));
+    }
 }

@@ -1,6 +1,7 @@
 //! The retention policy, claims that are going away, events, and revisions from older versions.
 
 use isopod_api::object::{typed, value_of};
+use isopod_api::release::{Release, Selection};
 
 use super::*;
 use crate::meta::{controller_ref, time};
@@ -206,4 +207,52 @@ fn a_revision_restores_the_template_and_nothing_else() {
     assert_eq!(pod["metadata"]["namespace"], "d");
     assert!(!pod.to_string().contains("forged"), "{pod}");
     assert!(w.claims.is_empty());
+}
+
+#[test]
+fn parallel_updates_replace_unavailable_pods_first_and_charge_them_to_the_budget() {
+    for (most, want) in [(1, &["db-0"][..]), (2, &["db-0", "db-2"][..])] {
+        let strategy = json!({"rollingUpdate": {"maxUnavailable": most}});
+        let mut w = world(json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy}));
+        w.max_unavailable = true;
+        w.settle();
+        w.make_unready("db-0");
+        w.update("v2");
+        w.plan().actions().for_each(|action| w.write(&action.write));
+        let next = w.next();
+        let deleted: Vec<_> = next.lines().filter_map(|line| line.strip_prefix("delete pods/")).collect();
+        assert_eq!(deleted, want);
+    }
+}
+
+#[test]
+fn event_messages_start_in_lower_case_only_in_v1_34() {
+    isopod_testkit::own_process!();
+    for (release, verb) in [(Release::V1_34, "create"), (Release::V1_35, "Create")] {
+        Selection::of(release).apply();
+        let mut w = with_claims("Retain", "Retain");
+        w.pods.remove("db-2");
+        w.claims.remove("data-db-2");
+        let plan = w.plan();
+        let events = plan.actions().flat_map(|action| action.on_ok.iter().chain(&action.on_err));
+        let verbs: BTreeSet<_> = events.filter_map(|event| event.message.split(' ').next()).collect();
+        assert_eq!(verbs, BTreeSet::from([verb]));
+    }
+}
+
+#[test]
+fn an_on_delete_update_completes_from_v1_37() {
+    isopod_testkit::own_process!();
+    for (release, completes) in [(Release::V1_36, false), (Release::V1_37, true)] {
+        Selection::of(release).apply();
+        let mut w = world(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
+        w.settle();
+        w.update("v2");
+        for (pod, is_done) in [("db-0", false), ("db-1", completes)] {
+            w.pods.remove(pod);
+            w.settle();
+            let status = w.set.status.as_ref().unwrap();
+            assert_eq!(status.current_revision == status.update_revision, is_done, "{release} {pod}");
+        }
+    }
 }
