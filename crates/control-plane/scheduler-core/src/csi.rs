@@ -14,6 +14,8 @@ struct StorageCapacity {
     reach: LabelSelector,
     /// The largest volume that can be provisioned.
     most: Quantity,
+    /// The free space in bytes; that of the largest volume if the driver reports no other.
+    free: i64,
 }
 
 /// The state of all CSI drivers.
@@ -72,14 +74,16 @@ impl Csi {
     pub fn set_capacity(&mut self, capacity: &CSIStorageCapacity) {
         let key = Self::capacity_key(capacity);
         let most = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
-        let most = most.and_then(|quantity| quantity.0.parse().ok());
+        let most: Option<Quantity> = most.and_then(|quantity| quantity.0.parse().ok());
         // Without a size nothing can be provisioned, and without a topology no node has access.
         let Some((most, topology)) = most.zip(capacity.node_topology.as_ref()) else {
             self.rooms.remove(&key);
             return;
         };
         let class = capacity.storage_class_name.clone();
-        self.rooms.insert(key, StorageCapacity { class, reach: LabelSelector::of(Some(topology)), most });
+        let free = capacity.capacity.as_ref().map_or(most.value(), crate::resources::value);
+        self.rooms
+            .insert(key, StorageCapacity { class, reach: LabelSelector::of(Some(topology)), most, free });
     }
     /// Removes a CSIStorageCapacity.
     pub fn remove_capacity(&mut self, capacity: &CSIStorageCapacity) {
@@ -97,14 +101,34 @@ impl Csi {
         claim: &PersistentVolumeClaim,
         node: &NodeInfo,
     ) -> bool {
+        self.rooms_for(driver, class, claim, node).is_none_or(|mut rooms| rooms.next().is_some())
+    }
+    /// The most free space, in bytes, that a driver reports where it can provision a claim's volume for a node.
+    pub(crate) fn capacity(
+        &self,
+        driver: &str,
+        class: &str,
+        claim: &PersistentVolumeClaim,
+        node: &NodeInfo,
+    ) -> Option<i64> {
+        self.rooms_for(driver, class, claim, node)?.map(|room| room.free).max()
+    }
+    /// The capacities that fit a claim's volume on a node; `None` if the driver reports none or the claim has no size.
+    fn rooms_for<'a>(
+        &'a self,
+        driver: &str,
+        class: &'a str,
+        claim: &PersistentVolumeClaim,
+        node: &'a NodeInfo,
+    ) -> Option<impl Iterator<Item = &'a StorageCapacity> + use<'a>> {
         let tells = self.drivers.get(driver).is_some_and(|driver| driver.spec.storage_capacity == Some(true));
         let asked = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let asked: Option<Quantity> = asked.and_then(|asked| asked.get("storage")?.0.parse().ok());
-        let Some(asked) = asked.filter(|_| tells) else { return true };
-        let fits = |room: &StorageCapacity| {
+        let asked = asked.filter(|_| tells)?;
+        let fits = move |room: &&StorageCapacity| {
             room.class == class && room.most >= asked && room.reach.matches(&*node.labels)
         };
-        self.rooms.values().any(fits)
+        Some(self.rooms.values().filter(fits))
     }
     /// A driver's attach limit on a node, if there is one.
     pub fn limit(&self, node: &str, driver: &str) -> Option<i64> {

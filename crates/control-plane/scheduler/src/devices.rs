@@ -4,6 +4,7 @@ use crate::Scheduler;
 use crate::binding_conditions::{BindingFailed, has_failed, is_ready, waited};
 use crate::state::{Cancelled, State};
 use isopod_api::json;
+use isopod_api::release::Gate;
 use isopod_client::api_error::is_conflict;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
 use isopod_rules::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
@@ -319,6 +320,7 @@ async fn write(
     }
     if let Some(allocation) = &mut status.allocation
         && allocation.allocation_timestamp.is_none()
+        && Gate::DRADeviceBindingConditions.is_on()
     {
         allocation.allocation_timestamp = Some(Time(SystemClock.now()));
     }

@@ -3,6 +3,7 @@
 //! One loop schedules pods sequentially; bindings and evictions run concurrently with it. A scheduled pod counts
 //! against its node immediately (it is "assumed") and is removed again if its binding fails.
 
+mod bind_retries;
 mod binding_conditions;
 mod config;
 mod csi;
@@ -18,6 +19,7 @@ mod report;
 mod report_order;
 mod resource_metrics;
 mod state;
+mod taint_rules;
 mod volumes;
 mod workloads;
 
@@ -142,6 +144,7 @@ async fn lead(
         (informers.get::<CSIStorageCapacity>(), informers.get::<VolumeAttachment>());
     let device_claims = informers.get::<ResourceClaim>();
     let (device_classes, slices) = (informers.get::<DeviceClass>(), informers.get::<ResourceSlice>());
+    let rules = taint_rules::informer(&informers);
     let (namespaces, budgets) = (informers.get::<Namespace>(), informers.get::<PodDisruptionBudget>());
     // Scheduling before the caches have synced would overcommit nodes.
     tokio::select! {
@@ -159,6 +162,9 @@ async fn lead(
             device_claims.wait_synced().await;
             device_classes.wait_synced().await;
             slices.wait_synced().await;
+            if let Some(rules) = &rules {
+                rules.wait_synced().await;
+            }
             namespaces.wait_synced().await;
             budgets.wait_synced().await;
             workloads.wait_synced().await;
@@ -178,6 +184,9 @@ async fn lead(
     scheduler.wake_bindings_on_change(&volumes);
     scheduler.wake_bindings_on_change(&claims);
     scheduler.follow(&device_classes, State::device_class_changed);
+    if let Some(rules) = &rules {
+        scheduler.follow(rules, State::taint_rule_changed);
+    }
     scheduler.follow(&slices, State::slice_changed);
     scheduler.follow(&device_claims, State::device_claim_changed);
     scheduler.wake_bindings_on_change(&device_claims);

@@ -6,6 +6,7 @@
 use crate::state::{Cancelled, State};
 use crate::{Scheduler, metrics, plugin_metrics};
 use isopod_api::json;
+use isopod_api::release::Gate;
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::storage::VolumeAssignment;
 use std::sync::Arc;
@@ -20,8 +21,10 @@ impl Scheduler {
         began: Instant,
     ) {
         self.state.lock().begin_pre_bind(&pod.uid);
-        // Tells autoscalers, and this scheduler after a restart, where the pod is going.
-        self.patch_status(&pod, json!({"nominatedNodeName": node})).await;
+        if Gate::NominatedNodeNameForExpectation.is_on() {
+            // Tells autoscalers, and this scheduler after a restart, where the pod is going.
+            self.patch_status(&pod, json!({"nominatedNodeName": node})).await;
+        }
         let asked = Instant::now();
         let failure = |plugin: &str, error: String| format!("running PreBind plugin \"{plugin}\": {error}");
         let obtained = match self.obtain(&pod, &node, &volumes).await {

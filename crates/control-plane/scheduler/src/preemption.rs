@@ -3,6 +3,7 @@
 use crate::Scheduler;
 use crate::state::Cancelled;
 use isopod_api::json;
+use isopod_api::release::changes;
 use isopod_client::{Clock, Store, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
@@ -32,7 +33,9 @@ impl Scheduler {
         let Some(object) = object_of(victim, &self.pods) else { return true };
         let mut text = format!("Preempted by pod {} on node {node}", preemptor.uid);
         // A pod that only waits for its volumes or devices goes back to the queue.
-        if self.observe(|state, _| state.cancel(&victim.uid, Cancelled::Preempted)) {
+        if changes::scheduler::REQUEUES_PRE_BIND_VICTIMS.is_on()
+            && self.observe(|state, _| state.cancel(&victim.uid, Cancelled::Preempted))
+        {
             text.push_str(" (in kube-scheduler memory).");
         } else {
             match self.delete_victim(victim, object.metadata.generation, preemptor).await {

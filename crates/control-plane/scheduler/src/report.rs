@@ -1,5 +1,6 @@
 //! Writes scheduling results: bindings, events and the PodScheduled condition.
 
+use crate::bind_retries::with_retries;
 use crate::report_order::Turn;
 use crate::{Scheduler, metrics, plugin_metrics};
 use isopod_api::json;
@@ -57,11 +58,15 @@ impl Scheduler {
             "metadata": {"name": name, "namespace": namespace, "uid": pod.uid},
             "target": {"apiVersion": "v1", "kind": "Node", "name": node},
         });
-        let request = http::Request::post(format!("/api/v1/namespaces/{namespace}/pods/{name}/binding"))
-            .header(http::header::CONTENT_TYPE, "application/json")
-            .body(body.to_string().into_bytes())
-            .expect("names are valid in a path");
-        match self.client.request_text(request).await {
+        let client = &self.client;
+        let post = move || {
+            let request = http::Request::post(format!("/api/v1/namespaces/{namespace}/pods/{name}/binding"))
+                .header(http::header::CONTENT_TYPE, "application/json")
+                .body(body.to_string().into_bytes())
+                .expect("names are valid in a path");
+            client.request_text(request)
+        };
+        match with_retries(post).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 404 => Err(Failure::Gone),
             Err(error) => Err(Failure::Other(format!("running Bind plugin \"DefaultBinder\": {error}"))),

@@ -10,23 +10,23 @@ use std::collections::BTreeMap;
 /// Amounts by the name of the capacity.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
 
-/// How much of a capacity a request consumes, rounded up by the device's request policy.
-fn taken(asked: Option<Quantity>, of: &DeviceCapacity) -> Quantity {
+/// How much of a capacity a request consumes, rounded up by the device's request policy; `None` if that overflows.
+fn taken(asked: Option<Quantity>, of: &DeviceCapacity) -> Option<Quantity> {
     let policy = of.request_policy.as_ref();
     let Some(asked) = asked else {
-        return amount(policy.and_then(|policy| policy.default.as_ref()).unwrap_or(&of.value));
+        return Some(amount(policy.and_then(|policy| policy.default.as_ref()).unwrap_or(&of.value)));
     };
-    let Some(policy) = policy else { return asked };
+    let Some(policy) = policy else { return Some(asked) };
     if let Some(range) = &policy.valid_range {
         let (least, step) = (amount(&range.min), range.step.as_ref().map_or(0, |step| amount(step).value()));
         if asked < least || step <= 0 {
-            return asked.max(least);
+            return Some(asked.max(least));
         }
-        let steps = (asked.value() - least.value() + step - 1) / step;
-        return Quantity::from_value(least.value() + steps * step, Format::BinarySi);
+        let missing = least.value().checked_sub(asked.value())?.rem_euclid(step);
+        return Some(Quantity::from_value(asked.value().checked_add(missing)?, Format::BinarySi));
     }
     let mut valid = policy.valid_values.iter().flatten().map(amount);
-    valid.find(|valid| asked <= *valid).unwrap_or(asked)
+    Some(valid.find(|valid| asked <= *valid).unwrap_or(asked))
 }
 
 fn violates(value: Quantity, policy: Option<&CapacityRequestPolicy>) -> bool {
@@ -57,7 +57,9 @@ pub(super) fn request(
     }
     let mut out = Amounts::new();
     for (name, of) in has {
-        let takes = taken(asked.and_then(|asked| asked.get(name)).map(amount), of);
+        // A negative amount would let other claims take more than the device has.
+        let takes = taken(asked.and_then(|asked| asked.get(name)).map(amount), of)
+            .filter(|takes| takes.signum() >= 0)?;
         if violates(takes, of.request_policy.as_ref()) || used(name).add(takes) > amount(&of.value) {
             return None;
         }
@@ -89,6 +91,8 @@ mod tests {
             (&range, Some("4Gi"), "0", Some("5Gi")),
             (&range, Some("4Gi"), "36Gi", None),
             (&range, Some("36Gi"), "0", None),
+            (&range, Some("9223372036854775807"), "0", None),
+            (&plain, Some("-1Gi"), "0", None),
             (&values, Some("11Gi"), "0", Some("20Gi")),
             (&values, Some("21Gi"), "0", None),
             (&plain, None, "0", Some("40Gi")),

@@ -1,7 +1,12 @@
 //! Why the ResourceClaims of a pod cannot be allocated. The messages match upstream's, and appear in events.
 
+use isopod_api::release::changes;
 use isopod_cel::CompileError;
 use std::sync::Arc;
+
+fn owner() -> &'static str {
+    if changes::scheduler::CLAIM_OWNER_IS_A_KIND.is_on() { "Pod" } else { "pod" }
+}
 
 /// Why a pod's claims rule out all nodes, or one node.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +24,7 @@ pub enum ClaimError {
     #[error("resourceclaim {0:?} is being deleted")]
     Deleting(String),
     /// A claim that was generated from a template belongs to another pod.
-    #[error("ResourceClaim {claim} was not created for Pod {pod} (Pod is not owner)")]
+    #[error("ResourceClaim {claim} was not created for {owner} {pod} ({owner} is not owner)", owner = owner())]
     NotOwner {
         /// The claim's `namespace/name`.
         claim: String,
@@ -67,6 +72,30 @@ pub enum AllocatorError {
         /// The most devices that an allocation can hold.
         limit: usize,
     },
+    /// Like `TooManyDevices`, with the request at which the limit is exceeded.
+    #[error(
+        "claim {claim}, request {request}: adding {count} devices exceeds the claim limit of {limit}, with {earlier} already accounted for"
+    )]
+    RequestOverLimit {
+        /// The claim's `namespace/name`.
+        claim: String,
+        /// The name of the request.
+        request: String,
+        /// The smallest number of devices that satisfies the request.
+        count: usize,
+        /// The most devices that an allocation can hold.
+        limit: usize,
+        /// The smallest number of devices that satisfies the requests before it.
+        earlier: usize,
+    },
+    /// A pool lists a device twice, in a release that does not skip such a pool.
+    #[error("pool {pool} is invalid: duplicate device name {device}")]
+    DuplicateDevice {
+        /// The pool's driver and name.
+        pool: String,
+        /// The device's name.
+        device: String,
+    },
     /// A constraint has no supported field.
     #[error("claim {claim}, constraint #{index}: empty constraint (unsupported constraint type?)")]
     EmptyConstraint {
@@ -93,6 +122,26 @@ pub enum AllocatorError {
         /// The cause.
         source: DeviceSelectorError,
     },
+}
+
+impl AllocatorError {
+    /// The selector at `location` failed for a device.
+    pub(super) fn on_device(
+        location: &str,
+        device: &dyn std::fmt::Display,
+        source: DeviceSelectorError,
+    ) -> Self {
+        if !changes::scheduler::EXPLAINS_SELECTOR_ERRORS.is_on() {
+            return AllocatorError::Selector { location: location.to_owned(), source };
+        }
+        let source = match source {
+            DeviceSelectorError::Evaluate(error) if error.to_string().contains("no such key:") => {
+                DeviceSelectorError::MissingKey(error)
+            }
+            other => other,
+        };
+        AllocatorError::Selector { location: format!("{location} on device {device}"), source }
+    }
 }
 
 /// Why a device request cannot be evaluated.
@@ -135,4 +184,9 @@ pub enum DeviceSelectorError {
     /// The expression failed for a device.
     #[error("CEL runtime error: {0}")]
     Evaluate(Box<dyn std::error::Error + Send + Sync>),
+    /// The expression read an attribute or capacity that a device lacks.
+    #[error(
+        "CEL runtime error: {0}. consider using CEL optional chaining (.? followed by orValue()) or guarding the check with has() for optional fields"
+    )]
+    MissingKey(Box<dyn std::error::Error + Send + Sync>),
 }

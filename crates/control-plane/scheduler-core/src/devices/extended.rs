@@ -39,6 +39,9 @@ pub(super) fn offered<'a>(classes: impl Iterator<Item = &'a Arc<DeviceClass>>) -
 impl Devices {
     /// The DeviceClass that provides an extended resource.
     fn class_of(&self, resource: &str) -> Option<&Arc<DeviceClass>> {
+        if !self.features.extended_resources {
+            return None;
+        }
         let by_itself = resource.strip_prefix(BY_CLASS);
         self.classes.get(by_itself.or_else(|| self.offered.get(resource).map(String::as_str))?)
     }

@@ -1,7 +1,8 @@
 //! Dynamic Resource Allocation (DRA, KEP-4381): the devices, DeviceClasses and ResourceClaims that affect scheduling.
 //!
-//! Supports everything enabled by default in 1.36: prioritized lists, allocation mode `All`, constraints, admin access,
-//! device taints, partitionable devices, consumable capacity and binding conditions. Pods without claims add no cost.
+//! Supports everything enabled by default up to 1.37: prioritized lists, allocation mode `All`, constraints, admin
+//! access, device taints and their rules, partitionable devices, consumable capacity and binding conditions. Pods
+//! without claims add no cost.
 
 mod capacity;
 mod constraint;
@@ -15,16 +16,19 @@ mod result;
 mod search;
 mod selectors;
 mod slice;
+mod taint_rules;
 #[cfg(test)]
 mod tests;
 
 pub use error::{AllocatorError, ClaimError, DeviceRequestError, DeviceSelectorError};
+pub use taint_rules::DeviceTaintRuleSpec;
 
 use crate::gangs::group_of;
 use crate::{NodeInfo, PodInfo};
 use extended::{ExtendedClaim, ExtendedRequests};
 use in_use::DevicesInUse;
 use isopod_api::quantity::Quantity;
+use isopod_api::release::{Gate, changes};
 use isopod_cel::Budget;
 use isopod_rules::devices::{
     EXTENDED, allocation as allocated, claim_name, claims_of, is_made_for, is_reserved_for,
@@ -41,6 +45,7 @@ use slice::Slice;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use taint_rules::TaintRules;
 
 /// The maximum number of devices per claim.
 const RESULTS_MAX: usize = 32;
@@ -77,6 +82,22 @@ pub struct Grant {
     pub mappings: Vec<ContainerExtendedResourceRequest>,
 }
 
+/// The gates and changes that are consulted for each node.
+#[derive(Debug)]
+struct Features {
+    extended_resources: bool,
+    skips_unusable_pools: bool,
+}
+
+impl Default for Features {
+    fn default() -> Self {
+        Features {
+            extended_resources: Gate::DRAExtendedResource.is_on(),
+            skips_unusable_pools: changes::scheduler::SKIPS_UNUSABLE_POOLS.is_on(),
+        }
+    }
+}
+
 /// The scheduler's view of DRA objects.
 #[derive(Debug, Default)]
 pub struct Devices {
@@ -98,9 +119,19 @@ pub struct Devices {
     /// The claims of the pod being scheduled whose devices will never meet their binding conditions, by UID.
     failed: HashSet<String>,
     selectors: Selectors,
+    taint_rules: TaintRules,
+    features: Features,
 }
 
 impl Devices {
+    /// Adds or changes a DeviceTaintRule, or removes it if there is no `spec`.
+    pub fn set_taint_rule(&mut self, name: &str, spec: Option<&DeviceTaintRuleSpec>) {
+        let is_affected = self.taint_rules.set(name, spec);
+        for slice in self.slices.values_mut().filter(|slice| is_affected(&slice.object)) {
+            slice.rule_taints = self.taint_rules.taints_of(&slice.object);
+        }
+    }
+
     /// Adds or changes a claim.
     pub fn set_claim(&mut self, claim: Arc<ResourceClaim>) {
         if let Some(allocation) = allocated(&claim) {
@@ -140,7 +171,8 @@ impl Devices {
     pub fn set_slice(&mut self, slice: Arc<ResourceSlice>) {
         let name = slice.metadata.name.clone().unwrap_or_default();
         self.remove_slice(&name);
-        let slice = Slice::new(slice);
+        let mut slice = Slice::new(slice);
+        slice.rule_taints = self.taint_rules.taints_of(&slice.object);
         let id = (slice.object.spec.driver.clone(), slice.object.spec.pool.name.clone());
         if let Some(place) = slice.place() {
             *self.near.entry(place.to_owned()).or_default().entry(id.clone()).or_default() += 1;

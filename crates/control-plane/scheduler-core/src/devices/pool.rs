@@ -1,9 +1,10 @@
 //! The resource pools that a node can access, and whether they can be allocated from.
 //!
 //! Matches upstream's `GatherPools`: only a pool's newest generation counts, and a pool with missing slices or
-//! conflicting names or counters provides no devices.
+//! conflicting names or counters provides no devices. Without `SKIPS_UNUSABLE_POOLS`, the slices of an incomplete pool
+//! do provide theirs.
 
-use super::slice::Slice;
+use super::slice::{DeviceId, Slice};
 use super::{Devices, amount};
 use crate::NodeInfo;
 use isopod_api::quantity::Quantity;
@@ -25,7 +26,7 @@ pub(super) struct Pool<'a> {
     pub(super) driver: &'a str,
     pub(super) name: &'a str,
     pub(super) state: State,
-    /// Slices with devices that the node may reach, by name.
+    /// Slices with devices that the node may reach, by name; none if the pool is skipped as incomplete.
     pub(super) slices: Vec<&'a Slice>,
     /// What its shared counters have left.
     pub(super) left: Counters<'a>,
@@ -42,10 +43,15 @@ impl Pool<'_> {
     }
 }
 
+/// The first device that has the name of an earlier one.
+pub(super) fn duplicate<'a>(slices: &[&'a Slice]) -> Option<&'a DeviceId> {
+    let mut names = HashSet::new();
+    slices.iter().copied().flat_map(|slice| &slice.ids).find(|&id| !names.insert(&id.device))
+}
+
 /// Whether the slices have duplicate names, or consume counters that do not exist.
 fn contradicts(slices: &[&Slice], all: &[&Slice], counters: &Counters<'_>) -> bool {
-    let mut names = HashSet::new();
-    let twice = slices.iter().flat_map(|slice| &slice.ids).any(|id| !names.insert(&id.device));
+    let twice = duplicate(slices).is_some();
     let mut sets = HashSet::new();
     let shared = all.iter().flat_map(|slice| slice.object.spec.shared_counters.iter().flatten());
     let set_twice = shared.into_iter().any(|set| !sets.insert(&set.name));
@@ -110,11 +116,15 @@ pub(super) fn gather<'a>(devices: &'a Devices, node: &NodeInfo) -> Vec<Pool<'a>>
             slices: vec![],
             left: Counters::new(),
         };
-        if i64::try_from(current.len()) == Ok(wanted) {
+        let is_complete = i64::try_from(current.len()) == Ok(wanted);
+        if is_complete || !devices.features.skips_unusable_pools {
             slices.sort_by(|one, other| one.name().cmp(other.name()));
             pool.left = counters(devices, &current);
-            let is_wrong = contradicts(&slices, &current, &pool.left);
-            pool.state = if is_wrong { State::Invalid } else { State::Usable };
+            if contradicts(&slices, &current, &pool.left) {
+                pool.state = State::Invalid;
+            } else if is_complete {
+                pool.state = State::Usable;
+            }
             pool.slices = slices;
         }
         pools.push(pool);

@@ -185,7 +185,9 @@ impl<'a> Subrequest<'a> {
             let verdict = place.slice.selected(place.device, selector, budget);
             // Report an exhausted budget as a timeout, not as an error of the selector.
             spend(budget, 1)?;
-            if !verdict.map_err(|source| AllocatorError::Selector { location: location.clone(), source })? {
+            if !verdict.map_err(|source| {
+                AllocatorError::on_device(location, &place.slice.ids[place.device], source)
+            })? {
                 return Ok(false);
             }
         }
@@ -193,9 +195,9 @@ impl<'a> Subrequest<'a> {
     }
 
     /// Whether the device has a taint that the request does not tolerate.
-    pub(super) fn has_untolerated_taint(&self, device: &Device) -> bool {
+    pub(super) fn has_untolerated_taint(&self, place: DeviceRef<'_>) -> bool {
         let tolerations = || self.tolerations.into_iter().flatten();
-        device.taints.iter().flatten().any(|taint| {
+        place.slice.taints(place.device).any(|taint| {
             matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
                 && !tolerations().any(|toleration| tolerates(toleration, taint))
         })

@@ -2,6 +2,7 @@
 
 use super::search::Solution;
 use isopod_api::quantity::Quantity;
+use isopod_api::release::changes;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
@@ -72,6 +73,11 @@ fn configuration(claim: &ResourceClaim, solution: &Solution<'_>) -> Vec<DeviceAl
                 requests: config.requests.clone(),
                 source: "FromClaim".into(),
             });
+        }
+    }
+    if !out.is_empty() && changes::scheduler::OMITS_REQUESTS_OF_COMMON_CONFIG.is_on() {
+        for config in &mut out {
+            config.requests.take_if(|requests| taken().all(|want| want.asker.is_among(requests)));
         }
     }
     out

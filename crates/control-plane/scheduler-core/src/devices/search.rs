@@ -6,13 +6,14 @@
 use super::capacity::{self, Amounts};
 use super::constraint::Constraint;
 use super::error::AllocatorError;
-use super::pool::{Counters, Pool, State, gather};
+use super::pool::{Counters, Pool, State, duplicate, gather};
 use super::request::{DeviceRef, Subrequest};
 use super::selectors::spend;
 use super::slice::DeviceId;
 use super::{Devices, RESULTS_MAX, amount, named};
 use crate::NodeInfo;
 use isopod_api::quantity::Quantity;
+use isopod_api::release::changes;
 use isopod_cel::Budget;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use std::collections::HashMap;
@@ -73,15 +74,7 @@ pub(super) fn search<'a>(
         let requests = spec.and_then(|devices| devices.requests.as_ref()).into_iter().flatten();
         let wants = requests.map(|request| Subrequest::all_of(devices, claim, request, &pools, node, budget));
         let wants = wants.collect::<Result<Vec<_>, _>>()?;
-        let least = wants.iter().filter_map(|ways| ways.iter().map(|want| want.count).min());
-        let least = least.fold(0, usize::saturating_add);
-        if least > RESULTS_MAX {
-            return Err(AllocatorError::TooManyDevices {
-                claim: named(claim),
-                count: least,
-                limit: RESULTS_MAX,
-            });
-        }
+        check_limit(claim, &wants)?;
         let all = spec.and_then(|devices| devices.constraints.as_ref()).into_iter().flatten();
         let known = all.enumerate().map(|(index, constraint)| {
             Constraint::new(constraint)
@@ -109,6 +102,23 @@ pub(super) fn search<'a>(
         }
         _ => Ok(None),
     }
+}
+
+/// Fails if even the smallest alternatives of a claim's requests need more devices than an allocation can hold.
+fn check_limit(claim: &ResourceClaim, wants: &[Vec<Subrequest<'_>>]) -> Result<(), AllocatorError> {
+    let (mut total, limit) = (0usize, RESULTS_MAX);
+    for least in wants.iter().filter_map(|ways| ways.iter().min_by_key(|want| want.count)) {
+        let (earlier, count) = (total, least.count);
+        total = total.saturating_add(count);
+        if total > limit && changes::scheduler::NAMES_REQUEST_OVER_DEVICE_LIMIT.is_on() {
+            let (claim, request) = (named(claim), least.asker.request.to_owned());
+            return Err(AllocatorError::RequestOverLimit { claim, request, count, limit, earlier });
+        }
+    }
+    if total > limit {
+        return Err(AllocatorError::TooManyDevices { claim: named(claim), count: total, limit });
+    }
+    Ok(())
 }
 
 impl<'a> Search<'a, '_> {
@@ -163,7 +173,13 @@ impl<'a> Search<'a, '_> {
             return self.try_device(claim, request, number, place, (0, 0, 0));
         }
         for pool in from.0..self.pools.len() {
-            if self.pools[pool].state != State::Usable {
+            if self.pools[pool].state == State::Invalid {
+                if !self.devices.features.skips_unusable_pools
+                    && let Some(id) = duplicate(&self.pools[pool].slices)
+                {
+                    let (pool, device) = (self.pools[pool].id(), id.device.to_string());
+                    return Err(AllocatorError::DuplicateDevice { pool, device });
+                }
                 continue;
             }
             let first_slice = if pool == from.0 { from.1 } else { 0 };
@@ -229,7 +245,7 @@ impl<'a> Search<'a, '_> {
         let want = &self.claims[claim].wants[request][way];
         let (id, device) = (&place.slice.ids[place.device], place.object());
         let is_shared = device.allow_multiple_allocations == Some(true);
-        if self.is_in_use(claim, want, id) || want.has_untolerated_taint(device) {
+        if self.is_in_use(claim, want, id) || want.has_untolerated_taint(place) {
             return Ok(false);
         }
         let used = |name: &str| {
@@ -251,10 +267,7 @@ impl<'a> Search<'a, '_> {
                 return Err(AllocatorError::Request {
                     claim: named(self.objects[claim]),
                     request: asker.name(),
-                    source: super::DeviceRequestError::Constraint(format!(
-                        "{}/{}/{}",
-                        id.driver, id.pool, id.device
-                    )),
+                    source: super::DeviceRequestError::Constraint(id.to_string()),
                 });
             }
             constraints[..refusing].iter_mut().for_each(|constraint| constraint.remove(asker));

@@ -7,8 +7,9 @@ use isopod_cel::Budget;
 use isopod_cel::device::{Attribute, Device as CelDevice, Selector};
 use isopod_rules::node_affinity::Term;
 use k8s_openapi::api::core::v1::NodeSelector;
-use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, ResourceSlice};
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceTaint, ResourceSlice};
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The number of selectors whose results a slice caches. It is small, since there may be one slice per node, but
@@ -23,6 +24,12 @@ pub(super) struct DeviceId {
     pub(super) driver: Arc<str>,
     pub(super) pool: Arc<str>,
     pub(super) device: Arc<str>,
+}
+
+impl fmt::Display for DeviceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.driver, self.pool, self.device)
+    }
 }
 
 /// The nodes that can access a device.
@@ -61,6 +68,8 @@ impl NodeAccess {
 pub(super) struct Slice {
     pub(super) object: Arc<ResourceSlice>,
     pub(super) ids: Vec<DeviceId>,
+    /// The taints that DeviceTaintRules put on each device; empty if there are none.
+    pub(super) rule_taints: Vec<Vec<DeviceTaint>>,
     reach: NodeAccess,
     /// The access of each device, with `perDeviceNodeSelection`.
     each: Option<Vec<NodeAccess>>,
@@ -94,6 +103,7 @@ impl Slice {
         };
         Slice {
             ids: devices().map(id).collect(),
+            rule_taints: Vec::new(),
             reach: NodeAccess::new(spec.node_name.as_deref(), spec.all_nodes, spec.node_selector.as_ref()),
             each: (spec.per_device_node_selection == Some(true)).then(|| devices().map(of).collect()),
             verdicts: Mutex::default(),
@@ -105,6 +115,11 @@ impl Slice {
     }
     pub(super) fn devices(&self) -> &[Device] {
         self.object.spec.devices.as_deref().unwrap_or_default()
+    }
+    /// A device's taints: those of its driver, and those of rules.
+    pub(super) fn taints(&self, device: usize) -> impl Iterator<Item = &DeviceTaint> {
+        let own = self.devices()[device].taints.iter().flatten();
+        own.chain(self.rule_taints.get(device).into_iter().flatten())
     }
     pub(super) fn has_counters(&self) -> bool {
         self.object.spec.shared_counters.as_ref().is_some_and(|sets| !sets.is_empty())

@@ -2,6 +2,7 @@
 //! upgrade.
 
 use isopod_api::Value;
+use isopod_api::release::Gate;
 use isopod_rules::node_affinity::Term;
 use k8s_openapi::api::core::v1::NodeAffinity;
 use std::collections::BTreeMap;
@@ -60,7 +61,10 @@ fn rules(plugin: &str, args: &Value) -> Vec<(bool, &'static str)> {
                 ),
             ]
         }
-        "VolumeBinding" => vec![(!args["shape"].is_null(), "shape: storage capacity is not scored")],
+        "VolumeBinding" => {
+            let is_idle = !args["shape"].is_null() && !Gate::StorageCapacityScoring.is_on();
+            vec![(is_idle, "shape: storage capacity is not scored")]
+        }
         _ => Vec::new(),
     }
 }

@@ -4,6 +4,7 @@ use super::resource_score::{Resource, ScoringArgsError, checked, default_resourc
 use crate::devices::Devices;
 use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
 use crate::{Cache, NodeInfo, PodInfo};
+use isopod_api::release::changes;
 use serde::Deserialize;
 
 /// The plugin and its arguments.
@@ -11,6 +12,7 @@ use serde::Deserialize;
 #[serde(try_from = "BalancedAllocationArgs")]
 pub struct BalancedAllocation {
     resources: Vec<Resource>,
+    scores_gain: bool,
 }
 
 #[derive(Deserialize)]
@@ -23,20 +25,29 @@ struct BalancedAllocationArgs {
 impl TryFrom<BalancedAllocationArgs> for BalancedAllocation {
     type Error = ScoringArgsError;
     fn try_from(written: BalancedAllocationArgs) -> Result<Self, Self::Error> {
-        Ok(BalancedAllocation { resources: checked(written.resources)? })
+        Ok(BalancedAllocation::of(checked(written.resources)?))
     }
 }
 
 impl Default for BalancedAllocation {
     fn default() -> Self {
-        BalancedAllocation { resources: default_resources() }
+        BalancedAllocation::of(default_resources())
     }
 }
 
 impl BalancedAllocation {
-    /// From 50 to 100, by how much the pod improves the node's balance; 75 if it changes nothing.
+    fn of(resources: Vec<Resource>) -> Self {
+        BalancedAllocation { resources, scores_gain: changes::scheduler::SCORES_BALANCE_GAIN.is_on() }
+    }
+
+    /// From 50 to 100, by how much the pod improves the node's balance; 75 if it changes nothing. In releases that do
+    /// not score the gain, the balance with the pod.
     pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices) -> i64 {
-        let gain = self.balance(pod, node, devices, true) - self.balance(pod, node, devices, false);
+        let balance = self.balance(pod, node, devices, true);
+        if !self.scores_gain {
+            return balance;
+        }
+        let gain = balance - self.balance(pod, node, devices, false);
         SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
     }
 

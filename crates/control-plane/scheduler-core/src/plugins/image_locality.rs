@@ -2,9 +2,22 @@
 
 use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
 use crate::{Cache, NodeInfo, PodInfo};
+use isopod_api::release::changes;
 
 /// The plugin.
-pub struct ImageLocality;
+pub struct ImageLocality {
+    scores_volumes: bool,
+    volumes_raise_limit: bool,
+}
+
+impl Default for ImageLocality {
+    fn default() -> Self {
+        ImageLocality {
+            scores_volumes: changes::scheduler::SCORES_IMAGE_VOLUMES.is_on(),
+            volumes_raise_limit: changes::scheduler::IMAGE_VOLUMES_RAISE_SCORE_LIMIT.is_on(),
+        }
+    }
+}
 
 const MIB: i64 = 1024 * 1024;
 /// Sum below which images do not matter, in bytes.
@@ -29,7 +42,7 @@ impl Plugin for ImageLocality {
         let images: Vec<(String, i64)> = pod
             .images
             .iter()
-            .chain(&pod.volume_images)
+            .chain(pod.volume_images.iter().filter(|_| self.scores_volumes))
             .map(|image| normalized(image))
             .filter_map(|image| {
                 let holders = i64::try_from(cache.image_holders(&image)).unwrap_or(i64::MAX);
@@ -40,7 +53,8 @@ impl Plugin for ImageLocality {
             return None;
         }
         let all = cache.known().max(1) as i64;
-        let max = MAX_PER_CONTAINER * pod.images.len().max(1) as i64;
+        let volumes = if self.volumes_raise_limit { pod.volume_images.len() } else { 0 };
+        let max = MAX_PER_CONTAINER * (pod.images.len() + volumes).max(1) as i64;
         Some(Box::new(move |node| {
             let held = |(image, holders): &(String, i64)| Some(node.images.get(image)? * holders / all);
             let sum: i64 = images.iter().filter_map(held).sum();
@@ -49,5 +63,33 @@ impl Plugin for ImageLocality {
     }
     fn hint(&self, _event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::plugins::tests::releases::scores;
+    use crate::plugins::tests::{cluster, default_profile, node, pod, spec_requesting};
+    use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
+
+    #[test]
+    fn balance_and_image_scores_follow_the_release() {
+        isopod_testkit::own_process!();
+        let images = json!([{"names": ["model:1"], "sizeBytes": 1_048_576_000}]);
+        let cache = cluster(&[node("a", json!({"status": {"images": images}}))]);
+        let mut spec = spec_requesting("1", "0");
+        spec["volumes"] = json!([{"name": "v", "image": {"reference": "model:1"}}]);
+        let pod = pod(spec);
+        for (release, balance, image) in [
+            (Release::V1_35, 75, None),
+            (Release::V1_36, 62, Some(vec![100])),
+            (Release::V1_37, 62, Some(vec![49])),
+        ] {
+            Selection::of(release).apply();
+            let of = |plugin: &str| scores(&default_profile(), plugin, &cache, &pod);
+            assert_eq!(of("NodeResourcesBalancedAllocation"), Some(vec![balance]), "{release}");
+            assert_eq!(of("ImageLocality"), image, "{release}");
+        }
     }
 }

@@ -41,6 +41,7 @@ pub use volume_zone::VolumeZone;
 use crate::framework::{Plugin, Profile, ProfilePlugin};
 use crate::preemption::Candidates;
 use isopod_api::Value;
+use isopod_api::release::{Gate, changes};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -133,7 +134,12 @@ impl ProfileOptions {
 /// # Errors
 /// An enabled plugin is unknown, or its arguments are invalid.
 pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
-    let plugins: Vec<(Box<dyn Plugin>, i64)> = vec![
+    let (volume_binding, volume_weight) = match Gate::StorageCapacityScoring.is_on() {
+        true => (options.with_args::<VolumeBinding>("VolumeBinding")?, 1),
+        false => (VolumeBinding::WITHOUT_SCORE, 0),
+    };
+    let device_weight = if changes::scheduler::SCORES_DEVICE_ALTERNATIVES.is_on() { 2 } else { 0 };
+    let mut plugins: Vec<(Box<dyn Plugin>, i64)> = vec![
         (Box::new(NodeUnschedulable), 0),
         (Box::new(NodeName), 0),
         (Box::new(TaintToleration), 3),
@@ -142,13 +148,13 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
         (Box::new(options.with_args::<NodeResourcesFit>("NodeResourcesFit")?), 1),
         (Box::new(VolumeRestrictions), 0),
         (Box::new(NodeVolumeLimits), 0),
-        (Box::new(VolumeBinding), 0),
+        (Box::new(volume_binding), volume_weight),
         (Box::new(VolumeZone), 0),
         (Box::new(options.with_args::<PodTopologySpread>("PodTopologySpread")?), 2),
         (Box::new(options.with_args::<InterPodAffinity>("InterPodAffinity")?), 2),
-        (Box::new(DynamicResources), 2),
+        (Box::new(DynamicResources), device_weight),
         (Box::new(options.with_args::<BalancedAllocation>("NodeResourcesBalancedAllocation")?), 1),
-        (Box::new(ImageLocality), 1),
+        (Box::new(ImageLocality::default()), 1),
         (Box::new(NodeDeclaredFeatures), 0),
         (Box::new(GangScheduling), 0),
     ];
@@ -165,6 +171,10 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
             return Err(ProfileError::UnknownPlugin(name.clone()));
         }
         warnings.push(format!("plugin {name:?} does not exist"));
+    }
+    // A file may name the plugin whatever its gate says.
+    if !Gate::NodeDeclaredFeatures.is_on() {
+        plugins.retain(|(plugin, _)| plugin.name() != NodeDeclaredFeatures.name());
     }
     let applies = |name: &str| {
         let name = name.to_owned();

@@ -56,11 +56,17 @@ impl Resource {
 /// A point of a shape.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Point {
+pub(super) struct Point {
     /// Percent in use.
-    utilization: i64,
+    pub(super) utilization: i64,
     /// From 0 to 10.
-    score: i64,
+    pub(super) score: i64,
+}
+
+/// Whether the points are within their ranges, and ordered by utilization.
+pub(super) fn is_valid_shape(shape: &[Point]) -> bool {
+    let rising = shape.windows(2).all(|pair| pair[0].utilization < pair[1].utilization);
+    rising && shape.iter().all(|p| (0..=100).contains(&p.utilization) && (0..=10).contains(&p.score))
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -97,6 +103,8 @@ pub(super) enum ScoringArgsError {
     EmptyShape,
     #[error("requestedToCapacityRatio.shape: utilization must rise from 0 to 100, scores be 0 to 10")]
     InvalidShape,
+    #[error("shape: utilization must rise from 0 to 100, scores be 0 to 10")]
+    InvalidStorageShape,
 }
 
 /// The default resources: CPU and memory with equal weights.
@@ -119,12 +127,10 @@ impl TryFrom<ScoringStrategyArgs> for Strategy {
     type Error = ScoringArgsError;
     fn try_from(written: ScoringStrategyArgs) -> Result<Self, Self::Error> {
         let shape = written.requested_to_capacity_ratio.unwrap_or_default().shape;
-        let rising = shape.windows(2).all(|pair| pair[0].utilization < pair[1].utilization);
-        let within = shape.iter().all(|p| (0..=100).contains(&p.utilization) && (0..=10).contains(&p.score));
         if written.kind == Kind::RequestedToCapacityRatio && shape.is_empty() {
             return Err(ScoringArgsError::EmptyShape);
         }
-        if !rising || !within {
+        if !is_valid_shape(&shape) {
             return Err(ScoringArgsError::InvalidShape);
         }
         Ok(Strategy { kind: written.kind, resources: checked(written.resources)?, shape })
@@ -138,7 +144,7 @@ impl Default for Strategy {
 }
 
 /// The score of a utilization, by linear interpolation between the shape's points.
-fn on_shape(shape: &[Point], utilization: i64) -> i64 {
+pub(super) fn on_shape(shape: &[Point], utilization: i64) -> i64 {
     let scaled = |point: &Point| point.score * SCORE_MAX / 10;
     let after = shape.iter().position(|point| utilization <= point.utilization);
     match after {

@@ -1,8 +1,10 @@
 //! The PVCs, PVs and StorageClasses that affect scheduling: a pod goes where its volumes exist or can be provisioned.
 
 mod binding;
+mod utilization;
 
 pub use binding::BindingError;
+pub(crate) use utilization::StorageUse;
 
 use crate::claim::PodClaim;
 use crate::csi::Csi;
@@ -179,6 +181,12 @@ fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.metadata.annotations.as_ref()?.get(SELECTED_NODE).map(String::as_str)
 }
 
+/// The size that a claim requests, in bytes.
+fn requested(claim: &PersistentVolumeClaim) -> Option<i64> {
+    let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+    Some(crate::resources::value(requests.get("storage")?))
+}
+
 fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     let is_completed = |all: &BTreeMap<String, String>| all.contains_key("pv.kubernetes.io/bind-completed");
     // The phase is written last.
@@ -339,11 +347,7 @@ impl Storage {
         if unbound {
             return Err(PvcError::UnboundImmediate);
         }
-        let size = |claim: &PersistentVolumeClaim| {
-            let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
-            Some(crate::resources::value(requests.get("storage")?))
-        };
-        needs.waiting.sort_by_key(|claim| size(claim));
+        needs.waiting.sort_by_key(|claim| requested(claim));
         Ok(needs)
     }
 }

@@ -3,6 +3,7 @@
 use crate::binding_conditions::has_failed;
 use crate::state::{Cancelled, Decision, State};
 use crate::{metrics, plugin_metrics};
+use isopod_api::release::changes;
 use isopod_scheduler_core::arrivals::Trigger;
 use isopod_scheduler_core::framework::{ClusterEvent, Profile, Rejection};
 use isopod_scheduler_core::preemption::{Preemption, PreemptionFailure, preempt, preemptions};
@@ -140,6 +141,14 @@ impl State {
                 outranked.iter().for_each(|other| cache.nominations.remove(&other.uid));
                 cache.nominations.set(&preemption.node, pod.clone());
                 victims = preemption.victims;
+                if changes::scheduler::REPORTS_PREEMPTION.is_on() {
+                    unfit.message = format!(
+                        "{} preemption: found a potential placement for pod on node {}, preempting {} victims",
+                        unfit.message,
+                        preemption.node,
+                        victims.len()
+                    );
+                }
                 Some(preemption.node)
             }
             Err(no_room) => {
@@ -163,16 +172,19 @@ impl State {
     /// What the PostFilter step of DynamicResources reports for an unschedulable pod.
     fn deallocation(&self, pod: &PodInfo) -> &'static str {
         let devices = &self.cache.devices;
+        let no_effect = |text: &'static str| {
+            if changes::scheduler::REPORTS_ONLY_ACTUAL_DEALLOCATION.is_on() { "" } else { text }
+        };
         if !self.profile_of(pod).deallocates {
             ""
         } else if !devices.concerns(pod) {
-            "no new claims to deallocate"
+            no_effect("no new claims to deallocate")
         } else if devices.special(&pod.uid).is_some() {
             "deletion of ResourceClaim completed"
         } else if devices.idle(pod, self.cache.nodes()).is_some() {
             "deallocation of ResourceClaim completed"
         } else {
-            "still not schedulable"
+            no_effect("still not schedulable")
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the state through scheduling cycles and watch events.
 
 use super::*;
+use isopod_api::release::{Release, Selection};
 use isopod_api::{Value, json};
 use isopod_client::Change;
 use isopod_scheduler_core::plugins::{ProfileOptions, profile};
@@ -201,4 +202,23 @@ fn a_pods_latency_is_known_if_its_binding_is_observed_before_the_response() {
     state.pod_changed(&Change::Updated { old: pod("", ""), new: pod("n", "") }, queued * 2);
     assert_eq!(state.bound("u"), Some((1, queued)));
     assert!(state.confirmed.is_empty());
+}
+
+#[test]
+fn the_message_reports_preemption_and_no_idle_deallocation_from_v1_37() {
+    isopod_testkit::own_process!();
+    let no_victims = "preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.";
+    let found = " preemption: found a potential placement for pod on node n, preempting 1 victims";
+    for (release, priority, suffix) in [
+        (Release::V1_36, 0, format!(" no new claims to deallocate, {no_victims}")),
+        (Release::V1_36, 9, String::new()),
+        (Release::V1_37, 0, format!(" {no_victims}")),
+        (Release::V1_37, 9, found.to_owned()),
+    ] {
+        Selection::of(release).apply();
+        let mut state = with_node();
+        state.pod_changed(&Change::Added(large("low", json!({"spec": {"nodeName": "n"}}))), NOW);
+        let decision = attempt(&mut state, large("new", json!({"spec": {"priority": priority}})));
+        assert_eq!(message(decision), format!("0/1 nodes are available: 1 Insufficient cpu.{suffix}"));
+    }
 }

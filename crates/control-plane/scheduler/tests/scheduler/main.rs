@@ -4,6 +4,7 @@
 mod extenders;
 mod gangs;
 mod metrics;
+mod releases;
 mod volumes;
 
 use isopod_api::identity::UserInfo;

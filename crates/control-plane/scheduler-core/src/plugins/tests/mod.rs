@@ -7,6 +7,7 @@ mod memory;
 mod nodes;
 mod peers;
 mod preemption;
+pub(super) mod releases;
 mod storage;
 
 use super::*;
@@ -14,24 +15,24 @@ use crate::{Cache, Outcome, PodInfo, schedule};
 use isopod_api::{Value, json};
 use std::sync::Arc;
 
-fn pod(spec: Value) -> PodInfo {
+pub(super) fn pod(spec: Value) -> PodInfo {
     let uid = spec.get("uid").and_then(Value::as_str).unwrap_or("new").to_owned();
     let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid}, "spec": spec});
     PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
-fn spec_requesting(cpu: &str, memory: &str) -> Value {
+pub(super) fn spec_requesting(cpu: &str, memory: &str) -> Value {
     json!({"containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]})
 }
 
-fn node(name: &str, extra: Value) -> Value {
+pub(super) fn node(name: &str, extra: Value) -> Value {
     let mut node = json!({"metadata": {"name": name, "labels": {"name": name}}, "spec": {},
         "status": {"allocatable": {"cpu": "2", "memory": "4Gi", "pods": "3"}}});
     isopod_api::patch::merge_patch(&mut node, &extra);
     node
 }
 
-fn cluster(nodes: &[Value]) -> Cache {
+pub(super) fn cluster(nodes: &[Value]) -> Cache {
     let mut cache = Cache::new();
     for node in nodes {
         cache.set_node(&isopod_api::object::typed(&node.clone()).expect("a node"));
@@ -39,7 +40,7 @@ fn cluster(nodes: &[Value]) -> Cache {
     cache
 }
 
-fn default_profile() -> crate::Profile {
+pub(super) fn default_profile() -> crate::Profile {
     profile(&ProfileOptions::default()).expect("a profile")
 }
 

@@ -1,5 +1,7 @@
 //! Table-driven allocation tests, with the cases and results of upstream's allocator tests.
 
+mod releases;
+
 use super::*;
 use isopod_api::{Value, json};
 use k8s_openapi::api::core::v1::Node;
