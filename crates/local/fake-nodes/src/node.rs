@@ -108,6 +108,10 @@ pub(crate) fn status(
 }
 
 fn fill_info(info: &mut NodeSystemInfo, kubelet_version: &str) {
+    // isopod's own version follows an upgrade, and one that somebody has set stays.
+    if info.kubelet_version.ends_with("+isopod") {
+        info.kubelet_version.clear();
+    }
     for (field, default) in [
         (&mut info.architecture, ARCHITECTURE),
         (&mut info.operating_system, "linux"),
@@ -181,5 +185,14 @@ mod tests {
         assert!(is_surplus(&node, 2) && !is_surplus(&node, 3));
         node.metadata.labels = None;
         assert!(!is_surplus(&node, 2));
+    }
+
+    #[test]
+    fn only_isopods_own_kubelet_version_follows_an_upgrade() {
+        for (before, want) in [("v1.34.3+isopod", "v1.35.5+isopod"), ("v1.20.0", "v1.20.0")] {
+            let mut info = NodeSystemInfo { kubelet_version: before.to_owned(), ..NodeSystemInfo::default() };
+            fill_info(&mut info, "v1.35.5+isopod");
+            assert_eq!(info.kubelet_version, want);
+        }
     }
 }

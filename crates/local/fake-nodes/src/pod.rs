@@ -3,7 +3,7 @@
 //! A pod starts in one step, with its init containers completed. A Job's pod succeeds in the next. A deleted pod fails,
 //! as if its containers had ended on SIGTERM, and is then removed. Conditions follow the kubelet's own rules.
 
-use isopod_kubelet_core::conditions::conditions;
+use isopod_kubelet_core::conditions::{SandboxState, conditions};
 use isopod_kubelet_core::spec;
 use isopod_rules::pod::is_terminal_phase;
 use jiff::Timestamp;
@@ -119,11 +119,12 @@ fn status(pod: &Pod, phase: Phase, now: Timestamp) -> PodStatus {
     let main: Vec<_> = spec::main(pod).iter().map(long_running).collect();
     let ephemeral = spec::ephemeral(pod).iter().map(spec::as_container);
     let ephemeral = ephemeral.map(|spec| container(pod, &spec, state.clone(), false));
+    let sandbox = if phase == Phase::Running { SandboxState::Ready } else { SandboxState::Stopped };
     let (all, previous) = ([&init[..], &main[..]].concat(), status.conditions.take().unwrap_or_default());
     PodStatus {
         phase: Some(phase.name().to_owned()),
         observed_generation: pod.metadata.generation,
-        conditions: Some(conditions(pod, &all, phase.name(), phase == Phase::Running, false, &previous, now)),
+        conditions: Some(conditions(pod, &all, phase.name(), sandbox, false, &previous, now)),
         init_container_statuses: list(init),
         container_statuses: list(main),
         ephemeral_container_statuses: list(ephemeral.collect()),

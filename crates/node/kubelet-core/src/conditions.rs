@@ -2,6 +2,7 @@
 //!
 //! `lastTransitionTime` changes only with the status. Conditions of other writers are preserved.
 
+use isopod_api::release::changes::kubelet::SANDBOX_CONDITION_HAS_REASON;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -32,6 +33,19 @@ pub fn is_kubelets(c: &PodCondition) -> bool {
         || (c.type_ == "DisruptionTarget" && c.reason.as_deref() == Some(BY_KUBELET))
 }
 
+/// Whether containers can start in a pod's sandbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SandboxState {
+    /// They can.
+    Ready,
+    /// There is none. That includes one whose pod waits for its volumes, since upstream creates it only afterwards.
+    Missing,
+    /// It has stopped.
+    Stopped,
+    /// It runs without an IP address.
+    NoAddress,
+}
+
 /// A condition without its timestamps.
 struct Verdict {
     status: bool,
@@ -56,14 +70,14 @@ pub fn conditions(
     pod: &Pod,
     statuses: &[ContainerStatus],
     phase: &str,
-    sandbox_ready: bool,
+    sandbox: SandboxState,
     restarting: bool,
     previous: &[PodCondition],
     now: Timestamp,
 ) -> Vec<PodCondition> {
     let containers = containers_ready(pod, statuses, phase);
     let ready = ready(pod, &containers, previous);
-    let sandbox = Verdict { status: sandbox_ready, reason: None, message: None };
+    let sandbox = ready_to_start(sandbox);
     let verdicts = [sandbox, initialized(pod, statuses, phase, previous), ready, containers, Verdict::yes()];
     let mut out: Vec<PodCondition> =
         OWNED.iter().zip(verdicts).map(|(type_, v)| condition(pod, type_, v, previous, now)).collect();
@@ -107,6 +121,19 @@ fn condition(pod: &Pod, type_: &str, v: Verdict, previous: &[PodCondition], now:
         status,
         type_: type_.to_owned(),
     }
+}
+
+fn ready_to_start(sandbox: SandboxState) -> Verdict {
+    let message = match sandbox {
+        SandboxState::Ready => return Verdict::yes(),
+        _ if !SANDBOX_CONDITION_HAS_REASON.is_on() => {
+            return Verdict { status: false, reason: None, message: None };
+        }
+        SandboxState::Missing => "no pod sandbox exists",
+        SandboxState::Stopped => "pod sandbox is not ready",
+        SandboxState::NoAddress => "pod sandbox has no IP address",
+    };
+    Verdict::no("PodSandboxNotReady", Some(message.to_owned()))
 }
 
 fn restarting_all(phase: &str, restarting: bool) -> Verdict {

@@ -25,6 +25,7 @@ pub mod hash;
 pub mod hosts;
 pub mod huge_pages;
 pub mod memory;
+pub mod memory_qos;
 pub mod numa;
 pub mod observed;
 pub mod phase;

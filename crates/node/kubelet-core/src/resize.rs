@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 
 use isopod_api::json;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kubelet::RESIZE_PROGRESS_EVENTS;
 use isopod_rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -122,10 +124,14 @@ pub fn summary(pod: &Pod, error: &str) -> String {
             summary[name] = containers.into();
         }
     }
-    if let Some(level) = &spec::of(pod).resources {
+    if let Some(level) = &spec::of(pod).resources
+        && Gate::InPlacePodLevelResourcesVerticalScaling.is_on()
+    {
         summary["resources"] = json!(level);
     }
-    summary["generation"] = pod.metadata.generation.unwrap_or_default().into();
+    if RESIZE_PROGRESS_EVENTS.is_on() {
+        summary["generation"] = pod.metadata.generation.unwrap_or_default().into();
+    }
     if !error.is_empty() {
         summary["error"] = error.into();
     }
@@ -263,6 +269,7 @@ pub fn judge<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a Pod>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use isopod_api::release::{Release, Selection};
 
     fn pod(cpu: &str, memory: &str) -> Pod {
         isopod_api::object::typed(&isopod_api::json!({"metadata": {}, "spec": {"containers": [
@@ -368,5 +375,20 @@ mod tests {
         let refusal = |new: Pod| changes_pinned(&guaranteed("1", "1Mi"), &new, true, false);
         assert_eq!((refusal(guaranteed("1", "2Mi")), refusal(pod("2", "1Mi"))), (None, None));
         assert!(refusal(guaranteed("2", "1Mi")).unwrap().ends_with(r#"CPU Manager policy "static""#));
+    }
+
+    #[test]
+    fn resize_summary_has_the_fields_of_the_release() {
+        isopod_testkit::own_process!();
+        let pod: Pod = isopod_api::yaml::from_slice(b"spec: {resources: {}, containers: []}").unwrap();
+        for (release, want) in [
+            (Release::V1_34, "{}"),
+            (Release::V1_35, r#"{"generation":0}"#),
+            (Release::V1_36, r#"{"generation":0,"resources":{}}"#),
+        ] {
+            Selection::of(release).apply();
+            let found: serde_json::Value = serde_json::from_str(&summary(&pod, "")).unwrap();
+            assert_eq!(found, serde_json::from_str::<serde_json::Value>(want).unwrap(), "{release}");
+        }
     }
 }

@@ -13,8 +13,6 @@ use crate::observed::Container;
 use crate::plan::{Action, Planner};
 use crate::{restart, spec};
 
-/// The feature name in the node's `status.declaredFeatures`.
-pub const FEATURE: &str = "RestartAllContainersOnContainerExits";
 /// The condition of pods that have such a rule.
 pub const CONDITION: &str = "AllContainersRestarting";
 /// The termination reason and message of removed containers.

@@ -1,6 +1,10 @@
-//! Static pods may not reference API objects: the node has no right to read them, and their mirror pods are refused.
+//! Rules for static pods. They may not reference API objects: the node has no right to read them, and their mirror pods
+//! are refused.
 
-use k8s_openapi::api::core::v1::{Pod, Volume, VolumeProjection};
+use isopod_rules::resource_names::is_pod_level;
+use isopod_rules::resources::{Kind, Options, has_pod_level, of_containers};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume, VolumeProjection};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::spec;
 
@@ -42,6 +46,33 @@ pub fn api_reference(pod: &Pod) -> Option<&'static str> {
     references.into_iter().find_map(|(has, resource)| has.then_some(resource))
 }
 
+/// Defaults the pod-level resources as decoding does up to v1.36. A static pod is decoded at each start of the kubelet,
+/// and other defaults could give one that is running another QoS class, and so another cgroup.
+pub fn default_pod_level(spec: &mut PodSpec) {
+    if !has_pod_level(&*spec) {
+        return;
+    }
+    let [total_requests, total_limits] = [Kind::Requests, Kind::Limits].map(|kind| totals(spec, kind));
+    let level = spec.resources.get_or_insert_default();
+    for (name, amount) in total_limits.into_iter().filter(|(name, _)| name.starts_with("hugepages-")) {
+        if level.requests.as_ref().is_none_or(|requests| !requests.contains_key(&name)) {
+            level.limits.get_or_insert_default().entry(name).or_insert(amount);
+        }
+    }
+    let Some(limits) = level.limits.clone().filter(|limits| !limits.is_empty()) else { return };
+    let from_containers =
+        total_requests.into_iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
+    for (name, amount) in from_containers.chain(limits).filter(|(name, _)| is_pod_level(name)) {
+        level.requests.get_or_insert_default().entry(name).or_insert(amount);
+    }
+}
+
+/// The requests or limits of all containers together.
+fn totals(spec: &PodSpec, kind: Kind) -> Vec<(String, Quantity)> {
+    let total = of_containers(spec, kind, &Options::default());
+    total.iter().map(|(name, amount)| (name.to_owned(), Quantity(amount.to_string()))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -63,6 +94,28 @@ mod tests {
         ] {
             let pod = isopod_api::yaml::from_slice(format!("spec: {{{spec}}}").as_bytes()).unwrap();
             assert_eq!(api_reference(&pod), want, "{spec}");
+        }
+    }
+
+    #[test]
+    fn pod_level_requests_are_defaulted_only_beside_limits() {
+        let spec = |level: &str| -> PodSpec {
+            let container = "{name: c, resources: {requests: {cpu: 100m}, limits: {cpu: 100m}}}";
+            isopod_api::yaml::from_slice(
+                format!("{{resources: {level}, containers: [{container}]}}").as_bytes(),
+            )
+            .unwrap()
+        };
+        for (level, want) in [
+            (
+                "{limits: {cpu: '1', memory: 1Gi}}",
+                "{limits: {cpu: '1', memory: 1Gi}, requests: {cpu: 100m, memory: 1Gi}}",
+            ),
+            ("{requests: {memory: 1Gi}}", "{requests: {memory: 1Gi}}"),
+        ] {
+            let mut found = spec(level);
+            default_pod_level(&mut found);
+            assert_eq!(found, spec(want));
         }
     }
 }

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::conditions;
+use crate::conditions::{self, SandboxState};
 use crate::memory::{Memory, Op};
 use crate::observed::{Container, ContainerState};
 use crate::phase;
@@ -81,11 +81,9 @@ pub fn status(
         let early = is_terminal_phase(phase) && !plan.stopped;
         if early { before } else { phase }
     };
-    // The sandbox is created while the volumes are set up, which upstream finishes first.
-    let has_volumes = memory.prepared || !input.observed.containers.is_empty();
-    let ready = has_volumes && usable_sandbox(pod, input.observed).is_some();
+    let sandbox = sandbox_state(input, memory);
     let old = previous.conditions.as_deref().unwrap_or_default();
-    let mut list = conditions::conditions(pod, &all, phase, ready, plan.restarting_all, old, input.now);
+    let mut list = conditions::conditions(pod, &all, phase, sandbox, plan.restarting_all, old, input.now);
     if let Some(message) = ending.and_then(|e| e.disruption.as_deref()) {
         conditions::set(&mut list, pod, "DisruptionTarget", conditions::BY_KUBELET, message, input.now);
     }
@@ -97,6 +95,17 @@ pub fn status(
     out.phase = Some(phase.to_owned());
     out.conditions = Some(list);
     out
+}
+
+fn sandbox_state(input: &Input<'_>, memory: &Memory) -> SandboxState {
+    // The sandbox is created while the volumes are set up, which upstream finishes first.
+    let has_volumes = memory.prepared || !input.observed.containers.is_empty();
+    match input.observed.latest_sandbox().filter(|_| has_volumes) {
+        None => SandboxState::Missing,
+        Some(sandbox) if !sandbox.ready => SandboxState::Stopped,
+        Some(_) if usable_sandbox(input.pod, input.observed).is_none() => SandboxState::NoAddress,
+        Some(_) => SandboxState::Ready,
+    }
 }
 
 /// In a pod that has stopped, the containers whose turn had come are reported as terminated, so that clients and the
@@ -418,4 +427,41 @@ fn mounts(c: &Spec, o: Option<&Container>) -> Option<Vec<VolumeMountStatus>> {
         })
         .collect();
     (!list.is_empty()).then_some(list)
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::release::{Release, Selection};
+    use k8s_openapi::api::core::v1::Pod;
+
+    use super::*;
+    use crate::observed::{Observed, Sandbox};
+
+    #[test]
+    fn sandbox_condition_says_why_it_is_false_from_v1_37() {
+        isopod_testkit::own_process!();
+        let pod: Pod = isopod_api::yaml::from_slice(b"spec: {containers: [{name: c}]}").unwrap();
+        let sandbox = |ready, ips: &[&str]| {
+            vec![Sandbox { ready, ips: ips.iter().map(ToString::to_string).collect(), ..Sandbox::default() }]
+        };
+        for (sandboxes, prepared, message) in [
+            (Vec::new(), true, Some("no pod sandbox exists")),
+            (sandbox(true, &["10.0.0.1"]), false, Some("no pod sandbox exists")),
+            (sandbox(false, &[]), true, Some("pod sandbox is not ready")),
+            (sandbox(true, &[]), true, Some("pod sandbox has no IP address")),
+            (sandbox(true, &["10.0.0.1"]), true, None),
+        ] {
+            let observed = Observed { sandboxes, containers: Vec::new() };
+            let input = Input { pod: &pod, observed: &observed, now: jiff::Timestamp::UNIX_EPOCH };
+            let (memory, host) = (Memory { prepared, ..Memory::default() }, Host { ips: &[], runtime: "r" });
+            for (release, want) in [(Release::V1_36, None), (Release::V1_37, message)] {
+                Selection::of(release).apply();
+                let status = status(&input, &memory, &Plan::default(), &host, &PodStatus::default());
+                let found = status.conditions.unwrap().remove(0);
+                assert_eq!(found.status == "True", message.is_none());
+                assert_eq!(found.message.as_deref(), want);
+                assert_eq!(found.reason.as_deref(), want.map(|_| "PodSandboxNotReady"));
+            }
+        }
+    }
 }

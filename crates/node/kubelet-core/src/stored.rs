@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use isopod_api::release::changes::kubelet::SIDECAR_STORAGE_LIMITS_EVICT;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
 use crate::{reserve, resources, spec};
@@ -116,8 +117,10 @@ pub fn excess(pod: &Pod, stored: &StorageUsage, disks: Disks) -> Option<Excess> 
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
         return Some(Excess { signal: "ephemeralpodfs.limit", message });
     }
-    // As upstream, only the pod's limit covers init containers, sidecars, and writable layers if there is an imagefs.
-    for c in spec::main(pod) {
+    // As upstream, only the pod's limit covers init containers, and writable layers if there is an imagefs.
+    let sidecars =
+        spec::init(pod).iter().filter(|c| spec::is_sidecar(c) && SIDECAR_STORAGE_LIMITS_EVICT.is_on());
+    for c in spec::main(pod).iter().chain(sidecars) {
         let limit = resources::limits(c).get(STORAGE).copied().unwrap_or(0);
         let exempt = stored.written.get(&c.name).filter(|_| disks != Disks::Shared).copied().unwrap_or(0);
         if limit > 0 && stored.containers.get(&c.name).is_some_and(|used| used - exempt > limit) {
@@ -134,6 +137,7 @@ pub fn excess(pod: &Pod, stored: &StorageUsage, disks: Disks) -> Option<Excess> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use isopod_api::release::{Release, Selection};
 
     #[test]
     fn empty_dir_container_and_pod_storage_over_the_limit_is_reported() {
@@ -210,6 +214,22 @@ mod tests {
             (Disks::ImagesAlone, (17, 4), (0, 0)),
         ] {
             assert_eq!((stored.on(false, disks), stored.on(true, disks)), (node, images), "{disks:?}");
+        }
+    }
+
+    #[test]
+    fn a_sidecars_own_storage_limit_counts_from_v1_37() {
+        isopod_testkit::own_process!();
+        let pod: Pod = isopod_api::yaml::from_slice(
+            b"spec: {initContainers: [{name: s, restartPolicy: Always, resources: {limits: {ephemeral-storage: '10'}}}],
+              containers: [{name: a, resources: {limits: {ephemeral-storage: '10'}}}]}",
+        )
+        .unwrap();
+        let stored = StorageUsage { containers: [("s".to_owned(), 11)].into(), ..StorageUsage::default() };
+        for (release, want) in [(Release::V1_36, None), (Release::V1_37, Some("ephemeralcontainerfs.limit"))]
+        {
+            Selection::of(release).apply();
+            assert_eq!(excess(&pod, &stored, Disks::Shared).map(|e| e.signal), want, "{release}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The sysctls that pods may set: the safe ones, and those that `allowedUnsafeSysctls` names.
 
+use isopod_api::release::changes::kubelet::MORE_SAFE_TCP_SYSCTLS;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::admit::{Refusal, refuse};
@@ -20,6 +21,11 @@ const SAFE_SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+
+fn is_safe(name: &str) -> bool {
+    let later = ["net.ipv4.tcp_notsent_lowat", "net.ipv4.tcp_slow_start_after_idle"];
+    SAFE_SYSCTLS.contains(&name) || (later.contains(&name) && MORE_SAFE_TCP_SYSCTLS.is_on())
+}
 
 /// The sysctls of an IPC namespace, besides `fs.mqueue.*`, and the two prefixes that cover only such sysctls.
 const OF_IPC: &[&str] = &[
@@ -74,7 +80,7 @@ impl Allowlist {
             let name = dotted(&sysctl.name);
             let matches =
                 |p: &String| p.strip_suffix('*').map_or(*p == name, |prefix| name.starts_with(prefix));
-            let why = if !SAFE_SYSCTLS.contains(&name.as_str()) && !self.0.iter().any(matches) {
+            let why = if !is_safe(&name) && !self.0.iter().any(matches) {
                 "not allowlisted"
             } else if name.starts_with("net.") && s.host_network == Some(true) {
                 "not allowed with host net enabled"
@@ -113,6 +119,7 @@ fn namespace(name: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
     use isopod_api::json;
+    use isopod_api::release::{Release, Selection};
 
     #[test]
     fn only_safe_and_listed_sysctls_are_allowed() {
@@ -136,6 +143,16 @@ mod tests {
         }
         for pattern in ["*", "kernel.*", "vm.swappiness", "net*"] {
             assert!(Allowlist::new(&[pattern.into()]).is_err(), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn two_more_tcp_sysctls_are_safe_from_v1_37() {
+        isopod_testkit::own_process!();
+        for (release, want) in [(Release::V1_36, false), (Release::V1_37, true)] {
+            Selection::of(release).apply();
+            let names = ["net.ipv4.tcp_notsent_lowat", "net.ipv4.tcp_slow_start_after_idle"];
+            assert_eq!(names.map(is_safe), [want; 2], "{release}");
         }
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod driver;
 mod gauges;
+mod memory_qos;
 mod pressure;
 mod slices;
 mod systemd;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use isopod_cgroup_delegation::freezer;
 use isopod_kubelet_core::cgroup::{self, Limits};
+use isopod_kubelet_core::memory_qos::MemoryQos;
 use isopod_kubelet_core::resources::{self, Amounts};
 use isopod_kubelet_core::{huge_pages, reserve};
 use isopod_rules::qos::QosClass;
@@ -63,12 +65,22 @@ pub(crate) struct Cgroups {
     outer_quota_us: i64,
     /// Set with the systemd driver.
     systemd: Option<Arc<Systemd>>,
+    /// The settings that take effect on this node.
+    memory_qos: MemoryQos,
 }
 
 impl Cgroups {
     fn new(layout: Layout, base: &str) -> Self {
         let base = base.trim_end_matches('/').to_owned();
-        Self { layout, base, pids: 0, cpu_period: None, outer_quota_us: i64::MAX, systemd: None }
+        Self {
+            layout,
+            base,
+            pids: 0,
+            cpu_period: None,
+            outer_quota_us: i64::MAX,
+            systemd: None,
+            memory_qos: MemoryQos::default(),
+        }
     }
 
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
@@ -188,6 +200,7 @@ impl Cgroups {
             self.start_slice(name, Vec::new()).await?;
             self.make(name)?;
         }
+        self.clear_protection();
         self.update(BEST_EFFORT, &Limits { shares: cgroup::shares(0), ..Limits::default() })
     }
 
@@ -210,7 +223,7 @@ impl Cgroups {
         }
         hold(dirs, amounts)?;
         self.queue(path, UnitChange::Set(slices::of_amounts(self.is_v2(), amounts)));
-        Ok(())
+        self.set_memory(path, &self.memory_qos.of_reservation(amounts))
     }
 
     /// The memory limit and working set of the `kubepods` cgroup; `None` if it has no limit.
@@ -329,6 +342,7 @@ impl Cgroups {
         self.start_slice(&name, properties).await?;
         self.make(&name)?;
         self.write(&name, &limits)?;
+        self.set_pod_memory(pod)?;
         if self.pids > 0 {
             for (controller, dir) in self.dirs(&name) {
                 if matches!(controller, "pids" | "unified") {
@@ -364,12 +378,18 @@ impl Cgroups {
             let text = format!("attempting to set pod memory limit ({limit}) below current usage ({used})");
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
-        self.update(&name, &Limits { quota_us: if with_own_cpus { -1 } else { limits.quota_us }, ..*limits })
+        self.update(
+            &name,
+            &Limits { quota_us: if with_own_cpus { -1 } else { limits.quota_us }, ..*limits },
+        )?;
+        self.set_pod_memory(pod)
     }
 
-    /// Sets the CPU weight of a QoS class's cgroup from the sum of its pods' requests.
-    pub(crate) fn weigh<'a>(&self, pods: impl Iterator<Item = &'a Pod>) {
+    /// Sets the CPU weight and the memory protection of the QoS classes' cgroups from their pods' requests.
+    pub(crate) fn weigh(&self, pods: &[Arc<Pod>]) {
+        self.protect_classes(pods);
         let milli: i64 = pods
+            .iter()
             .filter(|p| QosClass::of(p) == QosClass::Burstable)
             .map(|p| resources::pod_requests(p).get("cpu").copied().unwrap_or(0))
             .sum();

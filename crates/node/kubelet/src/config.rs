@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_kubelet_core::memory_qos::MemoryQos;
 use isopod_kubelet_core::sysctl::Allowlist;
 use isopod_kubelet_core::thresholds::{self, Threshold};
 use isopod_pki::TlsOptions;
@@ -190,6 +191,8 @@ pub struct Config {
     pub single_process_oom_kill: Option<bool>,
     /// Burstable containers may use a share of the node's swap (`LimitedSwap`). Needs cgroup v2.
     pub limited_swap: bool,
+    /// Memory throttling and protection. They need cgroup v2 and the feature gate `MemoryQoS`.
+    pub memory_qos: MemoryQos,
     /// Refuse to start if swap is enabled.
     pub fail_swap_on: bool,
     /// Cgroup below which `kubepods` is made; empty is the root.
@@ -226,11 +229,15 @@ pub struct Config {
     pub provided: Provided,
 }
 
+/// The default and the maximum of [`Config::max_container_restart_period`].
+pub(crate) const RESTART_PERIOD_MAX: Duration = Duration::from_secs(300);
 /// Upstream's kubelet root directory, which drivers and their manifests assume.
 pub(crate) const WELL_KNOWN_DIR: &str = "/var/lib/kubelet";
 /// Upstream's subdirectories for pods and plugins.
 pub(crate) const SHARED_DIRS: [&str; 5] =
     ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
+/// The subdirectory with the socket of the Pods API, which exists only under its feature gate.
+pub(crate) const PODS_API_DIR: &str = "pods-api";
 
 /// Maps a path below the well-known directory into `data_dir`. Other entries than upstream's are mapped only if they
 /// exist there alone, because pods may store their own data in the well-known directory and expect it on the host.
@@ -309,6 +316,7 @@ impl Config {
             seccomp_default: true,
             single_process_oom_kill: None,
             limited_swap: false,
+            memory_qos: MemoryQos::default(),
             fail_swap_on: false,
             cgroup_root: String::new(),
             runtime_cgroup: None,
@@ -321,7 +329,7 @@ impl Config {
             node_status_update: Duration::from_secs(10),
             node_status_report: Duration::from_secs(300),
             unsafe_sysctls: Allowlist::default(),
-            max_container_restart_period: Duration::from_secs(300),
+            max_container_restart_period: RESTART_PERIOD_MAX,
             runtime_request_timeout: Duration::from_secs(120),
             system_logs: SystemLogs::default(),
             tls_options: TlsOptions::default(),
@@ -353,12 +361,15 @@ impl Config {
         if !self.image_gc.maximum_age.is_zero() && self.image_gc.maximum_age <= self.image_gc.minimum_age {
             return bad("imageMaximumGCAge must be greater than imageMinimumGCAge");
         }
-        if !(Duration::from_secs(1)..=Duration::from_secs(300)).contains(&self.max_container_restart_period) {
+        if !(Duration::from_secs(1)..=RESTART_PERIOD_MAX).contains(&self.max_container_restart_period) {
             return bad("crashLoopBackOff.maxContainerRestartPeriod must be set between 1s and 300s");
         }
         let periods = Duration::from_millis(1)..=Duration::from_secs(1);
         if self.cpu_quota_period.is_some_and(|period| !periods.contains(&period)) {
             return bad("cpuCFSQuotaPeriod must be between 1ms and 1s");
+        }
+        if !self.memory_qos.throttling_factor.is_none_or(|factor| factor > 0.0 && factor <= 1.0) {
+            return bad("memoryThrottlingFactor must be greater than 0 and less than or equal to 1.0");
         }
         if self.runtime_request_timeout.is_zero() {
             return bad("runtimeRequestTimeout must be positive");

@@ -163,6 +163,8 @@ pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxCo
     let bandwidth =
         kubelet.cgroups.bandwidth(l.quota_us).filter(|_| kubelet.placement.own_cpus(uid, &c.name).is_empty());
     let (cpu_quota, cpu_period) = bandwidth.unwrap_or_default();
+    let mut unified = kubelet.cgroups.unified(kubelet.config.single_process_oom_kill, swap);
+    unified.extend(kubelet.cgroups.container_memory(pod, c, &kubelet.node()));
     v1::LinuxContainerResources {
         cpuset_cpus,
         cpuset_mems,
@@ -173,7 +175,7 @@ pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxCo
         oom_score_adj: cgroup::oom_score_adj(pod, c, memory),
         // No swap beyond the memory limit, except what `unified` grants on cgroup v2.
         memory_swap_limit_in_bytes: if swap > 0 { 0 } else { l.memory_bytes },
-        unified: kubelet.cgroups.unified(kubelet.config.single_process_oom_kill, swap),
+        unified,
         hugepage_limits: huge_pages
             .map(|(page_size, limit)| v1::HugepageLimit { page_size, limit })
             .collect(),

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use isopod_api::release::changes::kubelet::{NODE_EVENTS_HAVE_API_VERSION, NODE_EVENTS_HAVE_UID};
 use isopod_client::{EventRecorder, EventType, object_reference};
 use isopod_kubelet_core::spec;
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
+use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::pods::{Pods, name_of};
@@ -15,17 +17,24 @@ use crate::pods::{Pods, name_of};
 pub(crate) struct Events {
     pub(crate) recorder: EventRecorder,
     node_name: String,
+    node: watch::Receiver<Arc<Node>>,
     pods: Arc<Pods>,
     /// There is no API server, so events go to the log.
     is_standalone: bool,
 }
 
 impl Events {
-    pub(crate) fn new(client: kube::Client, config: &Config, pods: Arc<Pods>) -> Self {
+    pub(crate) fn new(
+        client: kube::Client,
+        config: &Config,
+        pods: Arc<Pods>,
+        node: watch::Receiver<Arc<Node>>,
+    ) -> Self {
         let node_name = &config.node_name;
         Self {
             recorder: EventRecorder::new(client, "kubelet", node_name).of(isopod_metrics::Target::Kubelet),
             node_name: node_name.clone(),
+            node,
             pods,
             is_standalone: config.standalone.is_some(),
         }
@@ -60,13 +69,20 @@ impl Events {
         if self.is_standalone {
             return log(None, warning, reason, &text);
         }
-        let about = ObjectReference {
-            kind: Some("Node".into()),
-            name: Some(self.node_name.clone()),
-            uid: Some(self.node_name.clone()),
-            ..ObjectReference::default()
-        };
-        self.recorder.event(about, event_type(warning), reason, text);
+        let uid = self.node.borrow().metadata.uid.clone();
+        self.recorder.event(node_reference(&self.node_name, uid), event_type(warning), reason, text);
+    }
+}
+
+/// `uid` is that of the Node, once it is registered. Upstream's v1.35 and v1.36 have no UID at all, so that
+/// `kubectl describe node` misses their events.
+fn node_reference(name: &str, uid: Option<String>) -> ObjectReference {
+    ObjectReference {
+        api_version: NODE_EVENTS_HAVE_API_VERSION.is_on().then(|| "v1".to_owned()),
+        kind: Some("Node".into()),
+        name: Some(name.to_owned()),
+        uid: Some(uid.filter(|_| NODE_EVENTS_HAVE_UID.is_on()).unwrap_or_else(|| name.to_owned())),
+        ..ObjectReference::default()
     }
 }
 
@@ -90,4 +106,26 @@ fn field_path(pod: &Pod, container: &str) -> String {
         _ => "containers",
     };
     format!("spec.{list}{{{container}}}")
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::release::{Release, Selection};
+
+    use super::*;
+
+    #[test]
+    fn node_events_refer_to_the_node_as_the_release_does() {
+        isopod_testkit::own_process!();
+        for (release, uid, want) in [
+            (Release::V1_34, Some("7"), (None, "n")),
+            (Release::V1_36, Some("7"), (Some("v1"), "n")),
+            (Release::V1_37, Some("7"), (Some("v1"), "7")),
+            (Release::V1_37, None, (Some("v1"), "n")),
+        ] {
+            Selection::of(release).apply();
+            let found = node_reference("n", uid.map(str::to_owned));
+            assert_eq!((found.api_version.as_deref(), found.uid.as_deref().unwrap()), want, "{release}");
+        }
+    }
 }

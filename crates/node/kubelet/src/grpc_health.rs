@@ -33,7 +33,7 @@ pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration)
         ))
     };
     let endpoint = match Endpoint::from_shared(format!("http://{address}")) {
-        Ok(endpoint) => endpoint.connect_timeout(limit).user_agent("kube-probe/1.36"),
+        Ok(endpoint) => endpoint.connect_timeout(limit).user_agent(crate::http_call::agent("kube-probe")),
         Err(e) => return Outcome::Error(e.to_string()),
     };
     let Ok(endpoint) = endpoint else { return connect_failed() };

@@ -85,7 +85,7 @@ pub(crate) async fn run(
 
 /// Runs an HTTP hook. Returns true if it fell back from HTTPS to HTTP.
 async fn http(h: &HTTPGetAction, c: &Container, pod_ip: &str, limit: Duration) -> Result<bool, Failure> {
-    let agent = "kube-lifecycle/1.36";
+    let agent = &http_call::agent("kube-lifecycle");
     let mut plain = h.clone();
     match http_call::get(h, c, pod_ip, agent, limit).await {
         // As in upstream, any response completes the hook.

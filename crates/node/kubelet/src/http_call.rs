@@ -97,6 +97,11 @@ pub(crate) fn port(p: &IntOrString, c: &Container) -> Result<u16, AddressError> 
     })
 }
 
+/// The `User-Agent` of a probe or hook, such as `kube-probe/1.36`.
+pub(crate) fn agent(name: &str) -> String {
+    format!("{name}/{}", isopod_api::release::Release::current())
+}
+
 /// Sends the request that the action describes.
 ///
 /// # Errors
@@ -204,7 +209,7 @@ mod tests {
 
     async fn get_local(action: &HTTPGetAction) -> Result<HttpResponse, Failure> {
         let limit = Duration::from_secs(5);
-        get(action, &Container::default(), "127.0.0.1", "kube-probe/1.36", limit).await
+        get(action, &Container::default(), "127.0.0.1", &agent("kube-probe"), limit).await
     }
 
     fn answer(head: &str, body: &str) -> String {

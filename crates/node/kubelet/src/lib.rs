@@ -41,6 +41,7 @@ mod observe;
 mod plugins;
 mod pods;
 mod probes;
+mod projections;
 mod root_links;
 mod runtime_events;
 mod runtime_timeouts;
@@ -67,8 +68,9 @@ pub use error::Error;
 pub use health::{Health, HealthError};
 pub use host::{HostCleanupError, remove_host_paths, require_own_pods, stop_pod_slices};
 pub use images::{CredentialVerification, VerificationPolicyError};
-pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds};
-pub use node::facts::KUBELET_VERSION;
+pub use isopod_kubelet_core::{
+    cpuset, memory_qos, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds,
+};
 pub use pods::manifest::PodValidator;
 pub use root_links::SharedRootError;
 pub use start::{Dependencies, PodCidrObserver, run};

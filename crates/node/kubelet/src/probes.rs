@@ -252,7 +252,8 @@ impl ProbeTask {
     }
 
     async fn http(&self, h: &k8s_openapi::api::core::v1::HTTPGetAction, limit: Duration) -> Outcome {
-        match http_call::get(h, &self.container, &self.ip, "kube-probe/1.36", limit).await {
+        let agent = http_call::agent("kube-probe");
+        match http_call::get(h, &self.container, &self.ip, &agent, limit).await {
             Ok(a) => match a.status {
                 200..300 => Outcome::Success(None),
                 300..400 => {

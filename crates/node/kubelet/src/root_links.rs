@@ -13,7 +13,9 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
-use crate::config::SHARED_DIRS;
+use isopod_api::release::Gate;
+
+use crate::config::{PODS_API_DIR, SHARED_DIRS};
 use crate::fs_error::FsError;
 
 /// A file that upstream's kubelet creates in its root directory at its first start, whatever its policy.
@@ -63,7 +65,9 @@ pub(crate) fn create(root: &Path, data_dir: &Path) -> Result<(), LinkError> {
         return Err(LinkError::InUse(file));
     }
     let mut missing = Vec::new();
-    for name in SHARED_DIRS {
+    // A node that is upgraded to a release with this directory keeps its other symlinks, whatever is found here.
+    let has_pods_api = Gate::PodsAPI.is_on() && is_unused(&root.join(PODS_API_DIR), PODS_API_DIR);
+    for name in SHARED_DIRS.into_iter().chain(has_pods_api.then_some(PODS_API_DIR)) {
         let (link, target) = (root.join(name), data_dir.join(name));
         // A dangling symlink would count as unused.
         fs::DirBuilder::new()
@@ -97,7 +101,7 @@ pub(crate) fn remove(root: &Path, data_dir: &Path) -> io::Result<()> {
     if is_same(root, data_dir) || require_unshared(root, data_dir).is_err() {
         return Ok(());
     }
-    for name in SHARED_DIRS {
+    for name in SHARED_DIRS.into_iter().chain([PODS_API_DIR]) {
         let link = root.join(name);
         if link.is_symlink() && is_same(&link, &data_dir.join(name)) {
             fs::remove_file(link)?;
@@ -196,5 +200,19 @@ mod tests {
         create(&root, &own).unwrap();
         remove(&root, &own).unwrap();
         assert!(root.join("pods").is_dir() && !own.join("pods").is_symlink());
+    }
+
+    #[test]
+    fn pods_api_directory_is_linked_only_under_its_gate() {
+        isopod_testkit::own_process!();
+        let tmp = tempfile::tempdir().unwrap();
+        let [root, own] = ["kubelet", "a/kubelet"].map(|path| tmp.path().join(path));
+        for on in [false, true, true] {
+            isopod_api::release::Selection::current().with_gate(Gate::PodsAPI, on).apply();
+            create(&root, &own).unwrap();
+            assert_eq!(root.join(PODS_API_DIR).is_symlink(), on);
+        }
+        remove(&root, &own).unwrap();
+        assert!(!root.exists());
     }
 }

@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::release::Gate;
 use isopod_client::{Change, Clock, Informer, Informers, Scope};
 use isopod_component_server::plain;
 use isopod_cri::{ImageService, RuntimeService, StreamingDial, v1};
@@ -32,6 +33,7 @@ use crate::plugins::{Registrar, Registrars};
 use crate::pods::manifest::PodValidator;
 use crate::pods::static_pods::{self, StaticPods};
 use crate::pods::{Pods, orphans, source};
+use crate::projections::{PodCertificates, Requester, TrustBundles, Warn};
 use crate::runtime_timeouts::WithTimeout;
 use crate::tokens::Tokens;
 use crate::userns::UserRanges;
@@ -112,6 +114,7 @@ pub fn run(
         let stop = shutdown.child_token();
         let Some((runtime_version, driver)) = wait_for_runtime(&*runtime, &stop).await else { return Ok(()) };
         cgroups.use_driver(driver.unwrap_or(config.cgroup_driver), &config).map_err(Error::Cgroups)?;
+        cgroups.use_memory_qos(config.memory_qos);
         cgroups.set_up().await.map_err(Error::Cgroups)?;
         node::allocatable::hold_others(&config, &cgroups)?;
         crate::host::publish(&config, &*runtime).await;
@@ -124,11 +127,11 @@ pub fn run(
         let kubelet = Arc::new_cyclic(|weak: &std::sync::Weak<Kubelet>| {
             let on_change = on_change(weak.clone());
             let (config, placement, pods) = (Arc::new(config), Arc::new(placement), Arc::new(Pods::new()));
-            let events = Events::new(client.clone(), &config, pods.clone());
+            let node: watch::Sender<Arc<Node>> = watch::Sender::default();
+            let events = Events::new(client.clone(), &config, pods.clone(), node.subscribe());
             let config_maps = Arc::new(Objects::new(client.clone(), on_change.clone()));
-            let secrets = Arc::new(Objects::new(client.clone(), on_change));
+            let secrets = Arc::new(Objects::new(client.clone(), on_change.clone()));
             let tokens = Arc::new(Tokens::new(client.clone(), clock.clone()));
-            let node = watch::Sender::default();
             let images = Arc::new(crate::images::Context {
                 service: images,
                 puller: Puller::new(config.parallel_image_pulls),
@@ -158,6 +161,14 @@ pub fn run(
                 config_maps: config_maps.clone(),
                 secrets: secrets.clone(),
                 tokens: tokens.clone(),
+                trust_bundles: TrustBundles::new(client.clone(), on_change.clone()),
+                pod_certificates: PodCertificates::new(Requester {
+                    client: client.clone(),
+                    clock: clock.clone(),
+                    node: node.subscribe(),
+                    warn: warn_about_pod(events.clone()),
+                    on_change,
+                }),
                 node: node.clone(),
                 pods: pods.clone(),
                 config: config.clone(),
@@ -276,6 +287,10 @@ fn on_change(kubelet: std::sync::Weak<Kubelet>) -> OnChange {
     })
 }
 
+fn warn_about_pod(events: Events) -> Warn {
+    Box::new(move |pod: &Pod, reason: &str, text: String| events.pod(pod, None, true, reason, text))
+}
+
 fn make_directories(config: &Config) -> Result<(), Error> {
     // Driver manifests expect these two in the kubelet's root directory.
     let (pods, plugins) = (config.data_dir.join("pods"), config.data_dir.join("plugins"));
@@ -371,6 +386,9 @@ fn background(
         Some(pods)
     };
     tasks.spawn(runtime_events::follow(kubelet.clone()));
+    if Gate::PodsAPI.is_on() {
+        tasks.spawn(crate::pods::api::serve(kubelet.pods.clone(), kubelet.config.data_dir.clone()));
+    }
     tasks.spawn(plugins::follow(kubelet.config.data_dir.join("plugins_registry"), registrars(kubelet)));
     let (k, status) = (kubelet.clone(), node_changed.clone());
     tasks.spawn(async move { node::devices::run(&k.devices, pods, &status).await });

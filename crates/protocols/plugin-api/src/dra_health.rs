@@ -1,10 +1,16 @@
 //! Device health of DRA drivers, `k8s.io/kubelet/pkg/apis/dra-health/v1alpha1`: an optional service next to
-//! [`dra`](crate::dra).
+//! [`dra`](crate::dra). Version `v1` has the same messages.
 //!
 //! Fields are documented in the published `api.proto`.
 #![allow(missing_docs, reason = "names are those of api.proto, which documents them")]
 
 pub const WATCH_RESOURCES: &str = "/v1alpha1.DRAResourceHealth/NodeWatchResources";
+
+/// Versions of the service, the newest first, each with the path of its call.
+pub const VERSIONS: [(&str, &str); 2] = [
+    ("v1.DRAResourceHealth", "/v1.DRAResourceHealth/NodeWatchResources"),
+    ("v1alpha1.DRAResourceHealth", WATCH_RESOURCES),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct WatchRequest {}

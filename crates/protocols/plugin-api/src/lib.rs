@@ -13,11 +13,12 @@ pub mod external_jwt;
 pub mod kms;
 pub mod konnectivity;
 pub mod pod_resources;
+pub mod pods;
 pub mod registration;
 mod serve;
 mod socket;
 
 pub use authority::AnyAuthority;
-pub use serve::{UnaryHandler, listen, serve};
+pub use serve::{Responses, StreamHandler, UnaryHandler, listen, serve, serve_streams};
 pub use socket::{Bytes, Error, ResponseStream, Socket};
 pub use tonic::{Code, Status};

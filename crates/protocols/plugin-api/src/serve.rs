@@ -1,4 +1,6 @@
-//! A unary gRPC server on a Unix socket, for the services that the kubelet offers to plugins and monitoring.
+//! A gRPC server on a Unix socket, for the services that the kubelet offers to plugins and monitoring.
+//!
+//! A unary call is served as a stream of one response, which is the same on the wire.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -7,7 +9,11 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use futures::Stream;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -19,6 +25,57 @@ use crate::{AnyAuthority, Bytes};
 pub type UnaryHandler = Arc<
     dyn Fn(String, Vec<u8>) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, Status>> + Send>> + Send + Sync,
 >;
+
+/// As [`UnaryHandler`], for a service with calls that stream their responses.
+pub type StreamHandler =
+    Arc<dyn Fn(String, Vec<u8>) -> BoxFuture<'static, Result<Responses, Status>> + Send + Sync>;
+
+/// The encoded responses of a call.
+pub struct Responses(BoxStream<'static, Result<Vec<u8>, Status>>);
+
+impl Responses {
+    /// The response of a unary call.
+    pub fn one(message: Vec<u8>) -> Self {
+        Self::new(futures::stream::iter([Ok(message)]))
+    }
+
+    /// The responses of a streaming call. The stream is dropped when the client cancels the call.
+    pub fn new(messages: impl Stream<Item = Result<Vec<u8>, Status>> + Send + 'static) -> Self {
+        Self(Box::pin(messages))
+    }
+}
+
+impl Stream for Responses {
+    type Item = Result<Vec<u8>, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.as_mut().poll_next(cx)
+    }
+}
+
+/// One call of a method.
+struct Call {
+    handler: StreamHandler,
+    method: String,
+}
+
+impl tonic::server::ServerStreamingService<Vec<u8>> for Call {
+    type Response = Vec<u8>;
+    type ResponseStream = Responses;
+    type Future = BoxFuture<'static, Result<tonic::Response<Responses>, Status>>;
+
+    fn call(&mut self, request: tonic::Request<Vec<u8>>) -> Self::Future {
+        let responses = (self.handler)(self.method.clone(), request.into_inner());
+        Box::pin(async move { responses.await.map(tonic::Response::new) })
+    }
+}
+
+fn streaming(handler: UnaryHandler) -> StreamHandler {
+    Arc::new(move |method, request| {
+        let response = handler(method, request);
+        Box::pin(async move { response.await.map(Responses::one) })
+    })
+}
 
 /// Limit on concurrent clients; further ones wait.
 const CLIENTS_MAX: usize = 100;
@@ -45,6 +102,14 @@ pub fn listen(path: &Path) -> Result<UnixListener, Error> {
 /// # Errors
 /// Accepting connections failed.
 pub async fn serve(listener: UnixListener, handler: UnaryHandler) -> Result<(), Error> {
+    serve_streams(listener, streaming(handler)).await
+}
+
+/// As [`serve`], for a service with calls that stream their responses.
+///
+/// # Errors
+/// Accepting connections failed.
+pub async fn serve_streams(listener: UnixListener, handler: StreamHandler) -> Result<(), Error> {
     let mut clients = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
@@ -56,17 +121,10 @@ pub async fn serve(listener: UnixListener, handler: UnaryHandler) -> Result<(), 
     }
 }
 
-async fn serve_client(stream: UnixStream, handler: UnaryHandler) {
+async fn serve_client(stream: UnixStream, handler: StreamHandler) {
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let handler = handler.clone();
-        async move {
-            let call = request.uri().path().to_owned();
-            let method = tower::service_fn(move |request: tonic::Request<Vec<u8>>| {
-                let response = handler(call.clone(), request.into_inner());
-                async move { response.await.map(tonic::Response::new) }
-            });
-            Ok::<_, Infallible>(tonic::server::Grpc::new(Bytes).unary(method, request).await)
-        }
+        let call = Call { handler: handler.clone(), method: request.uri().path().to_owned() };
+        async move { Ok::<_, Infallible>(tonic::server::Grpc::new(Bytes).server_streaming(call, request).await) }
     });
     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     // A client that disconnects mid-call is not a server error.
@@ -93,7 +151,7 @@ mod tests {
                 Box::pin(async { Ok(Vec::new()) })
             });
             let (mut client, server) = UnixStream::pair().unwrap();
-            tokio::spawn(serve_client(server, handler));
+            tokio::spawn(serve_client(server, streaming(handler)));
             client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
             let headers = [
                 (":method", "POST"),

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use isopod_api::release::changes::kubelet::RESIZE_COUNTS_LARGEST_TOTAL;
 use isopod_api::resource_list::{Quantities, ResourceList, Total, peak};
 use isopod_api::{Map, Value};
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus, ResourceRequirements};
@@ -91,11 +92,55 @@ pub fn of_containers<'a, S: SpecView>(
     kind: Kind,
     options: &Options<'a, S::Status>,
 ) -> ResourceList<'a> {
-    let of = |container: &'a S::Container, keeps_running: bool| -> ResourceList<'a> {
+    if let Some(status) = options.status.filter(|_| RESIZE_COUNTS_LARGEST_TOTAL.is_on()) {
+        return largest_total(spec, kind, status, &options.assumed);
+    }
+    add_up(spec, &options.assumed, |container, keeps_running| {
         let status = options.status.filter(|_| keeps_running);
         let reported = status.and_then(|status| S::reported_for(status, container, kind));
-        let mut amounts = effective::<S>(S::declared(container, kind), kind, status.zip(reported));
-        for (name, amount) in options.assumed.iter() {
+        effective::<S>(S::declared(container, kind), kind, status.zip(reported))
+    })
+}
+
+/// The largest of the containers' desired, allocated and actual totals. A resize that moves resources from one container
+/// to another so needs no more of them.
+fn largest_total<'a, S: SpecView>(
+    spec: &'a S,
+    kind: Kind,
+    status: &'a S::Status,
+    assumed: &ResourceList<'a>,
+) -> ResourceList<'a> {
+    let is_feasible = !S::is_infeasible(status);
+    let desired = |container: &'a S::Container| -> Option<&'a S::List> {
+        S::declared(container, kind).filter(|_| is_feasible)
+    };
+    let allocated = |container: &'a S::Container| -> Option<&'a S::List> {
+        let reported = S::reported_for(status, container, kind).and_then(|reported| reported.allocated);
+        reported.filter(|_| kind == Kind::Requests).or_else(|| desired(container))
+    };
+    let actual = |container: &'a S::Container| -> Option<&'a S::List> {
+        let reported = S::reported_for(status, container, kind).and_then(|reported| reported.actual);
+        reported.or_else(|| allocated(container))
+    };
+    let mut most = add_up(spec, assumed, |container, _| ResourceList::parse(desired(container)));
+    // Most pods are not being resized, and comparing is cheaper than parsing.
+    let mut all = spec.containers().iter().chain(spec.init_containers());
+    if all.any(|c| actual(c) != desired(c) || allocated(c) != desired(c)) {
+        most.raise(&add_up(spec, assumed, |container, _| ResourceList::parse(allocated(container))));
+        most.raise(&add_up(spec, assumed, |container, _| ResourceList::parse(actual(container))));
+    }
+    most
+}
+
+/// The peak of the containers' amounts. `amounts_of` gets a container, and whether it keeps running.
+fn add_up<'a, S: SpecView>(
+    spec: &'a S,
+    assumed: &ResourceList<'a>,
+    amounts_of: impl Fn(&'a S::Container, bool) -> ResourceList<'a>,
+) -> ResourceList<'a> {
+    let of = |container: &'a S::Container, keeps_running: bool| -> ResourceList<'a> {
+        let mut amounts = amounts_of(container, keeps_running);
+        for (name, amount) in assumed.iter() {
             if amounts.get(name).is_none() {
                 amounts.set(name, amount);
             }
@@ -404,6 +449,33 @@ mod tests {
                 prop_assert_eq!(text(&total(spec, kind, &of_typed)), text(&total(&value["spec"], kind, &of_untyped)));
             }
             prop_assert_eq!(has_pod_level(spec), has_pod_level(&value["spec"]));
+        }
+    }
+
+    #[test]
+    fn a_resize_between_containers_needs_no_more_from_v1_37() {
+        use isopod_api::release::{Release, Selection};
+        isopod_testkit::own_process!();
+        let cpu = |amount: &str| isopod_api::json!({"requests": {"cpu": amount}});
+        let milli = |[a, b]: [&str; 2], reason: &str| {
+            let spec = isopod_api::json!({"containers": [
+                {"name": "a", "resources": cpu(a)}, {"name": "b", "resources": cpu(b)}]});
+            let status = isopod_api::json!({
+                "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
+                "containerStatuses": [{"name": "a", "resources": cpu("2")}, {"name": "b", "resources": cpu("1")}],
+            });
+            let options = Options { status: Some(&status), ..Options::default() };
+            let sum = total(&spec, Kind::Requests, &options);
+            sum.get("cpu").unwrap().milli_value()
+        };
+        for (release, want) in [(Release::V1_36, [4000, 7000, 3000]), (Release::V1_37, [3000, 6000, 3000])] {
+            Selection::of(release).apply();
+            let found = [
+                milli(["1", "2"], "Deferred"),
+                milli(["1", "5"], "Deferred"),
+                milli(["1", "5"], "Infeasible"),
+            ];
+            assert_eq!(found, want, "{release}");
         }
     }
 }

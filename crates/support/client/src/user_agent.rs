@@ -2,6 +2,7 @@
 
 use http::HeaderValue;
 use http::header::USER_AGENT;
+use isopod_api::release::Release;
 use isopod_metrics::Target;
 
 /// The component that a client acts for.
@@ -22,20 +23,21 @@ pub enum Component {
 impl Component {
     /// Makes the clients that are built from `config` name this component.
     pub fn identify(self, config: &mut kube::Config) {
-        macro_rules! agent {
-            ($name:literal) => {
-                concat!($name, "/v1.36 isopod/", env!("CARGO_PKG_VERSION"))
-            };
-        }
-        let agent = match self {
-            Self::Command => concat!("isopod/", env!("CARGO_PKG_VERSION")),
-            Self::ControllerManager => agent!("kube-controller-manager"),
-            Self::Kubelet => agent!("kubelet"),
-            Self::Proxy => agent!("kube-proxy"),
-            Self::Scheduler => agent!("kube-scheduler"),
-        };
+        let agent = HeaderValue::from_str(&self.agent()).expect("names and versions are ASCII");
         config.headers.retain(|(name, _)| name != USER_AGENT);
-        config.headers.push((USER_AGENT, HeaderValue::from_static(agent)));
+        config.headers.push((USER_AGENT, agent));
+    }
+
+    fn agent(self) -> String {
+        let own = concat!("isopod/", env!("CARGO_PKG_VERSION"));
+        let name = match self {
+            Self::Command => return own.to_owned(),
+            Self::ControllerManager => "kube-controller-manager",
+            Self::Kubelet => "kubelet",
+            Self::Proxy => "kube-proxy",
+            Self::Scheduler => "kube-scheduler",
+        };
+        format!("{name}/v{} {own}", Release::current())
     }
 }
 
@@ -75,5 +77,13 @@ mod tests {
         request.abort();
         let agents = head.lines().filter_map(|line| line.strip_prefix("user-agent: "));
         assert_eq!(agents.filter_map(|agent| agent.split('/').next()).collect::<Vec<_>>(), ["kubelet"]);
+    }
+
+    #[test]
+    fn user_agent_names_the_selected_release() {
+        isopod_testkit::own_process!();
+        isopod_api::release::Selection::of(Release::V1_34).apply();
+        assert!(Component::Kubelet.agent().starts_with("kubelet/v1.34 isopod/"));
+        assert!(Component::Command.agent().starts_with("isopod/"));
     }
 }

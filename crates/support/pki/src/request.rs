@@ -1,4 +1,4 @@
-//! Parses PKCS#10 certificate signing requests (CSRs) for the names they request.
+//! Makes PKCS#10 certificate signing requests (CSRs), and parses them for the names they request.
 
 use std::net::IpAddr;
 
@@ -8,8 +8,11 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
 use crate::authority::generate;
+use crate::der;
 use crate::error::Error;
+use crate::key::{KeyError, PrivateKey};
 use crate::leaf::Identity;
+use crate::signing::signature_algorithm;
 use crate::x509::address;
 
 /// The names in a CSR. The CSR's signature is verified only when a certificate is issued for it.
@@ -90,6 +93,19 @@ pub fn certificate_request(identity: &Identity) -> Result<(String, String), Erro
     Ok((request, key.to_pem()))
 }
 
+/// A CSR in DER without a subject or attributes. It only proves that its sender has the key.
+///
+/// # Errors
+/// The key cannot sign.
+pub fn stub_request(key: &PrivateKey) -> Result<Vec<u8>, KeyError> {
+    const NO_ATTRIBUTES: &[u8] = &[0xa0, 0];
+    let (version, subject) = (der::unsigned(&[]), der::sequence(&[]));
+    let body = der::sequence(&[&version, &subject, &key.public().to_spki(), NO_ATTRIBUTES]);
+    let algorithm = signature_algorithm(key).ok_or(KeyError::Sign)?;
+    let signature = key.sign(key.default_scheme(), &body)?;
+    Ok(der::sequence(&[&body, &algorithm, &der::bits(&signature)]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,6 +135,26 @@ mod tests {
         );
         for nonsense in [&b""[..], b"-----BEGIN X-----", b"\xff\xff"] {
             assert!(requested_names(nonsense).is_err());
+        }
+    }
+
+    #[test]
+    fn a_stub_request_proves_a_generated_key_of_each_type() {
+        use crate::key::{Curve, KeyType, PublicKey};
+        let others = [KeyType::Rsa(2048), KeyType::Ed25519];
+        for key_type in Curve::ALL.map(KeyType::Ecdsa).into_iter().chain(others) {
+            let key = PrivateKey::generate_of(key_type).expect("a key");
+            let found = match key.public() {
+                PublicKey::Rsa { modulus, .. } => KeyType::Rsa(modulus.len() * 8),
+                PublicKey::Ecdsa(curve, _) => KeyType::Ecdsa(*curve),
+                PublicKey::Ed25519(_) => KeyType::Ed25519,
+            };
+            assert_eq!(found, key_type);
+            let request = stub_request(&key).expect("a request");
+            crate::x509::check_request_signature(&request).expect("a valid signature");
+            let (_, parsed) = X509CertificationRequest::from_der(&request).expect("PKCS#10");
+            let loaded = PrivateKey::from_pem(key.to_pem().as_bytes()).expect("PKCS#8");
+            assert_eq!(parsed.certification_request_info.subject_pki.raw, loaded.public().to_spki());
         }
     }
 }

@@ -107,7 +107,7 @@ impl Authority {
 }
 
 /// The AlgorithmIdentifier of the signatures that a key makes.
-fn signature_algorithm(key: &PrivateKey) -> Option<Vec<u8>> {
+pub(crate) fn signature_algorithm(key: &PrivateKey) -> Option<Vec<u8>> {
     let known: [(_, &[u8], &[u8]); 4] = [
         (&rcgen::PKCS_ECDSA_P256_SHA256, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02], &[]),
         (&rcgen::PKCS_ECDSA_P384_SHA384, &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03], &[]),

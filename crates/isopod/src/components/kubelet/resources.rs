@@ -1,4 +1,4 @@
-//! Kubelet flags for reserved resources, eviction thresholds and swap.
+//! Kubelet flags for reserved resources, eviction thresholds, memory QoS and swap.
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -29,6 +29,15 @@ pub(crate) struct Resources {
     /// cgroup of the system daemons
     #[arg(long, value_name = "CGROUP", help_heading = "Reserved resources")]
     system_reserved_cgroup: Option<String>,
+    /// Share of the range from a container's memory request to its limit above which it is throttled, e.g. 0.9; needs
+    /// cgroup v2 and the feature gate MemoryQoS [default: none from Kubernetes 1.37 on, else 0.9]
+    #[arg(long, value_name = "FACTOR", help_heading = "Reserved resources")]
+    memory_throttling_factor: Option<f64>,
+    /// Protection of requested memory from reclaim: None, or TieredReservation for memory.min in Guaranteed pods and
+    /// memory.low in Burstable ones; needs cgroup v2 and the feature gate MemoryQoS [default: None]
+    #[arg(long, value_parser = ["None", "TieredReservation"], value_name = "POLICY")]
+    #[arg(help_heading = "Reserved resources")]
+    memory_reservation_policy: Option<String>,
     /// Hard eviction thresholds, which evict pods immediately; omitted signals have no threshold unless
     /// --merge-default-eviction-settings is set [default: memory.available<100Mi, nodefs.available<5%,
     /// nodefs.inodesFree<5%, imagefs.available<5%, imagefs.inodesFree<5%]
@@ -76,6 +85,8 @@ impl Resources {
     pub(super) fn apply(&self, config: &mut Config) -> Result<()> {
         config.limited_swap = self.memory_swap_behavior.as_deref() == Some("LimitedSwap");
         config.fail_swap_on = self.fail_swap_on == Some(true);
+        config.memory_qos.throttling_factor = self.memory_throttling_factor;
+        config.memory_qos.is_tiered = self.memory_reservation_policy.as_deref() == Some("TieredReservation");
         self.set_apart(&mut config.reserve)?;
         self.evict(&mut config.eviction)
     }

@@ -24,7 +24,7 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delays after a failed change.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// A change of a unit. A later one replaces an earlier one.
+/// A change of a unit. A later one replaces an earlier one, except for the properties that it does not name.
 #[derive(Debug)]
 pub(super) enum UnitChange {
     Set(Vec<Property>),
@@ -104,8 +104,15 @@ impl Systemd {
     }
 
     /// Leaves a change to [`Systemd::run`].
-    pub(super) fn queue(&self, unit: &str, change: UnitChange) {
-        self.pending.lock().insert(unit.to_owned(), change);
+    pub(super) fn queue(&self, unit: &str, mut change: UnitChange) {
+        let mut pending = self.pending.lock();
+        if let (Some(UnitChange::Set(mut earlier)), UnitChange::Set(later)) =
+            (pending.remove(unit), &mut change)
+        {
+            earlier.retain(|(name, _)| later.iter().all(|(other, _)| other != name));
+            later.extend(earlier);
+        }
+        pending.insert(unit.to_owned(), change);
         self.changed.notify_one();
     }
 

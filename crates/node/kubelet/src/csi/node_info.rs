@@ -53,6 +53,17 @@ pub(crate) async fn ensure(cx: &Context) {
     }
 }
 
+/// Records the registered drivers again, after the Node was deleted together with its CSINode.
+pub(crate) async fn restore(cx: &Context) {
+    ensure(cx).await;
+    let drivers: Vec<Driver> = cx.registry.drivers.read().values().cloned().collect();
+    for driver in drivers {
+        if let Err(error) = install(cx, &driver).await {
+            tracing::warn!(driver = driver.name, %error, "failed to record CSI driver in the new Node and CSINode");
+        }
+    }
+}
+
 fn migrated() -> String {
     isopod_csi_translation::plugins().collect::<Vec<_>>().join(",")
 }

@@ -8,6 +8,9 @@ pub(crate) mod volumes;
 use std::sync::Arc;
 use std::time::Instant;
 
+use isopod_api::release::changes::kubelet::{
+    PULL_SECRET_EVENT_FOLLOWS_FAILURE, PULLED_EVENT_MENTIONS_ACCESS,
+};
 use isopod_client::Clock;
 use isopod_cri::v1;
 use isopod_cri::{ImageService, Reference, RuntimeService};
@@ -167,7 +170,8 @@ async fn on_node(
         return Ok(None);
     }
     let name = w.image;
-    let text = format!("Container image {name:?} already present on machine and can be accessed by the pod");
+    let access = if PULLED_EVENT_MENTIONS_ACCESS.is_on() { " and can be accessed by the pod" } else { "" };
+    let text = format!("Container image {name:?} already present on machine{access}");
     cx.events.pod(pod, w.container, false, "Pulled", text);
     Ok(Some(facts(image)))
 }
@@ -291,12 +295,24 @@ async fn pull(
     let text = format!("Failed to pull image {name:?}: {error}");
     cx.events.pod(pod, w.container, true, "Failed", text);
     cx.events.pod(pod, w.container, true, "Failed", "Error: ErrImagePull".to_owned());
+    if PULL_SECRET_EVENT_FOLLOWS_FAILURE.is_on() {
+        let (_, missing) = keyring(cx, pod).await;
+        if !missing.is_empty() {
+            report_missing_secrets(cx, pod, &missing.join(", "));
+        }
+    }
     Err(PullError::Pull { image: name.to_owned(), source: error })
 }
 
 /// The credentials for a pull, in the order to try them: the pod's image pull Secrets, then the credential providers'.
 async fn credentials_for(cx: &Context, pod: &Pod, image: &Reference) -> Vec<Credential> {
-    let mut found = keyring(cx, pod).await.find(image);
+    let (keys, missing) = keyring(cx, pod).await;
+    if !PULL_SECRET_EVENT_FOLLOWS_FAILURE.is_on() {
+        for name in missing {
+            report_missing_secrets(cx, pod, name);
+        }
+    }
+    let mut found = keys.find(image);
     let well_known = cx.config.host_paths.as_ref().map(|host| host.kubelet_root.as_path());
     let roots: Vec<_> = [cx.config.data_dir.as_path()].into_iter().chain(well_known).collect();
     found.extend(credentials::node_keyring(&roots).find(image));
@@ -305,25 +321,28 @@ async fn credentials_for(cx: &Context, pod: &Pod, image: &Reference) -> Vec<Cred
     found
 }
 
-async fn keyring(cx: &Context, pod: &Pod) -> Keyring {
-    let mut keys = Keyring::default();
+/// The pod's image pull Secrets, and the names of those that cannot be read. The image may be public.
+async fn keyring<'a>(cx: &Context, pod: &'a Pod) -> (Keyring, Vec<&'a str>) {
+    let (mut keys, mut missing) = (Keyring::default(), Vec::new());
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
     for s in spec::of(pod).image_pull_secrets.iter().flatten() {
         match cx.secrets.get(uid, namespace, &s.name).await {
             Ok(secret) => keys.add(&secret),
             Err(e) => {
-                // The image may be public; upstream warns and goes on.
-                let text = format!(
-                    "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-                    s.name
-                );
                 tracing::debug!(error = %e, "failed to get image pull secret");
-                cx.events.pod(pod, None, true, "FailedToRetrieveImagePullSecret", text);
+                missing.push(s.name.as_str());
             }
         }
     }
-    keys
+    (keys, missing)
+}
+
+fn report_missing_secrets(cx: &Context, pod: &Pod, names: &str) {
+    let text = format!(
+        "Unable to retrieve some image pull secrets ({names}); attempting to pull the image may not succeed."
+    );
+    cx.events.pod(pod, None, true, "FailedToRetrieveImagePullSecret", text);
 }
 
 /// A duration as Go prints it, to the millisecond.

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use isopod_api::quantity::{self, Format};
+use isopod_api::release::Release;
+use isopod_api::release::changes::kubelet::DECIMAL_EPHEMERAL_STORAGE;
 use isopod_kubelet_core::cpuset::CpuSet;
 use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::Amounts;
@@ -12,9 +15,6 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::outer_cgroup::OuterCgroup;
 use crate::config::Config;
-
-/// The version that the node reports: the Kubernetes version with an isopod build suffix.
-pub const KUBELET_VERSION: &str = "v1.36.3+isopod";
 
 fn text(path: &str) -> String {
     fs::read_to_string(path).map(|s| s.trim().to_owned()).unwrap_or_default()
@@ -39,7 +39,8 @@ pub(crate) fn meminfos<const N: usize>(keys: [&str; N]) -> [Option<u64>; N] {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Memory {
     pub(crate) capacity: u64,
-    /// What can still be allocated. A host that runs out leaves a container less than its limit.
+    /// What can still be allocated. A host that runs out leaves a container less than its limit. The kernel leaves out
+    /// the pools of huge pages, which upstream subtracts under `HugepageAwareEviction`.
     pub(crate) available: u64,
     /// Memory in use, with page cache.
     pub(crate) usage: u64,
@@ -171,13 +172,15 @@ pub(crate) fn capacity(config: &Config) -> Amounts {
     out
 }
 
-/// Formats an amount for the node status. Sizes are in KiB, as the kernel reports them.
+/// Formats an amount for the node status. The form is canonical, or the stored status would always differ from it.
 fn status_quantity(name: &str, amount: i64) -> Quantity {
-    let is_size = ["memory", "ephemeral-storage"].contains(&name) || name.starts_with("hugepages-");
-    Quantity(match amount {
-        milli if name == "cpu" => reserve::text(name, milli),
-        bytes if is_size && bytes > 0 && bytes % 1024 == 0 => format!("{}Ki", bytes / 1024),
-        other => other.to_string(),
+    let is_binary = name == "memory"
+        || name.starts_with("hugepages-")
+        || (name == "ephemeral-storage" && !DECIMAL_EPHEMERAL_STORAGE.is_on());
+    Quantity(if name == "cpu" || (is_binary && amount > 0 && amount % 1024 == 0) {
+        reserve::text(name, amount)
+    } else {
+        quantity::Quantity::from_value(amount, Format::DecimalSi).to_string()
     })
 }
 
@@ -221,7 +224,7 @@ pub(crate) fn system(runtime: &(String, String)) -> NodeSystemInfo {
         kernel_version: kernel,
         kube_proxy_version: String::new(),
         kubelet_version: isopod_metrics::ProcessInfo::get()
-            .map_or(KUBELET_VERSION, |info| info.git_version)
+            .map_or(Release::current().git_version(), |info| info.git_version)
             .to_owned(),
         machine_id: machine_id.clone(),
         operating_system: "linux".to_owned(),
@@ -254,5 +257,21 @@ mod tests {
         let texts = [("cpu", 1500), ("cpu", 2000), ("memory", 4096), ("memory", 4097), ("pods", 2048)];
         let texts = texts.map(|(name, amount)| status_quantity(name, amount).0);
         assert_eq!(texts, ["1500m", "2", "4Ki", "4097", "2048"]);
+    }
+
+    #[test]
+    fn status_quantities_are_as_the_api_server_stores_them() {
+        let amounts = [("memory", 2 << 30), ("hugepages-2Mi", 4 << 20), ("hugepages-1Gi", 0), ("pods", 1000)];
+        assert_eq!(amounts.map(|(name, amount)| status_quantity(name, amount).0), ["2Gi", "4Mi", "0", "1k"]);
+    }
+
+    #[test]
+    fn node_version_and_storage_format_follow_the_release() {
+        isopod_testkit::own_process!();
+        for (release, storage) in [(Release::V1_34, "3Ki"), (Release::V1_37, "3072")] {
+            isopod_api::release::Selection::of(release).apply();
+            assert_eq!(status_quantity("ephemeral-storage", 3072).0, storage);
+            assert_eq!(system(&Default::default()).kubelet_version, release.git_version());
+        }
     }
 }

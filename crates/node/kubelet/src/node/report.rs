@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use isopod_api::object::value_of;
 use isopod_api::patch::replacing_list;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kubelet::NODE_REPORTS_USER_NAMESPACE;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
 use isopod_cri::v1;
-use isopod_kubelet_core::restart_all;
 use isopod_rules::node::reports_ready;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
@@ -33,15 +34,17 @@ const UNREADY_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The features that the node declares (KEP-5328), sorted. The scheduler and the API server's admission keep pods and
 /// resizes that need one from nodes that lack it.
-fn declared_features(runtime: &str) -> Vec<String> {
+fn declared_features(runtime: &str) -> Option<Vec<String>> {
     // The kubelet relays WebSocket streams to the runtime, and only the built-in one is known to speak all protocols.
-    let streams = (runtime == "isopod").then_some("ExtendWebSocketsToKubelet");
-    let always = [
-        "InPlacePodLevelResourcesVerticalScaling",
-        "InPlacePodVerticalScalingInitContainers",
-        restart_all::FEATURE,
+    let streams = (runtime == "isopod").then_some(Gate::ExtendWebSocketsToKubelet);
+    let others = [
+        Gate::InPlacePodLevelResourcesVerticalScaling,
+        Gate::InPlacePodVerticalScalingInitContainers,
+        Gate::RestartAllContainersOnContainerExits,
     ];
-    streams.into_iter().chain(always).map(str::to_owned).collect()
+    let enabled = streams.into_iter().chain(others).filter(|gate| gate.is_on());
+    let names: Vec<String> = enabled.map(|gate| gate.name().to_owned()).collect();
+    (Gate::NodeDeclaredFeatures.is_on() && !names.is_empty()).then_some(names)
 }
 
 /// The runtime's status.
@@ -137,7 +140,7 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         capacity: Some(capacity),
         conditions: Some(conditions(kubelet, &runtime, &before, kubelet.now())),
         daemon_endpoints: Some(facts::endpoints(config.port)),
-        declared_features: Some(declared_features(&kubelet.runtime_version.0)),
+        declared_features: declared_features(&kubelet.runtime_version.0),
         features,
         runtime_handlers,
         images: Some(images(kubelet).await).filter(|list| !list.is_empty()),
@@ -278,7 +281,14 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
                         kubelet.node_event(warning, reason, text);
                     }
                 }
-                Err(kube::Error::Api(status)) if status.code == 404 => register::register(&kubelet).await,
+                Err(kube::Error::Api(status)) if status.code == 404 => {
+                    register::register(&kubelet).await;
+                    written_at = None;
+                    let cx = kubelet.csi.clone();
+                    tokio::spawn(async move {
+                        cx.shutdown.run_until_cancelled(crate::csi::restore_node_info(&cx)).await;
+                    });
+                }
                 Err(error) => {
                     tracing::debug!(error = &error as &dyn std::error::Error, "failed to update node status");
                 }
@@ -339,8 +349,18 @@ async fn write(
     old: &Node,
     new: &NodeStatus,
 ) -> Result<Node, kube::Error> {
-    let patch = json!({"status": difference(old.status.as_ref(), new)});
+    let patch = status_patch(old.status.as_ref(), new);
     api.patch_status(&kubelet.config.node_name, &PatchParams::default(), &Patch::Strategic(patch)).await
+}
+
+fn status_patch(old: Option<&NodeStatus>, new: &NodeStatus) -> Value {
+    let mut patch = json!({"status": difference(old, new)});
+    // The typed Node lacks the field, so its stored value is unknown and every patch has it.
+    if NODE_REPORTS_USER_NAMESPACE.is_on() && Gate::KubeletInUserNamespace.is_on() {
+        patch["status"]["nodeInfo"]["runningInUserNamespace"] =
+            Value::Bool(isopod_userns::current().is_some());
+    }
+    patch
 }
 
 /// A strategic merge patch of the status with added, changed and removed fields. A Node created by someone else may
@@ -417,7 +437,27 @@ mod tests {
 
     #[test]
     fn declared_features_are_sorted_and_depend_on_the_runtime() {
-        assert!(declared_features("isopod").is_sorted());
-        assert_eq!(declared_features("containerd"), declared_features("isopod")[1..]);
+        let [own, other] = ["isopod", "containerd"].map(|runtime| declared_features(runtime).unwrap());
+        assert!(own.is_sorted());
+        assert_eq!(other, own[1..]);
+    }
+
+    #[test]
+    fn node_status_has_only_the_fields_of_the_release() {
+        use isopod_api::release::{Release, Selection};
+        isopod_testkit::own_process!();
+        for (release, features, has_user_namespace) in
+            [(Release::V1_35, None, false), (Release::V1_36, Some(4), false), (Release::V1_37, Some(4), true)]
+        {
+            Selection::of(release).apply();
+            assert_eq!(declared_features("isopod").map(|names| names.len()), features, "{release}");
+            let patch = status_patch(None, &NodeStatus::default());
+            assert_eq!(
+                patch.pointer("/status/nodeInfo/runningInUserNamespace").is_some(),
+                has_user_namespace
+            );
+        }
+        Selection::of(Release::V1_35).with_gate(Gate::NodeDeclaredFeatures, true).apply();
+        assert_eq!(declared_features("isopod"), None, "the API server drops an empty list");
     }
 }

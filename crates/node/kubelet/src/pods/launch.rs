@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::release::changes::kubelet::CONTAINER_EVENTS_OMIT_NAME;
 use isopod_cri::v1;
 use isopod_kubelet_core::spec::{self, Role};
 use isopod_kubelet_core::{ImageFacts, LaunchFault};
@@ -145,21 +146,27 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
     };
     let created = kubelet.runtime.create_container(request).await;
     let id = created.map_err(LaunchFailure::Create)?.container_id;
-    kubelet.event(pod, Some(&l.container), false, "Created", CREATED.to_owned());
+    let [created_text, started_text] = event_texts(&l.container);
+    kubelet.event(pod, Some(&l.container), false, "Created", created_text);
     let request = v1::StartContainerRequest { container_id: id.clone() };
     let started = kubelet.runtime.start_container(request).await;
     started.map_err(LaunchFailure::Start)?;
     let log = ContainerLog { pod: PodName::of(pod), container: &l.container, attempt: l.attempt, id: &id };
     PodLogs::of(&kubelet.config).link(&log);
-    kubelet.event(pod, Some(&l.container), false, "Started", STARTED.to_owned());
+    kubelet.event(pod, Some(&l.container), false, "Started", started_text);
     if role == Role::Ephemeral {
         tracing::info!(pod = super::name_of(pod), container = l.container, "ephemeral container started");
     }
     Ok(id)
 }
 
-const CREATED: &str = "Container created";
-const STARTED: &str = "Container started";
+/// The messages of the events `Created` and `Started`.
+fn event_texts(container: &str) -> [String; 2] {
+    if CONTAINER_EVENTS_OMIT_NAME.is_on() {
+        return ["Container created", "Container started"].map(str::to_owned);
+    }
+    [format!("Created container: {container}"), format!("Started container {container}")]
+}
 
 async fn post_start(
     kubelet: &Arc<Kubelet>,

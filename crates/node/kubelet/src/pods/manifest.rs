@@ -2,6 +2,8 @@
 //!
 //! A pod's UID is a hash of the decoded manifest, its file path or URL and the node name, so it is stable across restarts and
 //! cosmetic edits. Unlike upstream, `metadata.uid` in a manifest is not used: every real edit replaces the pod.
+//!
+//! A change of the Kubernetes release replaces no pod: one that has been started keeps its UID, and is not validated again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -165,7 +167,7 @@ fn parse_from(
 ) -> Result<(Pod, Vec<String>), ManifestError> {
     let Decoded { value, mut warnings, lookalike } = decode(manifest)?;
     warnings.extend(lookalike);
-    match pod(value, manifest, origin, reader) {
+    match pod(value, manifest, origin, reader, !warnings.is_empty()) {
         Ok(pod) => Ok((pod, warnings)),
         Err(error) if warnings.is_empty() => Err(error),
         // An unknown field is likely a misspelling of the missing one.
@@ -175,23 +177,24 @@ fn parse_from(
     }
 }
 
-/// The pod as it runs on the node.
+/// The pod as it runs on the node. `is_partial` if `value` may lack fields of the manifest.
 fn pod(
     mut value: Value,
     manifest: &[u8],
     origin: Origin<'_>,
     reader: ManifestReader<'_>,
+    is_partial: bool,
 ) -> Result<Pod, ManifestError> {
     let node = reader.node;
     let (path, source) = match origin {
         Origin::File(path) => (path, "file"),
         Origin::Url(url) => (Path::new(url), URL_SOURCE),
     };
-    // A pod that an older release started keeps its UID, a hash of the file's bytes, so that an upgrade restarts none.
-    let old_hash = uid(node, path, manifest);
-    let is_inherited = reader.pods_dir.join(&old_hash).exists();
     // Defaults are left out, since they may change with a release.
-    let hash = if is_inherited { old_hash } else { uid(node, path, value.to_string().as_bytes()) };
+    let (of_bytes, of_fields) = (uid(node, path, manifest), uid(node, path, value.to_string().as_bytes()));
+    let started = started_uid(reader.pods_dir, &of_bytes, &of_fields);
+    let is_started = started.is_some();
+    let hash = started.unwrap_or(of_fields);
     isopod_api::defaults::apply("", "v1", "Pod", &mut value);
     let mut pod: Pod = isopod_api::object::typed(&value)?;
     let name = pod.metadata.name.clone().filter(|n| !n.is_empty()).ok_or(ManifestError::NoName)?;
@@ -210,13 +213,14 @@ fn pod(
     pod.metadata.name = Some(name);
     pod.metadata.uid = Some(hash.clone());
     let annotations = pod.metadata.annotations.get_or_insert_default();
-    annotations.insert(CONFIG_HASH.into(), hash);
+    annotations.insert(CONFIG_HASH.into(), hash.clone());
     annotations.insert(CONFIG_SOURCE.into(), source.into());
     let spec = pod.spec.as_mut().ok_or(ManifestError::NoSpec)?;
     if spec.containers.is_empty() {
         return Err(ManifestError::NoContainers);
     }
     spec.node_name = Some(node.to_owned());
+    isopod_kubelet_core::static_pod::default_pod_level(spec);
     // The mirror pods of files are not evicted by taints.
     if matches!(origin, Origin::File(_)) {
         let toleration = Toleration {
@@ -230,10 +234,38 @@ fn pod(
     }
     pod.status = None;
     let errors: Vec<String> = (reader.validate)(&value).iter().map(ToString::to_string).collect();
-    if !errors.is_empty() && !is_inherited {
+    if !errors.is_empty() && !is_started {
         return Err(ManifestError::Invalid(format!("[{}]", errors.join(", "))));
     }
+    if (is_partial || is_started)
+        && let Err(error) = mark(&reader.pods_dir.join(&hash), &of_bytes)
+    {
+        tracing::debug!(uid = hash, %error, "failed to record the manifest of static pod");
+    }
     Ok(pod)
+}
+
+/// The UID under which a pod was started from this manifest, if one was. Older versions of isopod hashed the bytes.
+fn started_uid(pods_dir: &Path, of_bytes: &str, of_fields: &str) -> Option<String> {
+    if let Some(uid) = [of_bytes, of_fields].into_iter().find(|uid| pods_dir.join(uid).exists()) {
+        return Some(uid.to_owned());
+    }
+    let mut pods = fs::read_dir(pods_dir).ok()?.flatten();
+    pods.find(|pod| pod.path().join(marker(of_bytes)).exists())?.file_name().into_string().ok()
+}
+
+/// Records in a pod's directory which manifest it is from. A later release may have other fields than this one, and
+/// would then compute another UID.
+fn mark(pod_dir: &Path, of_bytes: &str) -> std::io::Result<()> {
+    let marker = pod_dir.join(marker(of_bytes));
+    if !pod_dir.exists() {
+        fs::create_dir(pod_dir)?;
+    }
+    if marker.exists() { Ok(()) } else { fs::write(marker, "") }
+}
+
+fn marker(of_bytes: &str) -> String {
+    format!("manifest-{of_bytes}")
 }
 
 fn uid(node: &str, path: &Path, content: &[u8]) -> String {
@@ -429,5 +461,36 @@ mod tests {
         let (pod, _) =
             parse(text.as_bytes(), path, ManifestReader { pods_dir: dir.path(), ..reader() }).unwrap();
         assert_eq!(pod.metadata.uid, Some(old));
+    }
+
+    #[test]
+    fn a_static_pod_is_the_same_in_every_release() {
+        use isopod_api::release::{Release, Selection};
+        isopod_testkit::own_process!();
+        // v1.37 adds the field `mode`, and defaults pod-level requests later.
+        let later = MANIFEST.replace("spec: {", "spec: {volumes: [{name: v, emptyDir: {mode: 448}}], ");
+        let limited = MANIFEST.replace("spec: {", "spec: {resources: {limits: {cpu: 1, memory: 1Gi}}, ");
+        for text in [MANIFEST, later.as_str(), limited.as_str()] {
+            let dir = tempfile::tempdir().unwrap();
+            let reader = ManifestReader { pods_dir: dir.path(), ..reader() };
+            let mut pods = Release::served().map(|release| {
+                Selection::of(release).apply();
+                parse(text.as_bytes(), Path::new("/m/a.yaml"), reader).unwrap().0
+            });
+            let first = pods.next().unwrap();
+            pods.for_each(|pod| assert_eq!(pod, first, "{text}"));
+        }
+    }
+
+    #[test]
+    fn a_pod_that_has_started_is_not_refused_by_stricter_validation() {
+        let text = MANIFEST.replace("image: x", "image: x, volumeMounts: [{name: v, mountPath: /v}]");
+        let (dir, path) = (tempfile::tempdir().unwrap(), Path::new("/m/a.yaml"));
+        let strict = ManifestReader { pods_dir: dir.path(), ..reader() };
+        let lenient = ManifestReader { validate: |_| ErrorList::default(), ..strict };
+        let (first, _) = parse(text.as_bytes(), path, lenient).unwrap();
+        assert!(parse(text.as_bytes(), path, strict).is_err());
+        fs::create_dir(dir.path().join(first.metadata.uid.as_deref().unwrap())).unwrap();
+        assert_eq!(parse(text.as_bytes(), path, strict).unwrap().0, first);
     }
 }

@@ -5,6 +5,7 @@
 //! In-memory state such as back-off is simply reset by a restart.
 
 mod adoption;
+pub(crate) mod api;
 mod freezes;
 pub(crate) mod launch;
 pub(crate) mod manifest;

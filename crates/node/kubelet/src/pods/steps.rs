@@ -379,6 +379,8 @@ pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> StepResult 
     kubelet.config_maps.release(&uid);
     kubelet.secrets.release(&uid);
     kubelet.tokens.release(&uid);
+    kubelet.volumes.trust_bundles.release(&uid);
+    kubelet.volumes.pod_certificates.release(&uid);
     if let Err(error) = devices::release(&kubelet.devices, &uid).await {
         tracing::warn!(pod = super::name_of(&pod), %error, "failed to release devices");
         tokio::time::sleep(RETRY).await;

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use isopod_api::release::Gate;
 use isopod_cri::Code;
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
@@ -310,7 +311,9 @@ impl Worker {
         let input = Input { pod, observed: &self.observed, now };
         let mut status = status(&input, &self.memory, plan, &host, &self.status);
         self.show_resources(&mut status, now);
-        self.kubelet.devices.registry.add_health_to_status(pod, &mut status);
+        if Gate::ResourceHealthStatus.is_on() {
+            self.kubelet.devices.registry.add_health_to_status(pod, &mut status);
+        }
         let deleted = self.pod.metadata.deletion_timestamp.is_some();
         let finished = plan.released && deleted && !self.shared.is_static;
         let version = self.shared.api_pod().and_then(|stored| stored.metadata.resource_version.clone());
@@ -517,8 +520,7 @@ impl Worker {
                 }
             });
         }
-        let active = self.kubelet.pods.active(uid);
-        self.kubelet.cgroups.weigh(active.iter().map(AsRef::as_ref));
+        self.kubelet.cgroups.weigh(&self.kubelet.pods.active(uid));
         tracing::debug!(pod = name_of(&self.pod), "pod removed");
     }
 }

@@ -9,13 +9,15 @@ use std::time::Duration;
 use http::Response;
 use isopod_api::duration::format as time;
 use isopod_api::object::value_of;
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kubelet::CRASH_LOOP_MAX_IS_DEFAULTED;
 use isopod_api::{Value, json};
 use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::Amounts;
 use isopod_kubelet_core::thresholds::Threshold;
 
 use super::response::{Body, json as answer};
-use crate::config::{Config, SystemLogs};
+use crate::config::{Config, RESTART_PERIOD_MAX, SystemLogs};
 use crate::images::CredentialVerification;
 use crate::kubelet::Kubelet;
 
@@ -153,9 +155,17 @@ fn amounts(amounts: &Amounts) -> Value {
 }
 
 fn limits(config: &Config) -> Vec<(&'static str, Value)> {
+    let mut back_off = json!({});
+    if CRASH_LOOP_MAX_IS_DEFAULTED.is_on() || config.max_container_restart_period != RESTART_PERIOD_MAX {
+        back_off["maxContainerRestartPeriod"] = json!(time(config.max_container_restart_period));
+    }
+    let memory_qos = Gate::MemoryQoS.is_on().then(|| config.memory_qos.effective());
+    let policy = memory_qos.map(|qos| if qos.is_tiered { "TieredReservation" } else { "None" });
     vec![
         ("allowedUnsafeSysctls", json!(config.unsafe_sysctls.patterns())),
-        ("crashLoopBackOff", json!({"maxContainerRestartPeriod": time(config.max_container_restart_period)})),
+        ("crashLoopBackOff", back_off),
+        ("memoryReservationPolicy", json!(policy)),
+        ("memoryThrottlingFactor", json!(memory_qos.and_then(|qos| qos.throttling_factor))),
         ("cpuCFSQuota", json!(config.cpu_quota_period.is_some())),
         ("cpuCFSQuotaPeriod", json!(time(config.cpu_quota_period.unwrap_or(Duration::from_millis(100))))),
         ("nodeLeaseDurationSeconds", json!(config.lease_duration_seconds)),

@@ -29,6 +29,17 @@ pub(super) async fn own(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let pods = kubelet.pods.list();
     write_pods(&mut out, &pods);
     write_volume_counts(&mut out, &pods);
+    let certificates = kubelet.volumes.pod_certificates.count();
+    if !certificates.is_empty() {
+        out.family(
+            "kubelet_podcertificate_states",
+            Type::Gauge,
+            "[ALPHA] podCertificate sources, by signer and state.",
+        );
+    }
+    for ((signer, state), count) in &certificates {
+        out.sample(&[("signer_name", signer.as_str()), ("state", *state)], f64::from(*count));
+    }
     out.family("dra_resource_claims_in_use", Type::Gauge, "[ALPHA] Prepared ResourceClaims, by driver.");
     for (driver, count) in kubelet.devices.registry.claims_in_use() {
         out.sample(&[("driver_name", &driver)], f64::from(count));

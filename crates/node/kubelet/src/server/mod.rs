@@ -33,6 +33,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_api::release::changes::kubelet::LOG_ENDPOINTS_CHECK_METHOD;
 use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, KeyedLimit};
 use isopod_http_connection::{Dialect, Tolerant, restore_target};
 use isopod_metrics::Target;
@@ -225,9 +226,26 @@ fn too_many_streams(user: &str, max: usize) -> Response<Body> {
     response
 }
 
+/// The response to a method that a log endpoint does not have.
+fn check_log_method(parts: &[&str], method: &Method) -> Option<Response<Body>> {
+    let allowed = match (parts.first().copied()?, method.as_str()) {
+        (_, "GET" | "HEAD") | ("logs", "POST") => return None,
+        _ if !LOG_ENDPOINTS_CHECK_METHOD.is_on() => return None,
+        ("containerLogs", _) => "GET",
+        ("logs", _) => "GET, POST",
+        _ => return None,
+    };
+    let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+    response.headers_mut().insert(http::header::ALLOW, http::HeaderValue::from_static(allowed));
+    Some(response)
+}
+
 async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -> Response<Body> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET || request.method() == Method::HEAD;
+    if let Some(refusal) = check_log_method(&parts, request.method()) {
+        return refusal;
+    }
     match parts[..] {
         [
             "run" | "exec" | "attach" | "portForward" | "containerLogs" | "runningpods" | "logs"
@@ -254,7 +272,7 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
         ["containerLogs", namespace, pod, container] if get => {
             container_logs::serve(kubelet, namespace, pod, container, &Query::of(&request)).await
         }
-        ["logs", ..] if get => match kubelet.config.system_logs {
+        ["logs", ..] if get || LOG_ENDPOINTS_CHECK_METHOD.is_on() => match kubelet.config.system_logs {
             SystemLogs::Disabled => plain(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled."),
             SystemLogs::Files => system_logs::serve(path).await,
             SystemLogs::Query => log_query::serve(path, &Query::of(&request)).await,
@@ -299,5 +317,33 @@ fn introspect(kubelet: &Kubelet, path: &str, request: &Request<Incoming>) -> Res
     ) {
         Some(response) => response.map(|body| body.map_err(|never| match never {}).boxed()),
         None => plain(StatusCode::NOT_FOUND, "404 page not found"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::release::{Release, Selection};
+
+    use super::*;
+
+    #[test]
+    fn log_endpoints_refuse_other_methods_from_v1_37() {
+        isopod_testkit::own_process!();
+        for (release, first, method, is_refused) in [
+            (Release::V1_36, "logs", Method::PUT, false),
+            (Release::V1_37, "logs", Method::PUT, true),
+            (Release::V1_37, "logs", Method::POST, false),
+            (Release::V1_37, "containerLogs", Method::POST, true),
+            (Release::V1_37, "containerLogs", Method::GET, false),
+            (Release::V1_37, "exec", Method::POST, false),
+        ] {
+            Selection::of(release).apply();
+            let status = check_log_method(&[first], &method).map(|response| response.status());
+            assert_eq!(
+                status,
+                is_refused.then_some(StatusCode::METHOD_NOT_ALLOWED),
+                "{release} {method} {first}"
+            );
+        }
     }
 }

@@ -11,7 +11,7 @@ use isopod_kubelet_core::volumes::BindingError;
 use super::mounts::MountError;
 use crate::fs_error::FsError;
 use crate::objects::ReadError;
-use crate::{csi, downward};
+use crate::{csi, downward, projections};
 
 /// A volume that could not be set up, worded as upstream's event.
 #[derive(Debug, thiserror::Error)]
@@ -123,8 +123,8 @@ pub(crate) enum Error {
     NoDownwardSource(String),
     #[error("failed to fetch token: {0}")]
     FetchToken(#[source] Box<kube::Error>),
-    #[error("clusterTrustBundle and podCertificate projections are not supported")]
-    UnsupportedProjection,
+    #[error(transparent)]
+    Projection(#[from] projections::Error),
     /// The errors of several sources of a projected volume.
     #[error("[{}]", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     Sources(Vec<Self>),

@@ -14,6 +14,9 @@ use super::payload::{self, PayloadBuilder, ProjectedPayload};
 use super::{Context, Error, mounts, place};
 use crate::fs_error::FsError;
 
+/// The plugin directory of projected volumes.
+const PROJECTED: &str = "kubernetes.io~projected";
+
 /// Creates or updates the volume. Returns its path, and when a token in it is due for renewal.
 pub(super) async fn set_up(
     cx: &Context,
@@ -44,8 +47,8 @@ pub(super) async fn set_up(
         made.payload = maker.downward(d.items.as_deref().unwrap_or_default(), mode)?;
         ("kubernetes.io~downward-api", true)
     } else if let Some(p) = &v.projected {
-        made = maker.projected(p).await?;
-        ("kubernetes.io~projected", true)
+        made = maker.projected(p, &place(dir, PROJECTED, &v.name)).await?;
+        (PROJECTED, true)
     } else {
         return Err(Error::NoPlugin(v.name.clone()));
     };

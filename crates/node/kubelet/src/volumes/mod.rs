@@ -45,6 +45,7 @@ use crate::config::Config;
 use crate::fs_error::FsError;
 use crate::objects::Objects;
 use crate::pods::Pods;
+use crate::projections::{PodCertificates, TrustBundles};
 use crate::tokens::Tokens;
 use crate::{blocking, csi};
 pub(crate) use atomic::payload_path;
@@ -59,6 +60,8 @@ pub(crate) struct Context {
     pub(crate) config_maps: Arc<Objects<ConfigMap>>,
     pub(crate) secrets: Arc<Objects<Secret>>,
     pub(crate) tokens: Arc<Tokens>,
+    pub(crate) trust_bundles: TrustBundles,
+    pub(crate) pod_certificates: PodCertificates,
     pub(crate) node: watch::Sender<Arc<Node>>,
     pub(crate) pods: Arc<Pods>,
     pub(crate) config: Arc<Config>,

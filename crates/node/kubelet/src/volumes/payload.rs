@@ -1,19 +1,20 @@
 //! Builds the file contents of ConfigMap, Secret, downward API and projected volumes.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use isopod_kubelet_core::spec;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret,
-    ServiceAccountTokenProjection, VolumeProjection,
+    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, PodCertificateProjection, ProjectedVolumeSource,
+    Secret, ServiceAccountTokenProjection, VolumeProjection,
 };
 
-use super::Context;
-use super::Error;
-use super::atomic::{File, Payload};
+use super::atomic::{File, Payload, payload_path};
+use super::{Context, Error, inside};
 use crate::downward;
 use crate::objects::ReadError;
+use crate::projections::Credential;
 
 /// A payload, and when it must be rebuilt to renew a token in it.
 #[derive(Debug, Default)]
@@ -23,6 +24,8 @@ pub(crate) struct ProjectedPayload {
 }
 
 const DEFAULT_MODE: i32 = 0o644;
+/// More than an API object can hold.
+const CREDENTIAL_BYTES_MAX: u64 = 4 << 20;
 
 fn mode(m: Option<i32>) -> u32 {
     u32::try_from(m.unwrap_or(DEFAULT_MODE)).unwrap_or(0o644) & 0o777
@@ -144,21 +147,46 @@ impl PayloadBuilder<'_> {
             .get(self.pod, audience, source.expiration_seconds)
             .await
             .map_err(|e| Error::FetchToken(e.into()))?;
+        Ok((source.path.clone(), self.private_file(token.into_bytes(), default_mode), renew_at))
+    }
+
+    /// A file that only the pod's user can read, if there is exactly one, or its `fsGroup`.
+    fn private_file(&self, data: Vec<u8>, default_mode: u32) -> File {
         let context = spec::of(self.pod).security_context.as_ref();
         let group = context.and_then(|c| c.fs_group).is_some();
         let user = sole_user(self.pod);
-        // A token is readable only by the pod's user, if there is exactly one, or by the `fsGroup`.
         let mode = if user.is_some() || group { 0o600 } else { default_mode };
-        Ok((source.path.clone(), File { data: token.into_bytes(), mode, uid: user }, renew_at))
+        File { data, mode, uid: user }
     }
 
+    /// The files of the `podCertificate` source with this index, in the volume at `dir`.
+    async fn certificate(
+        &self,
+        source: &PodCertificateProjection,
+        (dir, index): (&Path, usize),
+        default_mode: u32,
+    ) -> Result<Payload, Error> {
+        let read =
+            |path: &str| inside::read(dir, &payload_path(dir, path.to_owned()), CREDENTIAL_BYTES_MAX).ok();
+        let written = || Credential::from_files(source, read);
+        let credential = self.cx.pod_certificates.get(self.pod, (dir, index), source, written).await?;
+        let files = credential.files(source).into_iter();
+        Ok(files.map(|(path, text)| (path, self.private_file(text.into_bytes(), default_mode))).collect())
+    }
+
+    /// The payload of the projected volume at `dir`, which need not exist yet.
+    ///
     /// # Errors
     /// Those of all sources that are not available.
-    pub(crate) async fn projected(&self, v: &ProjectedVolumeSource) -> Result<ProjectedPayload, Error> {
+    pub(crate) async fn projected(
+        &self,
+        v: &ProjectedVolumeSource,
+        dir: &Path,
+    ) -> Result<ProjectedPayload, Error> {
         let mut made = ProjectedPayload::default();
         let mut errors = Vec::new();
-        for source in v.sources.iter().flatten() {
-            errors.extend(self.project(source, mode(v.default_mode), &mut made).await.err());
+        for (index, source) in v.sources.as_deref().unwrap_or_default().iter().enumerate() {
+            errors.extend(self.project(source, (dir, index), mode(v.default_mode), &mut made).await.err());
         }
         if errors.len() > 1 {
             return Err(Error::Sources(errors));
@@ -169,6 +197,7 @@ impl PayloadBuilder<'_> {
     async fn project(
         &self,
         s: &VolumeProjection,
+        position: (&Path, usize),
         default_mode: u32,
         made: &mut ProjectedPayload,
     ) -> Result<(), Error> {
@@ -188,8 +217,12 @@ impl PayloadBuilder<'_> {
             made.payload.insert(path, file);
             made.renew_at = Some(made.renew_at.map_or(renew_at, |r| r.min(renew_at)));
         }
-        if s.cluster_trust_bundle.is_some() || s.pod_certificate.is_some() {
-            return Err(Error::UnsupportedProjection);
+        if let Some(b) = &s.cluster_trust_bundle {
+            let anchors = self.cx.trust_bundles.get(self.uid(), b).await?;
+            made.payload.insert(b.path.clone(), self.private_file(anchors.into_bytes(), default_mode));
+        }
+        if let Some(c) = &s.pod_certificate {
+            made.payload.extend(self.certificate(c, position, default_mode).await?);
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod health;
 mod logind;
 mod pod_cidr;
 mod probes;
+mod releases;
 mod runtime;
 mod stale_view;
 mod static_pod_url;

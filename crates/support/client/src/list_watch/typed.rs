@@ -20,8 +20,12 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned> Watch<K> {
 
     /// The object with this name, in this namespace if the kind is namespaced.
     pub fn object(client: kube::Client, namespace: Option<&str>, name: &str) -> Self {
-        let fields = Some(format!("metadata.name={name}"));
-        Self::new(client, namespace, Selectors { fields, ..Selectors::default() })
+        Self::matching(client, namespace, format!("metadata.name={name}"))
+    }
+
+    /// The objects that match a field selector, in this namespace if one is given.
+    pub fn matching(client: kube::Client, namespace: Option<&str>, fields: String) -> Self {
+        Self::new(client, namespace, Selectors { fields: Some(fields), ..Selectors::default() })
     }
 
     fn new(client: kube::Client, namespace: Option<&str>, selectors: Selectors) -> Self {

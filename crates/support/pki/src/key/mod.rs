@@ -12,6 +12,17 @@ pub use ecdsa::Curve;
 pub use private::PrivateKey;
 pub use public::PublicKey;
 
+/// The type of a key to generate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyType {
+    /// RSA with this many bits.
+    Rsa(usize),
+    /// ECDSA on this curve.
+    Ecdsa(Curve),
+    /// Ed25519.
+    Ed25519,
+}
+
 /// A hash function for signatures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hash {

@@ -1,17 +1,18 @@
 //! Private keys in PKCS#1, PKCS#8 and SEC1. As in Go, the content decides the format, whatever the PEM label says.
 
-use ring::rand::SystemRandom;
+use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
 
 use super::ecdsa::{self, EcdsaKey};
 use super::rsa::RsaKey;
-use super::{Curve, EC_OID, ED25519_OID, Hash, KeyError, PublicKey, RSA_OID, Scheme};
+use super::{Curve, EC_OID, ED25519_OID, Hash, KeyError, KeyType, PublicKey, RSA_OID, Scheme};
 use crate::der::{self, INTEGER, OCTET_STRING, OID, Reader, SEQUENCE, element, sequence};
 use crate::pem;
 
 /// The optional fields of an ECPrivateKey (RFC 5915).
 const SEC1_CURVE: u8 = 0xa0;
 const SEC1_PUBLIC_KEY: u8 = 0xa1;
+const ED25519_SEED_BYTES: usize = 32;
 
 /// A private key.
 pub struct PrivateKey {
@@ -69,7 +70,24 @@ impl PrivateKey {
     /// # Errors
     /// There is no randomness.
     pub fn generate_rsa() -> Result<Self, KeyError> {
-        Ok(Self::new(Secret::Rsa(Box::new(RsaKey::generate()?))))
+        Self::generate_of(KeyType::Rsa(2048))
+    }
+
+    /// Generates a key of any type. A long RSA key takes seconds.
+    ///
+    /// # Errors
+    /// There is no randomness, or an RSA key would have an unsupported size.
+    pub fn generate_of(key_type: KeyType) -> Result<Self, KeyError> {
+        let secret = match key_type {
+            KeyType::Rsa(bits) => Secret::Rsa(Box::new(RsaKey::generate(bits)?)),
+            KeyType::Ecdsa(curve) => Secret::Ecdsa(Box::new(generate_ecdsa(curve)?)),
+            KeyType::Ed25519 => {
+                let seed = random_bytes(ED25519_SEED_BYTES)?;
+                let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| KeyError::Generate)?;
+                Secret::Ed25519(Box::new(pair), seed)
+            }
+        };
+        Ok(Self::new(secret))
     }
 
     fn new(secret: Secret) -> Self {
@@ -170,6 +188,27 @@ impl rcgen::SigningKey for PrivateKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         PrivateKey::sign(self, self.default_scheme(), message).map_err(|_| rcgen::Error::RemoteKeyError)
     }
+}
+
+fn random_bytes(length: usize) -> Result<Vec<u8>, KeyError> {
+    let mut bytes = vec![0; length];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| KeyError::Generate)?;
+    Ok(bytes)
+}
+
+/// Draws numbers until one is a valid scalar, as in FIPS 186-5, A.2.2. At most one in 2^32 is not.
+fn generate_ecdsa(curve: Curve) -> Result<EcdsaKey, KeyError> {
+    for _ in 0..4 {
+        let mut scalar = random_bytes(curve.coordinate_bytes())?;
+        if curve == Curve::P521 {
+            // 521 bits are 65 bytes and one bit.
+            scalar[0] &= 1;
+        }
+        if let Some(key) = EcdsaKey::new(curve, &scalar, None) {
+            return Ok(key);
+        }
+    }
+    Err(KeyError::Generate)
 }
 
 /// `fields` are those after the version.

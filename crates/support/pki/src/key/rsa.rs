@@ -20,7 +20,6 @@ const MULTI_PRIME_BITS_MAX: usize = 4096;
 const PRIMES_MAX: usize = 5;
 /// The shortest modulus with which *ring* verifies all schemes.
 const RING_BYTES_MIN: usize = 256;
-const GENERATED_BITS: usize = 2048;
 
 /// The length of a number without leading zeros.
 fn bits(number: &[u8]) -> usize {
@@ -126,8 +125,8 @@ impl RsaKey {
         Ok(Self { pkcs1: pkcs1.to_vec(), modulus: modulus.to_vec(), exponent: exponent.to_vec(), signer })
     }
 
-    pub(super) fn generate() -> Result<Self, KeyError> {
-        let key = ::rsa::PrivateKey::new(&mut Random, GENERATED_BITS).map_err(|_| KeyError::Generate)?;
+    pub(super) fn generate(bits: usize) -> Result<Self, KeyError> {
+        let key = ::rsa::PrivateKey::new(&mut Random, bits).map_err(|_| KeyError::Generate)?;
         let (Some(dp), Some(dq), Some(coefficient)) = (key.dp(), key.dq(), key.crt_coefficient()) else {
             return Err(KeyError::Generate);
         };

@@ -337,7 +337,7 @@ mod tests {
             "DRA driver x is not registered"
         );
         let (_, prepare, unprepare) = VERSIONS[0];
-        let driver = Driver { socket: Socket::new(&socket), prepare, unprepare };
+        let driver = Driver { socket: Socket::new(&socket), prepare, unprepare, health: None };
         register(&devices, driver.clone());
         let error = devices.prepare_by("x", claims.clone()).await.unwrap_err().to_string();
         assert!(error.contains("on fire"), "{error}");
@@ -402,7 +402,7 @@ mod tests {
         let _server = serve_plugin(&socket, answer).unwrap();
         let devices = Devices::open(dir.path());
         let (_, prepare, unprepare) = VERSIONS[0];
-        let driver = Driver { socket: Socket::new(&socket), prepare, unprepare };
+        let driver = Driver { socket: Socket::new(&socket), prepare, unprepare, health: None };
         register(&devices, driver);
         let (old, claim) = objects();
         let mut new = old.clone();

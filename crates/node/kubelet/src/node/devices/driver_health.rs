@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kubelet::DRA_HEALTH_IS_NEGOTIATED;
 use isopod_plugin_api::dra_health::{
-    DeviceHealth, DeviceIdentifier, HealthStatus, WATCH_RESOURCES, WatchRequest, WatchResponse,
+    DeviceHealth, DeviceIdentifier, HealthStatus, VERSIONS, WATCH_RESOURCES, WatchRequest, WatchResponse,
 };
 use isopod_plugin_api::{Code, Error, Socket};
 use jiff::{SignedDuration, Timestamp};
@@ -91,23 +93,35 @@ impl Reports {
     }
 }
 
+/// The gRPC method that streams the device health of a driver that advertises these services, if one is to be called.
+pub(super) fn method(services: &[String]) -> Option<&'static str> {
+    if !Gate::ResourceHealthStatus.is_on() {
+        return None;
+    }
+    if !DRA_HEALTH_IS_NEGOTIATED.is_on() {
+        return Some(WATCH_RESOURCES);
+    }
+    VERSIONS.iter().find(|(name, _)| services.iter().any(|service| service == name)).map(|(_, path)| *path)
+}
+
 /// Watches a driver's device health until it is dropped.
 pub(super) struct Listener {
     /// The driver instance that is watched.
     pub(super) socket: Socket,
+    pub(super) method: &'static str,
     reports: Arc<Mutex<Reports>>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl Listener {
-    pub(super) fn start(cx: &Arc<Context>, driver: &str, socket: Socket) -> Self {
+    pub(super) fn start(cx: &Arc<Context>, driver: &str, socket: Socket, method: &'static str) -> Self {
         let reports = Arc::new(Mutex::new(Reports::default()));
         let (cx, driver, kept, watched) = (cx.clone(), driver.to_owned(), reports.clone(), socket.clone());
         let task = tokio::spawn(async move {
             loop {
                 let end = tokio::select! {
                     () = cx.shutdown.cancelled() => return,
-                    end = listen(&cx, &watched, &kept) => end,
+                    end = listen(&cx, &watched, method, &kept) => end,
                 };
                 if !std::mem::take(&mut *kept.lock()).0.is_empty() {
                     cx.registry.changed.notify_one();
@@ -122,7 +136,7 @@ impl Listener {
                 tokio::time::sleep(RETRY).await;
             }
         });
-        Self { socket, reports, _task: AbortOnDropHandle::new(task) }
+        Self { socket, method, reports, _task: AbortOnDropHandle::new(task) }
     }
 
     /// A listener with a fixed report.
@@ -132,7 +146,12 @@ impl Listener {
         reports.take(list, Timestamp::UNIX_EPOCH);
         let task = tokio::spawn(std::future::ready(()));
         let socket = Socket::new(std::path::Path::new(""));
-        Self { socket, reports: Arc::new(Mutex::new(reports)), _task: AbortOnDropHandle::new(task) }
+        Self {
+            socket,
+            method: WATCH_RESOURCES,
+            reports: Arc::new(Mutex::new(reports)),
+            _task: AbortOnDropHandle::new(task),
+        }
     }
 
     /// The health of a device.
@@ -143,9 +162,14 @@ impl Listener {
 }
 
 /// Watches a driver's health stream until it ends.
-async fn listen(cx: &Context, socket: &Socket, reports: &Mutex<Reports>) -> Result<(), Error> {
+async fn listen(
+    cx: &Context,
+    socket: &Socket,
+    method: &'static str,
+    reports: &Mutex<Reports>,
+) -> Result<(), Error> {
     // A driver may be silent for a long time, and Go servers send no response headers before the first message.
-    let mut lists = socket.watch(WATCH_RESOURCES, &WatchRequest {}, Duration::MAX).await?;
+    let mut lists = socket.watch(method, &WatchRequest {}, Duration::MAX).await?;
     loop {
         let hold = reports.lock().hold(cx.clock.now());
         let changed = match tokio::time::timeout(hold, lists.next::<WatchResponse>()).await {
@@ -201,5 +225,23 @@ mod tests {
         let message =
             Health::of(&device_health("a", HealthStatus::Unknown, &"é".repeat(600))).message.unwrap();
         assert_eq!((message.len(), message.ends_with("é...")), (1023, true));
+    }
+
+    #[test]
+    fn health_service_is_chosen_as_the_release_does() {
+        use isopod_api::release::{Release, Selection};
+        isopod_testkit::own_process!();
+        let [(v1, stable), (v1alpha1, alpha)] = VERSIONS;
+        for (release, services, want) in [
+            (Release::V1_35, vec![v1alpha1], None),
+            (Release::V1_36, vec![], Some(alpha)),
+            (Release::V1_37, vec![], None),
+            (Release::V1_37, vec![v1alpha1], Some(alpha)),
+            (Release::V1_37, vec![v1alpha1, v1], Some(stable)),
+        ] {
+            Selection::of(release).apply();
+            let services: Vec<String> = services.into_iter().map(str::to_owned).collect();
+            assert_eq!(method(&services), want, "{release} {services:?}");
+        }
     }
 }

@@ -18,8 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Context, Devices, Error};
-use super::{RETRY, driver_health::Listener};
+use super::driver_health::{self, Listener};
+use super::{Context, Devices, Error, RETRY};
 use crate::plugins::{Plugin, RegisterError, Registrar};
 
 /// How long a driver may be gone before its ResourceSlices are deleted; it may only be restarting.
@@ -36,6 +36,7 @@ pub(super) struct Driver {
     /// Its gRPC method paths.
     pub(super) prepare: &'static str,
     pub(super) unprepare: &'static str,
+    pub(super) health: Option<&'static str>,
 }
 
 /// A registered instance of a driver.
@@ -94,7 +95,8 @@ impl Registrar for DraDrivers {
             return Err(RegisterError::UnsupportedDraService { offered: plugin.versions.clone(), supported });
         };
         let path = self.0.config.locate(&plugin.endpoint);
-        let driver = Driver { socket: Socket::new(&path), prepare, unprepare };
+        let health = driver_health::method(&plugin.versions);
+        let driver = Driver { socket: Socket::new(&path), prepare, unprepare, health };
         // The monitor reports on the instance, so it starts only once that is known.
         let (added, is_added) = tokio::sync::oneshot::channel();
         let (cx, name) = (self.0.clone(), plugin.name.clone());
@@ -144,11 +146,13 @@ async fn dial(path: &Path) -> std::io::Result<UnixStream> {
 fn sync(cx: &Arc<Context>, name: &str) {
     let devices = &cx.registry;
     let mut cleanups = devices.cleanups.lock();
-    let socket = devices.driver(name).ok().map(|driver| driver.socket);
+    let wanted = devices.driver(name).ok().and_then(|driver| Some((driver.socket, driver.health?)));
     let mut listeners = devices.listeners.lock();
-    if listeners.get(name).map(|listener| &listener.socket) != socket.as_ref() {
-        match socket {
-            Some(socket) => listeners.insert(name.to_owned(), Listener::start(cx, name, socket)),
+    if listeners.get(name).map(|listener| (listener.socket.clone(), listener.method)) != wanted {
+        match wanted {
+            Some((socket, method)) => {
+                listeners.insert(name.to_owned(), Listener::start(cx, name, socket, method))
+            }
             None => listeners.remove(name),
         };
         devices.changed.notify_one();
@@ -201,7 +205,7 @@ mod tests {
         let devices = Devices::open(dir.path());
         let [old, new] = ["old", "new"].map(|name| Socket::new(&dir.path().join(name)));
         for socket in [&old, &new] {
-            let driver = Driver { socket: socket.clone(), prepare: "", unprepare: "" };
+            let driver = Driver { socket: socket.clone(), prepare: "", unprepare: "", health: None };
             devices.add_instance("x", driver, AbortOnDropHandle::new(tokio::spawn(async {})));
         }
         let called = || devices.driver("x").ok().map(|driver| driver.socket);

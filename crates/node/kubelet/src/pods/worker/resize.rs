@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use isopod_api::release::Gate;
+use isopod_api::release::changes::kubelet::RESIZE_PROGRESS_EVENTS;
 use isopod_kubelet_core::resize::{self, Allocation, Verdict};
 use isopod_kubelet_core::resize_queue::{self, Entry};
 use isopod_kubelet_core::resources::inherited;
@@ -145,8 +147,7 @@ impl Worker {
         };
         let news = !matches!(&self.resources.judged, Some((known, v)) if *known == wanted && *v == verdict);
         if let (Some((reason, message)), true) = (verdict.pending(), news) {
-            let text = format!("Pod resize {reason}: {}", resize::summary(&self.pod, message));
-            self.kubelet.event(&self.pod, None, true, &format!("Resize{reason}"), text);
+            self.report_progress(true, &format!("Resize{reason}"), reason, message);
         }
         self.resources.error = None;
         self.resources.retry_at = None;
@@ -155,8 +156,8 @@ impl Worker {
                 self.resources.under_way = true;
                 // Downward API volumes expose the allocated resources.
                 self.refresh = true;
-                let text = format!("Pod resize started: {}", resize::summary(&self.pod, ""));
-                self.kubelet.event(&self.pod, None, false, "ResizeStarted", text);
+                self.kubelet.cgroups.protect_classes(&self.kubelet.pods.active(""));
+                self.report_progress(false, "ResizeStarted", "started", "");
                 None
             }
             verdict => {
@@ -166,6 +167,14 @@ impl Worker {
                 Some((wanted, verdict))
             }
         };
+    }
+
+    /// Records an event about a resize that has not completed.
+    fn report_progress(&self, warning: bool, reason: &str, state: &str, error: &str) {
+        if RESIZE_PROGRESS_EVENTS.is_on() {
+            let text = format!("Pod resize {state}: {}", resize::summary(&self.pod, error));
+            self.kubelet.event(&self.pod, None, warning, reason, text);
+        }
     }
 
     /// Records the allocated resources with which a container is being started.
@@ -283,8 +292,7 @@ impl Worker {
 
     fn failed(&mut self, error: String, now: Timestamp) {
         if self.resources.error.as_ref() != Some(&error) {
-            let text = format!("Pod resize error: {}", resize::summary(&self.pod, &error));
-            self.kubelet.event(&self.pod, None, true, "ResizeError", text);
+            self.report_progress(true, "ResizeError", "error", &error);
         }
         self.resources.error = Some(error);
         self.resources.retry_at = now.checked_add(RETRY).ok();
@@ -323,7 +331,9 @@ impl Worker {
         };
         correct(&mut status.container_statuses);
         correct(&mut status.init_container_statuses);
-        self.show_pod_resources(status);
+        if Gate::InPlacePodLevelResourcesVerticalScaling.is_on() {
+            self.show_pod_resources(status);
+        }
         let list = status.conditions.get_or_insert_default();
         match self.resources.judged.as_ref().and_then(|(_, verdict)| verdict.pending()) {
             Some((reason, message)) => conditions::set(list, &self.pod, PENDING, reason, message, now),

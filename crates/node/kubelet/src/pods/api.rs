@@ -1,0 +1,216 @@
+//! The Pods API (`PodsAPI`): the node's pods with the status that the kubelet has computed, over gRPC on a Unix socket.
+//!
+//! Nothing is kept or computed without a client. Unlike upstream, calls are not rate-limited, and a watch that falls
+//! behind is not closed: it skips to the latest state of each pod.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_api::codec::proto;
+use isopod_api::object::value_of;
+use isopod_api::{Value, json};
+use isopod_plugin_api::pods::{
+    EventType, GET_POD, GetPodRequest, GetPodResponse, LIST_PODS, ListPodsResponse, WATCH_PODS,
+    WatchPodsEvent,
+};
+use isopod_plugin_api::{Responses, Status, StreamHandler};
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use prost::Message;
+use tokio::sync::watch;
+
+use super::{PodShared, Pods};
+use crate::config::PODS_API_DIR;
+
+/// The delay before the socket is created again.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Serves below the kubelet's root directory until the future is dropped.
+pub(crate) async fn serve(pods: Arc<Pods>, root: PathBuf) {
+    let path = root.join(PODS_API_DIR).join("pods-api.sock");
+    let handler: StreamHandler =
+        Arc::new(move |method, message| Box::pin(std::future::ready(respond(&pods, &method, &message))));
+    loop {
+        let served = match isopod_plugin_api::listen(&path) {
+            Ok(listener) => isopod_plugin_api::serve_streams(listener, handler.clone()).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = served {
+            tracing::warn!(path = %path.display(), %error, "failed to serve the Pods API");
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+fn respond(pods: &Arc<Pods>, method: &str, message: &[u8]) -> Result<Responses, Status> {
+    match method {
+        LIST_PODS | GET_POD | WATCH_PODS if !pods.knows_all() => {
+            Err(Status::failed_precondition("Kubelet is initializing"))
+        }
+        LIST_PODS => {
+            let pods = snapshots(pods).values().map(Snapshot::encode).collect();
+            Ok(Responses::one(ListPodsResponse { pods }.encode_to_vec()))
+        }
+        GET_POD => {
+            let request = GetPodRequest::decode(message);
+            let uid = request.map_err(|error| Status::invalid_argument(error.to_string()))?.pod_uid;
+            let shared =
+                pods.get(&uid).ok_or_else(|| Status::not_found(format!("pod with UID {uid} not found")))?;
+            Ok(Responses::one(GetPodResponse { pod: Snapshot::of(&shared).encode() }.encode_to_vec()))
+        }
+        WATCH_PODS => Ok(Responses::new(futures::stream::unfold(Watcher::new(pods), Watcher::next))),
+        _ => Err(Status::unimplemented(method)),
+    }
+}
+
+/// A pod and its status at one time.
+#[derive(PartialEq)]
+struct Snapshot {
+    pod: Arc<Pod>,
+    status: PodStatus,
+}
+
+impl Snapshot {
+    fn of(shared: &PodShared) -> Self {
+        let (pod, own) = (shared.pod(), shared.with_view(|view| view.status.clone()));
+        let status = if own.phase.is_some() { own } else { unconfirmed(&pod) };
+        Self { pod, status }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut pod = value_of(&*self.pod);
+        pod["status"] = value_of(&self.status);
+        encode(&pod)
+    }
+}
+
+/// The stored status of a pod whose worker has computed none yet. It does not count as ready.
+fn unconfirmed(pod: &Pod) -> PodStatus {
+    let mut status = pod.status.clone().unwrap_or_default();
+    status.phase.get_or_insert_with(|| "Pending".to_owned());
+    for ready in status.conditions.iter_mut().flatten().filter(|c| c.type_ == "Ready" && c.status == "True") {
+        "False".clone_into(&mut ready.status);
+        ready.reason = Some("ContainersNotReady".to_owned());
+        ready.message = Some("Kubelet is initializing pod containers".to_owned());
+    }
+    status
+}
+
+fn encode(pod: &Value) -> Vec<u8> {
+    let kind = isopod_api::facts::builtin().kind("", "v1", "Pod").expect("every release has pods");
+    proto::encode_message(&kind.schema, pod)
+}
+
+/// By UID.
+fn snapshots(pods: &Pods) -> BTreeMap<String, Snapshot> {
+    pods.list().iter().map(|shared| (shared.uid.clone(), Snapshot::of(shared))).collect()
+}
+
+/// One `WatchPods` call.
+struct Watcher {
+    pods: Arc<Pods>,
+    changed: watch::Receiver<u64>,
+    /// What the client has once it has received the pending events.
+    sent: BTreeMap<String, Snapshot>,
+    /// At most one event for each pod, and the end of the first list.
+    pending: VecDeque<WatchPodsEvent>,
+}
+
+impl Watcher {
+    fn new(pods: &Arc<Pods>) -> Self {
+        let changed = pods.subscribe();
+        let mut watcher =
+            Self { pods: pods.clone(), changed, sent: BTreeMap::new(), pending: VecDeque::new() };
+        watcher.compare();
+        watcher.push(EventType::InitialSyncComplete, Vec::new());
+        watcher
+    }
+
+    async fn next(mut self) -> Option<(Result<Vec<u8>, Status>, Self)> {
+        loop {
+            if let Some(event) = self.pending.pop_front() {
+                return Some((Ok(event.encode_to_vec()), self));
+            }
+            self.changed.changed().await.ok()?;
+            self.compare();
+        }
+    }
+
+    fn compare(&mut self) {
+        let (before, now) = (std::mem::take(&mut self.sent), snapshots(&self.pods));
+        for (uid, gone) in before.iter().filter(|(uid, _)| !now.contains_key(*uid)) {
+            let meta = &gone.pod.metadata;
+            let identity = json!({"metadata": {"name": meta.name, "namespace": meta.namespace, "uid": uid}});
+            self.push(EventType::Deleted, encode(&identity));
+        }
+        for (uid, snapshot) in &now {
+            match before.get(uid) {
+                None => self.push(EventType::Added, snapshot.encode()),
+                Some(old) if old != snapshot => self.push(EventType::Modified, snapshot.encode()),
+                Some(_) => {}
+            }
+        }
+        self.sent = now;
+    }
+
+    fn push(&mut self, event_type: EventType, pod: Vec<u8>) {
+        self.pending.push_back(WatchPodsEvent { event_type: event_type.into(), pod });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_plugin_api::{Code, ResponseStream, Socket};
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    /// The UID, the phase and the status of the first condition.
+    fn summary(message: &[u8]) -> String {
+        let kind = isopod_api::facts::builtin().kind("", "v1", "Pod").unwrap();
+        let pod = proto::decode_message(&kind.schema, message).unwrap();
+        let paths = ["/metadata/uid", "/status/phase", "/status/conditions/0/status"];
+        paths.into_iter().filter_map(|path| pod.pointer(path)?.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    async fn event(stream: &mut ResponseStream) -> (EventType, String) {
+        let event: WatchPodsEvent = stream.next().await.unwrap().unwrap();
+        (event.event_type(), summary(&event.pod))
+    }
+
+    #[tokio::test]
+    async fn pods_are_listed_read_and_watched_with_the_kubelets_own_status() {
+        let (dir, pods) = (tempfile::tempdir().unwrap(), Arc::new(Pods::new()));
+        let text = "{metadata: {uid: a}, status: {conditions: [{type: Ready, status: 'True'}]}}";
+        let shared =
+            pods.upsert(Arc::new(isopod_api::yaml::from_slice(text.as_bytes()).unwrap()), false).unwrap();
+        tokio::spawn(serve(pods.clone(), dir.path().to_owned()));
+        let path = dir.path().join("pods-api/pods-api.sock");
+        while !path.exists() {
+            tokio::task::yield_now().await;
+        }
+        let socket = Socket::new(&path);
+        let early = socket.call::<_, ListPodsResponse>(LIST_PODS, &(), LIMIT).await;
+        assert_eq!(early.unwrap_err().code, Code::FailedPrecondition);
+
+        pods.set_listed();
+        let list: ListPodsResponse = socket.call(LIST_PODS, &(), LIMIT).await.unwrap();
+        assert_eq!(list.pods.iter().map(|pod| summary(pod)).collect::<Vec<_>>(), ["a Pending False"]);
+        for (uid, want) in [("a", Ok("a Pending False".to_owned())), ("b", Err(Code::NotFound))] {
+            let request = GetPodRequest { pod_uid: uid.to_owned() };
+            let found = socket.call::<_, GetPodResponse>(GET_POD, &request, LIMIT).await;
+            assert_eq!(found.map(|found| summary(&found.pod)).map_err(|error| error.code), want);
+        }
+
+        let mut stream = socket.watch(WATCH_PODS, &(), LIMIT).await.unwrap();
+        assert_eq!(event(&mut stream).await, (EventType::Added, "a Pending False".to_owned()));
+        assert_eq!(event(&mut stream).await.0, EventType::InitialSyncComplete);
+        shared.view.write().status.phase = Some("Running".to_owned());
+        pods.touch();
+        assert_eq!(event(&mut stream).await, (EventType::Modified, "a Running".to_owned()));
+        pods.forget("a");
+        assert_eq!(event(&mut stream).await, (EventType::Deleted, "a".to_owned()));
+    }
+}

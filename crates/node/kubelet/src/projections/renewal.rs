@@ -1,0 +1,269 @@
+//! Keeps one `podCertificate` source supplied: makes a key and a PodCertificateRequest, waits for the signer, and starts
+//! again when the signer has asked for that.
+//!
+//! As upstream, a request that is denied or has failed ends this for good. Unlike upstream, each request has a watch of
+//! its own while it is pending, so one that is deleted is replaced within seconds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_backoff::Backoff;
+use isopod_client::{Clock, Watch};
+use isopod_kubelet_core::spec;
+use isopod_pki::key::{KeyError, KeyType, PrivateKey};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::certificates::v1beta1::{PodCertificateRequestSpec, PodCertificateRequestStatus};
+use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::{ByteString, Resource};
+use kube::Api;
+use kube::api::PostParams;
+use rand::Rng;
+use tokio::sync::watch;
+
+use super::api::PodCertificateRequest;
+use super::credential::Credential;
+use super::error::Error;
+use crate::api_outage::is_outage;
+use crate::objects::OnChange;
+
+/// The delays after an attempt that has failed. The first is short, since the Node authorizer may not know the pod yet.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(60));
+/// The most that a refresh is put off, so that pods that have started together do not stay in step.
+const JITTER_SECONDS_MAX: i64 = 300;
+/// The least time between refreshes, whatever the signer or the node's clock says.
+const REFRESH_INTERVAL_MIN: SignedDuration = SignedDuration::from_secs(60);
+/// How often the wall clock is read while waiting, since timers follow neither its steps nor a suspension.
+const CLOCK_CHECK: Duration = Duration::from_secs(60);
+
+/// Records a warning about a pod, with a reason and a message.
+pub(crate) type Warn = Box<dyn Fn(&Pod, &str, String) + Send + Sync>;
+
+/// What the renewals of all pods share.
+pub(crate) struct Requester {
+    pub(crate) client: kube::Client,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) node: watch::Receiver<Arc<Node>>,
+    pub(crate) warn: Warn,
+    pub(crate) on_change: OnChange,
+}
+
+/// A source's current credential, or why it has none.
+pub(super) type State = Result<Arc<Credential>, Error>;
+
+/// Why an attempt ended without a decision of the signer.
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error("failed to generate a key: {0}")]
+    Key(#[from] KeyError),
+    #[error("failed to generate a key: {0}")]
+    Task(#[from] tokio::task::JoinError),
+    #[error("failed to get the service account: {0}")]
+    GetAccount(#[source] Box<kube::Error>),
+    #[error("failed to create a PodCertificateRequest: {0}")]
+    Create(#[source] Box<kube::Error>),
+    #[error("PodCertificateRequest {0} was deleted")]
+    Deleted(String),
+}
+
+/// A private key in PEM, and the PKCS#10 request that proves it.
+struct ProvenKey {
+    pem: String,
+    proof: Vec<u8>,
+}
+
+impl ProvenKey {
+    async fn generate(key_type: KeyType) -> Result<Self, AttemptError> {
+        let generate = move || -> Result<Self, KeyError> {
+            let key = PrivateKey::generate_of(key_type)?;
+            Ok(Self { pem: key.to_pem(), proof: isopod_pki::stub_request(&key)? })
+        };
+        Ok(tokio::task::spawn_blocking(generate).await??)
+    }
+}
+
+/// The renewal of one source.
+pub(super) struct Renewal {
+    pub(super) requester: Arc<Requester>,
+    pub(super) pod: Pod,
+    pub(super) source: PodCertificateProjection,
+    pub(super) key_type: KeyType,
+    pub(super) state: watch::Sender<State>,
+}
+
+impl Renewal {
+    /// Runs until a request is denied or has failed.
+    pub(super) async fn run(self) {
+        loop {
+            let current = self.state.borrow().as_ref().ok().cloned();
+            if let Some(at) = current.as_ref().and_then(|current| current.refresh_at) {
+                self.sleep_until(at).await;
+            }
+            let new = tokio::select! {
+                new = self.obtain() => new,
+                never = self.report_delays(current.as_deref()) => never,
+            };
+            let is_final = new.is_err();
+            self.state.send_modify(|state| *state = new);
+            (self.requester.on_change)(self.pod.metadata.uid.as_deref().unwrap_or_default());
+            if is_final {
+                return;
+            }
+        }
+    }
+
+    async fn sleep_until(&self, at: Timestamp) {
+        while let Ok(left) = Duration::try_from(at.duration_since(self.requester.clock.now()))
+            && !left.is_zero()
+        {
+            tokio::time::sleep(left.min(CLOCK_CHECK)).await;
+        }
+    }
+
+    /// Records the events about a credential that is not replaced in time. Never returns.
+    async fn report_delays(&self, current: Option<&Credential>) -> State {
+        let (overdue_at, not_after) =
+            (current.and_then(Credential::overdue_at), current.and_then(|c| c.not_after));
+        tokio::join!(
+            self.warn_at(overdue_at, "CertificateOverdueForRefresh", "PodCertificate refresh overdue"),
+            self.warn_at(not_after, "CertificateExpired", "PodCertificate expired"),
+        );
+        std::future::pending().await
+    }
+
+    async fn warn_at(&self, at: Option<Timestamp>, reason: &str, text: &str) {
+        if let Some(at) = at {
+            self.sleep_until(at).await;
+            (self.requester.warn)(&self.pod, reason, text.to_owned());
+        }
+    }
+
+    /// Makes requests until the signer decides on one.
+    async fn obtain(&self) -> State {
+        // An RSA key takes seconds of CPU time, so all attempts use the same.
+        let (mut backoff, mut key) = (RETRY, None);
+        loop {
+            let error = match self.attempt(&mut key).await {
+                Ok(decided) => return decided,
+                Err(error) => error,
+            };
+            let (namespace, pod) = (self.namespace(), self.pod.metadata.name.as_deref().unwrap_or_default());
+            match &error {
+                AttemptError::GetAccount(cause) | AttemptError::Create(cause) if is_outage(cause) => {
+                    tracing::debug!(namespace, pod, %error, "failed to request pod certificate");
+                }
+                _ => tracing::warn!(namespace, pod, %error, "failed to request pod certificate"),
+            }
+            self.state.send_modify(|state| {
+                if state.is_err() {
+                    *state = Err(Error::NotRequested(error.to_string()));
+                }
+            });
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn attempt(&self, kept: &mut Option<ProvenKey>) -> Result<State, AttemptError> {
+        let key = match kept.take() {
+            Some(key) => key,
+            None => ProvenKey::generate(self.key_type).await?,
+        };
+        let key = &*kept.insert(key);
+        let created = self.create(key).await?;
+        let name = created.metadata.name.unwrap_or_default();
+        // The Node authorizer requires the first term.
+        let fields = format!("spec.nodeName={},metadata.name={name}", created.spec.node_name);
+        let mut watch: Watch<PodCertificateRequest> =
+            Watch::matching(self.requester.client.clone(), Some(self.namespace()), fields);
+        let name = format!("{}/{name}", self.namespace());
+        loop {
+            // The watch logs its failures, and retries.
+            let Ok(found) = watch.state().await else { continue };
+            let request = found.ok_or_else(|| AttemptError::Deleted(name.clone()))?;
+            if let Some(decided) = request.status.and_then(|status| self.decision(&name, status, key)) {
+                return Ok(decided);
+            }
+        }
+    }
+
+    fn namespace(&self) -> &str {
+        self.pod.metadata.namespace.as_deref().unwrap_or("default")
+    }
+
+    async fn create(&self, key: &ProvenKey) -> Result<PodCertificateRequest, AttemptError> {
+        let (client, meta) = (&self.requester.client, &self.pod.metadata);
+        let account_name = spec::of(&self.pod).service_account_name.as_deref().unwrap_or("default");
+        let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), self.namespace());
+        let account =
+            accounts.get(account_name).await.map_err(|error| AttemptError::GetAccount(error.into()))?;
+        let node = Arc::clone(&self.requester.node.borrow());
+        let (pod_name, pod_uid) =
+            (meta.name.clone().unwrap_or_default(), meta.uid.clone().unwrap_or_default());
+        let owner = OwnerReference {
+            api_version: "v1".to_owned(),
+            kind: "Pod".to_owned(),
+            name: pod_name.clone(),
+            uid: pod_uid.clone(),
+            ..OwnerReference::default()
+        };
+        let request = PodCertificateRequest {
+            api_version: PodCertificateRequest::API_VERSION.to_owned(),
+            kind: PodCertificateRequest::KIND.to_owned(),
+            metadata: ObjectMeta {
+                generate_name: Some("req-".to_owned()),
+                namespace: Some(self.namespace().to_owned()),
+                owner_references: Some(vec![owner]),
+                ..ObjectMeta::default()
+            },
+            spec: PodCertificateRequestSpec {
+                signer_name: self.source.signer_name.clone(),
+                pod_name,
+                pod_uid,
+                service_account_name: account_name.to_owned(),
+                service_account_uid: account.metadata.uid.unwrap_or_default(),
+                node_name: node.metadata.name.clone().unwrap_or_default(),
+                node_uid: node.metadata.uid.clone().unwrap_or_default(),
+                max_expiration_seconds: self.source.max_expiration_seconds,
+                stub_pkc_s10_request: ByteString(key.proof.clone()),
+                unverified_user_annotations: self.source.user_annotations.clone(),
+                ..PodCertificateRequestSpec::default()
+            },
+            status: None,
+        };
+        let requests: Api<PodCertificateRequest> = Api::namespaced(client.clone(), self.namespace());
+        requests
+            .create(&PostParams::default(), &request)
+            .await
+            .map_err(|error| AttemptError::Create(error.into()))
+    }
+
+    /// What the signer has decided about the request `name`, if anything. A refusal is recorded as an event.
+    fn decision(&self, name: &str, status: PodCertificateRequestStatus, key: &ProvenKey) -> Option<State> {
+        let mut conditions = status.conditions.into_iter().flatten();
+        let condition = conditions.find(|c| matches!(c.type_.as_str(), "Issued" | "Denied" | "Failed"))?;
+        if condition.type_ == "Issued" {
+            let now = self.requester.clock.now();
+            let jitter = SignedDuration::from_secs(rand::rng().random_range(0..JITTER_SECONDS_MAX));
+            let earliest = now.checked_add(REFRESH_INTERVAL_MIN).unwrap_or(now);
+            let asked = status.begin_refresh_at.and_then(|at| at.0.checked_add(jitter).ok());
+            let refresh_at = asked.map_or(earliest, |at| at.max(earliest));
+            let (chain, not_after) =
+                (status.certificate_chain.unwrap_or_default(), status.not_after.map(|at| at.0));
+            return Some(Ok(Arc::new(Credential::new(
+                key.pem.clone(),
+                chain.as_bytes(),
+                refresh_at,
+                not_after,
+            ))));
+        }
+        let (is_denied, reason, message) = (condition.type_ == "Denied", condition.reason, condition.message);
+        let outcome = if is_denied { "was denied" } else { "failed" };
+        let text = format!("PodCertificateRequest {name} {outcome}, reason={reason:?}, message={message:?}");
+        (self.requester.warn)(&self.pod, &condition.type_, text);
+        Some(Err(if is_denied {
+            Error::Denied { reason, message }
+        } else {
+            Error::Failed { reason, message }
+        }))
+    }
+}
