@@ -180,10 +180,11 @@ async fn prepare(client: &Client, subject: &Subject) -> Result<()> {
 /// One server's responses, by subject, operation and mutation.
 async fn answers(
     program: &Program,
+    flags: &[&str],
     subjects: &[Subject],
     options: &Options,
 ) -> Result<Vec<Vec<Vec<ApiResponse>>>> {
-    let server = Server::start(program).await?;
+    let server = Server::start_with(program, flags).await?;
     let client = &server.client;
     for subject in subjects {
         prepare(client, subject).await?;
@@ -234,18 +235,20 @@ fn main() -> Result<()> {
     for program in &programs {
         println!("{}: {}", program.name, program.version()?);
     }
+    let release = programs[1].release_flag()?;
+    let flags: [&[&str]; 2] = [&[&release], &[]];
     let (subjects, options) = (&subjects, &options);
     let [ours, theirs] = std::thread::scope(|scope| {
-        programs
-            .each_ref()
-            .map(|program| {
+        [0, 1]
+            .map(|at| {
+                let (program, flags) = (&programs[at], flags[at]);
                 scope.spawn(move || {
                     isopod_testkit::netns::isolated(|| {
                         let runtime = tokio::runtime::Builder::new_multi_thread()
                             .worker_threads(1)
                             .enable_all()
                             .build()?;
-                        runtime.block_on(answers(program, subjects, options)).context(program.name)
+                        runtime.block_on(answers(program, flags, subjects, options)).context(program.name)
                     })
                 })
             })

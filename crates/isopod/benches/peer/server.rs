@@ -32,6 +32,14 @@ impl Program {
         let text = run_ok(Command::new(&self.api.0).arg("--version"))?;
         Ok(text.lines().next().unwrap_or_default().to_owned())
     }
+
+    /// The flag that makes isopod's components behave as this program's release.
+    #[allow(dead_code, reason = "the comparisons of speed do not use it")]
+    pub(crate) fn release_flag(&self) -> Result<String> {
+        let version = self.version()?;
+        let release = version.split(' ').find_map(isopod_api::release::Release::of_version);
+        Ok(format!("--kubernetes-version={}", release.with_context(|| format!("no release in {version:?}"))?))
+    }
 }
 
 /// isopod's.

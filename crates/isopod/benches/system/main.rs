@@ -2,13 +2,15 @@
 //!
 //! The server is the release binary in its own network namespace. This program re-executes itself in that namespace to
 //! generate the load. With the argument `metrics`, only the cost of metrics is measured; with `crds`, only the memory of
-//! a server with pods and CRDs; with `node`, only startup, the idle server and pod startup.
+//! a server with pods and CRDs; with `node`, only startup, the idle server and pod startup; with `releases`, only
+//! startup and idle memory in each Kubernetes release.
 
 mod crds;
 mod load;
 mod node;
 
 use anyhow::{Context, Result};
+use isopod_api::release::Release;
 use isopod_figures::{Headline, Table, Unit};
 use isopod_testkit::{Cluster, ClusterOptions, busybox};
 use std::path::{Path, PathBuf};
@@ -38,6 +40,32 @@ fn start_times() -> Result<()> {
         .report();
     let row = Table::Node.row("startup to node Ready, warm (median of 5)");
     row.result(millis(median(&mut warm)), Unit::Milliseconds).at_most(500.0).report();
+    Ok(())
+}
+
+/// Startup and idle memory by `--kubernetes-version`. The releases take turns, so that a slow minute hits all.
+fn releases() -> Result<()> {
+    let mut times = vec![Vec::new(); Release::served().count()];
+    let mut last = Vec::new();
+    for _ in 0..9 {
+        last.clear();
+        for (release, times) in Release::served().zip(&mut times) {
+            let options = ClusterOptions { flags: vec![format!("--kubernetes-version={release}")] };
+            let mut cluster = Cluster::prepare(binary(), &options)?;
+            let begin = Instant::now();
+            cluster.launch()?;
+            wait_ready_by_watch(&mut cluster)?;
+            times.push(begin.elapsed());
+            last.push(cluster);
+        }
+    }
+    node::wait(node::IDLE_SECONDS);
+    for ((release, times), cluster) in Release::served().zip(&mut times).zip(&last) {
+        let row = Table::Releases.row(format!("v{release}: startup to node Ready (median of 9)"));
+        row.result(millis(median(times)), Unit::Milliseconds).report();
+        let row = Table::Releases.row(format!("v{release}: idle anonymous memory"));
+        row.result(node::anonymous_mebibytes(cluster)?, Unit::Mebibytes).report();
+    }
     Ok(())
 }
 
@@ -87,6 +115,9 @@ fn main() -> Result<()> {
     }
     if arguments.iter().any(|argument| argument == "crds") {
         return crds::memory_with_crds(with_images()?);
+    }
+    if arguments.iter().any(|argument| argument == "releases") {
+        return releases();
     }
     size()?;
     start_times()?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Image of the pods that are started.
 pub(crate) const IMAGE: &str = "bench.local/busybox:1";
 /// Time over which an idle server is watched.
-const IDLE_SECONDS: u64 = 60;
+pub(crate) const IDLE_SECONDS: u64 = 60;
 /// Time for the first work of a fresh server to be over.
 const SETTLE_SECONDS: u64 = 10;
 
@@ -32,6 +32,11 @@ fn field(path: &str, name: &str) -> Result<u64> {
     let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
     let line = text.lines().find_map(|l| l.strip_prefix(name)).with_context(|| name.to_owned())?;
     Ok(line.trim_start_matches(':').split_whitespace().next().context("a number")?.parse()?)
+}
+
+/// The server's anonymous memory.
+pub(crate) fn anonymous_mebibytes(cluster: &Cluster) -> Result<f64> {
+    Ok(field(&format!("/proc/{}/status", cluster.pid()?), "RssAnon")? as f64 / 1024.0)
 }
 
 /// Reports the server's resident memory and its anonymous part. The rest is the executable.

@@ -12,9 +12,6 @@ use std::time::Duration;
 
 /// How long a node may be silent: short, yet long enough for heartbeats on a busy machine.
 const NODE_GRACE: &str = "--node-monitor-grace-period=15s";
-/// Gates that v1.36 enables by default and conda-forge's v1.34 does not.
-const GATES_OF_1_36: &str =
-    "--feature-gates=DeploymentReplicaSetTerminatingReplicas=true,PodTopologyLabelsAdmission=true";
 
 pub(crate) struct ControlPlane {
     pub(crate) name: &'static str,
@@ -68,23 +65,24 @@ impl Drop for Process {
 }
 
 impl ControlPlane {
-    pub(crate) async fn isopod(program: &Program) -> Result<Self> {
+    /// Starts isopod with the release of `upstream`.
+    pub(crate) async fn isopod(program: &Program, upstream: &Program) -> Result<Self> {
+        let release = upstream.release_flag()?;
         let component = |name: &str| {
             let mut command = Command::new(&program.api.0);
-            command.arg(name);
+            command.args([name, &release]);
             command
         };
-        Self::start(program, &[], component).await
+        Self::start(program, &[&release], component).await
     }
 
     pub(crate) async fn upstream(program: &Program) -> Result<Self> {
-        let gates: &[&str] = if program.version()?.contains("v1.34.") { &[GATES_OF_1_36] } else { &[] };
         let component = |name: &str| {
             let mut command = Command::new(program.api.0.with_file_name(name));
-            command.args(["--kube-api-qps=1000", "--kube-api-burst=1000"]).args(gates);
+            command.args(["--kube-api-qps=1000", "--kube-api-burst=1000"]);
             command
         };
-        let plane = Self::start(program, gates, component).await?;
+        let plane = Self::start(program, &[], component).await?;
         plane.order_rollout_status().await?;
         Ok(plane)
     }

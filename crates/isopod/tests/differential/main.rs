@@ -49,7 +49,7 @@ async fn compare(options: &Options) -> Result<()> {
     let subject = if options.control {
         ControlPlane::upstream(&theirs).await?
     } else {
-        ControlPlane::isopod(&ours).await?
+        ControlPlane::isopod(&ours, &theirs).await?
     };
     println!("{} against {}", subject.name, theirs.version()?);
     let pair = Pair::new(subject, ControlPlane::upstream(&theirs).await?);

@@ -229,7 +229,7 @@ fn remove(object: &mut Value, pointer: &str) {
     }
 }
 
-/// Removes the fields that differ between two runs of upstream, or between its v1.34 and v1.36.
+/// Removes the fields that differ between two runs of upstream.
 fn remove_nondeterministic_fields(resource: &str, object: &mut Value) {
     // A ControllerRevision copies it from its DaemonSet.
     remove(object, &format!("/metadata/annotations/{TOUCHED}"));
@@ -244,8 +244,6 @@ fn remove_nondeterministic_fields(resource: &str, object: &mut Value) {
                 conditions.into_iter().flatten().filter(|condition| condition["type"] == "PodScheduled");
             scheduled.for_each(|condition| remove(condition, "/message"));
         }
-        // v1.36 clears it on suspension.
-        "jobs" if object["spec"]["suspend"] == true => remove(object, "/status/startTime"),
         // Set only if the sync that last wrote the object saw a pod change.
         "endpoints" | "endpointslices" => remove(object, "/metadata/annotations"),
         "nodes" => {

@@ -50,8 +50,14 @@ struct Suite {
 
 impl Suite {
     fn start(components: &str, flags: &[&str]) -> Result<Self> {
+        Self::start_from(&[], components, flags)
+    }
+
+    /// `own_flags` are those of `isopod envtest`.
+    fn start_from(own_flags: &[&str], components: &str, flags: &[&str]) -> Result<Self> {
         let assets = tempfile::tempdir()?;
-        let printed = run_ok(Command::new(binary()).args(["envtest", "bin"]).current_dir(&assets))?;
+        let printed =
+            run_ok(Command::new(binary()).args(["envtest", "bin"]).args(own_flags).current_dir(&assets))?;
         assert_eq!(printed, format!("{}/bin\n", assets.path().display()));
         let mut plane = ControlPlane::prepare()?;
         let pause = |_| Duration::from_millis(10);
@@ -126,6 +132,31 @@ fn the_envtest_variable_adds_controllers_a_scheduler_and_nodes() -> Result<()> {
         suite.kubectl("delete namespace test --wait=false")?;
         suite.wait_for("get namespace test --ignore-not-found -o name", "")?;
         assert!(suite.plane.stop()?, "an exit code other than 0");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_selected_release_lacks_later_fields_and_an_emulated_one_drops_them() -> Result<()> {
+    isolated(|| {
+        let driver = "---\n{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: a}, \
+                      spec: {tokenRequests: [{audience: a}], serviceAccountTokenInSecrets: true}}";
+        let create = |suite: &Suite| suite.kubectl_with("create -f - -o jsonpath={.spec}", Some(driver));
+        let selected = Suite::start_from(&["--kubernetes-version=1.34"], "nodes", &[])?;
+        selected.wait_for("get nodes -o jsonpath={..kubeletVersion}", "v1.34.3+isopod")?;
+        let refused = create(&selected).expect_err("an unknown field").to_string();
+        ensure!(refused.contains("unknown field \"spec.serviceAccountTokenInSecrets\""), "{refused}");
+        drop(selected);
+
+        let emulated = Suite::start("", &["--emulated-version=1.34"])?;
+        let version = emulated.kubectl("get --raw /version")?;
+        ensure!(
+            version.contains("\"minor\": \"36\"") && version.contains("\"emulationMinor\": \"34\""),
+            "{version}"
+        );
+        ensure!(!emulated.kubectl("api-resources")?.contains("mutatingadmissionpolicies"));
+        let spec = create(&emulated)?;
+        ensure!(spec.contains("tokenRequests") && !spec.contains("serviceAccountTokenInSecrets"), "{spec}");
         Ok(())
     })
 }

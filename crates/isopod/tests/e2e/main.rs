@@ -63,6 +63,7 @@ mod recovery;
 #[path = "../reissue/mod.rs"]
 mod reissue;
 mod release;
+mod releases;
 mod rootless;
 mod scheduling;
 mod security;

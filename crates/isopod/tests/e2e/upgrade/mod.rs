@@ -1,6 +1,7 @@
 //! `isopod upgrade`, on machines that each have their own installed binary.
 
 mod failures;
+mod kubernetes;
 mod skew;
 mod traffic;
 
