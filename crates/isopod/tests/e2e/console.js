@@ -77,6 +77,15 @@ check('finds owners', [owners(owned, path, 'me'), owners(owned, path, 'm'), fiel
 const { difference } = await load('yaml/diff.js');
 check('differs', difference('a\nb\nc', 'a\nx\nc\nd').map((step) => step.join('')), [' a', '-b', '+x', ' c', '+d']);
 
+const { draftAs, drafts } = await load('yaml/drafts.js');
+const asksBeforeUnload = () => !dispatchEvent(new Event('beforeunload', { cancelable: true }));
+draftAs('a');
+drafts.set('key', { text: 'x' });
+draftAs('a');
+check('keeps drafts for their author', asksBeforeUnload(), true);
+draftAs('b');
+check('drops them for another user', [drafts.size, asksBeforeUnload()], [0, false]);
+
 const { bytes, cores, quantity, span, tone } = await load('ui/format.js');
 check('quantities', ['250m', '1Gi', '1e3', '2k', '1500n'].map(quantity), [0.25, 2 ** 30, 1000, 2000, 1500 * 1e-9]);
 check('amounts', [cores(0.25), cores(1.5), bytes(0), bytes(36 * 2 ** 20)], ['250m', '1.5', '0 B', '36 MiB']);

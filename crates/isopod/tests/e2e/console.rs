@@ -115,6 +115,11 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
     browser.wait_for_element("//ul[@class='problems']//button[contains(., 'Did you mean \"labels\"?')]")?;
     replace("lables", "labels")?;
     replace("front", "back")?;
+    // The edit survives a visit to another page.
+    browser.click("//nav[@id='pages']//a[span='Pods']")?;
+    browser.wait_for_element("//main//h1[.='Pods']")?;
+    page("/yaml")?;
+    browser.wait_for_element("//p[@class='stale' and contains(., 'unsaved changes are restored')]")?;
     browser.click(&button("Review changes"))?;
     browser
         .wait_for_element("//dialog//li[contains(., '.metadata.labels.tier') and contains(., 'kubectl')]")?;

@@ -7,6 +7,7 @@ import { ask } from '../ui/dialog.js';
 import { h } from '../ui/dom.js';
 import { complain, say } from '../ui/notice.js';
 import { toObject } from '../ui/router.js';
+import { drafts } from '../yaml/drafts.js';
 import { editor } from '../yaml/editor.js';
 import { read } from '../yaml/text.js';
 
@@ -28,15 +29,19 @@ export function create({ group, version, kind }, namespace) {
   const start = `apiVersion: ${group ? `${group}/` : ''}${version}\nkind: ${kind}\nmetadata:\n  name: \n`;
   const open = async () => {
     const closed = new AbortController();
-    const yaml = await editor({ label: 'Manifest', text: start }, closed.signal);
+    const page = location.hash;
+    const changed = () => (yaml.text === start ? drafts.delete(start) : drafts.set(start, { text: yaml.text }));
+    const yaml = await editor({ label: 'Manifest', text: drafts.get(start)?.text ?? start, changed }, closed.signal);
     const act = () => apply(read(yaml.text), namespace).catch((error) => {
       yaml.refuse(error);
       throw error;
     });
     const answer = ask({ title: `New ${kind}`, yes: 'Create', wide: true, content: yaml.element, act });
-    yaml.focusAt(start.length - 1);
+    yaml.focusAt(Math.min(start.length - 1, yaml.text.length));
     const address = await answer;
     closed.abort();
+    // Leaving the page closes the dialog too, but is no decision to discard the text.
+    if (address || location.hash === page) drafts.delete(start);
     if (!address) return;
     say(`${kind} created`);
     location.hash = address;

@@ -8,6 +8,7 @@ import { h, put } from '../ui/dom.js';
 import { say } from '../ui/notice.js';
 import { changes, equal, mergePatch, settled } from '../yaml/changes.js';
 import { difference } from '../yaml/diff.js';
+import { drafts } from '../yaml/drafts.js';
 import { editor } from '../yaml/editor.js';
 import { fieldOf, owners } from '../yaml/owners.js';
 import { schemaOf } from '../yaml/schema.js';
@@ -87,7 +88,10 @@ const warning = (found) => found.length > 0 && h('div.conflicts', { role: 'alert
   h('ul', found.map(({ field, manager }) => h('li', h('code', field), ' by ', h('strong', manager)))));
 
 export async function edit(context, signal) {
-  let before = context.current();
+  const key = pathOf(context.kind, context.namespace, context.name);
+  const draft = drafts.get(key);
+  // A draft is compared with the version that it started from, or it would undo what others have changed since.
+  let before = draft?.before ?? context.current();
   let clean = write(plain(before));
   const fault = h('p.fault', { role: 'alert', hidden: true });
   const news = h('p.stale', { hidden: true });
@@ -96,8 +100,14 @@ export async function edit(context, signal) {
   const changed = () => {
     save.disabled = yaml.text === clean;
     reset.disabled = save.disabled;
+    // The draft may belong to a later editor by now.
+    if (signal.aborted) return;
+    if (yaml.text === clean) drafts.delete(key);
+    else drafts.set(key, { before, text: yaml.text });
   };
-  const yaml = await editor({ label: 'YAML', text: clean, changed }, signal);
+  const yaml = await editor({ label: 'YAML', text: draft?.text ?? clean, changed }, signal);
+  changed();
+  if (draft) put(news, 'Your unsaved changes are restored. Reset discards them.').hidden = false;
   const show = (object) => {
     before = object;
     clean = write(plain(object));

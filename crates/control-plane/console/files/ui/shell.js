@@ -3,6 +3,7 @@
 import { json } from '../api/http.js';
 import { chooseNamespace, namespace } from '../api/session.js';
 import { page } from '../pages/index.js';
+import { draftAs, drafts } from '../yaml/drafts.js';
 import { ask } from './dialog.js';
 import { h, put } from './dom.js';
 import { icon } from './icons.js';
@@ -44,6 +45,7 @@ function namespaces(changed) {
 
 /** Shows the frame and the page of the address, until the function it gives is called. */
 export function shell(user, leave) {
+  draftAs(user.username);
   const end = new AbortController();
   let shown = new AbortController();
   const main = h('main', { tabindex: -1 });
@@ -75,7 +77,13 @@ export function shell(user, leave) {
   const toggle = h('button.plain.menu', {
     type: 'button', 'aria-label': 'Pages', 'aria-controls': 'pages', onclick: () => document.body.classList.toggle('navigating'),
   }, icon('menu'));
-  const out = h('button.plain', { type: 'button', title: 'Log out', 'aria-label': 'Log out', onclick: leave }, icon('leave'));
+  const logOut = async () => {
+    const question = { title: 'Log out', yes: 'Discard and log out', danger: true, content: h('p', 'You have unsaved YAML changes.'), act: () => true };
+    if (drafts.size > 0 && !(await ask(question))) return;
+    drafts.clear();
+    leave();
+  };
+  const out = h('button.plain', { type: 'button', title: 'Log out', 'aria-label': 'Log out', onclick: logOut }, icon('leave'));
   const finder = h('button.finder', { type: 'button', 'aria-label': 'Search', 'aria-keyshortcuts': 'Control+K Meta+K', onclick: () => search(shown.signal) },
     icon('search'), h('span', 'Search'), h('kbd', /Mac|iP/.test(navigator.platform) ? '⌘K' : 'Ctrl K'));
   put(document.body,
