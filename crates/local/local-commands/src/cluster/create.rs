@@ -130,6 +130,9 @@ impl NewCluster {
             kubeconfig::add_context(cluster, file).context("failed to add the context (see --no-context)")?;
             let context = kubeconfig::context_name(cluster);
             progress.step(&format!("context \"{context}\" is in {}", file.display()));
+            if let Some(hint) = kubeconfig::other_context_hint(&context, file) {
+                progress.step(&hint);
+            }
         }
         Ok(())
     }

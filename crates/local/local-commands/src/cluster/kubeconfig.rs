@@ -5,6 +5,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use isopod_api::yaml;
 use isopod_client::{Clock, SystemClock};
 use isopod_installation::access;
 use isopod_installation::directories::DATA_DIR;
@@ -124,6 +125,33 @@ pub(super) fn add_context(cluster: &ClusterDir, file: &Path) -> Result<()> {
     Ok(Files::single(file.to_owned()).add(&entries(cluster)).map(drop)?)
 }
 
+/// Says which other context kubectl uses although `context` is in `file`, and how to switch.
+pub(super) fn other_context_hint(context: &str, file: &Path) -> Option<String> {
+    let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let mut files: Vec<PathBuf> =
+        std::env::split_paths(&list).filter_map(|path| std::path::absolute(path).ok()).collect();
+    if files.is_empty() {
+        files.extend(std::env::home_dir().map(|home| home.join(".kube/config")));
+    }
+    hint_among(context, file, &files)
+}
+
+/// Of the `files` that kubectl reads, the first with a current context decides.
+fn hint_among(context: &str, file: &Path, files: &[PathBuf]) -> Option<String> {
+    let current_in = |path: &Path| {
+        let config: serde_json::Value = yaml::from_slice(&std::fs::read(path).ok()?).ok()?;
+        config["current-context"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)
+    };
+    let (current, flag) = if files.iter().any(|path| path == file) {
+        (files.iter().find_map(|path| current_in(path.as_path()))?, String::new())
+    } else {
+        (current_in(file)?, format!(" --kubeconfig {}", file.display()))
+    };
+    (current != context).then(|| {
+        format!("the current context is still \"{current}\"; to switch: kubectl{flag} config use-context {context}")
+    })
+}
+
 /// Removes the context from a file, unless it now belongs to another cluster.
 pub(super) fn remove_context(cluster: &ClusterDir, file: &Path) -> Result<()> {
     Ok(Files::single(file.to_owned()).remove(&entries(cluster))?)
@@ -133,6 +161,22 @@ pub(super) fn remove_context(cluster: &ClusterDir, file: &Path) -> Result<()> {
 mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
+
+    #[test]
+    fn another_current_context_is_named_with_the_command_to_switch() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let [ours, other, missing] = ["a", "b", "c"].map(|name| directory.path().join(name));
+        std::fs::write(&ours, "current-context: isopod-dev")?;
+        std::fs::write(&other, "current-context: production")?;
+        let hint = |file: &Path, files: &[PathBuf]| hint_among("isopod-dev", file, files).unwrap_or_default();
+        assert_eq!(hint(&ours, &[ours.clone(), other.clone()]), "");
+        assert_eq!(
+            hint(&ours, &[missing, other.clone(), ours.clone()]),
+            "the current context is still \"production\"; to switch: kubectl config use-context isopod-dev"
+        );
+        assert!(hint(&other, &[ours]).contains(&format!("kubectl --kubeconfig {} config", other.display())));
+        Ok(())
+    }
 
     #[test]
     fn credentials_are_not_read_through_a_nodes_symlinks() -> Result<()> {
