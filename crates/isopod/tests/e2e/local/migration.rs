@@ -2,7 +2,12 @@
 
 use super::Machine;
 use crate::sandbox;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::process::Stdio;
 
 #[test]
 fn create_names_the_context_that_stays_current() -> Result<()> {
@@ -14,5 +19,29 @@ fn create_names_the_context_that_stays_current() -> Result<()> {
         isopod_testkit::run(&mut machine.isopod("cluster create dev --server-arg=--disable-agent"), None)?;
     let hint = "still \"production\"; to switch: kubectl config use-context isopod-dev";
     ensure!(finished.ok && finished.err.contains(hint), "{finished:?}");
+    Ok(())
+}
+
+#[test]
+fn a_killed_run_ends_what_its_command_started_and_nothing_else() -> Result<()> {
+    sandbox!();
+    let machine = Machine::new()?;
+    let mut bystander = machine.command("sleep").arg("600").spawn()?;
+    // An orphan in a session of its own, with a child.
+    let script = "(setsid sh -c 'sleep 600 & echo $!; wait' &); sleep 600";
+    for kill_9 in [kill::<Signal>, killpg::<Signal>] {
+        let mut command = machine.isopod("cluster run --server-arg=--disable-agent -- sh -c");
+        let mut run = command.arg(script).process_group(0).stdout(Stdio::piped()).spawn()?;
+        let mut line = String::new();
+        BufReader::new(run.stdout.take().context("a pipe")?).read_line(&mut line)?;
+        let descendant = Pid::from_raw(line.trim().parse()?);
+        kill_9(Pid::from_raw(run.id().try_into()?), Signal::SIGKILL)?;
+        run.wait()?;
+        machine.wait_until_clean()?;
+        ensure!(kill(descendant, None::<Signal>).is_err(), "the command's descendant is running");
+    }
+    ensure!(bystander.try_wait()?.is_none(), "another process was killed");
+    bystander.kill()?;
+    bystander.wait()?;
     Ok(())
 }

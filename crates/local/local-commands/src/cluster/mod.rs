@@ -8,6 +8,7 @@
 
 pub mod arguments;
 mod create;
+mod descendants;
 mod kubeconfig;
 mod lifecycle;
 mod list;

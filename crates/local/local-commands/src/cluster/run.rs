@@ -4,10 +4,14 @@
 //! cluster. So there are two children: the command, and a *holder*, which is `isopod cluster --hold NAME run` with the
 //! same flags. The holder creates the cluster, writes a byte to a socket, and deletes the cluster when the socket is
 //! closed, which the kernel does even after `kill -9`. If the holder is killed too, the cluster's tie deletes it.
-#![allow(unsafe_code, reason = "a child sets its signal mask and parent death signal between fork and exec")]
+//!
+//! The command's parent is a *reaper*, a fork of this process that kills the command's [descendants] if this process
+//! dies. The command stays in this process's group, so the terminal and job control treat the two as one job.
+#![allow(unsafe_code, reason = "forks, and sets a child's signal mask and parent death signal before exec")]
 
 use super::arguments::FlagParser;
 use super::create::NewCluster;
+use super::descendants;
 use super::progress::Progress;
 use super::running::WaitFlags;
 use super::settings::Settings;
@@ -18,9 +22,10 @@ use isopod_cli::output::format_error;
 use isopod_local_cluster::{ClusterDir, Error, Name, StateDir};
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::Pid;
+use nix::unistd::{ForkResult, Pid, fork, getpid, getppid, getsid, setsid};
 use std::ffi::OsString;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Read, Write};
@@ -53,11 +58,18 @@ pub(super) struct RunArgs {
 
 /// Runs the command with a cluster. The process must have one thread.
 pub(super) fn run(args: &RunArgs, state: &StateDir) -> ExitCode {
-    let code = with_cluster(args, state).unwrap_or_else(|error| {
+    reported(with_cluster(args, state)).into()
+}
+
+fn reported(code: Result<u8>) -> u8 {
+    code.unwrap_or_else(|error| {
         eprintln!("isopod: {}", format_error(&error));
         CLUSTER_FAILED
-    });
-    code.into()
+    })
+}
+
+fn exit_code(status: ExitStatus) -> Result<u8> {
+    Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()).try_into()?)
 }
 
 /// Runs as the holder. Its standard output is the socket.
@@ -106,7 +118,7 @@ fn with_cluster(args: &RunArgs, state: &StateDir) -> Result<u8> {
     let is_ready = socket.read(&mut [0]).is_ok_and(|count| count == 1);
     let interrupted = children.received.map(|signal| 128 + signal as u8);
     let code = match interrupted {
-        None if is_ready => run_command(&args.command, &cluster, &mut children)?,
+        None if is_ready => run_reaper(&args.command, &cluster, &mut children)?,
         _ => interrupted.unwrap_or(CLUSTER_FAILED),
     };
     drop(socket);
@@ -115,18 +127,49 @@ fn with_cluster(args: &RunArgs, state: &StateDir) -> Result<u8> {
     Ok(if code == 0 && !is_deleted { CLUSTER_FAILED } else { code })
 }
 
+/// The reaper inherits the holder's socket, so the cluster outlives the processes that the reaper kills.
+fn run_reaper(line: &[OsString], cluster: &ClusterDir, children: &mut Children) -> Result<u8> {
+    let parent = getpid();
+    // SAFETY: the process has one thread.
+    let forked = unsafe { fork() }.context("failed to fork")?;
+    let ForkResult::Parent { child: reaper } = forked else {
+        std::process::exit(reported(run_command(line, cluster, children, parent)).into())
+    };
+    loop {
+        match descendants::wait(reaper.as_raw(), libc::WNOHANG) {
+            (0, _) => children.forward_signal(reaper.as_raw().try_into()?)?,
+            (-1, _) => return Err(io::Error::last_os_error()).context("failed to wait for the command"),
+            (_, status) => return exit_code(status),
+        }
+    }
+}
+
+/// Runs as the reaper.
 #[allow(clippy::disallowed_methods, reason = "runs the user's command")]
-fn run_command(line: &[OsString], cluster: &ClusterDir, children: &mut Children) -> Result<u8> {
+fn run_command(line: &[OsString], cluster: &ClusterDir, children: &mut Children, parent: Pid) -> Result<u8> {
+    prctl::set_child_subreaper(true)?;
+    // Only to end the wait for a signal.
+    prctl::set_pdeathsig(Signal::SIGCHLD)?;
+    let session = getsid(None)?;
     let (program, arguments) = line.split_first().context("no command")?;
     let mut command = Command::new(program);
     command.args(arguments).env("KUBECONFIG", cluster.kubeconfig());
     command.env("ISOPOD_CLUSTER", cluster.name().as_str());
     command.env(crate::clusters_dir::VARIABLE, cluster.state().path());
     match children.spawn(command, Signal::SIGKILL) {
-        Ok(mut child) => {
-            let status = children.wait(&mut child)?;
-            let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
-            Ok(code.try_into()?)
+        Ok(child) => {
+            // Out of reach of Ctrl-Z, and of a SIGKILL for the whole process group.
+            setsid()?;
+            while getppid() == parent {
+                match descendants::reap(child.id()) {
+                    // A SIGKILL for the group may end the command a moment before the parent.
+                    Some(status) if status.signal() == Some(libc::SIGKILL) => break,
+                    Some(status) => return exit_code(status),
+                    None => children.forward_signal(child.id())?,
+                }
+            }
+            descendants::kill_all(session);
+            Ok(128 + Signal::SIGKILL as u8)
         }
         Err(error) => {
             eprintln!("isopod: failed to run {}: {error}", program.display());
@@ -154,8 +197,7 @@ impl Children {
     /// The child gets `orphaned` if this process dies.
     fn spawn(&self, mut command: Command, orphaned: Signal) -> io::Result<Child> {
         let mask = self.mask;
-        let prepare =
-            move || Ok(nix::sys::prctl::set_pdeathsig(orphaned).and_then(|()| mask.thread_set_mask())?);
+        let prepare = move || Ok(prctl::set_pdeathsig(orphaned).and_then(|()| mask.thread_set_mask())?);
         // SAFETY: two system calls, which neither allocate nor take locks.
         unsafe { command.pre_exec(prepare) }.spawn()
     }
@@ -168,7 +210,7 @@ impl Children {
             if files[0].any() != Some(true) {
                 return Ok(());
             }
-            self.forward_signal(child)?;
+            self.forward_signal(child.id())?;
         }
     }
 
@@ -176,13 +218,13 @@ impl Children {
         loop {
             match child.try_wait()? {
                 Some(status) => return Ok(status),
-                None => self.forward_signal(child)?,
+                None => self.forward_signal(child.id())?,
             }
         }
     }
 
     /// Waits for one signal. The child's PID is not reused before it is reaped.
-    fn forward_signal(&mut self, child: &Child) -> Result<()> {
+    fn forward_signal(&mut self, child: u32) -> Result<()> {
         let Some(info) = self.signals.read_signal()? else { return Ok(()) };
         let signal = Signal::try_from(i32::try_from(info.ssi_signo)?)?;
         if signal == Signal::SIGCHLD {
@@ -192,7 +234,7 @@ impl Children {
         // A terminal sends its keys to the children too, and many programs skip their cleanup at a second Ctrl-C.
         if info.ssi_code != libc::SI_KERNEL || signal == Signal::SIGHUP {
             // The child may belong to another user by now, as with sudo.
-            let _ = kill(Pid::from_raw(child.id().try_into()?), signal);
+            let _ = kill(Pid::from_raw(child.try_into()?), signal);
         }
         Ok(())
     }
