@@ -52,16 +52,7 @@ pub(super) fn enter(boot: &Boot) -> Result<()> {
     mount_kernel(&root, &boot.cgroup)?;
 
     let root = root.following_symlinks();
-    let mut mounts: Vec<_> = boot.mounts.iter().collect();
-    // A mount must not cover one below it.
-    mounts.sort_by_key(|mount| &mount.target);
-    for mount in mounts {
-        if mount.is_read_only {
-            root.bind_read_only(&mount.source, &mount.target, &table)?;
-        } else {
-            root.bind(&mount.source, &mount.target)?;
-        }
-    }
+    root.bind_all(&boot.mounts, &table)?;
     umask(mask);
     root.pivot()
 }

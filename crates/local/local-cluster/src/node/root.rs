@@ -3,18 +3,19 @@
 //! The directory may come from an imported snapshot, and pods write to it through hostPath volumes. So the kernel
 //! resolves every path inside it, and mounts are made on file descriptors.
 
-use crate::Result;
 use crate::error::Context;
 use crate::layout::fd_path;
+use crate::{HostMount, Result};
 use isopod_mount_table::Mount;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::sys::statvfs::{FsFlags, fstatvfs};
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 pub(super) const NONE: Option<&str> = None;
@@ -125,6 +126,57 @@ impl Root {
         })
     }
 
+    /// Mounts files and directories of the host, also at new paths in read-only directories, which stay read-only.
+    pub(super) fn bind_all(&self, mounts: &[HostMount], table: &[Mount]) -> Result<()> {
+        let mut mounts: Vec<_> = mounts.iter().collect();
+        // A mount must not cover one below it.
+        mounts.sort_by_key(|mount| &mount.target);
+        let mut covers = Vec::new();
+        for HostMount { source, target, is_read_only } in mounts {
+            covers.extend(self.cover_read_only_parent(target)?);
+            if *is_read_only {
+                self.bind_read_only(source, target, table)?;
+            } else {
+                self.bind(source, target)?;
+            }
+        }
+        covers.iter().try_for_each(write_protect).failed_to("write-protect the directory of a mount point")
+    }
+
+    /// If `target` would have to be created in a read-only directory, covers that with a tmpfs that has the same
+    /// entries, and returns the tmpfs. An overlay would hide the mounts below, which a user namespace may not do.
+    fn cover_read_only_parent(&self, target: &Path) -> Result<Option<OwnedFd>> {
+        let Some(path) = target.ancestors().find(|path| self.exists(path)).filter(|path| *path != target)
+        else {
+            return Ok(None);
+        };
+        let covered = self.find(path).failed_on("open the node's", path)?;
+        if !fstatvfs(&covered).failed_on("examine the node's", path)?.flags().contains(FsFlags::ST_RDONLY) {
+            return Ok(None);
+        }
+        // This path keeps leading to the directory under the tmpfs.
+        let original = fd_path(&covered);
+        let metadata = original.metadata().failed_on("examine the node's", path)?;
+        let entries = fs::read_dir(&original).and_then(|entries| entries.collect::<io::Result<Vec<_>>>());
+        let entries = entries.failed_on("list the node's", path)?;
+        let options = format!("mode={:o}", metadata.mode() & 0o7777);
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        mount(Some("tmpfs"), &original, Some("tmpfs"), flags, Some(options.as_str()))
+            .failed_on("cover the node's", path)?;
+        let cover = self.find(path).failed_on("open the node's", path)?;
+        for entry in entries {
+            let (source, target) = (entry.path(), path.join(entry.file_name()));
+            match source.read_link() {
+                Ok(to) => self.symlink(&target, &to)?,
+                // A bind mount is read-only if its source is.
+                Err(_) => self.bind(&source, &target)?,
+            }
+        }
+        // Fails for an owner that the user namespace does not map.
+        let _ = chown(fd_path(&cover), Some(metadata.uid()), Some(metadata.gid()));
+        Ok(Some(cover))
+    }
+
     /// Makes this the root of the mount namespace, and unmounts the host's.
     pub(super) fn pivot(self) -> Result<()> {
         nix::unistd::fchdir(&self.directory)
@@ -135,12 +187,7 @@ impl Root {
     }
 
     fn make_read_only(&self, path: &Path) -> nix::Result<()> {
-        let point = self.find(path)?;
-        // A user namespace cannot clear these.
-        let locked =
-            fstatvfs(&point)?.flags() & (FsFlags::ST_NOSUID | FsFlags::ST_NODEV | FsFlags::ST_NOEXEC);
-        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
-        mount(NONE, &fd_path(&point), NONE, flags | MsFlags::from_bits_truncate(locked.bits()), NONE)
+        write_protect(&self.find(path)?)
     }
 
     fn parent<'a>(&self, path: &'a Path) -> Result<(OwnedFd, &'a Path)> {
@@ -156,10 +203,16 @@ impl Root {
     }
 }
 
+fn write_protect(point: &OwnedFd) -> nix::Result<()> {
+    // A user namespace cannot clear these.
+    let locked = fstatvfs(point)?.flags() & (FsFlags::ST_NOSUID | FsFlags::ST_NODEV | FsFlags::ST_NOEXEC);
+    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    mount(NONE, &fd_path(point), NONE, flags | MsFlags::from_bits_truncate(locked.bits()), NONE)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs;
     use std::os::unix::fs::symlink;
 
     #[test]
@@ -185,6 +238,43 @@ mod tests {
         }
         assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "kept");
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
+    }
+
+    /// Needs root.
+    #[test]
+    fn new_mount_points_in_a_read_only_directory_leave_the_host_unchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let [inside, shared, file] = ["root", "shared", "file"].map(|name| directory.path().join(name));
+        fs::create_dir(&inside).unwrap();
+        fs::create_dir_all(shared.join("sub")).unwrap();
+        fs::write(shared.join("sub/old"), "old").unwrap();
+        symlink("sub/old", shared.join("link")).unwrap();
+        fs::write(&file, "new").unwrap();
+        let targets = ["usr/a", "usr/b/c/d", "usr/sub/e", "usr/z"];
+        let in_namespace = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE).unwrap();
+            let root = Root::open(&inside).unwrap().following_symlinks();
+            root.bind_read_only(&shared, "/usr", &[]).unwrap();
+            let mounts = targets.map(|target| HostMount {
+                source: file.clone(),
+                target: Path::new("/").join(target),
+                is_read_only: false,
+            });
+            root.bind_all(&mounts, &[]).unwrap();
+            for target in targets {
+                assert_eq!(fs::read_to_string(inside.join(target)).unwrap(), "new");
+                fs::write(inside.join(target), "new").unwrap();
+            }
+            assert_eq!(fs::read_to_string(inside.join("usr/link")).unwrap(), "old");
+            for path in ["usr/other", "usr/sub/other", "usr/sub/old"] {
+                let error = fs::write(inside.join(path), "").unwrap_err();
+                assert_eq!(error.kind(), io::ErrorKind::ReadOnlyFilesystem, "{path}");
+            }
+        };
+        std::thread::scope(|scope| scope.spawn(in_namespace).join().unwrap());
+        assert_eq!(fs::read_dir(&shared).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(shared.join("sub")).unwrap().count(), 1);
     }
 
     #[test]
