@@ -45,3 +45,20 @@ fn a_killed_run_ends_what_its_command_started_and_nothing_else() -> Result<()> {
     bystander.wait()?;
     Ok(())
 }
+
+#[test]
+fn a_cluster_is_created_from_a_kind_file() -> Result<()> {
+    sandbox!();
+    let machine = Machine::new()?;
+    let file = "kind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\nname: dev\n\
+                networking: {podSubnet: 10.244.0.0/16, serviceSubnet: 10.96.0.0/16}\n\
+                featureGates: {MaxUnavailableStatefulSet: true}\n\
+                nodes: [{role: control-plane}, {role: worker, labels: {tier: back}}]\n";
+    std::fs::write(machine.path("kind.yaml"), file)?;
+    machine.cluster("create --config kind.yaml")?;
+    let nodes = machine.kubectl("dev", "get nodes -l tier=back -o name")?;
+    ensure!(nodes.trim() == "node/agent-1", "{nodes}");
+    let address = machine.kubectl("dev", "get service kubernetes -o jsonpath={.spec.clusterIP}")?;
+    ensure!(address.trim() == "10.96.0.1", "{address}");
+    Ok(())
+}

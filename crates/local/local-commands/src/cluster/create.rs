@@ -24,9 +24,8 @@ pub(super) const DEFAULT_NAME: &str = "default";
 /// Flags of `isopod cluster create`.
 #[derive(Args, Debug)]
 pub(super) struct CreateArgs {
-    /// Name of the cluster
-    #[arg(default_value = DEFAULT_NAME)]
-    name: Name,
+    /// Name of the cluster [default: the name in a file of kind or k3d, else default]
+    name: Option<Name>,
     /// Kubeconfig to add the context to [default: $KUBECONFIG, else ~/.kube/config]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -36,26 +35,39 @@ pub(super) struct CreateArgs {
     #[command(flatten)]
     output: OutputFlag,
     #[command(flatten)]
-    wait: WaitFlags,
+    wait: ParsedFlags<WaitFlags>,
     #[command(flatten)]
     settings: ParsedFlags<Settings>,
 }
 
 /// Runs `isopod cluster create`.
 pub(super) fn run(args: CreateArgs, state: &StateDir, parser: FlagParser, progress: &Progress) -> Result<()> {
-    let cluster = state.cluster(&args.name);
-    let file = args.kubeconfig.or_else(|| kubeconfig::default_file(&cluster)).filter(|_| !args.no_context);
+    let description = Description::load(args.settings)?;
+    let in_file = description.translation.name.as_deref().unwrap_or(DEFAULT_NAME);
+    let name: Name = args.name.map_or_else(|| in_file.parse(), Ok).context("--config: name")?;
+    let cluster = state.cluster(&name);
+    let usual = kubeconfig::default_file(&cluster).filter(|_| !description.translation.no_context);
+    let file = args.kubeconfig.or(usual).filter(|_| !args.no_context);
     let context_file = file.map(std::path::absolute).transpose().context("--kubeconfig")?;
-    let request =
-        NewCluster { settings: args.settings, wait: args.wait, context_file, is_temporary: false, parser };
+    let wait = wait_flags(&args.wait, &description);
+    let request = NewCluster { description, wait, context_file, is_temporary: false, parser };
     let (tie, _lock) = request.create(&cluster, progress)?;
     tie.release();
     list::created(&cluster, args.output)
 }
 
+/// The flags for waiting, with the file's settings where the command line has none.
+pub(super) fn wait_flags(given: &ParsedFlags<WaitFlags>, description: &Description) -> WaitFlags {
+    let timeout = description.translation.timeout.filter(|_| !given.values.0.contains_key("timeout"));
+    WaitFlags {
+        timeout: timeout.unwrap_or(given.args.timeout),
+        no_wait: given.args.no_wait || description.translation.no_wait,
+    }
+}
+
 /// A cluster to create.
 pub(super) struct NewCluster {
-    pub(super) settings: ParsedFlags<Settings>,
+    pub(super) description: Description,
     pub(super) wait: WaitFlags,
     /// The kubeconfig that gets its context.
     pub(super) context_file: Option<PathBuf>,
@@ -67,7 +79,8 @@ impl NewCluster {
     /// Returns when the cluster is ready. Dropping the tie deletes it.
     pub(super) fn create(&self, cluster: &ClusterDir, progress: &Progress) -> Result<(Tie, ClusterLock)> {
         let (state, name) = (cluster.state(), cluster.name());
-        let description = Description::load(self.settings.clone())?;
+        let description = &self.description;
+        description.translation.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         enter_for_local_clusters(true)?;
         let from = description.flags.args.from.as_ref();
         let source = from.map(|snapshot| save::Source::open(state, snapshot, self.parser)).transpose()?;

@@ -21,6 +21,7 @@ mod run;
 mod running;
 mod save;
 mod settings;
+mod translation;
 
 use crate::clusters_dir::ClustersDirArgs;
 use anyhow::{Context, Result};

@@ -10,11 +10,11 @@
 #![allow(unsafe_code, reason = "forks, and sets a child's signal mask and parent death signal before exec")]
 
 use super::arguments::FlagParser;
-use super::create::NewCluster;
+use super::create::{NewCluster, wait_flags};
 use super::descendants;
 use super::progress::Progress;
 use super::running::WaitFlags;
-use super::settings::Settings;
+use super::settings::{Description, Settings};
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_cli::flags::ParsedFlags;
@@ -48,7 +48,7 @@ pub(super) struct RunArgs {
     #[arg(long)]
     name: Option<Name>,
     #[command(flatten)]
-    wait: WaitFlags,
+    wait: ParsedFlags<WaitFlags>,
     /// Program to run, and its arguments
     #[arg(last = true, required = true, num_args = 1.., value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -82,13 +82,14 @@ pub(super) fn hold(
 ) -> Result<()> {
     let mut socket = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
     let cluster = state.cluster(name);
-    let request = NewCluster {
-        settings: args.settings,
-        wait: args.wait,
-        context_file: None,
-        is_temporary: true,
-        parser,
-    };
+    let description = Description::load(args.settings)?;
+    if args.name.is_none() && description.translation.name.is_some() {
+        eprintln!(
+            "warning: the name in the --config file has no effect, so that runs do not collide: use --name"
+        );
+    }
+    let wait = wait_flags(&args.wait, &description);
+    let request = NewCluster { description, wait, context_file: None, is_temporary: true, parser };
     // Without the lock, so that the command can change and save the cluster.
     let (tie, _) = request.create(&cluster, progress)?;
     // An error too means that the parent is gone.

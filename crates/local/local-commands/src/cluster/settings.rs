@@ -1,16 +1,19 @@
 //! The flags and the configuration file that describe a new cluster, and the spec that follows from them.
 //!
 //! The file's keys are the flag names, as for a server. Only `nodes`, with the settings of single nodes, is not a flag.
+//! A file of kind or k3d goes through a [translation].
 
 use super::arguments::{self, FlagParser};
+use super::translation::{self, Translation};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use isopod_api::names::{is_label_value, is_qualified_name};
 use isopod_api::quantity::Quantity;
 use isopod_api::release::Release;
-use isopod_cli::config_file;
+use isopod_api::yaml::Document;
 use isopod_cli::flags::ParsedFlags;
 use isopod_cli::output::format_error;
+use isopod_cli::{config_file, flag_file};
 use isopod_local_cluster::{ClusterSpec, HostMount, Name, NodeSpec, Role};
 use isopod_local_network::PublishedPort;
 use serde::Deserialize;
@@ -31,7 +34,7 @@ struct Cpus(u32);
 
 /// Bytes.
 #[derive(Debug, Clone, Copy)]
-struct Memory(u64);
+pub(super) struct Memory(pub(super) u64);
 
 /// The size and labels of nodes.
 #[derive(Args, Debug, Clone)]
@@ -50,7 +53,8 @@ pub(super) struct NodeSettings {
 /// What a new cluster consists of.
 #[derive(Args, Debug, Clone)]
 pub(super) struct Settings {
-    /// YAML file that sets the flags of the sections Nodes and Cluster by name; command-line flags take precedence
+    /// YAML file that sets the flags of the sections Nodes and Cluster by name, or a file of kind or k3d; command-line flags
+    /// take precedence
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Number of servers, each of which is also a node; more than one make an HA cluster
@@ -114,18 +118,29 @@ struct NodeEntry {
 pub(super) struct Description {
     pub(super) flags: ParsedFlags<Settings>,
     nodes: BTreeMap<Name, NodeEntry>,
+    /// Empty unless the file is kind's or k3d's.
+    pub(super) translation: Translation,
 }
 
 impl Description {
     /// Reads the file that the flags name, if any.
     pub(super) fn load(mut flags: ParsedFlags<Settings>) -> Result<Self> {
-        let Some(path) = flags.args.config.take() else { return Ok(Self { flags, nodes: BTreeMap::new() }) };
-        let mut document = config_file::document(&path)?;
+        let Some(path) = flags.args.config.take() else {
+            return Ok(Self { flags, nodes: BTreeMap::new(), translation: Translation::default() });
+        };
+        // Read once, since it may be a pipe.
+        let bytes = flag_file::bytes(config_file::CONFIG, &path)?;
+        let translated = translation::read(&path, &bytes, &flags.values, &|name| std::env::var(name).ok())?;
+        if let Some((file, translation)) = translated {
+            let flags = file.merge(flags.values, |values| ParsedFlags::parse(values.arguments()))?;
+            return Ok(Self { flags, nodes: BTreeMap::new(), translation });
+        }
+        let mut document = Document::parse(&bytes).with_context(|| config_file::invalid(&path))?;
         let key: NodesKey = document.take(&["nodes"]).to().with_context(|| config_file::invalid(&path))?;
         let flags = config_file::merge_document(flags.values, &path, &document, |values| {
             ParsedFlags::parse(values.arguments())
         })?;
-        Ok(Self { flags, nodes: key.nodes.unwrap_or_default() })
+        Ok(Self { flags, nodes: key.nodes.unwrap_or_default(), translation: Translation::default() })
     }
 
     /// The spec of a new cluster, or of a copy of the cluster that was `saved`.
@@ -140,6 +155,7 @@ impl Description {
             Some(saved) => self.check_copy().map(|()| saved)?,
             None => settings.new_nodes()?,
         };
+        self.translation.apply(&mut spec, &self.flags.values);
         spec.nodes.iter_mut().for_each(|node| settings.node.apply(node));
         for (name, entry) in &self.nodes {
             let node = spec.nodes.iter_mut().find(|node| node.name == *name);
@@ -152,7 +168,7 @@ impl Description {
             .extend(settings.kubernetes_version.map(|release| format!("--kubernetes-version={release}")));
         spec.server_args.extend_from_slice(&settings.server_arg);
         spec.agent_args.extend_from_slice(&settings.agent_arg);
-        // A mount or port of the flags replaces the snapshot's.
+        // A mount or port of the flags replaces the snapshot's or the translation's.
         spec.mounts.retain(|old| settings.mount.iter().all(|new| new.target != old.target));
         spec.mounts.extend_from_slice(&settings.mount);
         let in_node = |port: &PublishedPort| (port.node_port, port.transport);
@@ -248,14 +264,14 @@ fn parse_cpus(text: &str) -> Result<Cpus> {
     Ok(Cpus(millis))
 }
 
-fn parse_memory(text: &str) -> Result<Memory> {
+pub(super) fn parse_memory(text: &str) -> Result<Memory> {
     let bytes = text.parse::<Quantity>().ok().and_then(|quantity| u64::try_from(quantity.value()).ok());
     let bytes = bytes.with_context(|| format!("{text:?} is not a size such as 512Mi or 2Gi"))?;
     ensure!(bytes >= MEMORY_BYTES_MIN, "a node needs at least {}Mi of memory", MEMORY_BYTES_MIN >> 20);
     Ok(Memory(bytes))
 }
 
-fn parse_label(text: &str) -> Result<(String, String)> {
+pub(super) fn parse_label(text: &str) -> Result<(String, String)> {
     let (key, value) = text.split_once('=').with_context(|| format!("{text:?} is not KEY=VALUE"))?;
     let faults = [is_qualified_name(key), is_label_value(value)].concat();
     ensure!(faults.is_empty(), "{text}: {}", faults.join("; "));
@@ -266,7 +282,7 @@ fn parse_label(text: &str) -> Result<(String, String)> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-fn parse_mount(text: &str) -> Result<HostMount> {
+pub(super) fn parse_mount(text: &str) -> Result<HostMount> {
     let (paths, is_read_only) = match text.rsplit_once(':') {
         Some((paths, "ro")) => (paths, true),
         Some((paths, "rw")) => (paths, false),
