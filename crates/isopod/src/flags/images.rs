@@ -4,12 +4,10 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_cli::flag_file;
 use isopod_kubelet::{CredentialProviders, CredentialVerification};
+use isopod_local_cluster::{NODE_HOST_LOOPBACK, REGISTRIES_FILE};
 use isopod_runtime::images::{Proxies, Registries, RegistryFiles, SharedStores};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// The default of `--private-registry`. Unlike a file that the flag names, it need not exist.
-const FILE: &str = "/etc/isopod/registries.yaml";
 
 /// The registry settings of the built-in runtime.
 #[derive(Args, Debug, Clone)]
@@ -32,15 +30,22 @@ impl RegistryFlags {
     /// The runtime's registry configuration, with the proxies from the environment.
     pub(crate) fn load(&self) -> Registries {
         let files = RegistryFiles {
-            file: self.private_registry.clone().unwrap_or_else(|| FILE.into()),
+            file: self.private_registry.clone().unwrap_or_else(|| REGISTRIES_FILE.into()),
             is_file_given: self.private_registry.is_some(),
             directory: self.registry_config_path.clone(),
         };
         let proxies = Proxies::of_process().clone();
+        // Only a node of a local cluster has it.
+        let host_loopback = Some(PathBuf::from(NODE_HOST_LOOPBACK)).filter(|socket| socket.exists());
         let endpoints = move |image: &isopod_cri::Reference| {
             check_registry_files(&files)
                 .map_err(|error| isopod_runtime::Error::Invalid(error.to_string()))?;
-            files.endpoints(image)
+            files.endpoints(image).map(|mut endpoints| {
+                for endpoint in &mut endpoints {
+                    endpoint.host_loopback.clone_from(&host_loopback);
+                }
+                endpoints
+            })
         };
         Registries { endpoints: Arc::new(endpoints), proxies }
     }

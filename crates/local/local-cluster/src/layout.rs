@@ -8,6 +8,7 @@
 //!   kubeconfig
 //!   log                    of the supervisor
 //!   control.sock
+//!   loopback-INDEX.sock    a node's way to registries on the host's loopback
 //!   supervisor.lock        locked while the cluster has processes
 //!   images/                the images of the snapshot that the cluster was copied from
 //!   nodes/NODE/
@@ -28,6 +29,8 @@ pub const NODE_SHARED_IMAGES: &str = "/var/lib/isopod-images/shared";
 pub const NODE_SAVED_IMAGES: &str = "/var/lib/isopod-images/saved";
 /// Where a node sees the binary that started the cluster.
 pub const NODE_BINARY: &str = "/opt/isopod/isopod";
+/// Where a node sees the socket that leads to the host's loopback.
+pub const NODE_HOST_LOOPBACK: &str = "/run/isopod-host-loopback.sock";
 /// The log in the default data directory, which a server or agent rotates.
 pub(crate) const NODE_LOG: &str = "/var/lib/isopod/server.log";
 

@@ -18,6 +18,7 @@ mod lifecycle;
 mod name;
 mod node;
 mod protocol;
+mod registries;
 mod run_lock;
 mod spec;
 mod stage;
@@ -28,11 +29,13 @@ use isopod_cgroup_delegation::wait;
 pub use client::{Client, Frozen};
 pub use error::{Error, Result};
 pub use layout::{
-    ClusterDir, ClusterLock, NODE_BINARY, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir, StateDir,
+    ClusterDir, ClusterLock, NODE_BINARY, NODE_HOST_LOOPBACK, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir,
+    StateDir,
 };
 pub use lifecycle::Tie;
 pub use name::Name;
 pub use protocol::{ClusterStatus, NodeStatus, StopMode};
+pub use registries::{CertificateFiles, REGISTRIES_FILE};
 pub use spec::{ClusterSpec, HostMount, NODES_MAX, NodeSize, NodeSpec, Role, SPEC_VERSION};
 pub use stage::SUBCOMMAND;
 
@@ -41,14 +44,18 @@ use std::process::ExitCode;
 
 /// The `main` of the processes of a cluster, given the arguments after [`SUBCOMMAND`] and the environment. The process
 /// must have one thread and no open files of its own.
-pub fn main(arguments: &[OsString], variables: impl Iterator<Item = (OsString, OsString)>) -> ExitCode {
+pub fn main(
+    arguments: &[OsString],
+    variables: impl Iterator<Item = (OsString, OsString)>,
+    certificates: CertificateFiles,
+) -> ExitCode {
     let variables: Vec<_> = variables.collect();
     let cluster = |state: &OsString, name: &OsString| -> Result<ClusterDir> {
         Ok(StateDir::new(state.into()).cluster(&name.to_string_lossy().parse()?))
     };
     let outcome = match arguments {
         [name, state, own, binary] if name == stage::SUPERVISOR => cluster(state, own)
-            .and_then(|cluster| supervisor::run(&cluster, binary.as_ref()))
+            .and_then(|cluster| supervisor::run(&cluster, binary.as_ref(), certificates))
             .inspect_err(stage::report_failure)
             .map(|()| 0),
         [name] if name == stage::NODE => {

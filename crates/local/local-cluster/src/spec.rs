@@ -211,7 +211,7 @@ impl Role {
     }
 }
 
-fn is_below_root(path: &Path) -> bool {
+pub(crate) fn is_below_root(path: &Path) -> bool {
     path.is_absolute()
         && path.parent().is_some()
         && path.components().all(|part| part != Component::ParentDir)

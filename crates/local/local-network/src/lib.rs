@@ -9,12 +9,13 @@
 //! The bridge and the gateway are in a network namespace that belongs to one thread, and each node has another. No packet
 //! passes between them and the host: connections end in this process and are repeated on the other side. So all clusters
 //! can use the same addresses, and nothing is left when the process ends. The host's loopback is out of the nodes' reach,
-//! except for its nameservers. Nodes have IPv4 only.
+//! except for its nameservers and through [a Unix socket](Network::serve_loopback). Nodes have IPv4 only.
 
 mod addresses;
 mod dns;
 mod error;
 mod host;
+mod loopback;
 mod network;
 mod outbound;
 mod port;

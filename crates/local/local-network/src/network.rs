@@ -3,12 +3,13 @@
 use crate::host::HostSockets;
 use crate::publish::Targets;
 use crate::switch::Switch;
-use crate::{Error, HostPort, PublishedPort, dns, outbound};
+use crate::{Error, HostPort, PublishedPort, dns, loopback, outbound};
 use futures::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
 use nix::sched::{CloneFlags, unshare};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
@@ -38,6 +39,7 @@ type Job = Box<dyn FnOnce(&mut Switch) -> BoxFuture<'_, ()> + Send>;
 pub struct Network {
     /// The thread ends when the queue is closed.
     thread: Option<(mpsc::Sender<Job>, JoinHandle<()>)>,
+    host: HostSockets,
     outbound_error: Option<Error>,
 }
 
@@ -47,14 +49,15 @@ impl Network {
         let host = HostSockets::start().map_err(Error::io("start a thread"))?;
         // Each caller waits for its job, so one slot is enough.
         let ((jobs, queue), (report, started)) = (mpsc::channel(1), sync_channel(1));
+        let sockets = host.clone();
         let thread = std::thread::Builder::new().name("switch".into()).spawn(move || {
-            if let Err(error) = run(&config, host, queue, &report) {
+            if let Err(error) = run(&config, sockets, queue, &report) {
                 let _ = report.send(Err(error));
             }
         });
         let thread = thread.map_err(Error::io("start a thread"))?;
         let outbound_error = started.recv().map_err(|_| Error::Stopped)??;
-        Ok(Self { thread: Some((jobs, thread)), outbound_error })
+        Ok(Self { thread: Some((jobs, thread)), host, outbound_error })
     }
 
     /// Why nodes cannot reach other machines, if so. Everything else works, DNS included.
@@ -66,6 +69,23 @@ impl Network {
     /// disconnects an earlier one. The caller must keep it alive.
     pub fn attach(&self, ip: Ipv4Addr) -> Result<OwnedFd, Error> {
         self.call(move |switch| Box::pin(switch.attach(ip)))
+    }
+
+    /// Connects the clients of `listener` to the host's loopback, until the attached node with this IP is detached and
+    /// unless it is partitioned.
+    pub fn serve_loopback(&self, ip: Ipv4Addr, listener: UnixListener) -> Result<(), Error> {
+        let host = self.host.clone();
+        self.call(move |switch| {
+            Box::pin(async move {
+                let listener = listener
+                    .set_nonblocking(true)
+                    .and_then(|()| tokio::net::UnixListener::from_std(listener));
+                let listener = listener.map_err(Error::io("listen for a node's image pulls"))?;
+                let reachable = switch.reachable();
+                switch.spawn_for(ip, loopback::serve(listener, host, ip, reachable));
+                Ok(())
+            })
+        })
     }
 
     /// Disconnects a node, if it is attached.

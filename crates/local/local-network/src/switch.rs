@@ -35,6 +35,8 @@ pub(crate) struct Switch {
     bridge: u32,
     /// The index of each attached node's port.
     ports: BTreeMap<Ipv4Addr, u32>,
+    /// The tasks that end when a node is detached.
+    tasks: BTreeMap<Ipv4Addr, JoinSet<()>>,
     partitioned: BTreeSet<Ipv4Addr>,
     reachable: watch::Sender<BTreeSet<Ipv4Addr>>,
 }
@@ -52,6 +54,7 @@ impl Switch {
             netlink,
             bridge,
             ports: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             partitioned: BTreeSet::new(),
             reachable: watch::Sender::default(),
         };
@@ -93,7 +96,13 @@ impl Switch {
         Ok(namespace)
     }
 
+    /// Runs a task until the node is detached.
+    pub(crate) fn spawn_for(&mut self, ip: Ipv4Addr, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.entry(ip).or_default().spawn(task);
+    }
+
     pub(crate) async fn detach(&mut self, ip: Ipv4Addr) -> Result<(), Error> {
+        self.tasks.remove(&ip);
         let Some(port) = self.ports.remove(&ip) else { return Ok(()) };
         self.announce();
         let removed = self.netlink.link().del(port).execute().await;

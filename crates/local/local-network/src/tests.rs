@@ -6,6 +6,7 @@ use nix::sched::{CloneFlags, setns};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
 const HOST_IP: &str = "192.0.2.1";
@@ -82,6 +83,37 @@ fn clusters_reuse_addresses_without_changing_the_host_network() {
         }
         assert_eq!(host(), before);
         assert!(matches!(clusters[0].1.attach(GATEWAY), Err(Error::InvalidNodeIp(_))));
+    });
+}
+
+#[test]
+fn the_loopback_socket_leads_only_to_the_loopback_and_not_in_a_partition() {
+    isolated(|| {
+        let (network, directory) = (start(), tempfile::tempdir().unwrap());
+        let (node, path) = (Node::attach(&network, 0), directory.path().join("socket"));
+        network.serve_loopback(node.ip, UnixListener::bind(&path).unwrap()).unwrap();
+        let registry = TcpListener::bind("127.0.0.1:5000").unwrap();
+        let request = |address: &str| {
+            let mut client = UnixStream::connect(&path).unwrap();
+            client.set_read_timeout(TIMEOUT).unwrap();
+            // A partition closes the connection at once.
+            let _ = client.write_all(&[&[address.len() as u8][..], address.as_bytes()].concat());
+            client
+        };
+        let answer = |mut client: UnixStream| {
+            let mut bytes = Vec::new();
+            let _ = client.read_to_end(&mut bytes);
+            String::from_utf8(bytes).unwrap()
+        };
+        for address in ["localhost:5000", "127.0.0.1:5000"] {
+            let client = request(address);
+            registry.accept().unwrap().0.write_all(b"registry").unwrap();
+            assert_eq!(answer(client), "\0registry");
+        }
+        assert!(answer(request("localhost:5001")).contains("refused"));
+        assert!(answer(request("192.0.2.2:5000")).ends_with("not a loopback address"));
+        network.set_partitioned(node.ip, true).unwrap();
+        assert_eq!(answer(request("localhost:5001")), "");
     });
 }
 

@@ -7,7 +7,10 @@ use super::root::{NONE, Root};
 use crate::cgroup::Cgroup;
 use crate::error::Context;
 use crate::layout::NODE_LOG;
-use crate::{NODE_BINARY, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir, NodeSpec, Result};
+use crate::{
+    NODE_BINARY, NODE_HOST_LOOPBACK, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir, NodeSpec,
+    REGISTRIES_FILE, Result,
+};
 use isopod_mount_table::Mount;
 use isopod_userns::CGROUP_MOUNT;
 use nix::mount::{MsFlags, mount};
@@ -50,9 +53,15 @@ pub(super) fn enter(boot: &Boot) -> Result<()> {
     root.bind(&boot.shared_images, NODE_SHARED_IMAGES)?;
     root.bind(&boot.saved_images, NODE_SAVED_IMAGES)?;
     mount_kernel(&root, &boot.cgroup)?;
+    root.bind(&boot.loopback, NODE_HOST_LOOPBACK)?;
 
     let root = root.following_symlinks();
-    root.bind_all(&boot.mounts, &table)?;
+    let mut mounts = boot.mounts.clone();
+    if !root.has_content(REGISTRIES_FILE) {
+        // A file may have been removed since the cluster started.
+        mounts.extend(boot.registry_files.iter().filter(|file| file.source.exists()).cloned());
+    }
+    root.bind_all(&mounts, &table)?;
     umask(mask);
     root.pivot()
 }

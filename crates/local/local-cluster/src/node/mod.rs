@@ -39,6 +39,10 @@ pub(crate) struct Boot {
     pub(crate) shared_images: PathBuf,
     pub(crate) saved_images: PathBuf,
     pub(crate) mounts: Vec<HostMount>,
+    /// The host's `registries.yaml` and its certificates.
+    pub(crate) registry_files: Vec<HostMount>,
+    /// The socket that leads to the host's loopback.
+    pub(crate) loopback: PathBuf,
     pub(crate) cgroup: Cgroup,
     /// The soft and hard limit of open files before the supervisor raised its own. Containers inherit it.
     pub(crate) open_files: (u64, u64),

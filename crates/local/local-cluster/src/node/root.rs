@@ -45,6 +45,12 @@ impl Root {
         self.find(path.as_ref()).err() != Some(Errno::ENOENT)
     }
 
+    /// Whether a file exists and is not empty. A former mount point is empty.
+    pub(super) fn has_content(&self, path: impl AsRef<Path>) -> bool {
+        self.find(path.as_ref())
+            .is_ok_and(|file| fd_path(&file).metadata().is_ok_and(|found| found.len() > 0))
+    }
+
     /// Creates a directory with this mode if it is missing, and its parents.
     pub(super) fn create_dir(&self, path: impl AsRef<Path>, mode: u32) -> Result<OwnedFd> {
         let path = path.as_ref();

@@ -12,15 +12,18 @@ use crate::client::SOCKET;
 use crate::error::Context;
 use crate::layout::fd_path;
 use crate::protocol::{self, Request, Response};
-use crate::{ClusterDir, ClusterSpec, ClusterStatus, Error, Result, stage};
+use crate::registries::HostRegistries;
+use crate::{
+    CertificateFiles, ClusterDir, ClusterSpec, ClusterStatus, Error, REGISTRIES_FILE, Result, stage,
+};
 use isopod_local_network::{Config, Network, PublishedPort, Transport};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nodes::{Nodes, Settings};
-use std::fs::DirBuilder;
+use std::fs::{DirBuilder, Permissions};
 use std::io::BufReader;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::sync::Arc;
@@ -34,14 +37,19 @@ const API_PORT: u16 = 6443;
 const ACCEPT_WARN_AFTER: Duration = Duration::from_secs(60);
 
 /// The `main` of a cluster's supervisor, and of its [monitor].
-pub(crate) fn run(cluster: &ClusterDir, binary: &Path) -> Result<()> {
+pub(crate) fn run(cluster: &ClusterDir, binary: &Path, certificates: CertificateFiles) -> Result<()> {
     stage::close_inherited_files();
     // Transparent huge pages would multiply the memory of the threads' stacks and heaps.
     let _ = nix::sys::prctl::set_thp_disable(true);
-    monitor::run(cluster, |cgroup| supervise(cluster, binary, cgroup))
+    monitor::run(cluster, |cgroup| supervise(cluster, binary, cgroup, certificates))
 }
 
-fn supervise(cluster: &ClusterDir, binary: &Path, cgroup: Cgroup) -> Result<()> {
+fn supervise(
+    cluster: &ClusterDir,
+    binary: &Path,
+    cgroup: Cgroup,
+    certificates: CertificateFiles,
+) -> Result<()> {
     let spec = cluster.read_spec()?;
     for path in [cluster.state().images(), cluster.images()] {
         DirBuilder::new().recursive(true).mode(0o700).create(&path).failed_on("create", &path)?;
@@ -51,13 +59,15 @@ fn supervise(cluster: &ClusterDir, binary: &Path, cgroup: Cgroup) -> Result<()> 
     setrlimit(Resource::RLIMIT_NOFILE, open_files.1, open_files.1)
         .failed_to("raise the limit of open files")?;
     let network = Network::start(Config::default())?;
-    let status = publish(&network, &spec)?;
+    let mut status = publish(&network, &spec)?;
+    let mut registries = HostRegistries::find(Path::new(REGISTRIES_FILE), certificates, &spec.mounts);
+    status.warnings.append(&mut registries.warnings);
     info!(api_port = status.api_port, "started cluster");
     status.warnings.iter().for_each(|warning| warn!("{warning}"));
 
-    let listener = listen(cluster)?;
+    let listener = listen(cluster, SOCKET)?;
     let (cluster, binary) = (cluster.clone(), binary.to_owned());
-    let nodes = Nodes::new(Settings { cluster, binary, cgroup, network, open_files, status });
+    let nodes = Nodes::new(Settings { cluster, binary, cgroup, network, registries, open_files, status });
     let served = Arc::clone(&nodes);
     thread::Builder::new().spawn(move || accept(&listener, &served)).failed_to("start a thread")?;
     stage::report(&());
@@ -84,11 +94,13 @@ fn publish(network: &Network, spec: &ClusterSpec) -> Result<ClusterStatus> {
     Ok(ClusterStatus { api_port: api.port(), ports, warnings, nodes: Vec::new() })
 }
 
-/// Only the owner can reach the socket, through the cluster's directory.
-fn listen(cluster: &ClusterDir) -> Result<UnixListener> {
-    let (directory, path) = (cluster.open()?, cluster.path().join(SOCKET));
+/// Listens on a socket in the cluster's directory. Only the owner can connect, also where it is mounted.
+fn listen(cluster: &ClusterDir, name: &str) -> Result<UnixListener> {
+    let (directory, path) = (cluster.open()?, cluster.path().join(name));
     isopod_dir_tree::remove(&path).failed_on("remove", &path)?;
-    UnixListener::bind(fd_path(&directory).join(SOCKET)).failed_on("listen on", &path)
+    let listener = UnixListener::bind(fd_path(&directory).join(name)).failed_on("listen on", &path)?;
+    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).failed_on("protect", &path)?;
+    Ok(listener)
 }
 
 fn accept(listener: &UnixListener, nodes: &Arc<Nodes>) {

@@ -3,10 +3,12 @@
 //! Each started node has a thread that waits for its init process, and is the only one to remove it from the table.
 
 use super::freezer::Freezer;
+use super::listen;
 use crate::cgroup::Cgroup;
 use crate::error::Context;
 use crate::node::{Boot, Init};
-use crate::{ClusterDir, ClusterStatus, Error, Name, NodeStatus, Result, StopMode};
+use crate::registries::HostRegistries;
+use crate::{ClusterDir, ClusterStatus, Error, Name, NodeSpec, NodeStatus, Result, StopMode};
 use isopod_backoff::Backoff;
 use isopod_local_network::Network;
 use nix::errno::Errno;
@@ -33,6 +35,7 @@ pub(super) struct Settings {
     pub(super) binary: PathBuf,
     pub(super) cgroup: Cgroup,
     pub(super) network: Network,
+    pub(super) registries: HostRegistries,
     pub(super) open_files: (u64, u64),
     /// The status without nodes.
     pub(super) status: ClusterStatus,
@@ -81,12 +84,14 @@ impl Nodes {
     }
 
     pub(super) fn start(self: &Arc<Self>, name: &Name, arguments: Vec<String>) -> Result<()> {
-        let Settings { cluster, binary, cgroup, open_files, .. } = &self.settings;
+        let Settings { cluster, binary, cgroup, registries, open_files, .. } = &self.settings;
         let spec = cluster.read_spec()?;
         let boot = Boot {
             node: spec.node(name)?.clone(),
             directory: cluster.node(name).path().to_owned(),
             binary: binary.clone(),
+            registry_files: registries.mounts(&arguments),
+            loopback: cluster.path().join(loopback_socket(spec.node(name)?)),
             arguments,
             shared_images: cluster.state().images(),
             saved_images: cluster.images(),
@@ -100,6 +105,7 @@ impl Nodes {
         self.require_active(&state)?;
         if let Some(node) = state.nodes.get_mut(name) {
             node.boot.arguments = boot.arguments;
+            node.boot.registry_files = boot.registry_files;
             return Ok(());
         }
         // The thread comes first, since a process without one would never be reaped.
@@ -198,7 +204,10 @@ impl Nodes {
         let spawn = || {
             boot.cgroup.create()?;
             boot.cgroup.limit(boot.node.size)?;
-            boot.spawn(&self.settings.network.attach(boot.node.ip())?)
+            let Settings { cluster, network, .. } = &self.settings;
+            let namespace = network.attach(boot.node.ip())?;
+            network.serve_loopback(boot.node.ip(), listen(cluster, &loopback_socket(&boot.node))?)?;
+            boot.spawn(&namespace)
         };
         let init = spawn().inspect_err(|_| self.release(boot))?;
         info!(node = %boot.node.name, pid = init.host_pid, "started node");
@@ -256,6 +265,10 @@ impl Nodes {
         }
         self.changed.notify_all();
     }
+}
+
+fn loopback_socket(node: &NodeSpec) -> String {
+    format!("loopback-{}.sock", node.index)
 }
 
 impl State {

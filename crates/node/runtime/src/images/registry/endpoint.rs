@@ -1,6 +1,7 @@
 //! Registry endpoints: the registry itself or its mirrors.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,9 @@ pub struct Endpoint {
     pub headers: Vec<(String, String)>,
     /// The connect timeout, if not the default.
     pub connect_timeout: Option<Duration>,
+    /// In a local cluster, the socket that leads to the host's loopback. Only an endpoint on loopback uses it, so no
+    /// other registry can redirect there.
+    pub host_loopback: Option<PathBuf>,
 }
 
 impl Endpoint {
@@ -48,6 +52,7 @@ impl Endpoint {
             skip_verify: false,
             headers: Vec::new(),
             connect_timeout: None,
+            host_loopback: None,
         }
     }
 

@@ -10,7 +10,7 @@ use http::header::{
 };
 use http::{Method, StatusCode};
 use isopod_http_connection::client::{
-    Client, Error, REDIRECTS_MAX, Request, Response, Settings, Url, UrlError, decoded,
+    Client, Dialer, Error, ErrorKind, REDIRECTS_MAX, Request, Response, Settings, Url, UrlError, decoded,
 };
 use isopod_pki::tls::{KeyPairError, ServerTrust, key_pair};
 use isopod_pki::x509::Roots;
@@ -21,7 +21,8 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::auth::{Challenge, Secret};
-use super::endpoint::host_of;
+use super::endpoint::{host_of, is_loopback};
+use super::host_loopback::HostLoopback;
 use super::https_fallback::HttpsFallback;
 use super::{Credentials, Endpoint, Failure, Kind, Proxies, retry};
 use crate::images::DOCUMENT_BYTES_MAX;
@@ -248,7 +249,20 @@ impl Host {
 
     /// A transport failure.
     pub(super) fn unreachable(&self, error: &Error) -> Failure {
-        self.failure(Kind::Unreachable, error)
+        // How rustls reports a response that is no TLS record. A token server's is not this endpoint's fault.
+        let is_plain = error.kind == ErrorKind::Connect
+            && error.cause.contains("InvalidContentType")
+            && error.to_string().contains(&format!("https://{}: ", self.name));
+        if !is_plain {
+            return self.failure(Kind::Unreachable, error);
+        }
+        let (name, registry) = (&self.name, self.mirrored.as_ref().unwrap_or(&self.name));
+        let message = format!(
+            "the registry speaks plain HTTP, not HTTPS: to allow that, set \
+             `mirrors: {{\"{registry}\": {{endpoint: [\"http://{name}\"]}}}}` in /etc/isopod/registries.yaml \
+             (--private-registry)"
+        );
+        self.failure(Kind::Unreachable, message)
     }
 
     /// The failure for an error response, with the registry's message if there is one.
@@ -300,7 +314,10 @@ fn headers(endpoint: &Endpoint) -> Result<HeaderMap, ClientError> {
 }
 
 pub(super) fn client(endpoint: &Endpoint, proxies: &Proxies) -> Result<Client, ClientError> {
+    let is_local = Url::parse(&endpoint.url).is_ok_and(|url| url.host_str().is_some_and(is_loopback));
+    let socket = endpoint.host_loopback.clone().filter(|_| is_local);
     Ok(Client::new(Settings {
+        dialer: socket.map(|socket| Arc::new(HostLoopback(socket)) as Arc<dyn Dialer>),
         tls: Some(Arc::new(tls_config(endpoint)?)),
         proxies: proxies.clone(),
         connect_timeout: endpoint.connect_timeout.unwrap_or(CONNECT_TIMEOUT),

@@ -11,6 +11,7 @@ mod endpoint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
 mod host;
+mod host_loopback;
 mod https_fallback;
 mod retry;
 #[cfg(test)]

@@ -229,3 +229,22 @@ async fn the_form_of_a_token_request_is_not_redirected_to_another_host() {
     assert_fails(&registry.await, "401 Unauthorized").await;
     assert_eq!(*other.requests.lock(), [""; 0]);
 }
+
+#[tokio::test]
+async fn https_to_a_plain_http_registry_names_the_setting() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let _ = stream.write_all(response(400, "", "").as_bytes()).await;
+            let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+        }
+    });
+    let endpoints: Endpoints = Arc::new(move |_| Ok(vec![Endpoint::new(format!("https://{address}/v2"))]));
+    let registries = Registries { endpoints, ..Registries::default() };
+    let image = Reference::parse("r.example/a").unwrap();
+    let registry = Registry::new(image, &Credentials::anonymous(), &registries).unwrap();
+    let error = registry.manifest().await.map(drop).unwrap_err().to_string();
+    let setting = format!(r#"mirrors: {{"r.example": {{endpoint: ["http://{address}"]}}}}"#);
+    assert!(error.contains("speaks plain HTTP") && error.contains(&setting), "{error}");
+}

@@ -28,6 +28,12 @@ pub struct RegistryFiles {
 }
 
 impl RegistryFiles {
+    /// The certificate and key files that a `registries.yaml` names. An unreadable or invalid one has none, and fails
+    /// each pull.
+    pub fn certificate_files(file: &Path) -> Vec<PathBuf> {
+        registries_yaml::certificate_files(&read(file).ok().flatten().unwrap_or_default())
+    }
+
     /// The endpoints for an image. A registry's entry in the directory takes precedence over the file.
     ///
     /// # Errors
@@ -93,6 +99,14 @@ fn read_identity(certificate: &Path, key: Option<&Path>) -> Result<Vec<u8>, Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn certificate_files_are_listed_once() {
+        let text = "configs: {a: {tls: {ca_file: /ca, key_file: ''}}, b: {}, \
+                    c: {tls: {ca_file: /ca, cert_file: /crt, key_file: /key}}}";
+        assert_eq!(registries_yaml::certificate_files(text), ["/ca", "/crt", "/key"].map(PathBuf::from));
+        assert!(registries_yaml::certificate_files("configs: [").is_empty());
+    }
 
     #[test]
     fn hosts_directory_takes_precedence_over_registries_yaml() {

@@ -2,8 +2,8 @@
 //!
 //! Templates render unset values as `""` or as nothing, which k3s takes for absent.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 
 use isopod_cri::Reference;
 use isopod_cri::v1::AuthConfig;
@@ -88,6 +88,15 @@ pub(super) fn endpoints(text: &str, image: &Reference) -> Result<Vec<Endpoint>, 
         endpoints.push(own);
     }
     Ok(endpoints)
+}
+
+/// The certificate and key files in `configs`, each once. An invalid file has none.
+pub(super) fn certificate_files(text: &str) -> Vec<PathBuf> {
+    let file: Option<File> = isopod_api::yaml::from_slice(text.as_bytes()).unwrap_or_default();
+    let settings = file.unwrap_or_default().configs.into_values().filter_map(|config| config.tls);
+    let paths = settings.flat_map(|tls| [tls.ca_file, tls.cert_file, tls.key_file]).flatten();
+    let paths: BTreeSet<PathBuf> = paths.filter(|path| !path.is_empty()).map(PathBuf::from).collect();
+    paths.into_iter().collect()
 }
 
 impl File {
