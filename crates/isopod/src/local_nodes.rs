@@ -3,6 +3,7 @@
 use crate::agent::command::AgentArgs;
 use crate::flags::ServerArgs;
 use anyhow::Result;
+use clap::CommandFactory;
 use isopod_cli::flags::ParsedFlags;
 use isopod_local_cluster::Role;
 use isopod_local_commands::cluster::arguments::NodeFlags;
@@ -10,7 +11,12 @@ use std::ffi::OsString;
 
 /// Parses the arguments of a server or an agent.
 pub(crate) fn parse_flags(role: Role, arguments: &[String]) -> Result<NodeFlags> {
-    let arguments = arguments.iter().map(OsString::from);
+    // As on the node, k3s's flags are converted first.
+    let cli = crate::cli::Cli::command();
+    let command = cli.find_subcommand(role.as_str()).expect("a role is a command");
+    let arguments =
+        crate::components::upstream::translate(command, arguments.iter().map(OsString::from).collect(), 0)?
+            .arguments;
     Ok(match role {
         Role::Server => {
             let ParsedFlags { args, values, .. } = ParsedFlags::<ServerArgs>::parse(arguments)?;

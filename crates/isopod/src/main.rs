@@ -251,7 +251,11 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|a| a == isopod_local_cluster::SUBCOMMAND) {
         let _ = set_thp_disable(true);
         let _ = log_to_stderr("info");
-        return isopod_local_cluster::main(&arguments[2..], std::env::vars_os());
+        return isopod_local_cluster::main(
+            &arguments[2..],
+            std::env::vars_os(),
+            isopod_runtime::images::RegistryFiles::certificate_files,
+        );
     }
     match upstream::version::take(called(&arguments).0.as_deref(), &mut arguments) {
         Ok(Some(VersionRequest::Print(version))) => {

@@ -18,7 +18,8 @@ pub(crate) struct ClustersDirArgs {
     clusters_dir: Option<PathBuf>,
 }
 
-fn variable(name: &str) -> Option<PathBuf> {
+/// A variable of the user, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 

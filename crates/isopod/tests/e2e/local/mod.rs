@@ -1,8 +1,10 @@
 //! Local clusters, through `isopod cluster` and kubectl.
 
 mod bad_input;
+mod host;
 mod images;
 mod lifecycle;
+mod migration;
 mod nodes;
 mod run;
 mod snapshots;

@@ -127,7 +127,7 @@ pub(super) fn add_context(cluster: &ClusterDir, file: &Path) -> Result<()> {
 
 /// Says which other context kubectl uses although `context` is in `file`, and how to switch.
 pub(super) fn other_context_hint(context: &str, file: &Path) -> Option<String> {
-    let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let list = crate::clusters_dir::variable("KUBECONFIG").unwrap_or_default();
     let mut files: Vec<PathBuf> =
         std::env::split_paths(&list).filter_map(|path| std::path::absolute(path).ok()).collect();
     if files.is_empty() {

@@ -130,7 +130,8 @@ impl Description {
         };
         // Read once, since it may be a pipe.
         let bytes = flag_file::bytes(config_file::CONFIG, &path)?;
-        let translated = translation::read(&path, &bytes, &flags.values, &|name| std::env::var(name).ok())?;
+        let variable = |name: &str| crate::clusters_dir::variable(name)?.into_os_string().into_string().ok();
+        let translated = translation::read(&path, &bytes, &flags.values, &variable)?;
         if let Some((file, translation)) = translated {
             let flags = file.merge(flags.values, |values| ParsedFlags::parse(values.arguments()))?;
             return Ok(Self { flags, nodes: BTreeMap::new(), translation });
