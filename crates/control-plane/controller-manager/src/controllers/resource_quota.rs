@@ -12,7 +12,7 @@ use futures::FutureExt;
 use isopod_api::object::{typed, value_of};
 use isopod_api::{Value, json};
 use isopod_apiserver_core::quota::{self, Devices, Evaluator, RESOURCE_CLAIMS};
-use isopod_client::{Change, Informer, ObjectKey, Scope, WorkQueue};
+use isopod_client::{Change, Informer, ObjectKey, Scope, Store, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, Plan, Target};
 use isopod_controller_manager_core::pods as podview;
@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Serv
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use kube::core::ApiResource;
 use parking_lot::Mutex;
+use serde::Serialize;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
@@ -49,13 +50,6 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         queue.add(change.key());
     });
     let store = quotas.store();
-    let wake = move |queue: &WorkQueue<ObjectKey>, namespace: &str, created: bool| {
-        for quota in store.list_namespace(namespace) {
-            let key = ObjectKey::of(quota.as_ref());
-            if created { queue.add_after(key, GATHER) } else { queue.add(key) }
-        }
-    };
-    let wake_pods = wake.clone();
     control.on(&pods, move |queue, change| {
         let counts = match change {
             Change::Added(_) | Change::Deleted(_) => true,
@@ -64,10 +58,10 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             }
         };
         if counts {
-            wake_pods(queue, change.object().namespace(), matches!(change, Change::Added(_)));
+            wake(queue, &store, ("", "pods"), change);
         }
     });
-    let wake_services = wake.clone();
+    let store = quotas.store();
     control.on(&services, move |queue, change| {
         let counts = match change {
             Change::Added(_) | Change::Deleted(_) => true,
@@ -80,15 +74,15 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             }
         };
         if counts {
-            wake_services(queue, change.object().namespace(), matches!(change, Change::Added(_)));
+            wake(queue, &store, ("", "services"), change);
         }
     });
     // The loop does not wait for these two informers: an API server may have their group switched off.
     let device_claims = context.informers.get::<ResourceClaim>();
-    let wake_devices = wake.clone();
+    let store = quotas.store();
     control.follow(&device_claims, move |queue, change| {
         if !matches!(change, Change::Updated { .. }) {
-            wake_devices(queue, change.object().namespace(), matches!(change, Change::Added(_)));
+            wake(queue, &store, RESOURCE_CLAIMS, change);
         }
     });
     let device_classes = context.informers.get::<DeviceClass>();
@@ -98,9 +92,8 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             queue.add(ObjectKey::of(quota.as_ref()));
         }
     });
-    control.on(&claims, move |queue, change| {
-        wake(queue, change.object().namespace(), matches!(change, Change::Added(_)));
-    });
+    let store = quotas.store();
+    control.on(&claims, move |queue, change| wake(queue, &store, ("", "persistentvolumeclaims"), change));
     let (store, queue) = (quotas.store(), control.queue());
     context.deletions.listen(move |resource, namespace| {
         let deleted = (resource.group.as_str(), resource.plural.as_str());
@@ -125,6 +118,32 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         let sources = sources.clone();
         async move { sources.count(&key, &executor).await }.boxed()
     }))
+}
+
+/// Queues the quotas that a change of an object makes inexact.
+fn wake<K: Serialize + Meta>(
+    queue: &WorkQueue<ObjectKey>,
+    quotas: &Store<ResourceQuota>,
+    resource: (&str, &str),
+    change: &Change<K>,
+) {
+    for quota in quotas.list_namespace(change.object().namespace()) {
+        let key = ObjectKey::of(quota.as_ref());
+        match change {
+            Change::Added(_) => queue.add_after(key, GATHER),
+            Change::Updated { old, new } if uses_the_same(&quota, resource, old.as_ref(), new.as_ref()) => {}
+            Change::Updated { .. } | Change::Deleted(_) => queue.add(key),
+        }
+    }
+}
+
+/// Whether two states of an object use the same of a quota. Such an update must not cause a recount, which drops the
+/// reservations of objects that are not cached yet: a pod's first status arrives while its siblings are being created.
+fn uses_the_same<K: Serialize>(quota: &ResourceQuota, resource: (&str, &str), old: &K, new: &K) -> bool {
+    // At this time no pod is stuck terminating, so the end of one that is stuck still counts as a change.
+    let evaluator = Evaluator { resource, now: jiff::Timestamp::UNIX_EPOCH, devices: &Devices::default() };
+    let spec = value_of(&quota.spec);
+    evaluator.total(&spec, [&value_of(old)]) == evaluator.total(&spec, [&value_of(new)])
 }
 
 /// Whether objects of a resource may count towards a quota.
@@ -312,6 +331,45 @@ impl Sources {
     }
 }
 
-fn values<K: serde::Serialize>(objects: &[Arc<K>]) -> Vec<Value> {
+fn values<K: Serialize>(objects: &[Arc<K>]) -> Vec<Value> {
     objects.iter().map(|object| value_of(object.as_ref())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn quota() -> ResourceQuota {
+        let hard = json!({"pods": "2", "requests.cpu": "4", "requests.storage": "9Gi"});
+        typed(&json!({"spec": {"hard": hard}})).unwrap()
+    }
+
+    #[test]
+    fn a_pods_status_causes_a_recount_only_if_it_changes_the_usage() {
+        let pod = |status: Value| {
+            let container = json!({"name": "c", "resources": {"requests": {"cpu": "1"}}});
+            json!({"spec": {"containers": [container]}, "status": status})
+        };
+        let running = |cpu: &str| {
+            let resources = json!({"requests": {"cpu": cpu}});
+            let container = json!({"name": "c", "allocatedResources": {"cpu": cpu}, "resources": resources});
+            pod(json!({"phase": "Running", "containerStatuses": [container]}))
+        };
+        let same = |old: Value, new: Value| uses_the_same(&quota(), ("", "pods"), &old, &new);
+        assert!(same(pod(json!({"phase": "Pending"})), running("1")));
+        assert!(!same(running("2"), running("1")));
+        assert!(!same(running("1"), pod(json!({"phase": "Succeeded"}))));
+    }
+
+    #[test]
+    fn binding_a_claim_causes_no_recount_and_expanding_it_does() {
+        let claim = |size: &str, phase: &str| {
+            let resources = json!({"requests": {"storage": size}});
+            json!({"spec": {"resources": resources}, "status": {"phase": phase}})
+        };
+        let same =
+            |old: Value, new: Value| uses_the_same(&quota(), ("", "persistentvolumeclaims"), &old, &new);
+        assert!(same(claim("1Gi", "Pending"), claim("1Gi", "Bound")));
+        assert!(!same(claim("1Gi", "Bound"), claim("2Gi", "Bound")));
+    }
 }
