@@ -19,7 +19,6 @@ use tempfile::TempDir;
 
 /// Longest wait for a server to be ready: generous, since the machine may be busy.
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
-const ADMIN_KEY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// How a cluster is started.
 #[derive(Debug, Clone, Default)]
@@ -141,22 +140,27 @@ impl Cluster {
                 self.kubectl_try(&["get", "--raw", "/readyz"])?.ok
             };
             if ready {
-                self.wait_for_admin_key();
                 return Ok(());
             }
         }
         bail!("not ready within {READY_TIME_MAX:?}:\n{}", self.log_tail())
     }
 
-    /// A new server replaces the admin's ECDSA key with an RSA key, and a test must not read the files meanwhile. A key
-    /// that the test has put there itself may stay.
-    fn wait_for_admin_key(&self) {
-        let path = self.data_dir().join("pki/admin.key");
-        let _ = until("the admin's RSA key", ADMIN_KEY_TIME_MAX, || {
-            let key = std::fs::read_to_string(&path).unwrap_or_default();
-            ensure!(!key.contains("BEGIN EC PRIVATE KEY"), "it is an ECDSA key");
+    /// The directory of `admin.crt` and `admin.key`, once they stay as they are. A new server replaces both for an RSA
+    /// key, one after the other, and then the kubeconfig.
+    pub fn settled_pki(&self) -> Result<PathBuf> {
+        let pki = self.data_dir().join("pki");
+        until("the admin's RSA key", READY_TIME_MAX, || {
+            let key = std::fs::read_to_string(pki.join("admin.key"))?;
+            let modified = |path: &Path| path.metadata()?.modified();
+            ensure!(key.contains("BEGIN RSA PRIVATE KEY"), "it is not an RSA key");
+            ensure!(
+                modified(&self.kubectl.kubeconfig)? >= modified(&pki.join("admin.key"))?,
+                "the kubeconfig has the earlier key"
+            );
             Ok(())
-        });
+        })?;
+        Ok(pki)
     }
 
     /// Runs the server and its clients in another network namespace from now on. Returns the previous one.

@@ -63,7 +63,7 @@ fn invalid_objects_are_refused_with_field_errors() -> Result<()> {
 
 /// Sends bytes over TLS with the administrator's certificate and gives what came back.
 fn raw(cluster: &Cluster, bytes: &[u8], patience_seconds: u32) -> Result<String> {
-    let pki = cluster.data_dir().join("pki");
+    let pki = cluster.settled_pki()?;
     let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
     let mut command = cluster.host.command("timeout");
     command.arg(patience_seconds.to_string()).args([
