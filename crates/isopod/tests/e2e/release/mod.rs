@@ -62,7 +62,10 @@ pub(crate) fn package(directory: &Path) -> Result<()> {
 #[test]
 fn version_names_release_commit_and_kubernetes() -> Result<()> {
     let long = run_ok(Command::new(binary()).arg("version"))?;
-    let [release, commit, kubernetes] = long.lines().collect::<Vec<_>>()[..] else { anyhow::bail!("{long}") };
+    let [release, commit, kubernetes, served] = long.lines().collect::<Vec<_>>()[..] else {
+        anyhow::bail!("{long}")
+    };
+    assert_eq!(served, "Kubernetes versions: 1.34 1.35 1.36 1.37");
     assert_eq!(release, format!("isopod {VERSION}"));
     assert_eq!(run_ok(Command::new(binary()).arg("--version"))?, format!("{release}\n"));
     assert_eq!(run_ok(Command::new(binary()).args(["kubelet", "--version"]))?, format!("{kubernetes}\n"));
