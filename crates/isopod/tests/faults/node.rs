@@ -189,14 +189,14 @@ impl TestNode {
         Ok(())
     }
 
-    /// The shims that have this node's run directory as an argument. The sandbox shows no other test's.
+    /// The shims that work in this node's run directory. The sandbox shows no other test's.
     pub(crate) fn shims(&self) -> Result<Vec<Pid>> {
         let mut shims = Vec::new();
         for process in fs::read_dir("/proc")?.flatten() {
             let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
             let arguments: Vec<&str> = line.split('\0').collect();
             if arguments.get(1) == Some(&"shim")
-                && arguments.iter().any(|argument| Path::new(argument).starts_with(self.run_dir()))
+                && fs::read_link(process.path().join("cwd")).is_ok_and(|cwd| cwd.starts_with(self.run_dir()))
             {
                 shims.push(Pid::from_raw(process.file_name().to_string_lossy().parse()?));
             }

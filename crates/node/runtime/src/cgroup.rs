@@ -77,6 +77,11 @@ impl Cgroups {
         Ok(Self { pinned, ..found })
     }
 
+    /// What [`Self::detect`] has found, without reading the mount table again.
+    pub(crate) fn mounted(&self) -> Self {
+        Self { pinned: None, ..self.clone() }
+    }
+
     /// Moves the processes in the root of a delegated subtree to a child, since a cgroup with processes cannot enable
     /// controllers. systemd does so too, but other init systems in LXC do not.
     pub(crate) fn vacate_delegated_root(&self) -> Result<(), Error> {

@@ -2,19 +2,13 @@
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
-use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, Interest};
+use tokio::io::Interest;
 use tokio::net::UnixStream;
 
 use crate::error::{Context, Error};
-use crate::sealed_binary::SealedBinary;
-use crate::shim::protocol::{Call, Exec, Exit, Ready, Reply, Request, Setup, Start, State, Streams, VERSION};
+use crate::shim::protocol::{Call, Exec, Exit, Reply, Request, Start, State, Streams, VERSION};
 use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
-
-/// Size limit of a shim's startup response.
-const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 
 /// A client for one shim, identified by the directory of its socket.
 #[derive(Debug, Clone)]
@@ -31,51 +25,9 @@ pub(crate) struct Replies {
     pub(crate) fds: Vec<OwnedFd>,
 }
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum StartupResponse {
-    Ready(Ready),
-    Failed { error: String },
-}
-
 impl ShimClient {
     pub(crate) fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
-    }
-
-    /// Starts the shim of a new sandbox, and waits until it is ready.
-    pub(crate) async fn launch(exe: &Path, args: &[String], setup: &Setup) -> Result<(Self, Ready), Error> {
-        let client = Self::new(Path::new(&setup.dir));
-        let path = client.dir.join(SETUP);
-        let bytes = serde_json::to_vec(setup).map_err(Error::invalid)?;
-        std::fs::write(&path, bytes).what(|| format!("write {}", path.display()))?;
-        // The shim holds this lock through its stdin, which it closes once it is ready.
-        let lock = std::fs::File::open(&path).and_then(|file| file.lock().map(|()| file));
-        let lock = lock.what(|| format!("lock {}", path.display()))?;
-        let binary = SealedBinary::open(exe)?;
-        let mut child = binary
-            .command()
-            .args(args)
-            .arg(&client.dir)
-            .env_clear()
-            .stdin(lock)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .what(|| format!("start {}", exe.display()))?;
-        let mut text = String::new();
-        if let Some(stdout) = child.stdout.take() {
-            let mut lines = tokio::io::BufReader::new(stdout.take(RESPONSE_BYTES_MAX));
-            lines.read_line(&mut text).await.what(|| "read the shim's response".to_owned())?;
-        }
-        child.wait().await.what(|| "wait for the shim".to_owned())?;
-        match serde_json::from_str(text.trim()) {
-            Ok(StartupResponse::Ready(ready)) => binary.forbid_execution().map(|()| (client, ready)),
-            Ok(StartupResponse::Failed { error }) => {
-                Err(Error::Shim(format!("failed to set up the sandbox: {error}")))
-            }
-            Err(_) => Err(Error::Shim(format!("invalid response from the shim: {text:?}"))),
-        }
     }
 
     /// Whether the shim was launched and is neither ready nor has exited. It then still creates files and mounts, and

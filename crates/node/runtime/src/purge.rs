@@ -67,7 +67,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     }
     remove_tree(state)?;
     // Shared with other runtimes on this host, so the last one removes them.
-    for group in ["/isopod", "/isopod-shim"] {
+    for group in ["/isopod", crate::shim::protocol::CGROUP] {
         cgroups.remove_if_unused(group);
     }
     failed

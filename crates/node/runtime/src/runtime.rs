@@ -19,6 +19,7 @@ use crate::error::{Context, Error};
 use crate::filter_cache::FilterCache;
 use crate::handlers::Handlers;
 use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
+use crate::launcher::Launcher;
 use crate::names::PendingNames;
 use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save};
 use crate::selinux;
@@ -47,7 +48,7 @@ pub struct Config {
     pub host_netns_dir: bool,
     /// The program to execute as a shim.
     pub shim_exe: PathBuf,
-    /// The arguments that run `shim_exe` as a shim; the shim's directory follows them.
+    /// The arguments that run `shim_exe` as the shims' parent; their directory follows them.
     pub shim_args: Vec<String>,
     /// External OCI runtimes, for pods that select one with a RuntimeClass.
     pub handlers: Handlers,
@@ -87,6 +88,7 @@ pub(crate) struct Inner {
     pub(crate) cgroups: Cgroups,
     pub(crate) node: Node,
     pub(crate) filters: FilterCache,
+    pub(crate) launcher: Launcher,
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
     pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
     pub(crate) sandbox_names: PendingNames,
@@ -172,6 +174,7 @@ impl Runtime {
                 cgroups,
                 node,
                 filters: FilterCache::default(),
+                launcher: Launcher::default(),
                 sandboxes: RwLock::default(),
                 containers: RwLock::default(),
                 sandbox_names: PendingNames::default(),
@@ -193,6 +196,7 @@ impl Runtime {
     /// runtime may then be opened on the same directories. Further calls on this one are at the caller's risk.
     pub fn close(&self) {
         self.inner.closing.cancel();
+        self.inner.launcher.release();
     }
 
     /// Serves exec, attach and port-forward to out-of-process kubelets until `shutdown` completes. `listener` must be

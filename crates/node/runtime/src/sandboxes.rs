@@ -24,8 +24,6 @@ use crate::userns::{Mapping, Users};
 
 /// Shared memory of a pod, as Docker and containerd size it.
 const SHM_OPTIONS: &str = "mode=1777,size=65536k";
-/// The cgroup of the shims. It is separate from the server's, so that a supervisor that stops the server spares them.
-const SHIM_CGROUP: &str = "/isopod-shim";
 
 /// The namespace modes of a sandbox.
 pub(crate) fn modes(config: &PodSandboxConfig) -> NamespaceOption {
@@ -76,7 +74,6 @@ impl Inner {
             hostname: netns.is_some().then(|| hostname(&config, &metadata)),
             shared_pid_namespace: modes.pid == NamespaceMode::Pod as i32,
             sysctls: sysctls.at_start,
-            cgroup: SHIM_CGROUP.to_owned(),
             users,
             open_files: crate::open_files::inherited(),
         };
@@ -167,8 +164,7 @@ impl Inner {
         save_config(&sandbox.dir, &sandbox.config)?;
         // Saved before the shim starts, so that the next server can clean up after a crash.
         save(&sandbox.dir, &*sandbox.record.lock())?;
-        let config = &self.config;
-        let (_, ready) = ShimClient::launch(&config.shim_exe, &config.shim_args, setup).await?;
+        let ready = self.launcher.launch(&self.config, setup).await?;
         let mut ips = Vec::new();
         if let Some(netns) = &setup.netns {
             sandbox.update(|record| record.detached = false)?;
@@ -232,6 +228,9 @@ impl Inner {
         })
         .await?;
         self.sandboxes.write().remove(&sandbox.id);
+        if self.sandboxes.read().is_empty() {
+            self.launcher.release();
+        }
         self.publish(&sandbox, &sandbox.id, ContainerEventType::ContainerDeletedEvent);
         Ok(())
     }

@@ -169,11 +169,10 @@ fn join(cluster: &ContainerCluster) -> Result<()> {
 /// The server executes itself again for a new address, and pods keep running. Init reaps the shim of a deleted pod.
 fn restart_in_place(cluster: &ContainerCluster) -> Result<()> {
     let podman = &cluster.podman;
-    // The server and one shim.
-    let expect_children = || {
-        until("init has two children", MINUTE, || {
+    let expect_children = |count| {
+        until("init has its children", MINUTE, || {
             let children = podman.children("server")?;
-            ensure!(children.len() == 2, "{children:?}");
+            ensure!(children.len() == count, "{children:?}");
             Ok(children)
         })
     };
@@ -183,7 +182,8 @@ fn restart_in_place(cluster: &ContainerCluster) -> Result<()> {
     cluster.expect(&pod, "created")?;
     cluster.expect("get pod short", "Completed")?;
     cluster.expect("delete pod short", "deleted")?;
-    let before = expect_children()?;
+    // The server, one shim, and the shims' parent, which does not outlast the restart.
+    let before = expect_children(3)?;
 
     let init = podman.inspect("server", ".State.Pid")?;
     let published = podman.inspect("server", ".NetworkSettings.IPAddress")?;
@@ -197,7 +197,10 @@ fn restart_in_place(cluster: &ContainerCluster) -> Result<()> {
     // The published port leads to it.
     shell(&format!("ip address add {published}/16 dev eth0"))?;
     cluster.expect("get node server -o jsonpath={.status.addresses}", "10.88.0.99")?;
-    ensure!(expect_children()? == before, "the server or the shim is a new process");
+    ensure!(
+        expect_children(2)?.iter().all(|pid| before.contains(pid)),
+        "the server or the shim is a new process"
+    );
     cluster.expect_service()
 }
 

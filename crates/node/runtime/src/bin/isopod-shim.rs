@@ -1,5 +1,4 @@
-//! The shim as a standalone binary. This crate's tests run it, and a node can use it to avoid running the full binary
-//! for every pod.
+//! The shim as a standalone binary. This crate's tests run it.
 
 use std::process::ExitCode;
 

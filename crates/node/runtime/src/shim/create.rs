@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{FailedTo, ShimError};
 use super::protocol::{Start, send};
+use crate::cgroup::Cgroups;
 
 /// A message from the child to the shim; one packet each.
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,10 +80,18 @@ pub(crate) fn report(to: &impl AsRawFd, report: &Report, fds: &[RawFd]) -> Resul
 }
 
 /// Creates and starts a container with the built-in runtime; returns when its program runs.
-pub(crate) fn create(start: &Start, stdio: Stdio, to: &OwnedFd, dir: &Path) -> Result<(), ShimError> {
+pub(crate) fn create(
+    start: &Start,
+    stdio: Stdio,
+    to: &OwnedFd,
+    dir: &Path,
+    cgroups: &Cgroups,
+) -> Result<(), ShimError> {
     super::stage::stage(Path::new(&start.bundle), dir)?;
     let bundle = super::bare_root::enter(Path::new(&start.bundle), dir)?;
-    let pid = super::init::start(start, &bundle, stdio, to)?;
+    // A bare root has only the hierarchies below `/sys`.
+    let cgroups = if bundle == Path::new(&start.bundle) { cgroups.mounted() } else { Cgroups::detect()? };
+    let pid = super::init::start(start, &bundle, stdio, to, cgroups)?;
     report(to, &Report::Running { pid }, &[])
 }
 

@@ -33,6 +33,7 @@ pub(crate) struct Target<'a> {
     pub(crate) cgroup: &'a str,
     /// The host UID of the container's process.
     pub(crate) uid: u32,
+    pub(crate) cgroups: Cgroups,
 }
 
 /// Runs in a child of the shim: starts the process, and reports.
@@ -43,7 +44,7 @@ pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &Owned
         .failed_to("read the container's configuration")?;
     let process = spec.process().as_ref().ok_or(ShimError::NoProcess)?;
     let filter = Filter::of(&spec, Path::new(target.bundle))?;
-    let cgroups = Cgroups::detect()?;
+    let cgroups = &target.cgroups;
     cgroups.join(target.cgroup, target.pid, std::process::id()).failed_to("join the container's cgroup")?;
     if let Some(score) = process.oom_score_adj() {
         // Lowering needs a capability that the host may withhold; the process then keeps the shim's score.

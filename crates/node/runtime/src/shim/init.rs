@@ -65,18 +65,18 @@ struct Container<'a> {
 }
 
 /// Starts the container of a bundle, and returns its pid once its program runs. The caller is the creator.
-pub(super) fn start(start: &Start, bundle: &Path, stdio: Stdio, shim: &OwnedFd) -> Result<i32, Error> {
+pub(super) fn start(
+    start: &Start,
+    bundle: &Path,
+    stdio: Stdio,
+    shim: &OwnedFd,
+    cgroups: Cgroups,
+) -> Result<i32, Error> {
     let spec = Spec::load(bundle.join("config.json"))
         .map_err(|e| Error::Invalid(format!("failed to read the OCI spec: {}", chain(&e))))?;
     let linux = spec.linux().as_ref().ok_or_else(|| Error::invalid("the OCI spec has no linux section"))?;
-    let container = Container {
-        start,
-        bundle,
-        spec: &spec,
-        linux,
-        filter: Filter::of(&spec, bundle)?,
-        cgroups: Cgroups::detect()?,
-    };
+    let container =
+        Container { start, bundle, spec: &spec, linux, filter: Filter::of(&spec, bundle)?, cgroups };
     nix::sys::prctl::set_dumpable(false).what(|| "make the process non-dumpable".to_owned())?;
     let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
         .what(|| "create a socket pair".to_owned())?;

@@ -24,6 +24,8 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Limit on the descriptors in one message: stdin, stdout, stderr.
 pub(crate) const FDS_MAX: usize = 3;
 
+/// The cgroup of the shims. It is separate from the server's, so that a supervisor that stops the server spares them.
+pub(crate) const CGROUP: &str = "/isopod-shim";
 /// Name of a shim's socket in its directory.
 pub(crate) const SOCKET: &str = "shim.sock";
 /// Name of the file in a shim's directory that holds its process ID.
@@ -163,8 +165,6 @@ pub(crate) struct Setup {
     pub(crate) shared_pid_namespace: bool,
     /// The sysctls of the new namespaces.
     pub(crate) sysctls: Vec<(String, String)>,
-    /// The shim's own cgroup.
-    pub(crate) cgroup: String,
     /// The ID mapping of the pod's user namespace.
     #[serde(default)]
     pub(crate) users: Option<Mapping>,

@@ -17,7 +17,6 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, Uid, fork, seteuid, setsid};
 
 use super::protocol::{Setup, USERNS};
-use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
 use crate::userns::Holder;
 
@@ -89,9 +88,9 @@ fn pin(namespace: &File, path: &Path) -> Result<(), Error> {
     mount(Some(source.as_str()), path, None::<&str>, MsFlags::MS_BIND, None::<&str>).what(what)
 }
 
-/// Detaches from the server: new session, separate cgroup, no controlling terminal, reparented to the host's init.
-/// Returns in the daemonized process; the original process prints its response and exits.
-pub(crate) fn daemonize(setup: &Setup) -> Result<(), Error> {
+/// Detaches from the parent: new session, no controlling terminal, reparented to the host's init. Returns in the
+/// daemonized process; the original process exits.
+pub(crate) fn daemonize() -> Result<(), Error> {
     // SAFETY: the process has one thread.
     match unsafe { fork() }.what(|| "fork".to_owned())? {
         // The child answers on stdout, which it shares with us.
@@ -99,13 +98,6 @@ pub(crate) fn daemonize(setup: &Setup) -> Result<(), Error> {
         ForkResult::Child => {}
     }
     setsid().what(|| "start a session".to_owned())?;
-    if let Ok(cgroups) = Cgroups::detect() {
-        // Without its own cgroup the shim still works, but dies when a supervisor kills the server's cgroup.
-        if let Err(e) = cgroups.leave_service(&setup.cgroup) {
-            eprintln!("failed to leave the server's cgroup: {e}");
-        }
-    }
-    nix::sys::prctl::set_child_subreaper(true).what(|| "become a subreaper".to_owned())?;
     // SAFETY: no handler is installed, the signals are only ignored.
     unsafe {
         for ignored in [Signal::SIGHUP, Signal::SIGPIPE, Signal::SIGINT] {

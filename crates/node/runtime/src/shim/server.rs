@@ -78,7 +78,12 @@ enum Token {
 }
 
 impl Shim {
-    pub(crate) fn new(dir: &Path, listener: UnixListener, pause: Option<Pid>) -> Result<Self, ShimError> {
+    pub(crate) fn new(
+        dir: &Path,
+        listener: UnixListener,
+        cgroups: Cgroups,
+        pause: Option<Pid>,
+    ) -> Result<Self, ShimError> {
         listener.set_nonblocking(true).failed_to("make the shim socket non-blocking")?;
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
@@ -86,13 +91,11 @@ impl Shim {
         mask.thread_block().failed_to("block signals")?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)
             .failed_to("receive signals")?;
-        // A shim's directory is `s/ID` in the runtime's state directory.
-        let state = dir.ancestors().nth(2).unwrap_or(dir);
         Ok(Self {
             dir: dir.to_owned(),
             listener,
             signals,
-            cgroups: Cgroups::of_runtime(state)?,
+            cgroups,
             pause,
             conns: BTreeMap::new(),
             next_conn: 0,
@@ -341,7 +344,7 @@ impl Shim {
             self.cgroups.create_namespace(&start.cgroup)?;
             match &start.oci_runtime {
                 Some(runtime) => external::create(runtime, &start, theirs, to, &dir),
-                None => create(&start, theirs, to, &dir),
+                None => create(&start, theirs, to, &dir, &self.cgroups),
             }
         });
         match child {
@@ -362,6 +365,7 @@ impl Shim {
             bundle: &container.start.bundle,
             cgroup: &container.start.cgroup,
             uid: container.start.uid,
+            cgroups: self.cgroups.mounted(),
         };
         let mut fds = fds.into_iter();
         let mut take = |wanted: bool| if wanted { fds.next() } else { None };

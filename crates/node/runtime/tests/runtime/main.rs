@@ -16,6 +16,7 @@ mod registry;
 mod rootfs;
 mod seccomp;
 mod shared_images;
+mod shim_parent;
 mod speed;
 mod streaming;
 mod support;

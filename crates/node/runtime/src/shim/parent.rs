@@ -1,0 +1,57 @@
+//! The process from which a runtime's shims are forked.
+//!
+//! Loading the binary relocates megabytes of its data. Forks share those pages, where processes that each executed it
+//! would have a copy. They also inherit the cgroup and the parsed mount table, which grows with the node's pods.
+//!
+//! The parent's stdin is a socket to the [launcher](crate::launcher), and it exits when that is closed. Each packet has
+//! the directory of a new shim, with the descriptors for its stdin and stdout.
+#![allow(unsafe_code, reason = "fork, and the action of a signal")]
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+use nix::libc;
+use nix::sys::signal::{SigHandler, Signal, signal};
+use nix::unistd::{ForkResult, dup2_stdin, dup2_stdout, fork};
+
+use super::error::{FailedTo, ShimError};
+use super::protocol::receive;
+
+/// Whether this process was started as a parent. Servers of earlier releases execute each shim, with a file as stdin.
+pub(super) fn is_started() -> bool {
+    nix::sys::stat::fstat(std::io::stdin()).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFSOCK)
+}
+
+/// Returns in each new shim with its directory, and in the parent with `None` when it is no longer needed.
+pub(super) fn fork_shims() -> Result<Option<PathBuf>, ShimError> {
+    // The kernel then reaps the children.
+    set_child_action(SigHandler::SigIgn)?;
+    loop {
+        let (mut dir, mut fds) = (Vec::new(), Vec::new());
+        match receive(std::io::stdin().as_raw_fd(), &mut dir, &mut fds) {
+            Ok(0) => return Ok(None),
+            Err(nix::Error::EINTR) => continue,
+            received => received.failed_to("receive a request")?,
+        };
+        let Ok([stdin, stdout]) = <[OwnedFd; 2]>::try_from(fds) else { continue };
+        // SAFETY: the process has one thread.
+        match unsafe { fork() }.failed_to("fork a shim") {
+            Ok(ForkResult::Parent { .. }) => {}
+            Ok(ForkResult::Child) => {
+                dup2_stdout(stdout).and_then(|()| dup2_stdin(stdin)).failed_to("connect to the server")?;
+                set_child_action(SigHandler::SigDfl)?;
+                return Ok(Some(OsString::from_vec(dir).into()));
+            }
+            Err(error) => drop(writeln!(File::from(stdout), "{}", super::failure(&error))),
+        }
+    }
+}
+
+fn set_child_action(action: SigHandler) -> Result<(), ShimError> {
+    // SAFETY: no handler is installed.
+    unsafe { signal(Signal::SIGCHLD, action) }.map(drop).failed_to("set the action of SIGCHLD")
+}
