@@ -50,6 +50,9 @@ impl Network {
             bridge,
         };
         links::add_veth(&self.handle, veth).await?;
+        // A bridge port needs no link-local address, and each new one makes the node list all its links again. It would
+        // get one when the pod's end comes up.
+        let _ = sysctl::set(&format!("net/ipv6/conf/{}/addr_gen_mode", lease.link), "1");
         let eth0 = links::up(&pod, POD_LINK).await?;
         let ranges = self.pod_cidrs();
         let bridge_mac = links::mac(ranges.first().map_or(ips[0], |range| gateway(*range)));

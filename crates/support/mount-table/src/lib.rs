@@ -44,6 +44,17 @@ pub fn read() -> io::Result<Vec<Mount>> {
     std::fs::read("/proc/self/mountinfo").map(|table| parse(&table))
 }
 
+/// The mount points at or below a resolved path, in the kernel's order. It is faster than [`read`] for a large table.
+///
+/// # Errors
+/// If `/proc` is not mounted.
+pub fn points_below(root: &Path) -> io::Result<Vec<PathBuf>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    let points =
+        table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    Ok(points.map(unescape).filter(|point| point.starts_with(root)).collect())
+}
+
 /// Parses a table, leaving out incomplete lines.
 pub fn parse(table: &[u8]) -> Vec<Mount> {
     let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();

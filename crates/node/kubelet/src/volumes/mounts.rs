@@ -3,7 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::stat::Mode;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::mount_table::{self, resolve, resolve_parent};
@@ -19,6 +21,9 @@ const BIND_OPTIONS: [(&str, MsFlags, FsFlags, &str); 8] = [
     ("relatime", MsFlags::MS_RELATIME, FsFlags::ST_RELATIME, "norelatime"),
     ("strictatime", MsFlags::MS_STRICTATIME, FsFlags::empty(), "nostrictatime"),
 ];
+
+/// A tree with more entries is looked up in the mount table.
+const WALKED_MAX: usize = 128;
 
 /// A failed mount or unmount.
 #[derive(Debug, thiserror::Error)]
@@ -125,17 +130,52 @@ pub(crate) fn references(path: &Path) -> Vec<PathBuf> {
 
 /// Whether something is mounted at exactly that path.
 pub(crate) fn is_mount_point(path: &Path) -> bool {
-    let path = resolve_parent(path);
-    mount_table::read().iter().any(|mount| mount.point == path)
+    crosses_into_mount(path).unwrap_or_else(|| {
+        let path = resolve_parent(path);
+        mount_table::read().iter().any(|mount| mount.point == path)
+    })
+}
+
+/// Asks the kernel, since the table grows with the node's pods. It refuses the step before it accesses the mounted
+/// filesystem, which may hang.
+fn crosses_into_mount(path: &Path) -> Option<bool> {
+    let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
+    let how = OpenHow::new().flags(flags | OFlag::O_NOFOLLOW).resolve(ResolveFlag::RESOLVE_NO_XDEV);
+    let (parent, name) = (open(path.parent()?, flags, Mode::empty()).ok()?, path.file_name()?);
+    match openat2(parent, name, how) {
+        Ok(_) | Err(nix::Error::ENOENT) => Some(false),
+        Err(nix::Error::EXDEV) => Some(true),
+        Err(_) => None,
+    }
 }
 
 /// Mount points at or below a path, resolved, the deepest first. Stacked mounts are listed once each.
 pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
-    let root = resolve_parent(root);
-    let points = mount_table::read().into_iter().rev().map(|mount| mount.point);
-    let mut out: Vec<PathBuf> = points.filter(|point| point.starts_with(&root)).collect();
+    if is_free_of_mounts(root) {
+        return Vec::new();
+    }
+    let mut out = isopod_mount_table::points_below(&resolve_parent(root)).unwrap_or_default();
+    out.reverse();
     out.sort_by_key(|p| std::cmp::Reverse(p.components().count()));
     out
+}
+
+/// Whether a small tree is seen to have no mount point, which is faster than reading the table of a full node.
+fn is_free_of_mounts(root: &Path) -> bool {
+    let mut paths = vec![root.to_owned()];
+    for _ in 0..WALKED_MAX {
+        let Some(path) = paths.pop() else { return true };
+        if crosses_into_mount(&path) != Some(false) {
+            return false;
+        }
+        if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            let entries =
+                path.read_dir().and_then(|entries| entries.take(WALKED_MAX).collect::<io::Result<Vec<_>>>());
+            let Ok(entries) = entries else { return false };
+            paths.extend(entries.iter().map(std::fs::DirEntry::path));
+        }
+    }
+    false
 }
 
 /// Unmounts everything at or below a path. Busy mounts are detached lazily.
@@ -200,6 +240,20 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn mount_is_found_in_a_tree_of_any_size() {
+        for files in [0, 2 * WALKED_MAX] {
+            let dir = SymlinkedDir::new();
+            let (pod, volume) = (dir.at("real/pod"), dir.at("real/pod/volume"));
+            (0..files).for_each(|name| fs::write(pod.join(name.to_string()), "").unwrap());
+            assert_eq!((is_free_of_mounts(&pod), below(&pod).len()), (files == 0, 0));
+            tmpfs(&volume, None).unwrap();
+            let found = (below(&pod), crosses_into_mount(&volume), remove_tree(&pod).is_err());
+            unmount_below(&pod).unwrap();
+            assert_eq!(found, (vec![resolve(&volume)], Some(true), true));
+        }
+    }
 
     /// A directory `real` and a symlink `link` to it.
     struct SymlinkedDir(tempfile::TempDir);
