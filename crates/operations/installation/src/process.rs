@@ -85,7 +85,7 @@ impl Process {
         Self::running(data_dir)
     }
 
-    /// Resident memory in bytes.
+    /// Its [`memory`].
     pub fn memory(&self) -> Option<u64> {
         memory(self.pid)
     }
@@ -119,10 +119,11 @@ impl Process {
     }
 }
 
-/// Resident memory of a process in bytes.
+/// The proportional set size (PSS) of a process in bytes. It divides shared pages among their processes, so it can be
+/// summed.
 pub fn memory(pid: i32) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
+    let sums = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+    let line = sums.lines().find_map(|l| l.strip_prefix("Pss:"))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 

@@ -18,14 +18,13 @@ const CAS: [&str; 4] = ["client-ca", "serving-ca", "etcd/ca", "front-proxy-ca"];
 pub(super) fn process(directories: &Directories) -> Option<ProcessStatus> {
     let process = Process::of(&directories.data_dir)?;
     let shims = shim_pids(&directories.data_dir, &run_dir::of(directories));
-    let shims: Vec<u64> = shims.into_iter().filter_map(process::memory).collect();
     let state = std::fs::read_to_string(format!("/proc/{}/status", process.pid)).unwrap_or_default();
     Some(ProcessStatus {
         pid: process.pid,
         suspended: state.contains("\nState:\tT"),
         memory_bytes: process.memory(),
         shims: shims.len(),
-        shim_memory_bytes: shims.iter().sum(),
+        shim_memory_bytes: shims.into_iter().filter_map(process::memory).sum(),
     })
 }
 
