@@ -208,5 +208,10 @@ fn machine(config: &Config) -> Machine {
         proxy_mode: config.proxy_mode,
         has_external_runtime: flags.node.runtime.external(&flags.directories.run_dir).is_some(),
         snapshotter: flags.node.runtime.snapshotter(),
+        max_pods: flags.node.registration.max_pods,
+        ipv4_mask_size: config.controller_manager().ok().and_then(|controllers| {
+            let has_ipv4 = controllers.cluster_cidrs.iter().any(|cidr| cidr.addr().is_ipv4());
+            has_ipv4.then_some(controllers.node_cidr_mask_size_ipv4)
+        }),
     }
 }

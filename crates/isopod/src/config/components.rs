@@ -61,7 +61,14 @@ impl Config {
 
     /// The controller manager's configuration, without its CAs and keys.
     pub(crate) fn controller_manager(&self) -> Result<isopod_controller_manager::Config> {
-        let settings = &self.control_plane.controller_manager;
+        let mut settings = self.control_plane.controller_manager.clone();
+        if let Some(size) = self.flags.node_cidr_mask_size {
+            let is_same = *settings.node_cidr_mask_size.get_or_insert(size) == size;
+            anyhow::ensure!(
+                is_same,
+                "--node-cidr-mask-size differs from that in --kube-controller-manager-arg"
+            );
+        }
         let named = |error: anyhow::Error| error_of("kube-controller-manager", &error);
         let defaults = isopod_controller_manager::leader_election(&self.node_name);
         let election = settings.election.embedded(ElectionSettings::default(), defaults, self.is_clustered());

@@ -167,6 +167,10 @@ pub(crate) struct ServerArgs {
     #[arg(long, default_value_t = 12_500, allow_negative_numbers = true)]
     #[arg(value_name = "N", help_heading = "Controllers")]
     pub(crate) terminated_pod_gc_threshold: i64,
+    /// Prefix length of each new node's pod CIDR; applies to IPv4 in a dual-stack cluster [default: 24 for IPv4, 64 for
+    /// IPv6]
+    #[arg(long, value_name = "N", help_heading = "Controllers")]
+    pub(crate) node_cidr_mask_size: Option<u8>,
     /// Controllers to run: * for all, NAME to enable one, -NAME to disable one
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(value_name = "LIST", help_heading = "Controllers")]

@@ -14,7 +14,7 @@ pub(crate) struct Settings {
     allocate_node_cidrs: Option<bool>,
     /// Prefix length of a node's pod CIDR; applies to IPv4 in a dual-stack cluster [default: 24 for IPv4, 64 for IPv6]
     #[arg(long, value_name = "N", help_heading = "Node CIDR allocation")]
-    node_cidr_mask_size: Option<u8>,
+    pub(crate) node_cidr_mask_size: Option<u8>,
     /// Prefix length of a node's IPv4 pod CIDR [default: 24]
     #[arg(long, value_name = "N", help_heading = "Node CIDR allocation")]
     node_cidr_mask_size_ipv4: Option<u8>,

@@ -1,5 +1,6 @@
 //! `isopod check`: checks this machine for the requirements and suggests fixes. `isopod up` runs the same checks.
 
+mod capacity;
 pub mod traffic;
 
 use anyhow::{Context, Result, bail};
@@ -26,6 +27,10 @@ pub struct Machine {
     pub has_external_runtime: bool,
     /// The snapshotter of the built-in runtime.
     pub snapshotter: isopod_runtime::Snapshotter,
+    /// The node's `--max-pods`.
+    pub max_pods: u32,
+    /// The prefix length of the IPv4 pod CIDRs that this server assigns.
+    pub ipv4_mask_size: Option<u8>,
 }
 
 /// The outcome of one check.
@@ -151,6 +156,7 @@ async fn inspect(machine: &Machine) -> Result<Vec<Finding>> {
     }
     if machine.server.has_node && nix::unistd::geteuid().is_root() {
         findings.extend(node_findings(machine).await?);
+        findings.extend(capacity::findings(machine, is_server));
     }
     Ok(findings)
 }
