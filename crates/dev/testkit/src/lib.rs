@@ -28,7 +28,9 @@ mod reexec;
 pub mod sandbox;
 mod service;
 mod shared;
+pub mod sleeper;
 pub mod token_signer;
+pub mod upstream_node;
 mod wait;
 mod yaml_variants;
 

@@ -193,6 +193,8 @@ pub(crate) async fn start_node_with(
     let network = NodeNetwork::start(&node, client.clone()).await?;
     run_dir::claim(&node.data_dir, &node.run_dir)?;
     network.keep_rules(node.flags.manage_firewall, &node.data_dir, shutdown);
+    let reports = isopod_traffic::report(client.clone(), config.node_name.clone());
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(reports));
     let policies = Policies::default();
     let is_enforced = !node.components.disable_network_policy;
     if !is_enforced {

@@ -68,6 +68,7 @@ mod reissue;
 mod release;
 mod releases;
 mod rootless;
+mod scale_to_zero;
 mod scheduling;
 mod security;
 mod servers;

@@ -172,9 +172,12 @@ fn hpas_scale_on_custom_and_external_metrics() -> Result<()> {
         let items = pods.iter().map(|pod| value("Pod", pod, each)).collect();
         server.set_response(&place("custom", "pods/*/rate?labelSelector=app=by-pods"), list(items));
     };
+    // The adapter also wins over the built-in metric of this name.
     let hits = |all| {
-        server
-            .set_response(&place("custom", "services/front/hits"), list(vec![value("Service", "front", all)]))
+        server.set_response(
+            &place("custom", "services/front/active_connections"),
+            list(vec![value("Service", "front", all)]),
+        )
     };
     let queue = |parts: [u32; 2]| {
         let items =
@@ -192,7 +195,7 @@ fn hpas_scale_on_custom_and_external_metrics() -> Result<()> {
         ("by-pods", json!({"type": "Pods", "pods": {"metric": {"name": "rate"}, "target": each}})),
         (
             "by-object",
-            json!({"type": "Object", "object": {"metric": {"name": "hits"}, "describedObject": front, "target": all}}),
+            json!({"type": "Object", "object": {"metric": {"name": "active_connections"}, "describedObject": front, "target": all}}),
         ),
         ("by-external", json!({"type": "External", "external": {"metric": mail, "target": each}})),
     ];
@@ -207,7 +210,8 @@ fn hpas_scale_on_custom_and_external_metrics() -> Result<()> {
     })?;
     let names = metrics.each_ref().map(|(name, _)| *name);
     names.iter().try_for_each(|name| replicas(&cluster, name, "3"))?;
-    let reasons = ["pods metric rate above", "Service metric hits above", "external metric queue("];
+    let reasons =
+        ["pods metric rate above", "Service metric active_connections above", "external metric queue("];
     for (name, reason) in names.iter().zip(reasons) {
         let told = cluster.kubectl(&["describe", "hpa", name])?;
         ensure!(told.contains(&format!("New size: 3; reason: {reason}")), "{reason}: {told}");

@@ -3,18 +3,14 @@
 use crate::{BUSYBOX, binary, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_cri::{RuntimeService, grpc, v1};
-use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run, run_ok};
+pub(crate) use isopod_testkit::upstream_node::tools;
+use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run, run_ok, upstream_node};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-/// Where the test's dependencies are unpacked.
-pub(crate) fn tools() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools")
-}
 
 /// Pods whose every part has something that the runtime must do.
 const PODS: &str = r#"
@@ -186,53 +182,8 @@ impl Node {
 
     /// Starts containerd of a version with a bridge for pods.
     pub(crate) fn containerd(&mut self, host: &Host, version: &str) -> Result<()> {
-        let (own, tools) =
-            (self.directory.display().to_string(), tools().canonicalize()?.display().to_string());
-        let text = format!(
-            r#"version = 2
-root = "{own}/root"
-state = "{own}/state"
-[grpc]
-address = "{own}/containerd.sock"
-[plugins."io.containerd.internal.v1.opt"]
-path = "{own}/opt"
-[plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "test.local/pause:1"
-restrict_oom_score_adj = true
-[plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "{tools}/cni/usr/lib/cni"
-conf_dir = "{own}/net.d"
-[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
-runtime_type = "io.containerd.runc.v2"
-[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-BinaryName = "{tools}/runc/usr/sbin/runc"
-Root = "{own}/runc"
-"#
-        );
-        let config = self.directory.join("containerd.toml");
-        std::fs::write(&config, text)?;
-        std::fs::create_dir_all(self.directory.join("net.d"))?;
-        let bridge = serde_json::json!({"cniVersion": "0.4.0", "name": "pods", "plugins": [{
-            "type": "bridge", "bridge": "cni0", "isGateway": true,
-            "ipam": {"type": "host-local", "dataDir": format!("{own}/addresses"), "ranges": [[{"subnet": "10.42.0.0/24"}]]},
-        }]});
-        std::fs::write(self.directory.join("net.d/10-pods.conflist"), bridge.to_string())?;
-        let programs = format!("{tools}/{version}/usr/bin");
-        let path = format!("{programs}:{}", std::env::var("PATH")?);
-        let mut command = host.command(&format!("{programs}/containerd"));
-        command.arg("--config").arg(&config).env("PATH", path);
-        self.start(command, "containerd.log")?;
-        let mut pause = busybox("test.local/pause:1")?;
-        (pause.entrypoint, pause.cmd) = (vec!["sleep".into()], vec!["1000000".into()]);
-        for image in [busybox(BUSYBOX)?, pause] {
-            let archive = image.write(&self.directory)?;
-            eventually("containerd takes an image", MINUTE, || {
-                let mut import = host.command(&format!("{programs}/ctr"));
-                import.arg("--address").arg(&self.socket).args(["--namespace", "k8s.io", "images", "import"]);
-                run_ok(import.arg(&archive)).is_ok()
-            })?;
-        }
-        Ok(())
+        self.start(upstream_node::containerd(host, &self.directory, version)?, "containerd.log")?;
+        upstream_node::import_busybox(host, &self.directory, version, BUSYBOX)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::ports::Transport;
 use crate::table::{Backend, PortName};
+use isopod_rules::traffic::Activation;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -21,6 +22,10 @@ pub struct Endpoints {
     pub external: Option<(String, u16)>,
     /// Whether they use HTTP/2.
     pub http2: bool,
+    /// Whether their traffic is counted for an autoscaler.
+    pub is_metered: bool,
+    /// Whether requests wait for a pod.
+    pub is_held: bool,
 }
 
 fn external_name(service: &Service) -> Option<&str> {
@@ -97,12 +102,15 @@ pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], back
     let of = |takes: &dyn Fn(&Endpoint) -> bool| addresses(slices, port, takes);
     let conditions = |endpoint: &Endpoint| endpoint.conditions.clone().unwrap_or_default();
     let mut addresses = of(&|endpoint| conditions(endpoint).ready != Some(false));
+    let activation = Activation::of_service(slices);
+    let is_held =
+        activation >= Some(if addresses.is_empty() { Activation::Awake } else { Activation::Asleep });
     if addresses.is_empty() {
         addresses = of(&|endpoint| {
             conditions(endpoint).serving == Some(true) && conditions(endpoint).terminating == Some(true)
         });
     }
-    Endpoints { addresses, ..none }
+    Endpoints { addresses, is_metered: activation.is_some(), is_held, ..none }
 }
 
 #[cfg(test)]

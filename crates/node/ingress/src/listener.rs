@@ -256,6 +256,7 @@ async fn forward(
     // A connection may last for days, and must not keep an old table in memory.
     drop(routing);
     let balancer = balancer.ok_or_else(|| refused("the route has no valid backend"))?;
+    let _active = balancer.count_connection();
     let mut backend = balancer.connect().await.ok_or_else(|| refused("no endpoint can be reached"))?;
     tokio::io::copy_bidirectional(&mut client, &mut backend).await.map(drop)
 }

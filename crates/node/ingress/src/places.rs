@@ -7,8 +7,9 @@
 use http::{Request, Version};
 use hyper::body::Body;
 use isopod_connection_limits::{ConnectionLimit, Permit, RequestLimit, open_files_max};
+use isopod_traffic::Active;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Bytes of header names and values that one request permit covers.
 const HEAD_BYTES: usize = 4 * 1024;
@@ -84,7 +85,7 @@ pub(crate) struct ConnectionPermit {
 impl ConnectionPermit {
     fn take(self: &Arc<Self>, count: usize) -> Option<RequestPermit> {
         let is_given = self.places.requests.take(&self.permit, count);
-        is_given.then(|| RequestPermit { guest: self.clone(), count })
+        is_given.then(|| RequestPermit { guest: self.clone(), count, active: OnceLock::new() })
     }
 
     /// Acquires the permits for a request, if the client may have them.
@@ -103,9 +104,15 @@ impl ConnectionPermit {
 pub(crate) struct RequestPermit {
     guest: Arc<ConnectionPermit>,
     count: usize,
+    active: OnceLock<Active>,
 }
 
 impl RequestPermit {
+    /// Counts the request as traffic of its Service for as long as it lasts.
+    pub(crate) fn keep(&self, active: Active) {
+        let _ = self.active.set(active);
+    }
+
     /// Acquires one more permit for the same request, if the client may have it.
     pub(crate) fn another(&self) -> Option<Self> {
         self.guest.take(1)

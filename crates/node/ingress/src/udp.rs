@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use isopod_handover::{InFlight, Stage};
 use isopod_ingress_core::{Port, Split};
+use isopod_traffic::Active;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv, send};
 use std::cell::RefCell;
@@ -52,6 +53,7 @@ struct Flow {
     backend: Arc<Backend>,
     replies: AbortOnDropHandle<()>,
     used: Instant,
+    _active: Option<Active>,
 }
 
 /// The socket of a flow.
@@ -109,11 +111,13 @@ impl UdpListener {
         }
         flows.remove(&client);
         let balancer = split.pick(rand::random).and_then(|target| routing.balancers.get(target.backend?));
+        // Also wakes a workload at zero replicas, although this datagram is lost.
+        let active = balancer.and_then(|balancer| balancer.count_connection());
         let Some(endpoint) = balancer.and_then(|balancer| balancer.next_address()) else { return };
         if flows.len() >= FLOWS_MAX {
             evict(flows);
         }
-        match Flow::start(front.clone(), client, endpoint) {
+        match Flow::start(front.clone(), client, endpoint, active) {
             Ok(mut flow) => {
                 tracing::debug!(%client, port = self.port.number, %endpoint, "UDP flow");
                 flow.send(data);
@@ -125,7 +129,12 @@ impl UdpListener {
 }
 
 impl Flow {
-    fn start(front: Arc<UdpSocket>, client: SocketAddr, endpoint: SocketAddr) -> io::Result<Self> {
+    fn start(
+        front: Arc<UdpSocket>,
+        client: SocketAddr,
+        endpoint: SocketAddr,
+        _active: Option<Active>,
+    ) -> io::Result<Self> {
         let any: IpAddr =
             if endpoint.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = std::net::UdpSocket::bind((any, 0))?;
@@ -133,7 +142,7 @@ impl Flow {
         let backend = Arc::new(Backend { socket: register(socket)?, has_replied: AtomicBool::new(false) });
         let replies = relay_replies(backend.clone(), front, client, Stage::Ingress.begin());
         let replies = AbortOnDropHandle::new(tokio::spawn(replies));
-        Ok(Self { endpoint, backend, replies, used: Instant::now() })
+        Ok(Self { endpoint, backend, replies, used: Instant::now(), _active })
     }
 
     /// Sends a datagram. False if the endpoint has refused an earlier one.
@@ -202,7 +211,7 @@ mod tests {
         let mut flows = Flows::new();
         for port in 1..=5 {
             let client = SocketAddr::new(at.ip(), port);
-            flows.insert(client, Flow::start(front.clone(), client, at).unwrap());
+            flows.insert(client, Flow::start(front.clone(), client, at, None).unwrap());
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         let ports =

@@ -7,6 +7,7 @@ use isopod_connection_limits::Permit;
 use isopod_handover::InFlight;
 use isopod_proxy_core::input::Protocol;
 use isopod_proxy_core::{Candidates, Policy};
+use isopod_traffic::Active;
 use nix::errno::Errno;
 use nix::libc::linger;
 use nix::sys::epoll::{Epoll, EpollEvent, EpollFlags};
@@ -103,6 +104,7 @@ pub(super) struct Connection {
     attempt: Option<Box<Attempt>>,
     _in_flight: InFlight,
     _permit: Permit,
+    _active: Option<Active>,
 }
 
 impl Connection {
@@ -114,6 +116,7 @@ impl Connection {
         attempt: Option<Attempt>,
         in_flight: InFlight,
         permit: Permit,
+        active: Option<Active>,
     ) -> Self {
         Self {
             client: End::new(client),
@@ -123,6 +126,7 @@ impl Connection {
             attempt: attempt.map(Box::new),
             _in_flight: in_flight,
             _permit: permit,
+            _active: active,
         }
     }
 

@@ -6,6 +6,7 @@
 use isopod_connection_limits::Permit;
 use isopod_handover::InFlight;
 use isopod_proxy_core::{Candidates, Policy};
+use isopod_traffic::Active;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ pub(super) struct Client {
     pub(super) candidates: Candidates,
     pub(super) in_flight: InFlight,
     pub(super) permit: Permit,
+    /// Set if the traffic of its Service is counted.
+    pub(super) active: Option<Active>,
 }
 
 /// A thread's epoll instance and connection count.

@@ -13,6 +13,7 @@ use super::slots::{Key, Slots};
 use super::sockets::Socket;
 use isopod_handover::Stage;
 use isopod_proxy_core::input::Protocol;
+use isopod_traffic::{HOLD_TIME_MAX, HoldPermit, Meter};
 use nix::errno::Errno;
 use nix::sys::epoll::{EpollEvent, EpollFlags, EpollTimeout};
 use std::collections::VecDeque;
@@ -29,6 +30,18 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many timeouts an endpoint gets if there is no other.
 const LAST_ENDPOINT_TIMEOUTS: u32 = 5;
 
+/// How often clients that wait for a pod are looked at, in milliseconds.
+const HOLD_CHECK: u8 = 10;
+
+/// A client that waits for a pod.
+struct Waiting {
+    /// The event of the listener that accepted it.
+    listening_port: u64,
+    client: Client,
+    deadline: Instant,
+    _held: HoldPermit,
+}
+
 /// Runs until the forwarder ends.
 pub(super) fn run(shared: &Shared, thread: usize) {
     let lane = &shared.lanes()[thread];
@@ -38,11 +51,15 @@ pub(super) fn run(shared: &Shared, thread: usize) {
         connections: Slots::default(),
         pipes: Pipes::default(),
         attempts: VecDeque::new(),
+        waiting: Vec::new(),
+        checked: Instant::now(),
         spare: spare(),
     };
     let mut events = [EpollEvent::empty(); EVENTS_MAX];
     loop {
+        worker.release();
         let timeout = worker.expire();
+        let timeout = if worker.waiting.is_empty() { timeout } else { HOLD_CHECK.into() };
         let count = match lane.events.wait(&mut events, timeout) {
             Ok(count) => count,
             Err(Errno::EINTR) => 0,
@@ -80,6 +97,9 @@ struct Worker<'a> {
     pipes: Pipes,
     /// Pending connection attempts with their deadlines. All have the same timeout, so the queue is sorted.
     attempts: VecDeque<(Instant, Key)>,
+    waiting: Vec<Waiting>,
+    /// When `waiting` was last looked at.
+    checked: Instant,
     spare: Option<File>,
 }
 
@@ -105,13 +125,43 @@ impl Worker<'_> {
         let Some(permit) = self.shared.connections.admit_protected(from) else { return reset(&stream) };
         let candidates = self.shared.candidates(&listening_port, &policy, from);
         drop(listening_port);
-        let client = Client { stream, from, policy, candidates, in_flight, permit };
+        let meter = policy.metered_service().map(Meter::of);
+        let active = meter.as_ref().map(Meter::connection);
+        let client = Client { stream, from, policy, candidates, in_flight, permit, active };
+        if let Some(meter) = meter.filter(|_| client.policy.offer().is_held) {
+            let Some(_held) = meter.hold() else { return reset(&client.stream) };
+            let deadline = Instant::now() + HOLD_TIME_MAX;
+            return self.waiting.push(Waiting { listening_port: event, client, deadline, _held });
+        }
         let open = self.connections.len();
         // Publish the current count first, or a stale one might select this thread itself.
         self.lane.has(open);
         match lane::less_loaded(self.shared.lanes(), open) {
             Some(other) => other.hand(client),
             None => self.begin(client),
+        }
+    }
+
+    /// Connects the clients that have no more to wait for, or whose time is up.
+    fn release(&mut self) {
+        if self.waiting.is_empty() || self.checked.elapsed() < Duration::from_millis(HOLD_CHECK.into()) {
+            return;
+        }
+        self.checked = Instant::now();
+        for mut waiting in std::mem::take(&mut self.waiting) {
+            let Some(listening_port) = self.shared.listening_port(waiting.listening_port) else {
+                reset(&waiting.client.stream);
+                continue;
+            };
+            let policy = Shared::policy(&listening_port);
+            if policy.offer().is_held && self.checked < waiting.deadline {
+                self.waiting.push(waiting);
+                continue;
+            }
+            waiting.client.candidates = self.shared.candidates(&listening_port, &policy, waiting.client.from);
+            waiting.client.policy = policy;
+            drop(listening_port);
+            self.begin(waiting.client);
         }
     }
 
@@ -127,7 +177,7 @@ impl Worker<'_> {
 
     /// Connects a client to the first endpoint that does not refuse immediately.
     fn begin(&mut self, client: Client) {
-        let Client { stream: client, from, policy, mut candidates, in_flight, permit } = client;
+        let Client { stream: client, from, policy, mut candidates, in_flight, permit, active } = client;
         let protocol = policy.offer().at.protocol();
         // SCTP messages carry metadata, so they cannot be read as plain bytes.
         let said = if protocol == Protocol::Tcp { self.pipes.read(&client) } else { Ok(0) };
@@ -156,7 +206,7 @@ impl Worker<'_> {
             candidates,
         });
         let due = attempt.as_ref().map(|attempt| attempt.due);
-        let mut connection = Connection::new(client, server, protocol, attempt, in_flight, permit);
+        let mut connection = Connection::new(client, server, protocol, attempt, in_flight, permit, active);
         if due.is_none() {
             self.shared.remember(policy.offer(), from, endpoint);
             if connection.pass(Side::Client, said, taken, &mut self.pipes).is_err() {

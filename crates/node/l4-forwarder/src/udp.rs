@@ -10,6 +10,7 @@ use super::slots::{Key, Slots};
 use super::sockets::{self, Socket};
 use isopod_handover::{InFlight, Stage};
 use isopod_proxy_core::{Candidates, Policy};
+use isopod_traffic::{Active, Meter};
 use nix::errno::Errno;
 use nix::sys::epoll::{EpollEvent, EpollFlags, EpollTimeout};
 use std::collections::HashMap;
@@ -58,6 +59,7 @@ struct Flow {
     /// The endpoint recently refused a datagram.
     refused: bool,
     used: Instant,
+    _active: Option<Active>,
 }
 
 impl Flow {
@@ -160,6 +162,8 @@ impl Worker<'_> {
         mut candidates: Peekable<Candidates>,
         question: Box<[u8]>,
     ) {
+        // Also wakes a workload at zero replicas, although this datagram is lost.
+        let _active = policy.metered_service().map(|service| Meter::of(service).connection());
         let reached = candidates.by_ref().find_map(|endpoint| {
             let server = sockets::reach_udp(endpoint).ok()?;
             server.send(&question).ok()?;
@@ -183,6 +187,7 @@ impl Worker<'_> {
             answered: false,
             refused: false,
             used: self.now,
+            _active,
         });
         let Some(key) = key else { return };
         self.by_peer.insert((listening_port, peer), key);

@@ -1,4 +1,4 @@
-//! Deletes UDP conntrack entries of removed endpoints, over ctnetlink.
+//! Lists NATed connections, and deletes UDP conntrack entries of removed endpoints, over ctnetlink.
 //!
 //! The kernel applies the NAT decision of a connection's first packet to all later ones. TCP notices a dead peer, but a
 //! UDP client that keeps its source port would send to a dead address forever. So when the endpoints of a UDP frontend
@@ -23,6 +23,12 @@ const CTA_IP_V6_DST: u16 = 4;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_PROTOINFO: u16 = 4;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+const CTA_ID: u16 = 12;
+/// From this state on (`LAST_ACK`, `TIME_WAIT`, `CLOSE`), both sides have closed a TCP connection.
+const TCP_LAST_ACK: u8 = 6;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
@@ -36,6 +42,46 @@ pub struct Flow {
     family: u8,
     /// The original tuple as a netlink attribute, which identifies the entry for deletion.
     original: Vec<u8>,
+}
+
+/// A connection whose destination was translated. A closed one stays listed for at least 10 seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Translated {
+    /// Tells it from other connections, also from earlier ones with the same addresses.
+    pub id: u32,
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The original destination.
+    pub to: SocketAddr,
+    /// The endpoint.
+    pub answered_by: SocketAddr,
+    /// Only TCP connections are ever closed.
+    pub is_open: bool,
+}
+
+/// What `read` makes of the translated connections of both IP families.
+pub fn list_translated<T>(
+    channel: &mut Channel,
+    read: impl Fn(Translated) -> Option<T>,
+) -> Result<Vec<T>, NetlinkError> {
+    channel.list(&request(CT_GET, DUMP, 0, &[]), |message| translated(message.attributes()).and_then(&read))
+}
+
+fn translated(data: &[u8]) -> Option<Translated> {
+    let (tuple, reply) = (find(data, CTA_TUPLE_ORIG)?, find(data, CTA_TUPLE_REPLY)?);
+    let (to, answered_by) = (end(tuple, false)?, end(reply, true)?);
+    let number = dig(tuple, &[CTA_TUPLE_PROTO, CTA_PROTO_NUM]).filter(|_| to != answered_by)?;
+    let protocol = Protocol::ALL.into_iter().find(|protocol| number == [protocol.number()])?;
+    let state =
+        dig(data, &[CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE]).and_then(<[u8]>::first);
+    let id = u32::from_be_bytes(*find(data, CTA_ID)?.first_chunk()?);
+    Some(Translated {
+        id,
+        protocol,
+        to,
+        answered_by,
+        is_open: state.is_none_or(|state| *state < TCP_LAST_ACK),
+    })
 }
 
 /// Deletes the UDP conntrack entries that `is_stale` selects, and returns their number.

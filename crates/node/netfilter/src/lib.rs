@@ -1,5 +1,5 @@
-//! Access to netfilter over netlink: applying, probing, listing and watching nftables rules, and deleting conntrack
-//! entries. No program is needed.
+//! Access to netfilter over netlink: applying, probing, listing and watching nftables rules, reading conntrack
+//! entries, and holding packets in a queue. No program is needed.
 //!
 //! Shared by kube-proxy, NetworkPolicy and the pod network, which describe their rules as [`nftables`] scripts.
 
@@ -8,6 +8,7 @@ pub mod listing;
 pub mod monitor;
 pub mod netlink;
 mod probe;
+pub mod queue;
 pub mod ruleset;
 pub mod tables;
 mod transaction;

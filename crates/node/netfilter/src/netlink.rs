@@ -115,6 +115,10 @@ impl Channel {
         self.is_limited = true;
     }
 
+    pub(crate) fn into_socket(self) -> Socket {
+        self.socket
+    }
+
     pub(crate) fn is_limited(&self) -> bool {
         self.is_limited
     }

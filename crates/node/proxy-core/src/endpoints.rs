@@ -20,6 +20,8 @@ pub struct Selection {
     /// Whether any endpoint in the cluster could serve. Decides between dropping, as other nodes may answer, and
     /// rejecting.
     pub any: bool,
+    /// Whether any endpoint in the cluster is ready.
+    pub is_ready: bool,
 }
 
 /// Picks the endpoints for `port` in `family`.
@@ -43,7 +45,13 @@ pub fn select(endpoints: &[Endpoint], port: &ServicePort, family: Family) -> Sel
         local = addresses(mine.iter().copied().filter(|e| e.local).filter(fallback));
     }
     let serving = addresses(mine.iter().copied().filter(|e| e.ready || e.serving));
-    Selection { any: !cluster.is_empty() || !local.is_empty(), cluster, local, serving }
+    Selection {
+        any: !cluster.is_empty() || !local.is_empty(),
+        is_ready: !ready.is_empty(),
+        cluster,
+        local,
+        serving,
+    }
 }
 
 /// Narrows ready endpoints by their hints.

@@ -4,7 +4,7 @@
 
 use crate::chains::FrontendKind;
 use crate::endpoints::{Selection, select};
-use crate::input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
+use crate::input::{Endpoint, Family, Hold, NodeView, Protocol, Service, ServicePort};
 use crate::model::{Port, Tuple};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
@@ -60,6 +60,10 @@ pub struct FrontendConfig {
     pub affinity_seconds: Option<u32>,
     /// The allowed source CIDRs, without duplicates. `None` allows all.
     pub sources: Option<Vec<IpNet>>,
+    /// Whether its traffic is counted for an autoscaler.
+    pub is_metered: bool,
+    /// Whether new connections wait for a pod.
+    pub is_held: bool,
 }
 
 /// The configuration of each frontend of a Service. Conflicts with other Services are resolved later.
@@ -94,15 +98,18 @@ struct PortRule<'a> {
     local: Arc<[SocketAddr]>,
     serving: Arc<[SocketAddr]>,
     any: bool,
+    is_held: bool,
 }
 
 impl<'a> PortRule<'a> {
     fn new(service: &'a Service, port: &'a ServicePort, family: Family, chosen: Selection) -> Self {
-        let Selection { cluster, local, serving, any } = chosen;
+        let Selection { cluster, local, serving, any, is_ready } = chosen;
+        let is_held =
+            service.metered.is_some_and(|hold| hold == Hold::All || hold == Hold::Unserved && !is_ready);
         let cluster: Arc<[SocketAddr]> = cluster.into();
         // Usually equal, so share the allocation: there are many Services.
         let serving = if *serving == *cluster { cluster.clone() } else { serving.into() };
-        Self { service, port, family, cluster, local: local.into(), serving, any }
+        Self { service, port, family, cluster, local: local.into(), serving, any, is_held }
     }
 
     fn offer(&self, at: Frontend, front: FrontendKind) -> FrontendConfig {
@@ -127,6 +134,8 @@ impl<'a> PortRule<'a> {
             elsewhere: self.any,
             affinity_seconds,
             sources: None,
+            is_metered: self.service.metered.is_some(),
+            is_held: self.is_held,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Input of the rules: the fields of Services, EndpointSlices and the Node that affect packet handling.
 
+use crate::nftables::QueueSupport;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -89,6 +90,17 @@ pub struct ServicePort {
     pub node_port: Option<u16>,
 }
 
+/// For a Service whose traffic is counted for an autoscaler: which new connections wait instead of being passed on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    /// None.
+    Nothing,
+    /// Those to a port without a ready endpoint.
+    Unserved,
+    /// All.
+    All,
+}
+
 /// A Service as the packet filter sees it. Headless and ExternalName Services never come this far.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Service {
@@ -108,6 +120,8 @@ pub struct Service {
     pub affinity_seconds: Option<u32>,
     /// `spec.healthCheckNodePort`, when set.
     pub health_check_node_port: Option<u16>,
+    /// Set if its traffic is counted for an autoscaler.
+    pub metered: Option<Hold>,
     /// The ports.
     pub ports: Vec<ServicePort>,
 }
@@ -192,6 +206,8 @@ pub struct NodeView {
     pub node_port_addresses: NodePortAddresses,
     /// Pass the random slot through the packet's priority, for a host whose `nft` cannot list a random number in a key.
     pub is_slot_in_priority: bool,
+    /// How held packets are queued. `None` until a Service needs it, since it loads kernel modules.
+    pub queue: Option<QueueSupport>,
 }
 
 impl Default for NodeView {
@@ -206,6 +222,7 @@ impl Default for NodeView {
             masquerade_bit: 14,
             node_port_addresses: NodePortAddresses::AnyLocal,
             is_slot_in_priority: false,
+            queue: None,
         }
     }
 }

@@ -49,3 +49,6 @@ pub use transaction::{Change, Transaction, write_elements};
 
 /// Name of the nft tables (one in family `ip`, one in `ip6`). Upstream's is `kube-proxy`; both may be present.
 pub const TABLE: &str = "isopod-proxy";
+
+/// The netfilter queue in which the first packets of held connections wait.
+pub const HOLD_QUEUE: u16 = 10_256;

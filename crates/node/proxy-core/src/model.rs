@@ -62,6 +62,10 @@ pub enum Key {
     SilentIp(Tuple),
     /// Set `silent-nodeports`.
     SilentNodePort(Port),
+    /// Set `held-services`: frontends whose new connections wait for a pod.
+    HeldIp(Tuple),
+    /// Set `held-nodeports`.
+    HeldNodePort(Port),
     /// Map `service-ips`: frontend to chain.
     ServiceIp(Tuple),
     /// Map `service-nodeports`.
@@ -117,6 +121,7 @@ impl Key {
             | Self::AffinityIp(t)
             | Self::RefusedIp(t)
             | Self::SilentIp(t)
+            | Self::HeldIp(t)
             | Self::ServiceIp(t) => vec![Address(t.ip), t.protocol.into(), port(t.port)],
             Self::FirewallAllow(t, range) => {
                 vec![Address(t.ip), t.protocol.into(), port(t.port), Cidr(range)]
@@ -127,6 +132,7 @@ impl Key {
             Self::AffinityNodePort(p)
             | Self::RefusedNodePort(p)
             | Self::SilentNodePort(p)
+            | Self::HeldNodePort(p)
             | Self::ServiceNodePort(p) => vec![p.protocol.into(), port(p.port)],
         }
     }
@@ -143,11 +149,13 @@ impl Key {
             | Self::AffinityIp(t)
             | Self::RefusedIp(t)
             | Self::SilentIp(t)
+            | Self::HeldIp(t)
             | Self::ServiceIp(t) => Some(Frontend::Ip(t)),
             Self::NodePortEndpoint(p, _)
             | Self::AffinityNodePort(p)
             | Self::RefusedNodePort(p)
             | Self::SilentNodePort(p)
+            | Self::HeldNodePort(p)
             | Self::ServiceNodePort(p) => Some(Frontend::NodePort(p)),
         }
     }
@@ -187,6 +195,8 @@ impl Key {
             Self::RefusedNodePort(_) => "refused-nodeports",
             Self::SilentIp(_) => "silent-services",
             Self::SilentNodePort(_) => "silent-nodeports",
+            Self::HeldIp(_) => "held-services",
+            Self::HeldNodePort(_) => "held-nodeports",
             Self::ServiceIp(_) => "service-ips",
             Self::ServiceNodePort(_) => "service-nodeports",
         }

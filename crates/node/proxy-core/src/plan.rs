@@ -19,6 +19,9 @@ pub fn service_elements(service: &Service, endpoints: &[Endpoint], view: &NodeVi
     }
     for offer in offers(service, endpoints, view) {
         frontend(&mut out, &offer);
+        if offer.is_held && view.queue.is_some() {
+            out.insert(Keys::of(offer.at).held, Value::Unit);
+        }
     }
     for endpoint in endpoints.iter().filter(|e| e.local && (e.ready || e.serving)) {
         if view.families.contains(&Family::of(endpoint.address)) {
@@ -81,6 +84,7 @@ fn frontend(out: &mut Elements, offer: &FrontendConfig) {
 struct Keys {
     refused: Key,
     silent: Key,
+    held: Key,
     service: Key,
     affinity: Key,
     endpoint: fn(Frontend, u32) -> Key,
@@ -96,6 +100,7 @@ impl Keys {
             Frontend::Ip(tuple) => Self {
                 refused: Key::RefusedIp(tuple),
                 silent: Key::SilentIp(tuple),
+                held: Key::HeldIp(tuple),
                 service: Key::ServiceIp(tuple),
                 affinity: Key::AffinityIp(tuple),
                 endpoint,
@@ -103,6 +108,7 @@ impl Keys {
             Frontend::NodePort(port) => Self {
                 refused: Key::RefusedNodePort(port),
                 silent: Key::SilentNodePort(port),
+                held: Key::HeldNodePort(port),
                 service: Key::ServiceNodePort(port),
                 affinity: Key::AffinityNodePort(port),
                 endpoint,

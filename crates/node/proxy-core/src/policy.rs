@@ -27,6 +27,7 @@ pub struct Policy {
     offer: Arc<FrontendConfig>,
     inside: Arc<[IpNet]>,
     audience: AllowedSources,
+    service: Option<Arc<str>>,
 }
 
 impl Policy {
@@ -38,7 +39,8 @@ impl Policy {
             let family = offer.at.family();
             inside.iter().copied().filter(move |range| Family::of(range.addr()) == family).collect::<Vec<_>>()
         };
-        let audience = match (offer.endpoints.is_empty(), offer.inside.is_empty(), &offer.sources) {
+        let is_unserved = offer.endpoints.is_empty() && !offer.is_held;
+        let audience = match (is_unserved, offer.inside.is_empty(), &offer.sources) {
             (true, true, _) if !offer.elsewhere => return None,
             (true, true, _) => AllowedSources::Only(Vec::new()),
             (true, false, None) => AllowedSources::Only(own()),
@@ -46,7 +48,7 @@ impl Policy {
             (false, _, None) => AllowedSources::All,
             (false, _, Some(sources)) => AllowedSources::Only(sources.clone()),
         };
-        Some(Self { offer, inside, audience })
+        Some(Self { offer, inside, audience, service: None })
     }
 
     /// A policy that forwards all clients to one endpoint.
@@ -62,8 +64,22 @@ impl Policy {
             elsewhere: false,
             affinity_seconds: None,
             sources: None,
+            is_metered: false,
+            is_held: false,
         };
-        Self { offer: offer.into(), inside: Arc::default(), audience: AllowedSources::All }
+        Self { offer: offer.into(), inside: Arc::default(), audience: AllowedSources::All, service: None }
+    }
+
+    /// Names the Service (`namespace/name`) that has the frontend.
+    #[must_use]
+    pub fn of_service(self, service: &Arc<str>) -> Self {
+        Self { service: self.offer.is_metered.then(|| service.clone()), ..self }
+    }
+
+    /// The Service, if its traffic is counted for an autoscaler.
+    #[must_use]
+    pub fn metered_service(&self) -> Option<&str> {
+        self.service.as_deref()
     }
 
     /// The frontend's configuration.

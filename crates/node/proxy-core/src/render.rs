@@ -1,13 +1,14 @@
 //! The fixed skeleton of each table: its sets, maps and hooks.
 
-use crate::TABLE;
 use crate::chains::slot_field;
 use crate::input::{Family, NodePortAddresses, NodeView, Protocol};
 use crate::model::affinity_map;
 use crate::nftables::Field::{AnyPort, Destination, OriginalDestination, OriginalPort, Port, Source};
 use crate::nftables::{
-    BaseChain, Constant, Field, HookPoint, Relation, Rule, Script, Set, SetData, SetKind, Statement,
+    BaseChain, Constant, Field, HookPoint, QueueSupport, Relation, Rule, Script, Set, SetData, SetKind,
+    Statement,
 };
+use crate::{HOLD_QUEUE, TABLE};
 
 /// Maximum number of session affinity entries per family and protocol, which bounds kernel memory (about 150 bytes
 /// each). Beyond it, new clients are balanced without affinity.
@@ -38,6 +39,24 @@ pub fn skeleton(script: &mut Script, family: Family, view: &NodeView) {
     for (name, base, rules) in hooks(family, view) {
         table.base_chain(name, base, rules);
     }
+    if let Some(support) = view.queue {
+        table.set(Set::new("held-services", &frontend(family)));
+        table.set(Set::new("held-nodeports", &NODE_PORT));
+        table.chain("hold", hold(family, view, support));
+        // After the firewall and before DNAT, so that a released packet takes the usual path from its start.
+        for (name, hook) in [("hold-prerouting", HookPoint::Prerouting), ("hold-output", HookPoint::Output)] {
+            let on_new = vec![Statement::IsNew, Statement::jump("hold")];
+            table.base_chain(name, BaseChain::Filter(hook, -105), vec![on_new]);
+        }
+    }
+}
+
+/// While no process reads the queue, as in a restart, packets are dropped, and clients send them again.
+fn hold(family: Family, view: &NodeView, support: QueueSupport) -> Vec<Rule> {
+    let queue = || Statement::Queue(HOLD_QUEUE, support);
+    let mut at_node_port = to_node_port_address(family, &view.node_port_addresses);
+    at_node_port.extend([Statement::is_in(&NODE_PORT, "held-nodeports"), queue()]);
+    vec![vec![Statement::is_in(&frontend(family), "held-services"), queue()], at_node_port]
 }
 
 fn sets(family: Family, view: &NodeView) -> Vec<Set> {

@@ -41,6 +41,11 @@ pub(crate) trait Backend: Send {
     /// Adds or updates a Service (`namespace/name`) and its endpoints.
     fn set_service(&mut self, name: &str, service: &Service, endpoints: &[Endpoint]);
 
+    /// Prepares for Services whose traffic is counted. Every Service is set again before the next [`sync`](Self::sync).
+    fn start_metering(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Removes a Service.
     fn remove_service(&mut self, name: &str);
 

@@ -3,11 +3,13 @@
 use crate::config::{Config, DetectLocal, NodePortAddresses};
 use ipnet::IpNet;
 use isopod_api::ip;
-use isopod_proxy_core::input::{self, Endpoint, Family, NodeView, Protocol, Service, ServicePort};
+use isopod_proxy_core::input::{self, Endpoint, Family, Hold, NodeView, Protocol, Service, ServicePort};
+use isopod_rules::traffic::Activation;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The label that assigns a Service or EndpointSlice to another proxy.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
@@ -97,6 +99,15 @@ impl NodeInfo {
     }
 }
 
+/// What the autoscalers of the Service with these slices ask for.
+pub(crate) fn metered(slices: &[Arc<EndpointSlice>]) -> Option<Hold> {
+    Activation::of_service(slices).map(|activation| match activation {
+        Activation::Counted => Hold::Nothing,
+        Activation::Awake => Hold::Unserved,
+        Activation::Asleep => Hold::All,
+    })
+}
+
 /// Converts a Service to the rules' input. `None` if this proxy does not serve it.
 pub(crate) fn service(service: &core::Service) -> Option<Service> {
     let spec = service.spec.as_ref()?;
@@ -116,6 +127,7 @@ pub(crate) fn service(service: &core::Service) -> Option<Service> {
         service.status.as_ref().and_then(|s| s.load_balancer.as_ref()).and_then(|l| l.ingress.as_ref());
     let external_local = spec.external_traffic_policy.as_deref() == Some("Local");
     Some(Service {
+        metered: None,
         cluster_ips,
         external_ips: ips(spec.external_ips.iter().flatten()),
         load_balancer_ips: ips(balancer

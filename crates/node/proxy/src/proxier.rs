@@ -69,6 +69,7 @@ impl<'a> Proxier<'a> {
             return;
         };
         convert::add_annotated_ranges(&mut service, object, &self.node);
+        service.metered = convert::metered(slices);
         let mut all: Vec<Endpoint> = Vec::new();
         for slice in slices {
             convert::endpoints(slice, &self.config.node_name, &self.node, &mut all);

@@ -15,6 +15,7 @@ use isopod_client::{
     object_reference,
 };
 use isopod_netfilter::monitor::{self, Monitor};
+use isopod_rules::traffic::Activation;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -53,6 +55,8 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 struct DirtyKeys {
     services: Mutex<BTreeSet<String>>,
     node: Mutex<bool>,
+    /// Whether any Service has had an autoscaler's marker.
+    has_marker: AtomicBool,
     /// Causes of the EndpointSlice changes that are not programmed yet, oldest first.
     triggers: Mutex<Vec<Trigger>>,
     wake: Notify,
@@ -112,6 +116,9 @@ impl Sources {
                 old.into_iter().chain([change.object()]).filter(|slice| convert::is_ours(slice)).peekable();
             if ours.peek().is_some() {
                 ENDPOINT_CHANGES.inc();
+                if Activation::of_marker(change.object()).is_some() {
+                    pending.has_marker.store(true, Ordering::Relaxed);
+                }
                 if let Some(trigger) = Trigger::of(change, started) {
                     let mut triggers = pending.triggers.lock();
                     if triggers.len() < TRIGGERS_MAX {
@@ -143,6 +150,11 @@ impl Sources {
         self.nodes.wait_synced().await;
     }
 
+    fn all_names(&self, config: &Config) -> impl Iterator<Item = String> + use<> {
+        let names = self.services.store().keys().into_iter().map(|key| key.to_string());
+        names.chain(config.local_dns.as_ref().map(|_| local_dns::SERVICE.to_owned()))
+    }
+
     /// Hands what changed to the proxier.
     fn drain(&self, config: &Config, proxier: &mut Proxier<'_>) {
         let mut names = std::mem::take(&mut *self.dirty.services.lock());
@@ -154,8 +166,7 @@ impl Sources {
                 info.service_cidrs.extend(cidrs.filter_map(|cidr| cidr.parse::<ipnet::IpNet>().ok()));
             }
             if proxier.set_node(info) {
-                names.extend(self.services.store().keys().iter().map(ToString::to_string));
-                names.extend(config.local_dns.as_ref().map(|_| local_dns::SERVICE.to_owned()));
+                names.extend(self.all_names(config));
             }
         }
         for name in names {
@@ -225,7 +236,13 @@ pub(crate) async fn run(
     if let Some(dns) = &mut dns {
         sources.set_dns(&mut proxier, dns.borrow_and_update().clone());
     }
+    let mut is_metering = false;
     loop {
+        if sources.dirty.has_marker.load(Ordering::Relaxed) && !std::mem::replace(&mut is_metering, true) {
+            proxier.backend.start_metering().await;
+            let names = sources.all_names(config);
+            sources.dirty.services.lock().extend(names);
+        }
         let started = Instant::now();
         let triggers = sources.dirty.triggers.lock().len();
         sources.drain(config, &mut proxier);

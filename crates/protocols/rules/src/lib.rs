@@ -25,6 +25,7 @@ pub mod qos;
 pub mod resource_names;
 pub mod resources;
 pub mod taints;
+pub mod traffic;
 pub mod volumes;
 
 use isopod_api::Value;

@@ -249,6 +249,7 @@ fn cluster_role_bindings(roles: &[Value]) -> Vec<Value> {
         same("isopod:upgrade", vec![group("system:nodes")]),
         same("isopod:registry-nodes", vec![group("system:nodes")]),
         same("isopod:acme", vec![user("isopod:acme")]),
+        same("isopod:autoscaler-markers", vec![account("horizontal-pod-autoscaler")]),
         // A kubelet renews its own client certificate.
         binding(
             "",

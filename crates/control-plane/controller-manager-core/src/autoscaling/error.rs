@@ -33,6 +33,12 @@ pub enum MetricsError {
         /// The API server's error.
         error: ApiError,
     },
+    /// A built-in metric describes a Service that does not exist, or whose clients pass no proxy.
+    #[error("the Service does not exist or has no cluster IP")]
+    NoClusterIp,
+    /// A built-in metric has a selector.
+    #[error("the built-in metrics of a Service have no labels to select")]
+    NoLabels,
     /// A query for one object returned this many results.
     #[error(
         "unable to fetch metrics from custom metrics API: the custom metrics API server returned {0} results when we \

@@ -29,6 +29,10 @@ pub struct Memory {
     removed: Vec<Entry>,
     /// The HPA scaled the workload to zero, where it has been since.
     pub(super) is_scaled_to_zero: bool,
+    /// Since when nodes hold the new connections of a workload that is about to be scaled to zero.
+    pub(super) draining_since: Option<Timestamp>,
+    /// When the workload was last scaled to zero.
+    pub(super) slept_at: Option<Timestamp>,
 }
 
 /// A replica count, with the reason and message for its condition.

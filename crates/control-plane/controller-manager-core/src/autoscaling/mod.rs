@@ -13,6 +13,7 @@ mod metric;
 mod query;
 mod replicas;
 mod requests;
+pub mod traffic;
 mod zero;
 
 use std::cmp::Ordering;
@@ -39,6 +40,7 @@ pub use query::{MetricsQuery, MetricsRequest, MetricsResponse, Sample, Samples};
 use error::ComputeError;
 use memory::{LimitedReplicas, Range, limit};
 use replicas::{ReplicaCalculator, Tolerances};
+use traffic::{Markers, ObservedTraffic};
 
 const BELOW_MIN: &str = "Current number of replicas below Spec.MinReplicas";
 
@@ -78,6 +80,8 @@ pub struct ObservedMetrics {
     pub rivals: Vec<String>,
     /// The results for `spec.metrics`, in order.
     pub answers: Vec<Result<MetricsResponse, MetricsError>>,
+    /// Set if a built-in metric of a Service is among them.
+    pub traffic: Option<ObservedTraffic>,
 }
 
 /// A change of the target's scale.
@@ -100,6 +104,10 @@ pub struct Decision {
     /// For each entry of `spec.metrics`, how its replica count compares with the one in the previous status; `None`
     /// if the metric failed. Empty if no metric was evaluated.
     pub proposals: Vec<Option<Ordering>>,
+    /// What nodes are to do with the traffic that the HPA scales on.
+    pub markers: Markers,
+    /// When the next pass is due, if not after the sync period.
+    pub next_pass: Option<Duration>,
     events: Vec<Event>,
     now: Timestamp,
 }
@@ -133,7 +141,16 @@ impl Decision {
         let before = autoscaler.status.clone().unwrap_or_default();
         let mut autoscaler = autoscaler.clone();
         autoscaler.status = Some(before.clone());
-        Self { autoscaler, before, rescale: None, proposals: Vec::new(), events: Vec::new(), now }
+        Self {
+            autoscaler,
+            before,
+            rescale: None,
+            proposals: Vec::new(),
+            markers: Markers::Unchanged,
+            next_pass: None,
+            events: Vec::new(),
+            now,
+        }
     }
 
     fn status(&mut self) -> &mut HorizontalPodAutoscalerStatus {
@@ -197,6 +214,11 @@ impl Decision {
         let range = range(spec);
         memory.begin(from, now);
         memory.is_scaled_to_zero &= from == 0;
+        if from != 0 {
+            decision.clear_scaled_to_zero();
+        }
+        let draining_since = memory.draining_since.take();
+        decision.mark(seen.traffic, memory);
         let (to, reason, metrics) = if from == 0 && !zero::may_scale_up(autoscaler) {
             let message = "scaling is disabled since the replica count of the target is zero";
             decision.condition("ScalingActive", false, "ScalingDisabled", message);
@@ -219,7 +241,11 @@ impl Decision {
                     // Scaling policies can hold a workload at zero after `minReplicas` was raised.
                     let reason =
                         if to < range.min && reason.is_empty() { BELOW_MIN.to_owned() } else { reason };
-                    (to.max(range.min), reason, metrics)
+                    let mut change = Rescale { from, to: to.max(range.min), reason };
+                    if let Some(traffic) = seen.traffic.filter(|_| range.min == 0) {
+                        decision.follow_traffic(&mut change, traffic, draining_since, memory);
+                    }
+                    (change.to, change.reason, metrics)
                 }
                 Err(error) => {
                     decision.warn("FailedComputeMetricsReplicas", error.to_string());

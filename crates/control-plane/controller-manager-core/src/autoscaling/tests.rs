@@ -1,6 +1,7 @@
 //! Tests of complete HPA passes: writes, conditions and events.
 
 mod releases;
+mod traffic;
 
 use super::*;
 use crate::meta::plus_seconds;
@@ -50,6 +51,7 @@ fn busy(pods: i32, milli: i64) -> ObservedMetrics {
     ObservedMetrics {
         pods: names.iter().map(pod).collect(),
         rivals: vec![],
+        traffic: None,
         answers: vec![Ok(MetricsResponse::Samples(samples))],
     }
 }

@@ -27,17 +27,31 @@ pub(super) fn may_scale_up(autoscaler: &HorizontalPodAutoscaler) -> bool {
     if !SCALED_TO_ZERO_CONDITION.is_on() {
         return min == 0;
     }
-    let mut conditions = autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
     Gate::HPAScaleToZero.is_on()
-        && conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
+        && has_condition(autoscaler)
         && (min != 0 || has_metric_without_pods(autoscaler))
+}
+
+fn has_condition(autoscaler: &HorizontalPodAutoscaler) -> bool {
+    let mut conditions = autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
 }
 
 impl Decision {
     /// Records that the workload was scaled to `to` replicas.
     pub(super) fn record_rescale(&mut self, to: i32, memory: &mut Memory) {
         memory.is_scaled_to_zero = to == 0 && has_metric_without_pods(&self.autoscaler);
+        if to == 0 {
+            memory.slept_at = Some(self.now);
+        }
         self.set_scaled_to_zero(memory.is_scaled_to_zero);
+    }
+
+    /// For a workload with replicas. If a user has scaled it up from zero, their next scaling to zero pauses the HPA.
+    pub(super) fn clear_scaled_to_zero(&mut self) {
+        if has_condition(&self.autoscaler) {
+            self.set_scaled_to_zero(false);
+        }
     }
 
     /// For a paused HPA. Unlike upstream's, it resumes if only the status update after its own scaling to zero failed.

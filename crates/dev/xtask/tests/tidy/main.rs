@@ -156,7 +156,7 @@ fn layer(name: &str) -> u8 {
         // It follows the files of a kubeconfig with `pki`.
         "isopod-client" => 3,
         // They stand on `dir-tree`, and on kube-rs.
-        "isopod-tree-copy" | "isopod-local-volume" => 3,
+        "isopod-tree-copy" | "isopod-local-volume" | "isopod-traffic" => 3,
         // For shells too, and stands on the layer below.
         "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" | "isopod-tree-transfer" => 4,
         // They stand on shells of their own folder, such as the store.

@@ -39,7 +39,9 @@ fn the_contributing_table_of_locations_matches_the_sources() {
             .components()
             .any(|part| part.as_os_str() == "src" || part.as_os_str() == "facts");
         // Upstream's flags are named after upstream's controllers.
-        in_product && !path.parent().is_some_and(|folder| folder.ends_with("components/upstream"))
+        in_product
+            && !path.starts_with(root().join("crates/dev/testkit"))
+            && !path.parent().is_some_and(|folder| folder.ends_with("components/upstream"))
     });
     let sources: Vec<(PathBuf, String)> = sources
         .into_iter()

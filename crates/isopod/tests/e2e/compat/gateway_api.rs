@@ -2,9 +2,9 @@
 
 use crate::admission_policies::apply;
 use crate::ingress::{answers, delete_and_release_ports, serve_ingress};
-use crate::{acme, local_control_plane, sandbox};
+use crate::{acme, cluster_with, local_control_plane, sandbox, scale_to_zero};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, published_manifests, run_ok, shared, until};
+use isopod_testkit::{Cluster, published_manifests, run_ok, shared, sleeper, until};
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -37,6 +37,24 @@ spec:
 fn install_crds(cluster: &Cluster) -> Result<()> {
     let definitions = shared("manifests/gateway-api")?;
     cluster.kubectl(&["apply", "--server-side", "-f", &definitions.to_string_lossy()]).map(drop)
+}
+
+#[test]
+fn first_request_through_a_gateway_wakes_a_workload() -> Result<()> {
+    sandbox!();
+    let mut cluster = cluster_with(&sleeper::FLAGS)?;
+    let outside = cluster.lan.host()?;
+    install_crds(&cluster)?;
+    scale_to_zero::deploy(&cluster, "web", scale_to_zero::CONNECTIONS, "ClusterIP")?;
+    let objects = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: web},
+        spec: {gatewayClassName: isopod, listeners: [{name: http, port: 80, protocol: HTTP}]}}\n---
+{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: web}, spec: {parentRefs: [{name: web}],
+        rules: [{backendRefs: [{name: web, port: 80}], timeouts: {request: 50s}}]}}";
+    until("the objects are accepted", MINUTE, || cluster.apply(&format!("---\n{objects}")))?;
+    cluster.kubectl(&["wait", "gateway/web", "--for=condition=Programmed", "--timeout=60s"])?;
+    scale_to_zero::sleeps(&cluster, "web")?;
+    scale_to_zero::wakes(&outside, "web", &cluster.host.address.to_string())?;
+    scale_to_zero::sleeps(&cluster, "web")
 }
 
 #[test]

@@ -3,25 +3,14 @@
 use crate::other_runtimes::{Node, check_pod_life_cycle, tools};
 use crate::{BUSYBOX, binary, control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, eventually, run_ok, until};
+use isopod_testkit::{Cluster, eventually, until, upstream_node};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-/// The machine-wide settings that upstream's kubelet changes unless they have these values.
-const SYSCTLS: [(&str, &str); 6] = [
-    ("vm/overcommit_memory", "1"),
-    ("vm/panic_on_oom", "0"),
-    ("kernel/panic", "10"),
-    ("kernel/panic_on_oops", "1"),
-    ("kernel/keys/root_maxkeys", "1000000"),
-    ("kernel/keys/root_maxbytes", "25000000"),
-];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kubelet {
@@ -38,32 +27,10 @@ pub(super) struct Machine<'a> {
 impl<'a> Machine<'a> {
     pub(super) fn new(cluster: &'a Cluster, node: Node) -> Result<Self> {
         let file = |name: &str| node.directory.join(name);
-        // The files cover the real settings in the sandbox's mount namespace.
-        for (name, value) in SYSCTLS {
-            let cover = file(&name.replace('/', "."));
-            fs::write(&cover, value)?;
-            run_ok(
-                Command::new("mount")
-                    .args(["-n", "--bind"])
-                    .arg(cover)
-                    .arg(Path::new("/proc/sys").join(name)),
-            )?;
-        }
-        let (address, out) = (cluster.host.address.to_string(), node.directory.to_string_lossy());
-        let server = format!("https://{address}:6443");
-        cluster.isopod(
-            &["node-files"],
-            &["--node-name=n", "--node-ip", &address, "--server", &server, "--out", &out],
-        )?;
-        let config = json!({
-            "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
-            "containerRuntimeEndpoint": node.endpoint(), "staticPodPath": file("manifests"),
-            "authentication": {"x509": {"clientCAFile": file("client-ca.crt")}},
-            "tlsCertFile": file("kubelet.crt"), "tlsPrivateKeyFile": file("kubelet.key"),
-            "failSwapOn": false, "failCgroupV1": false, "makeIPTablesUtilChains": false,
-            "volumePluginDir": file("volume-plugins"), "evictionHard": {"memory.available": "1Mi"},
-            "imageGCHighThresholdPercent": 100, "nodeStatusUpdateFrequency": "2s", "syncFrequency": "2s",
-        });
+        let mut config = upstream_node::kubelet_config(cluster, &node.directory, &node.endpoint())?;
+        config["staticPodPath"] = json!(file("manifests"));
+        config["nodeStatusUpdateFrequency"] = json!("2s");
+        config["syncFrequency"] = json!("2s");
         fs::write(file("kubelet.json"), config.to_string())?;
         fs::create_dir(file("manifests"))?;
         Ok(Self { cluster, node })

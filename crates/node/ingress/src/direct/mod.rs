@@ -178,7 +178,12 @@ impl Session<'_> {
 
     /// Tries backends in turn, and relays the response to the client.
     async fn answer(&mut self, plain: &SimpleRequest, request: &mut Buffer) -> Result<(), ClientGone> {
+        let active = plain.balancer.count_request();
         plain.balancer.resolve().await;
+        if active.is_some() {
+            // The wait for a pod is no silence of the backend.
+            self.watch.moved();
+        }
         let mut tried = Vec::new();
         let mut broke_off = 0;
         let (status, text): ErrorResponse = loop {

@@ -40,7 +40,7 @@ impl Mirrors {
         let Some(body) = request.body_mut().tee(&self.bytes) else { return };
         let (copy, mirror) = (with_body(request, body), mirror.clone());
         tokio::spawn(tokio::time::timeout(TIME_MAX, async move {
-            let timeouts = Timeouts::default();
+            let (timeouts, _active) = (Timeouts::default(), mirror.count_request());
             let exchange = Exchange::new(&mirror, &timeouts).await;
             match exchange.send(copy, None).await {
                 // Only then can the connection be used again.

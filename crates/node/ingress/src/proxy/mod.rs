@@ -271,7 +271,10 @@ impl Handler<'_> {
         }
 
         let timeouts = Timeouts::new(rule);
-        let mut exchange = Exchange::new(balancer, &timeouts).await;
+        if let Some(active) = balancer.count_request() {
+            self.place.keep(active);
+        }
+        let mut exchange = Timeouts::step(timeouts.attempt_end(), Exchange::new(balancer, &timeouts)).await?;
         exchange.pinned = affinity.zip(session).and_then(|(affinity, session)| {
             Some(Pinned { server: balancer.by_id(session.endpoint)?, may_move: affinity.change_on_failure })
         });

@@ -12,11 +12,13 @@ use super::tls::TlsClient;
 use arc_swap::ArcSwap;
 use isopod_ingress_core::endpoints::Endpoints;
 use isopod_ingress_core::{Backend, PortName};
+use isopod_traffic::{Active, HOLD_TIME_MAX, Meter};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Maximum number of endpoints tried per request or connection.
@@ -40,6 +42,10 @@ struct Members {
     /// In the order of their addresses.
     servers: Vec<Arc<Server>>,
     external: Option<Arc<ExternalName>>,
+    /// Set if the traffic is counted for an autoscaler.
+    meter: Option<Arc<Meter>>,
+    /// Whether requests wait for a pod.
+    is_held: bool,
 }
 
 fn find(servers: &[Arc<Server>], address: SocketAddr) -> Option<&Arc<Server>> {
@@ -51,6 +57,8 @@ pub(crate) struct Balancer {
     /// Stands for the Service port in affinity cookies.
     pub(crate) id: u64,
     members: ArcSwap<Members>,
+    /// Signals that requests are not held.
+    released: Notify,
     turn: AtomicUsize,
     tls: Option<TlsClient>,
     cluster: SharedCluster,
@@ -67,6 +75,7 @@ impl Balancer {
         Arc::new(Self {
             id: identity(&format!("{}/{}:{port}", backend.namespace, backend.service)),
             members: ArcSwap::default(),
+            released: Notify::new(),
             turn: AtomicUsize::new(0),
             tls: backend.tls.as_ref().map(|tls| TlsClient::new(tls, cluster)),
             cluster: cluster.clone(),
@@ -101,26 +110,60 @@ impl Balancer {
     }
 
     /// Replaces the endpoints. In-flight requests to removed ones continue.
-    pub(super) fn set(&self, Endpoints { addresses, http2, external }: Endpoints) {
+    pub(super) fn set(&self, Endpoints { addresses, http2, external, is_metered, is_held }: Endpoints) {
+        let Backend { namespace, service, .. } = &self.backend;
+        let meter = is_metered.then(|| Meter::of(&format!("{namespace}/{service}")));
         self.members.rcu(|old| match (&external, &old.external) {
-            (Some((name, port)), Some(known)) if (name, *port) == (&known.name, known.port) => {
-                Members { http2, servers: old.servers.clone(), external: Some(known.clone()) }
-            }
+            (Some((name, port)), Some(known)) if (name, *port) == (&known.name, known.port) => Members {
+                http2,
+                servers: old.servers.clone(),
+                external: Some(known.clone()),
+                ..Members::default()
+            },
             (Some((name, port)), _) => {
                 let (due, lookup) = (Mutex::new(Instant::now()), tokio::sync::Mutex::default());
                 let external = Arc::new(ExternalName { name: name.clone(), port: *port, due, lookup });
-                Members { http2, servers: Vec::new(), external: Some(external) }
+                Members { http2, servers: Vec::new(), external: Some(external), ..Members::default() }
             }
             (None, _) => {
-                Members { http2, servers: self.servers(&addresses, &old.servers, None), external: None }
+                let servers = self.servers(&addresses, &old.servers, None);
+                Members { http2, servers, external: None, meter: meter.clone(), is_held }
             }
         });
+        if !is_held {
+            self.released.notify_waiters();
+        }
     }
 
-    /// Brings the addresses of a DNS name up to date. Call it before [`next`](Self::next).
+    /// Counts a request, if an autoscaler scales on the Service. Call it before [`resolve`](Self::resolve).
+    pub(crate) fn count_request(&self) -> Option<Active> {
+        self.members.load().meter.as_ref().map(Meter::request)
+    }
+
+    /// The same for a connection or a UDP flow.
+    pub(crate) fn count_connection(&self) -> Option<Active> {
+        self.members.load().meter.as_ref().map(Meter::connection)
+    }
+
+    /// Waits for a pod, unless too many requests do.
+    async fn hold(&self) {
+        let released = self.released.notified();
+        let members = self.members.load_full();
+        if let Some(_held) = members.meter.as_ref().filter(|_| members.is_held).and_then(Meter::hold) {
+            let _ = tokio::time::timeout(HOLD_TIME_MAX, released).await;
+        }
+    }
+
+    /// Brings the addresses of a DNS name up to date, or waits for the pod of a workload that was scaled to zero. Call
+    /// it before [`next`](Self::next).
     pub(crate) async fn resolve(&self) {
-        let external = self.members.load().external.clone();
-        if let Some(external) = external {
+        let (external, is_held) = {
+            let members = self.members.load();
+            (members.external.clone(), members.is_held)
+        };
+        if is_held {
+            Box::pin(self.hold()).await;
+        } else if let Some(external) = external {
             // Boxed, so that other backends' requests do not carry the state of a lookup.
             Box::pin(self.resolve_name(&external)).await;
         }
@@ -144,7 +187,8 @@ impl Balancer {
                 self.members.rcu(|old| match &old.external {
                     Some(current) if Arc::ptr_eq(current, external) => {
                         let servers = self.servers(&addresses, &old.servers, Some(name));
-                        Arc::new(Members { http2: old.http2, servers, external: old.external.clone() })
+                        let external = old.external.clone();
+                        Arc::new(Members { http2: old.http2, servers, external, ..Members::default() })
                     }
                     _ => Arc::clone(old),
                 });
@@ -166,10 +210,10 @@ impl Balancer {
         self.tls.is_some()
     }
 
-    /// Whether there is neither an endpoint nor a name to resolve.
+    /// Whether there is no endpoint, no name to resolve and no pod to wait for.
     pub(crate) fn is_empty(&self) -> bool {
         let members = self.members.load();
-        members.servers.is_empty() && members.external.is_none()
+        members.servers.is_empty() && members.external.is_none() && !members.is_held
     }
 
     /// Whether an address is one of the endpoints.

@@ -92,7 +92,11 @@ impl Upstreams {
     /// A balancer with fixed endpoints.
     pub(crate) fn fixed(&self, backend: &Backend, addresses: &[SocketAddr]) -> Arc<Balancer> {
         let balancer = self.balancer(backend);
-        balancer.set(Endpoints { addresses: addresses.to_vec(), http2: backend.http2, external: None });
+        balancer.set(Endpoints {
+            addresses: addresses.to_vec(),
+            http2: backend.http2,
+            ..Endpoints::default()
+        });
         balancer
     }
 

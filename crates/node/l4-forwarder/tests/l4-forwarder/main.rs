@@ -31,6 +31,8 @@ fn forward_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
         elsewhere: false,
         affinity_seconds: None,
         sources: None,
+        is_metered: false,
+        is_held: false,
     };
     let policy = Policy::new(offer.into(), Arc::default()).unwrap();
     forwarder.open(at, on, policy.into()).unwrap()

@@ -4,7 +4,7 @@
 //! ensures it. `nft list` relies on these matches to name the field.
 
 use super::field::{Constant, Field, REGISTER_BYTES};
-use super::rule::{Relation, Statement};
+use super::rule::{QueueSupport, Relation, Statement};
 use super::script::TableFamily;
 use super::sets::{self, DATA_VALUE, LIST_ITEM};
 use crate::input::Family;
@@ -151,6 +151,7 @@ impl Compiler<'_> {
             Statement::Reject => {
                 self.reject(REJECT_ICMP, if self.family == TableFamily::Ip6 { 4 } else { 3 })
             }
+            Statement::Queue(queue, support) => self.queue(*queue, *support),
             Statement::Reset => self.reject(REJECT_TCP_RESET, 0),
             Statement::Verdict(verdict) => self.expression("immediate", &[(1, VERDICT_REGISTER)], &|out| {
                 nested(out, 2, |out| sets::verdict(out, verdict));
@@ -205,6 +206,22 @@ impl Compiler<'_> {
 
     fn reject(&mut self, kind: u32, code: u8) {
         self.expression("reject", &[(1, kind)], &|out| attribute(out, 2, |out| out.push(code)));
+    }
+
+    /// Both forms have the first queue, the number of queues, and flags.
+    fn queue(&mut self, queue: u16, support: QueueSupport) {
+        const NFQUEUE_REVISION: u32 = 3;
+        match support {
+            QueueSupport::Native => self.expression("queue", &[], &|out| {
+                for (kind, value) in [(1, queue), (2, 1), (3, 0)] {
+                    attribute(out, kind, |out| out.extend(value.to_be_bytes()));
+                }
+            }),
+            QueueSupport::Compat => self.expression("target", &[(2, NFQUEUE_REVISION)], &|out| {
+                text(out, 1, "NFQUEUE");
+                attribute(out, 3, |out| out.extend([queue, 1, 0, 0].into_iter().flat_map(u16::to_ne_bytes)));
+            }),
+        }
     }
 
     fn carries(&mut self, ether_type: u16) {

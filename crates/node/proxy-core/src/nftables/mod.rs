@@ -16,7 +16,7 @@ mod staging;
 
 pub use batch::Batch;
 pub use field::{Constant, Field};
-pub use rule::{Relation, Rule, Statement, Verdict, rule_text};
+pub use rule::{QueueSupport, Relation, Rule, Statement, Verdict, rule_text};
 pub use script::{Action, BaseChain, Command, HookPoint, Script, TableFamily, TableId, TableWriter};
 pub use sets::{Element, ElementData, Set, SetData, SetKind};
 pub use staging::{Stage, staging_name};

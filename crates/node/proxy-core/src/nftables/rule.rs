@@ -32,6 +32,15 @@ pub enum Relation {
     IsNot = 1,
 }
 
+/// The kernel module by which a rule queues packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum QueueSupport {
+    /// `nft_queue`.
+    Native,
+    /// iptables' target `NFQUEUE`, through `nft_compat`. Some kernels for virtual machines have only this one.
+    Compat,
+}
+
 /// A match or an action. Sets and maps are named within the rule's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Statement {
@@ -95,6 +104,8 @@ pub enum Statement {
     Reject,
     /// Answers with a TCP reset.
     Reset,
+    /// Keeps the packet in the queue with this number, until a process gives a verdict.
+    Queue(u16, QueueSupport),
     /// Ends the rule.
     Verdict(Verdict),
     /// A comment on the rule, of at most 127 bytes.
@@ -202,6 +213,7 @@ impl fmt::Display for Statement {
             }
             Self::Masquerade => f.write_str("masquerade fully-random"),
             Self::Tproxy(port) => write!(f, "tproxy to :{port}"),
+            Self::Queue(number, _) => write!(f, "queue num {number}"),
             Self::Reject => f.write_str("reject"),
             Self::Reset => f.write_str("reject with tcp reset"),
             Self::Verdict(verdict) => write!(f, "{verdict}"),

@@ -78,6 +78,7 @@ fn service(r: &mut Random, n: u8) -> Service {
         ports.push(port(r, "b"));
     }
     Service {
+        metered: None,
         cluster_ips: vec![[10, 43, 0, n].into(), [0xfd43, 0, 0, 0, 0, 0, 0, u16::from(n)].into()],
         external_ips: if r.chance(2) { vec![[198, 51, 100, r.below(3) as u8].into()] } else { vec![] },
         load_balancer_ips: if r.chance(3) { vec![[203, 0, 113, r.below(3) as u8].into()] } else { vec![] },

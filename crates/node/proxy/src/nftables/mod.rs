@@ -4,18 +4,20 @@
 //! process exits, so a restart does not interrupt connections.
 
 mod kernel;
+mod metering;
 mod old_nft;
 mod own_ports;
 
 pub use kernel::Kernel;
 
-use crate::backend::{Backend, Failure, SyncOutcome};
+use crate::backend::{Backend, Failure, PortProblem, SyncOutcome};
 use crate::tracked;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use isopod_netfilter::NftablesError;
 use isopod_netfilter::monitor::OwnTables;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service};
 use isopod_proxy_core::{Flows, Frontend, FrontendTable, Ruleset, Transaction, frontends, plan};
+use metering::Metering;
 use own_ports::OwnPorts;
 
 /// The desired nftables state, and whether the kernel is known to match it.
@@ -26,6 +28,8 @@ pub(crate) struct Nftables {
     own_ports: OwnPorts,
     /// The UDP frontends, for finding stale conntrack entries.
     udp: FrontendTable,
+    /// Started for the first Service that an autoscaler scales on.
+    metering: Option<Metering>,
     /// The kernel's rules are unknown, so the next transaction is a full resync.
     needs_full: bool,
     /// Whether a failure to read conntrack has been logged.
@@ -38,7 +42,16 @@ impl Nftables {
         let (rules, kernel) = (Ruleset::new(view), Kernel::default());
         let (own_ports, udp) = (OwnPorts::new(), FrontendTable::default());
         let tables = OwnTables::new(isopod_proxy_core::TABLE);
-        Self { rules, kernel, tables, own_ports, udp, needs_full: true, conntrack_told: false }
+        Self {
+            rules,
+            kernel,
+            tables,
+            own_ports,
+            udp,
+            metering: None,
+            needs_full: true,
+            conntrack_told: false,
+        }
     }
 
     async fn apply(&mut self) -> Result<SyncOutcome, Failure> {
@@ -48,6 +61,7 @@ impl Nftables {
             self.udp.touch_all();
         }
         let mut changes = 0;
+        let pause = OptionFuture::from(self.metering.as_ref().map(Metering::pause)).await;
         if !change.is_empty() {
             self.needs_full = true;
             match self.kernel.apply(&change).await {
@@ -65,9 +79,15 @@ impl Nftables {
             }
             changes = change.elements.len().max(1);
         }
+        let mut obstacles = self.own_ports.take_obstacles();
+        if let Some((metering, pause)) = self.metering.as_mut().zip(pause) {
+            let problem =
+                |(service, at, why): (_, _, String)| PortProblem::new(service, "CannotHold", at, &why);
+            obstacles.extend(metering.resume(pause).into_iter().map(problem));
+        }
         // Also if no rule changed: a terminating endpoint that got no new clients may be gone.
         self.clean_up(&change).await;
-        Ok(SyncOutcome { changes, obstacles: self.own_ports.take_obstacles() })
+        Ok(SyncOutcome { changes, obstacles })
     }
 
     async fn clean_up(&mut self, change: &Transaction) {
@@ -96,9 +116,18 @@ impl Nftables {
 
 impl Backend for Nftables {
     fn set_node(&mut self, view: NodeView) {
-        let is_slot_in_priority = self.rules.view().is_slot_in_priority;
-        self.rules = Ruleset::new(NodeView { is_slot_in_priority, ..view });
+        let NodeView { is_slot_in_priority, queue, .. } = *self.rules.view();
+        self.rules = Ruleset::new(NodeView { is_slot_in_priority, queue, ..view });
         self.needs_full = true;
+    }
+
+    fn start_metering(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (metering, queue) = Metering::start().await;
+            self.metering = Some(metering);
+            self.rules = Ruleset::new(NodeView { queue, ..self.rules.view().clone() });
+            self.needs_full = true;
+        })
     }
 
     fn set_service(&mut self, name: &str, service: &Service, endpoints: &[Endpoint]) {
@@ -111,6 +140,10 @@ impl Backend for Nftables {
             udp.retain(|offer| offer.at.protocol() == Protocol::Udp && !is_taken(offer.at));
         }
         self.udp.set_service(name, udp);
+        if let Some(metering) = &mut self.metering {
+            let offers = service.metered.map(|_| frontends::offers(service, endpoints, view));
+            metering.frontends.set_service(name, offers.unwrap_or_default());
+        }
         let mut elements = plan::service_elements(service, endpoints, view);
         plan::leave_alone(&mut elements, &taken);
         self.rules.set_service(name, elements);
@@ -119,6 +152,9 @@ impl Backend for Nftables {
     fn remove_service(&mut self, name: &str) {
         self.own_ports.remove(name);
         self.udp.remove_service(name);
+        if let Some(metering) = &mut self.metering {
+            metering.frontends.remove_service(name);
+        }
         self.rules.remove_service(name);
     }
 

@@ -170,7 +170,7 @@ impl Userspace {
         let mut new = Vec::new();
         if let Some((owner, offer)) = change.offer {
             let places = self.listen_addresses(change.at, offer.front);
-            let policy = Policy::new(offer, inside.clone()).map(Arc::new);
+            let policy = Policy::new(offer, inside.clone()).map(|policy| Arc::new(policy.of_service(&owner)));
             for place in places {
                 let opening = match old.iter().position(|spot| spot.place == place) {
                     Some(index) => old.swap_remove(index).opening,

@@ -61,6 +61,10 @@ keys! {
     /// The directory URL of the CA that issued the Secret's certificate.
     ACME_DIRECTORY: &str = "isopod.io/acme-directory",
         Annotation on "Secret" by "the ingress controller";
+    /// What nodes do with the traffic of the slice's Service, on which an autoscaler scales: `Counted`, `Awake` (they also
+    /// hold connections while no pod is ready) or `Asleep` (they hold all new connections).
+    ACTIVATION: &str = "isopod.io/activation",
+        Annotation on "EndpointSlice" by "the controller manager";
     /// Why the latest backup lacks this local volume.
     BACKUP_ERROR: &str = "isopod.io/backup-error",
         Annotation on "PersistentVolume" by "`isopod backup create`";
@@ -114,6 +118,9 @@ keys! {
     /// The UID of the PersistentVolumeClaim whose data a recycler pod removes.
     RECYCLED_CLAIM_UID: &str = "isopod.io/recycled-claim-uid",
         Annotation on "Pod" by "the controller manager";
+    /// The node's traffic to the Services on which autoscalers scale, as `NAMESPACE/NAME=CONNECTIONS:MILLIREQUESTS,…`.
+    SERVICE_TRAFFIC: &str = "isopod.io/service-traffic",
+        Annotation on "Node" by "the node";
     /// Gives each Gateway of the class a Service of this type: `ClusterIP` or `LoadBalancer`.
     SERVICE_TYPE: &str = "isopod.io/service-type",
         Annotation on "GatewayClass" by "you";
@@ -166,6 +173,9 @@ keys! {
     REGISTRY_GROUP: &str = "registry.isopod.io",
         Name on "`apiGroups` of a Role or ClusterRole" by "you";
 
+    /// The slice has no endpoints, and tells nodes that an autoscaler scales on the traffic of its Service.
+    AUTOSCALER_MANAGER: &str = "isopod-autoscaler",
+        Manager on "EndpointSlice" by "the controller manager";
     /// The slice lists the addresses of cluster DNS.
     DNS_MANAGER: &str = "isopod-dns",
         Manager on "EndpointSlice" by "cluster DNS";

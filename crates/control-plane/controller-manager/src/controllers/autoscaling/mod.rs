@@ -2,6 +2,8 @@
 //!
 //! Each HPA is reconciled periodically, and immediately when its spec changes. Without HPAs, no metrics are queried.
 
+mod traffic;
+
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,12 +13,14 @@ use futures::FutureExt;
 use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey};
+use isopod_controller_manager_core::autoscaling::traffic::{BuiltInMetric, Markers, has_just_slept};
 use isopod_controller_manager_core::autoscaling::{
     Decision, Memory, MetricsError, MetricsQuery, MetricsResponse, ObservedMetrics, Settings, selection,
     wants_metrics,
 };
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Target};
+use isopod_rules::traffic::Activation;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
@@ -28,6 +32,12 @@ use crate::discovery::Mapper;
 use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::projection::PodsByLabels;
 use crate::{metrics, request};
+use traffic::Traffic;
+
+/// How long a pass waits for the cache to have the status that the last one wrote.
+const STALE_MAX: Duration = Duration::from_secs(1);
+const STALE_RETRY: Duration = Duration::from_millis(5);
+const WAKE_RETRY: Duration = Duration::from_millis(500);
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let autoscalers = context.informers.get::<HorizontalPodAutoscaler>();
@@ -45,6 +55,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     control.needs(&pods);
     let settings = context.config.autoscaling.clone();
     let passes = HpaController {
+        traffic: Traffic::follow(context, &autoscalers, &mut control),
         context: context.clone(),
         settings,
         autoscalers,
@@ -65,6 +76,8 @@ struct AutoscalerState {
     memory: Memory,
     /// The target's selector in the last pass.
     selector: Option<LabelSelector>,
+    /// The resource version that the last status update has replaced, and when.
+    replaced: Option<(Option<String>, Instant)>,
 }
 
 /// Why the scale of an HPA's target could not be read.
@@ -85,19 +98,26 @@ struct HpaController {
     pods: PodsByLabels,
     past: Mutex<HashMap<ObjectKey, AutoscalerState>>,
     mapper: Mapper,
+    traffic: Traffic,
 }
 
 impl HpaController {
     async fn pass(&self, key: &ObjectKey, executor: &Executor) -> SyncResult {
         let Some(autoscaler) = self.autoscalers.store().get(key) else {
             self.past.lock().remove(key);
+            self.traffic.forget(key);
             return SyncResult::default();
         };
+        if self.is_stale(key, &autoscaler) {
+            return SyncResult { requeue_after: Some(STALE_RETRY), ..SyncResult::default() };
+        }
         let started = Instant::now();
         let mut memory = std::mem::take(&mut self.past.lock().entry(key.clone()).or_default().memory);
         let (decision, target) = match self.scale(&autoscaler, executor).await {
             Ok((target, scale)) => {
-                let (seen, query_times) = self.gather_metrics(key, &autoscaler, &scale, executor).await;
+                let has_slept = has_just_slept(&memory, self.context.now());
+                let (seen, query_times) =
+                    self.gather_metrics(key, &autoscaler, &scale, has_slept, executor).await;
                 let now = self.context.now();
                 let decision = Decision::new(&autoscaler, &scale, &seen, &mut memory, &self.settings, now);
                 let specs = autoscaler.spec.metrics.iter().flatten();
@@ -107,7 +127,12 @@ impl HpaController {
                 (decision, Some((target, scale)))
             }
             Err(error) => {
-                (Decision::without_scale(&autoscaler, &error.to_string(), self.context.now()), None)
+                let mut decision =
+                    Decision::without_scale(&autoscaler, &error.to_string(), self.context.now());
+                if matches!(error, GetScaleError::Api(error) if error.is_not_found()) {
+                    decision.markers = Markers::None;
+                }
+                (decision, None)
             }
         };
         let failure = match (&decision.rescale, target) {
@@ -121,14 +146,32 @@ impl HpaController {
         let rescaled = decision.rescale.as_ref().filter(|_| failure.is_none());
         let direction = rescaled.map_or(Ordering::Equal, |change| change.to.cmp(&change.from));
         let failed = decision.has_failed() || failure.is_some();
+        // Clients may be waiting, so a failure to wake their workload is retried sooner.
+        let is_urgent = decision.markers != Markers::None && decision.markers != Markers::Unchanged;
+        let marks = self.traffic.plan_markers(key, &autoscaler, decision.markers);
+        let is_marked = executor.run(marks, &Unobserved).await.failure.is_none();
+        let has_failed_write = !is_marked || failure.is_some();
+        let retry = (is_urgent && has_failed_write).then_some(self.settings.sync_period.min(WAKE_RETRY));
+        let next_pass = retry.or(decision.next_pass).unwrap_or(self.settings.sync_period);
         let plan = decision.conclude(failure.as_deref(), &mut memory);
+        let writes_status = plan.actions().next().is_some();
+        let status = executor.run(plan, &Unobserved).await;
         if let Some(past) = self.past.lock().get_mut(key) {
             past.memory = memory;
+            past.replaced = (writes_status && status.failure.is_none())
+                .then(|| (autoscaler.metadata.resource_version.clone(), Instant::now()));
         }
-        let status = executor.run(plan, &Unobserved).await;
         metrics::autoscaling::reconciled(direction, failed || status.failure.is_some(), started.elapsed());
         // Failures are reported as events; the next pass retries.
-        SyncResult { requeue_after: Some(self.settings.sync_period), ..SyncResult::default() }
+        SyncResult { requeue_after: Some(next_pass), ..SyncResult::default() }
+    }
+
+    /// Without its last status, an HPA that has just scaled its workload to zero would look paused.
+    fn is_stale(&self, key: &ObjectKey, autoscaler: &HorizontalPodAutoscaler) -> bool {
+        let past = self.past.lock();
+        past.get(key).and_then(|past| past.replaced.as_ref()).is_some_and(|(version, at)| {
+            *version == autoscaler.metadata.resource_version && at.elapsed() < STALE_MAX
+        })
     }
 
     /// Reads the scale of the HPA's target, and returns it with the target.
@@ -166,6 +209,7 @@ impl HpaController {
         key: &ObjectKey,
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
+        has_just_slept: bool,
         executor: &Executor,
     ) -> (ObservedMetrics, Vec<Duration>) {
         let Ok(selector) = selection(scale) else { return Default::default() };
@@ -176,15 +220,31 @@ impl HpaController {
         let pods = self.pods.select(namespace, &selector);
         let rivals = self.conflicting_autoscalers(key, &selector, &pods);
         let (mut answers, mut query_times) = (Vec::new(), Vec::new());
+        let mut traffic = self.traffic.begin_pass(key, autoscaler);
         for metric in autoscaler.spec.metrics.iter().flatten() {
-            let started = Instant::now();
-            answers.push(match MetricsQuery::of(metric) {
+            let (started, built_in) = (Instant::now(), BuiltInMetric::of(metric));
+            let marked = built_in.and_then(|built_in| traffic.activation(built_in));
+            let answer = match MetricsQuery::of(metric) {
+                // Clients do not wait for an adapter that has not had the metric.
+                _ if marked == Some(Activation::Asleep) => Err(MetricsError::NotQueried),
                 Some(question) => self.query_metrics(question, namespace, &selector, executor).await,
                 None => Err(MetricsError::UnknownSource),
+            };
+            let is_unknown =
+                matches!(&answer, Err(MetricsError::Fetch { error, .. }) if error.is_not_found());
+            answers.push(match built_in {
+                // The failure of an adapter that has not had the metric changes nothing.
+                Some(built_in) if is_unknown || answer.is_err() && marked.is_some() => {
+                    traffic.measure(built_in)
+                }
+                _ => {
+                    traffic.note_other(metric);
+                    answer
+                }
             });
             query_times.push(started.elapsed());
         }
-        (ObservedMetrics { pods, rivals, answers }, query_times)
+        (ObservedMetrics { pods, rivals, answers, traffic: traffic.observed(has_just_slept) }, query_times)
     }
 
     /// Other HPAs that select any of the same pods.
