@@ -12,6 +12,9 @@ pub enum Table {
     NodeWithCrds,
     Releases,
     Push,
+    Burst,
+    Dense,
+    Sleep,
     Requests,
     Metrics,
     LargeCluster,
@@ -58,6 +61,7 @@ pub enum Headline {
     PodStartup,
     LocalCluster,
     IdleMemory,
+    HundredPods,
     CpuRatio,
     MemoryRatio,
     LargeClusterMemory,
@@ -65,11 +69,12 @@ pub enum Headline {
 
 impl Headline {
     /// Every row.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Startup,
         Self::PodStartup,
         Self::LocalCluster,
         Self::IdleMemory,
+        Self::HundredPods,
         Self::CpuRatio,
         Self::MemoryRatio,
         Self::LargeClusterMemory,
@@ -82,6 +87,7 @@ impl Headline {
             Self::PodStartup => "Pod startup latency, from creation to running container (median)",
             Self::LocalCluster => "A local cluster of three nodes, Ready",
             Self::IdleMemory => "Idle memory of the whole server",
+            Self::HundredPods => "Its memory with 100 pods, their shims included",
             Self::CpuRatio => "CPU time of upstream's API server and etcd, relative to isopod's",
             Self::MemoryRatio => "Their memory, under the same load",
             Self::LargeClusterMemory => {

@@ -3,17 +3,24 @@
 //! The server is the release binary in its own network namespace. This program re-executes itself in that namespace to
 //! generate the load. With the argument `metrics`, only the cost of metrics is measured; with `crds`, only the memory of
 //! a server with pods and CRDs; with `node`, only startup, the idle server and pod startup; with `releases`, only
-//! startup and idle memory in each Kubernetes release; with `push`, only the time from a push to its pod.
+//! startup and idle memory in each Kubernetes release; with `push`, only the time from a push to its pod; with
+//! `burst`, only 200 pods beside upstream's node, or without it with `agent`; with `dense`, only 1,000 pods; with
+//! `sleep`, only workloads at zero replicas, or just the time to wake them with `wake`; with `training`, the traffic
+//! for a PGO profile.
 
 mod crds;
 mod load;
 mod node;
+mod pods;
 mod push;
+mod sleep;
+mod training;
+mod usage;
 
 use anyhow::{Context, Result};
 use isopod_api::release::Release;
 use isopod_figures::{Headline, Table, Unit};
-use isopod_testkit::{Cluster, ClusterOptions, busybox};
+use isopod_testkit::{Cluster, ClusterOptions, busybox, sandbox};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -110,6 +117,14 @@ fn main() -> Result<()> {
         let kubeconfig = PathBuf::from(arguments.get(3).context("a kubeconfig")?);
         return load::inside(&arguments[2], &kubeconfig);
     }
+    if let Some(part) =
+        arguments.iter().find(|argument| ["burst", "agent", "dense"].contains(&argument.as_str()))
+    {
+        if !sandbox::enter()? {
+            return sandbox::run_program();
+        }
+        return if part == "dense" { pods::dense() } else { pods::compare(part == "agent") };
+    }
     println!("isopod on {} cores; server and client share them", std::thread::available_parallelism()?);
     if arguments.iter().any(|argument| argument == "metrics") {
         return node::metrics(&with_images()?);
@@ -122,6 +137,12 @@ fn main() -> Result<()> {
     }
     if arguments.iter().any(|argument| argument == "push") {
         return push::push_to_pod();
+    }
+    if let Some(part) = arguments.iter().find(|argument| ["sleep", "wake"].contains(&argument.as_str())) {
+        return sleep::measure(part == "wake");
+    }
+    if arguments.iter().any(|argument| argument == "training") {
+        return training::traffic();
     }
     size()?;
     start_times()?;

@@ -20,7 +20,7 @@ pub(crate) fn wait(seconds: u64) {
 }
 
 /// CPU time of a process in seconds.
-fn cpu_seconds(pid: u32) -> Result<f64> {
+pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields: Vec<&str> = stat.rsplit_once(')').context("stat")?.1.split_whitespace().collect();
     let ticks: f64 = fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
@@ -28,7 +28,7 @@ fn cpu_seconds(pid: u32) -> Result<f64> {
 }
 
 /// A field of a `name: value` file of /proc, in its own unit.
-fn field(path: &str, name: &str) -> Result<u64> {
+pub(crate) fn field(path: &str, name: &str) -> Result<u64> {
     let text = std::fs::read_to_string(path).with_context(|| path.to_owned())?;
     let line = text.lines().find_map(|l| l.strip_prefix(name)).with_context(|| name.to_owned())?;
     Ok(line.trim_start_matches(':').split_whitespace().next().context("a number")?.parse()?)
