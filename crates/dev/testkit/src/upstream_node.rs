@@ -82,6 +82,10 @@ pub fn kubelet_config(cluster: &Cluster, directory: &Path, endpoint: &str) -> Re
     let file = |name: &str| directory.join(name);
     // The files cover the real settings in the sandbox's mount namespace.
     for (name, value) in SYSCTLS {
+        // An earlier node in this mount namespace may have covered it, with a file that is gone.
+        if fs::read_to_string(Path::new("/proc/sys").join(name))?.trim() == value.trim() {
+            continue;
+        }
         let cover = file(&name.replace('/', "."));
         fs::write(&cover, value)?;
         run_ok(
