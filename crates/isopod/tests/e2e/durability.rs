@@ -67,7 +67,9 @@ fn twenty_server_kills_lose_no_write_and_restart_no_container() -> Result<()> {
         "the container was restarted: {before} became {}",
         started_at(&cluster)?
     );
-    let text = cluster.kubectl(&["exec", "steady", "--", "echo", "still here"])?;
+    // The Node is still Ready from before the last kill, so that says nothing about the new kubelet.
+    let exec = || cluster.kubectl(&["exec", "steady", "--", "echo", "still here"]);
+    let text = until("the kubelet listens again", Duration::from_secs(60), exec)?;
     ensure!(text.contains("still here"));
     println!("{} acknowledged writes survived {KILLS} kills", acknowledged.len());
     Ok(())
