@@ -81,7 +81,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         link_statically(&PathBuf::from(env::var("OUT_DIR")?))?;
     }
     // Cargo's own `strip` does not reach a package whose profile has settings of its own.
-    println!("cargo::rustc-link-arg-bins=-Wl,--strip-all");
+    println!("cargo::rerun-if-env-changed=ISOPOD_KEEP_SYMBOLS");
+    if env::var_os("ISOPOD_KEEP_SYMBOLS").is_none() {
+        println!("cargo::rustc-link-arg-bins=-Wl,--strip-all");
+    }
     // Rust links this target by LLD, which can do both: functions with the same code, of which generic code has
     // thousands, become one, and the list of places to relocate at a start is written in a few bits each.
     // Equal constants must stay apart (no `--ignore-data-address-equality`): allocation fails in a binary that folds them.
