@@ -25,7 +25,8 @@ pub struct Search<'a> {
     pub text: &'a str,
 }
 
-/// The objects that a [`Search`] found, each decoded when the iterator reaches it.
+/// The objects that a [`Search`] found, each decoded when the iterator reaches it. Their `managedFields`
+/// may be missing.
 pub type Candidates = Box<dyn Iterator<Item = Value> + Send>;
 
 /// Internal access to stored objects: from the watch cache, in the storage version, without authentication,

@@ -8,6 +8,7 @@ mod encoded;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, Bytes};
+use isopod_api::codec::outline;
 use isopod_api::codec::proto::encode_message;
 use isopod_api::schema::Schema;
 use isopod_api::value::write_text;
@@ -126,6 +127,13 @@ impl Json {
             .concat()
             .into()
     }
+}
+
+/// Decodes the JSON of a cached object without its `managedFields`, which take half of the time.
+pub(crate) fn unmanaged(json: &[u8]) -> Value {
+    let text = str::from_utf8(json).expect("the cache serialised this itself");
+    Value::from_json(outline::without_managed_fields(text).as_bytes())
+        .expect("a value was replaced by another")
 }
 
 /// An object in the cache.

@@ -17,6 +17,7 @@ use super::storage::ResponseFormat;
 use super::write::{Manager, Part, Write};
 use super::{Registry, Resource, Stored};
 use crate::cache::Snapshot;
+use crate::cache::entry::unmanaged;
 use crate::config::Config;
 use crate::context::Ctx;
 use crate::egress::Egress;
@@ -241,10 +242,11 @@ impl Objects for Writer {
             .on_node(search.node)
             .with_prefix(&prefix)
             .filter(|entry| search.node.is_none_or(|node| entry.field(&stored.form, "spec.nodeName") == node))
-            .filter(|entry| text.find(&entry.json.bytes()).is_some())
             .cloned()
             .collect();
-        Ok(Box::new(entries.into_iter().map(|entry| entry.object())))
+        let text = text.into_owned();
+        let texts = entries.into_iter().map(|entry| entry.json.bytes());
+        Ok(Box::new(texts.filter(move |json| text.find(json).is_some()).map(|json| unmanaged(&json))))
     }
 
     fn resource_of_kind(&self, group: &str, version: &str, kind: &str) -> Option<(String, bool)> {

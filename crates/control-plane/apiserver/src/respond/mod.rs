@@ -211,7 +211,7 @@ pub(crate) fn envelope(resource: &Resource) -> Envelope {
 
 /// Whether an object can be sent as its cached bytes in this media type, with nothing reading its fields.
 fn is_copied(ctx: &Ctx, accept: &Accept, resource: &Resource, media: Media) -> bool {
-    let audited = ctx.audit.as_ref().is_some_and(|record| record.wants_response() || record.lacks_name());
+    let audited = ctx.audit.as_ref().is_some_and(|record| record.wants_response());
     is_stored(accept, resource, media) && !audited && !(media == Media::Json && accept.pretty)
 }
 
@@ -235,7 +235,9 @@ pub(crate) fn object(ctx: &Ctx, resource: &Resource, code: u16, shown: ResponseO
     span.text("mediaType", accept.media.as_str());
     let is_copied = |media| is_copied(ctx, &accept, resource, media);
     if let Some(json) = shown.json().filter(|_| is_copied(Media::Json)) {
-        return Ok(with_body(code, "application/json", Body::full(json.bytes())));
+        let json = json.bytes();
+        ctx.audit.iter().for_each(|record| record.response_name(&json));
+        return Ok(with_body(code, "application/json", Body::full(json)));
     }
     if let (ResponseObject::Entry(entry), true) = (&shown, is_copied(Media::Protobuf)) {
         let document = envelope(resource).wrap(&entry.proto(&resource.stored.form.schema));

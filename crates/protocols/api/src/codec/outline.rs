@@ -1,6 +1,8 @@
 //! Locates the fields of a JSON object in its text, for callers that need one or two fields and parse the rest later or
 //! never. Nothing is validated: skipping a value is several times faster than parsing it.
 
+use std::borrow::Cow;
+
 /// The raw names and values of an object's fields, with names unquoted. Iteration ends early if the text is not a
 /// well-formed object.
 pub fn fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -16,6 +18,35 @@ pub fn fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
 /// The raw value of the first field with this name. The rest of the text is not scanned.
 pub fn field<'t>(object: &'t str, name: &str) -> Option<&'t str> {
     fields(object).find_map(|(found, value)| (found == name).then_some(value))
+}
+
+/// An object's JSON with `null` for its `metadata.managedFields`, which is often its largest part.
+pub fn without_managed_fields(object: &str) -> Cow<'_, str> {
+    let Some(record) = metadata(object).find_map(|(name, value)| (name == "managedFields").then_some(value))
+    else {
+        return Cow::Borrowed(object);
+    };
+    Cow::Owned(with_null(object, record))
+}
+
+/// The [`fields`] of an object's `metadata`. Unlike with [`field`], its end is not searched for first.
+pub fn metadata(object: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut rest = object.trim_ascii_start().strip_prefix('{');
+    let mut find = || loop {
+        let (name, after) = split_value(rest?)?;
+        let value = after.strip_prefix(':')?;
+        if name == "\"metadata\"" {
+            return Some(value);
+        }
+        rest = split_value(value)?.1.strip_prefix(',');
+    };
+    fields(find().unwrap_or_default())
+}
+
+/// The text with `null` in place of `value`, which must be a part of it.
+pub fn with_null(text: &str, value: &str) -> String {
+    let start = value.as_ptr() as usize - text.as_ptr() as usize;
+    [&text[..start], "null", &text[start + value.len()..]].concat()
 }
 
 /// Splits off the first JSON value. Returns it and the rest, both without leading whitespace.
@@ -74,6 +105,18 @@ mod tests {
                 |(name, value): (&str, &str)| (crate::Text::from(name), value.parse::<Value>().unwrap());
             assert_eq!(Value::Object(fields(&text).map(read).collect::<Map>()), object);
             assert_eq!((field(&text, "g"), field(&text, "c")), (Some("7"), None));
+        }
+    }
+
+    #[test]
+    fn only_the_managed_fields_of_the_objects_own_metadata_are_removed() {
+        let object = |own: &str| {
+            let other = r#"{"metadata": {"managedFields": [1]}}"#;
+            format!(r#"{{"spec": {other}, "metadata": {{"a": {other}, "managedFields": {own}, "b": 2}}}}"#)
+        };
+        assert_eq!(without_managed_fields(&object(r#"[{"f:}": {}}]"#)), object("null"));
+        for other in ["", "{}", r#"{"metadata": 1}"#, r#"{"metadata": {"name": "managedFields"}}"#] {
+            assert_eq!(without_managed_fields(other), other);
         }
     }
 

@@ -23,16 +23,14 @@ impl Document {
     /// is decoded.
     pub(crate) fn of(text: &str) -> (Self, Option<String>) {
         let (mut version, mut record) = (None, None);
-        for (name, value) in outline::field(text, "metadata").into_iter().flat_map(outline::fields) {
+        for (name, value) in outline::metadata(text) {
             match name {
                 "resourceVersion" => version = serde_json::from_str(value).ok(),
                 "managedFields" => record = Some(value),
                 _ => {}
             }
         }
-        let Some(record) = record else { return (Self(text.to_owned()), version) };
-        let start = record.as_ptr() as usize - text.as_ptr() as usize;
-        (Self([&text[..start], "null", &text[start + record.len()..]].concat()), version)
+        (Self(record.map_or_else(|| text.to_owned(), |record| outline::with_null(text, record))), version)
     }
 
     /// Reduces the object to its type and its metadata without annotations.

@@ -4,6 +4,7 @@ mod packed;
 
 use std::sync::Arc;
 
+use isopod_api::codec::outline;
 use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Reason;
@@ -152,9 +153,13 @@ impl Record {
         self.records(Level::RequestResponse)
     }
 
-    /// Whether only the response can tell the object's name, because it is generated.
-    pub(crate) fn lacks_name(&self) -> bool {
-        self.state.lock().object.as_ref().is_some_and(|object| object.name.is_empty())
+    /// Records the name of the response object from its JSON, if it was generated.
+    pub(crate) fn response_name(&self, json: &[u8]) {
+        if let Some(reference) = self.state.lock().object.as_mut().filter(|object| object.name.is_empty()) {
+            let mut fields = outline::metadata(str::from_utf8(json).unwrap_or_default());
+            let name = fields.find_map(|(field, value)| (field == "name").then_some(value));
+            reference.name = name.and_then(|name| serde_json::from_str(name).ok()).unwrap_or_default();
+        }
     }
 
     /// Whether the end of the response is recorded.
