@@ -86,10 +86,13 @@ async fn run_loops(context: Context) {
         }
     }
     let mut tasks = tokio::task::JoinSet::new();
-    for (name, register) in controllers::ALL {
-        if context.config.enables(name)
-            && let Some(running) = register(&context)
-        {
+    let registered: Vec<_> = isopod_client::batch(|| {
+        let all = controllers::ALL.iter();
+        all.map(|(name, register)| (name, context.config.enables(name).then(|| register(&context)).flatten()))
+            .collect()
+    });
+    for (name, running) in registered {
+        if let Some(running) = running {
             info!(controller = name, "starting controller");
             tasks.spawn(async move {
                 let _running = metrics::RunningController::start(names::short(name));

@@ -146,12 +146,10 @@ async fn lead(
     let (device_classes, slices) = (informers.get::<DeviceClass>(), informers.get::<ResourceSlice>());
     let rules = taint_rules::informer(&informers);
     let (namespaces, budgets) = (informers.get::<Namespace>(), informers.get::<PodDisruptionBudget>());
-    // Scheduling before the caches have synced would overcommit nodes.
     tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
         () = async {
             nodes.wait_synced().await;
-            pods.wait_synced().await;
             claims.wait_synced().await;
             volumes.wait_synced().await;
             classes.wait_synced().await;
@@ -195,12 +193,17 @@ async fn lead(
     if let Some(groups) = &pod_groups {
         scheduler.follow(groups, State::pod_group_changed);
     }
-    scheduler.follow(&pods, State::pod_changed);
-    scheduler.report_skipped_pods(&pods);
-    tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = scheduler.clone().decide() => {}
-    }
+    // The pods that are still being listed are then seen as they arrive, and need not be decoded again.
+    isopod_client::batch(|| {
+        scheduler.follow(&pods, State::pod_changed);
+        scheduler.report_skipped_pods(&pods);
+    });
+    // Scheduling before all pods are known would overcommit nodes.
+    let decide = async {
+        pods.wait_synced().await;
+        scheduler.clone().decide().await;
+    };
+    shutdown.run_until_cancelled(decide).await;
     Ok(())
 }
 

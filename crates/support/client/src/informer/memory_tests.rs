@@ -76,7 +76,7 @@ fn a_packed_pod_takes_less_than_a_kibibyte() {
         add(&mut reflect, numbers);
         ALLOCATED.get().wrapping_sub(before) / count
     };
-    let (whole, packed) = (bytes_per_pod(0..PACKED_FROM), bytes_per_pod(PACKED_FROM..2 * LARGE_FROM));
+    let (whole, packed) = (bytes_per_pod(0..PACKED_FROM), bytes_per_pod(PACKED_FROM..10 * LARGE_FROM));
     println!("informer, bytes per pod: {whole} decoded, {packed} packed");
     assert!(packed < 1024 && whole > 8 * packed, "{whole} decoded, {packed} packed");
 }
@@ -140,4 +140,30 @@ async fn only_a_large_store_drops_decoded_objects() {
         tokio::time::timeout(3 * EXPIRY_PERIOD, running).await.unwrap_err();
         assert_eq!((pod.upgrade().is_some(), store.len()), (is_kept, count));
     }
+}
+
+#[test]
+fn a_batch_of_registrations_decodes_each_object_twice_and_keeps_none() {
+    thread_local!(static DECODED: Cell<usize> = const { Cell::new(0) });
+    let mut reflect = Reflect::<Pod>::new(|_| DECODED.set(DECODED.get() + 1));
+    add(&mut reflect, 0..LARGE_FROM);
+    let (informer, calls) = (reflect.informer.clone(), Arc::new(Mutex::new([0; 10])));
+    let before = ALLOCATED.get();
+    DECODED.set(0);
+    batch(|| {
+        for number in 0..10 {
+            let calls = calls.clone();
+            informer.on_change(move |_| {
+                let mut calls = calls.lock();
+                calls[number] += 1;
+                assert!(calls.is_sorted_by(|earlier, later| earlier >= later), "handlers run in order");
+            });
+            informer.add_index(&number.to_string(), |_| Vec::new());
+            informer.add_index(BY_CONTROLLER_UID, controller_uid);
+        }
+    });
+    assert_eq!((DECODED.get(), *calls.lock()), (2 * (LARGE_FROM - PACKED_FROM), [LARGE_FROM; 10]));
+    assert!(ALLOCATED.get().wrapping_sub(before) < 200 * LARGE_FROM);
+    let owner = controller_uid(&decoded(&document(LARGE_FROM - 1)));
+    assert_eq!(informer.store().by_index(BY_CONTROLLER_UID, &owner[0]).len(), REPLICAS);
 }

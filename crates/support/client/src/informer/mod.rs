@@ -4,6 +4,8 @@
 //! [`crate::WorkQueue`], which is bounded by the number of objects. A [`Subscription`] is the stream equivalent: it
 //! yields each key that changed since the last poll once, however often it changed.
 
+mod batch;
+
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -15,7 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::key::ObjectKey;
 use crate::list_watch::{Document, Event, ListWatch, read};
-use crate::store::{EXPIRY_PERIOD, Source, Store};
+use crate::store::{Caching, EXPIRY_PERIOD, NewIndex, Source, Store};
+
+pub use batch::batch;
 
 /// What happened to an object.
 #[derive(Debug)]
@@ -83,20 +87,35 @@ impl<K: Send + Sync + 'static> Informer<K> {
         // The sender lives in `self`, so waiting cannot fail.
         let _ = self.0.synced.subscribe().wait_for(|synced| *synced).await;
     }
-
-    /// Adds an index to the cache; see [`Store::add_index`].
-    pub fn add_index(&self, name: &str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
-        self.0.store.add_index(name, values);
-    }
 }
 
 impl<K: Resource + Send + Sync + 'static> Informer<K> {
+    /// Adds an index to the cache, or does nothing when there is one of that name.
+    pub fn add_index(&self, name: &str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
+        self.add_erased_index(NewIndex::new(name, values));
+    }
+
+    fn add_erased_index(&self, index: NewIndex) {
+        self.register(|new| new.indexes.push(index));
+    }
+
     /// Calls `handler` with an add for every existing object, then for every later change. It runs on the informer's
     /// task, in order, and must neither block nor call this informer's `on_change`.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
+        self.add_handler(Box::new(handler));
+    }
+
+    fn add_handler(&self, handler: Handler<K>) {
+        self.register(|new| new.handlers.push(handler));
+    }
+
+    fn add_handlers(&self, new: Vec<Handler<K>>) {
+        if new.is_empty() {
+            return;
+        }
         let mut handlers = self.0.handlers.lock();
-        self.0.store.for_each(|object| handler(&Change::Added(object.clone())));
-        handlers.push(Box::new(handler));
+        self.0.store.replay(|object| self.dispatch(&Change::Added(object), &new));
+        handlers.extend(new);
     }
 
     /// Keys that changed, level-triggered: bounded by the number of objects, however slow the reader.
@@ -135,12 +154,13 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         known.is_some_and(|known| known.meta().resource_version == object.meta().resource_version)
     }
 
-    fn apply(&self, key: &ObjectKey, object: K, document: &Document) {
+    fn apply(&self, key: &ObjectKey, object: K, document: &Document, caching: Caching) {
         let handlers = self.0.handlers.lock();
         let new = Arc::new(object);
         let controller =
             new.meta().owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
-        let source = Source { text: document.text(), owner: controller.map(|owner| owner.uid.as_str()) };
+        let source =
+            Source { text: document.text(), owner: controller.map(|owner| owner.uid.as_str()), caching };
         let change = match self.0.store.insert(key, new.clone(), &source) {
             None => Change::Added(new),
             Some(old) => Change::Updated { old, new },
@@ -170,6 +190,8 @@ async fn run(mut watch: ListWatch, mut sink: Box<dyn Sink>, shutdown: Cancellati
     let mut expiry = tokio::time::interval(EXPIRY_PERIOD);
     expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        // A page of a list has hundreds of objects to decode, and no other point at which the task yields.
+        tokio::task::coop::consume_budget().await;
         // `ListWatch::next` is cancel safe, but would start a slow request again after every tick.
         let event = {
             let mut next = std::pin::pin!(watch.next());
@@ -214,7 +236,9 @@ impl<K: Resource + DeserializeOwned + Send + Sync + 'static> Sink for Reflect<K>
                 let key = ObjectKey::of(&object);
                 // Unlike a watch, a list also returns unchanged objects.
                 if !self.informer.knows(&key, &object) {
-                    self.informer.apply(&key, object, document);
+                    // Most objects of a long list are not read again soon, and freeing them at once is faster.
+                    let caching = if self.is_large() { Caching::Skip } else { Caching::Keep };
+                    self.informer.apply(&key, object, document, caching);
                 }
                 self.listed.insert(key);
             }
@@ -229,7 +253,7 @@ impl<K: Resource + DeserializeOwned + Send + Sync + 'static> Sink for Reflect<K>
             }
             Event::Changed(document) => {
                 let object = decode(document.text(), self.slim)?;
-                self.informer.apply(&ObjectKey::of(&object), object, document);
+                self.informer.apply(&ObjectKey::of(&object), object, document, Caching::Keep);
             }
             Event::Deleted(document) => {
                 let object = decode(document.text(), self.slim)?;

@@ -3,9 +3,7 @@
 //! An object that is referenced elsewhere is never evicted, since that would free nothing and the next reader would
 //! decode a second copy. This has the effect of a `Weak`, which would keep the struct's kilobytes allocated.
 //!
-//! A scan, which is a read of more than [`READ_MAX`] objects, is cached only if it follows a similar one. A controller
-//! manager that becomes leader scans a filled store for each of its indexes and handlers, and decoding everything that
-//! often would take longer than its lease lasts.
+//! A scan, which is a read of more than [`READ_MAX`] objects, is cached only if it follows a similar one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -61,11 +59,13 @@ impl DecodedCache {
         Some(cached.object.clone())
     }
 
-    /// Caches a version that the store has just received, and returns its ID.
-    pub(super) fn add(&mut self, object: Object) -> VersionId {
-        // Every insertion advances the clock, so IDs are unique.
+    /// Returns the ID for a version that the store has just received, and caches its object if that is given.
+    pub(super) fn add(&mut self, object: Option<Object>) -> VersionId {
+        self.uses += 1;
         let id = VersionId(self.uses);
-        self.insert(id, object);
+        if let Some(object) = object {
+            self.insert(id, object);
+        }
         id
     }
 
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn add(cache: &mut DecodedCache, count: usize) -> Vec<VersionId> {
-        (0..count).map(|_| cache.add(Arc::new(()))).collect()
+        (0..count).map(|_| cache.add(Some(Arc::new(())))).collect()
     }
 
     #[test]

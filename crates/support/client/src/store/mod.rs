@@ -18,14 +18,14 @@ use std::sync::Arc;
 use kube::Resource;
 use parking_lot::RwLock;
 
-use self::slot::{Caching, Codec, Slot};
+use self::slot::{Codec, Slot};
 use crate::key::ObjectKey;
 
 pub(crate) use self::decoded::EXPIRY_PERIOD;
-pub(crate) use self::slot::Source;
+pub(crate) use self::slot::{Caching, Source};
 
 /// The size from which a store drops decoded objects that are not used. A smaller one never decodes an object again.
-pub(crate) const LARGE_FROM: usize = 1000;
+pub(crate) const LARGE_FROM: usize = 200;
 /// The size from which a store keeps the JSON of the objects that it receives. Earlier objects stay decoded until they
 /// change, even if the store becomes large; this many pods take 2 MiB.
 pub(crate) const PACKED_FROM: usize = 100;
@@ -36,6 +36,23 @@ type Object = Arc<dyn Any + Send + Sync>;
 
 /// Returns the index values of an object.
 type IndexFn = Box<dyn Fn(&(dyn Any + Send + Sync)) -> Vec<String> + Send + Sync>;
+
+/// An index that is yet to be added to a store.
+pub(crate) struct NewIndex {
+    name: String,
+    values: IndexFn,
+}
+
+impl NewIndex {
+    pub(crate) fn new<K: 'static>(
+        name: &str,
+        values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static,
+    ) -> Self {
+        let values: IndexFn =
+            Box::new(move |object| values(object.downcast_ref().expect("an object of the store's kind")));
+        Self { name: name.to_owned(), values }
+    }
+}
 
 struct Index {
     values: IndexFn,
@@ -122,16 +139,27 @@ impl ErasedStore {
         self.codec.objects(slots).for_each(each);
     }
 
-    fn add_index(&self, name: &str, values: IndexFn) {
+    fn replay(&self, each: &mut dyn FnMut(Object)) {
+        let slots = self.content.read().list();
+        slots.into_iter().for_each(|slot| each(self.codec.object(slot, Caching::Skip)));
+    }
+
+    fn add_indexes(&self, indexes: Vec<NewIndex>) {
         let mut content = self.content.write();
-        if content.indexes.contains_key(name) {
+        let mut new = BTreeMap::new();
+        for NewIndex { name, values } in
+            indexes.into_iter().filter(|index| !content.indexes.contains_key(&index.name))
+        {
+            new.entry(name).or_insert(Index { values, keys: HashMap::new() });
+        }
+        if new.is_empty() {
             return;
         }
-        let mut index = Index { values, keys: HashMap::new() };
-        for (key, object) in content.objects.keys().zip(self.codec.objects(content.list())) {
-            index.refile(key, None, Some(&object));
+        for (key, slot) in &content.objects {
+            let object = self.codec.object(slot.clone(), Caching::Skip);
+            new.values_mut().for_each(|index| index.refile(key, None, Some(&object)));
         }
-        content.indexes.insert(name.to_owned(), index);
+        content.indexes.append(&mut new);
     }
 
     fn insert(&self, key: &ObjectKey, object: Object, source: &Source<'_>) -> Option<Object> {
@@ -236,11 +264,19 @@ impl<K: Send + Sync + 'static> Store<K> {
         self.erased.for_each(&mut |object| each(&typed(object)));
     }
 
-    /// Adds an index, or does nothing when there is one of that name.
-    pub fn add_index(&self, name: &str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
-        let values: IndexFn =
-            Box::new(move |object| values(object.downcast_ref().expect("an object of the store's kind")));
-        self.erased.add_index(name, values);
+    /// Like [`Store::for_each`], for a pass that is not repeated: no decoded object is cached.
+    pub(crate) fn replay(&self, mut each: impl FnMut(Arc<K>)) {
+        self.erased.replay(&mut |object| each(typed(object)));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn add_index(&self, name: &str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
+        self.add_indexes(vec![NewIndex::new(name, values)]);
+    }
+
+    /// Adds indexes in one pass, except those whose name is taken. They must be for `K`.
+    pub(crate) fn add_indexes(&self, indexes: Vec<NewIndex>) {
+        self.erased.add_indexes(indexes);
     }
 
     /// Inserts an object and returns the one it replaces.
@@ -299,7 +335,9 @@ mod tests {
     #[test]
     fn indexes_follow_replacement_and_removal() {
         let store = Store::<ConfigMap>::default();
-        let put = |o: Arc<ConfigMap>| store.insert(&ObjectKey::of(&*o), o, &Source { text: "", owner: None });
+        let put = |o: Arc<ConfigMap>| {
+            store.insert(&ObjectKey::of(&*o), o, &Source { text: "", owner: None, caching: Caching::Keep })
+        };
         put(object("a", "one", "x"));
         store.add_index("app", |map: &ConfigMap| {
             map.metadata.labels.iter().flat_map(|labels| labels.get("app").cloned()).collect()

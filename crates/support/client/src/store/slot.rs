@@ -20,6 +20,8 @@ pub(crate) struct Source<'a> {
     pub(crate) text: &'a str,
     /// The UID of its controller, whose other objects are similar.
     pub(crate) owner: Option<&'a str>,
+    /// Whether the decoded object is kept too, for the handlers and workers that are about to read it.
+    pub(crate) caching: Caching,
 }
 
 #[derive(Clone)]
@@ -33,9 +35,9 @@ pub(super) struct PackedObject {
     text: Packed,
 }
 
-/// Whether an object that has to be decoded is cached.
+/// Whether a decoded object is cached.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caching {
+pub(crate) enum Caching {
     Keep,
     Skip,
 }
@@ -64,7 +66,6 @@ impl Codec {
         self.state.get_or_init(Box::default)
     }
 
-    /// Packs an object, which stays decoded too for the handlers and workers that are about to read it.
     pub(super) fn pack(&self, object: Object, source: &Source<'_>) -> Slot {
         if self.decode.is_none() {
             return Slot::Decoded(object);
@@ -72,7 +73,8 @@ impl Codec {
         let PackingState { bases, cache } = self.state();
         let text = Bytes::copy_from_slice(source.text.as_bytes());
         let text = bases.pack(Family::new((), source.owner), text, || ());
-        Slot::Packed(Arc::new(PackedObject { id: cache.lock().add(object), text }))
+        let id = cache.lock().add((source.caching == Caching::Keep).then_some(object));
+        Slot::Packed(Arc::new(PackedObject { id, text }))
     }
 
     pub(super) fn object(&self, slot: Slot, caching: Caching) -> Object {
