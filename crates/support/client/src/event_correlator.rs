@@ -4,7 +4,8 @@
 //! Pure: the time is passed to each call.
 
 use std::collections::{HashMap, VecDeque};
-use std::hash::Hash;
+use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::sync::LazyLock;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Event;
@@ -32,8 +33,16 @@ pub enum Verdict {
     Drop,
 }
 
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct Key(String);
+/// A keyed hash in place of the texts, which would take megabytes. A collision among so few records is improbable.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Key(u64);
+
+impl Key {
+    fn of(parts: impl Hash) -> Key {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Key(HASHER.hash_one(parts))
+    }
+}
 
 struct BoundedCache<V>(HashMap<Key, (V, Timestamp)>);
 
@@ -42,7 +51,7 @@ impl<V> BoundedCache<V> {
         if !self.0.contains_key(key) && self.0.len() >= RECORDS_MAX {
             self.drop_older_half();
         }
-        let entry = self.0.entry(key.clone()).or_insert_with(|| (new(), now));
+        let entry = self.0.entry(*key).or_insert_with(|| (new(), now));
         entry.1 = now;
         &mut entry.0
     }
@@ -57,7 +66,7 @@ impl<V> BoundedCache<V> {
 
 struct SimilarEvents {
     /// The latest distinct messages, oldest first.
-    messages: VecDeque<String>,
+    messages: VecDeque<Key>,
     last: Timestamp,
 }
 
@@ -139,9 +148,10 @@ impl Correlator {
             similar.messages.clear();
         }
         similar.last = now;
-        let message = event.message.clone().unwrap_or_default();
-        if !similar.messages.contains(&message) {
-            similar.messages.push_back(message.clone());
+        let message = event.message.as_deref().unwrap_or_default();
+        let hash = Key::of(message);
+        if !similar.messages.contains(&hash) {
+            similar.messages.push_back(hash);
         }
         if similar.messages.len() < SIMILAR_MAX {
             let key = message_key(&event);
@@ -166,19 +176,10 @@ impl Correlator {
     }
 }
 
-fn join(parts: &[Option<&str>]) -> String {
-    let mut key = String::new();
-    for part in parts {
-        key.push_str(part.unwrap_or(""));
-        key.push('\u{0}');
-    }
-    key
-}
-
 fn source_key(event: &Event) -> Key {
     let source = event.source.as_ref();
     let object = &event.involved_object;
-    Key(join(&[
+    let parts = [
         source.and_then(|source| source.component.as_deref()),
         source.and_then(|source| source.host.as_deref()),
         object.kind.as_deref(),
@@ -187,16 +188,20 @@ fn source_key(event: &Event) -> Key {
         object.uid.as_deref(),
         object.api_version.as_deref(),
         event.type_.as_deref(),
-    ]))
+    ];
+    Key::of(parts.map(Option::unwrap_or_default))
 }
 
 fn group_key(event: &Event) -> Key {
-    Key(source_key(event).0 + &join(&[event.reason.as_deref()]))
+    Key::of((source_key(event), event.reason.as_deref().unwrap_or_default()))
 }
 
 fn message_key(event: &Event) -> Key {
     let object = &event.involved_object;
-    Key(group_key(event).0 + &join(&[object.field_path.as_deref(), event.message.as_deref()]))
+    Key::of((
+        group_key(event),
+        [object.field_path.as_deref(), event.message.as_deref()].map(Option::unwrap_or_default),
+    ))
 }
 
 #[cfg(test)]

@@ -53,15 +53,20 @@ impl<K: Eq + Hash + Clone> Expectations<K> {
 
     /// A creation was seen, or the call for it failed.
     pub fn creation_observed(&self, key: &K) {
-        if let Some(expected) = self.0.lock().get_mut(key) {
-            expected.creations -= 1;
-        }
+        self.observe(key, |expected| expected.creations -= 1);
     }
 
     /// A deletion was seen, or the call for it failed.
     pub fn deletion_observed(&self, key: &K, uid: &str) {
-        if let Some(expected) = self.0.lock().get_mut(key) {
-            expected.deletions.remove(uid);
+        self.observe(key, |expected| _ = expected.deletions.remove(uid));
+    }
+
+    fn observe(&self, key: &K, change: impl FnOnce(&mut PendingChanges)) {
+        let mut all = self.0.lock();
+        let Some(expected) = all.get_mut(key) else { return };
+        change(expected);
+        if expected.fulfilled() {
+            all.remove(key);
         }
     }
 
@@ -92,7 +97,7 @@ mod tests {
         expectations.creation_observed(&"rs");
         assert!(!expectations.satisfied(&"rs"));
         expectations.deletion_observed(&"rs", "uid");
-        assert!(expectations.satisfied(&"rs"));
+        assert!(expectations.satisfied(&"rs") && expectations.0.lock().is_empty());
         expectations.expect("rs", 1, []);
         assert!(!expectations.satisfied(&"rs"));
         tokio::time::advance(TIMEOUT + Duration::from_secs(1)).await;
