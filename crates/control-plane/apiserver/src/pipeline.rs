@@ -65,13 +65,18 @@ impl ApiServer {
         self.answer(request, info)
     }
 
-    /// Like `handle`, for a task that serves other requests too; that task only does simple gets and sends ready
-    /// responses.
+    /// Like `handle`, for the task of a connection, which serves other requests too; that task only does simple gets
+    /// and sends ready responses.
     pub(crate) async fn handle_on_shared_task(
         self: Arc<Self>,
         request: Request<RequestBody>,
     ) -> Response<Body> {
         let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
+        if self.warm_up.holds(&info)
+            && let Err(status) = Box::pin(self.warm_up.wait(&self.registry)).await
+        {
+            return respond::status(request.headers(), &status);
+        }
         let is_light = info.is_resource && info.verb == Verb::Get && info.subresource.is_empty();
         // An HTTP/1 connection has one request at a time.
         let is_alone = request.version() < http::Version::HTTP_2;

@@ -74,7 +74,7 @@ pub struct ApiServer {
     pub(crate) draining: CancellationToken,
     pub(crate) termination: Termination,
     pub(crate) started: jiff::Timestamp,
-    warmed_up: tokio::sync::OnceCell<()>,
+    pub(crate) warm_up: bootstrap::warm_up::WarmUp,
     ready: AtomicBool,
 }
 
@@ -158,7 +158,7 @@ impl ApiServer {
                 started: clock.now(),
                 tracer: crate::traces::tracer(&config, &clock),
                 shutdown,
-                warmed_up: tokio::sync::OnceCell::new(),
+                warm_up: bootstrap::warm_up::WarmUp::new(),
                 ready: AtomicBool::new(false),
                 objects: writer,
                 config,
@@ -192,7 +192,7 @@ impl ApiServer {
                 shutdown: self.shutdown.clone(),
                 draining: self.draining.clone(),
             };
-            self.warm_up().await;
+            self.warm_up.run(&self.registry).await;
             let followed =
                 Definitions::start(&self.registry, &self.objects, &self.clock, &self.shutdown).await;
             followed.map_err(Error::PostStart)?;
@@ -202,11 +202,6 @@ impl ApiServer {
             self.ready.store(true, Ordering::Release);
             Ok(())
         })
-    }
-
-    /// Waits until the caches that kubelets need are filled.
-    pub(crate) async fn warm_up(&self) {
-        self.warmed_up.get_or_init(|| bootstrap::warm_up::run(&self.registry)).await;
     }
 
     /// Whether the server has started up.

@@ -1,14 +1,18 @@
-//! Fills the caches that kubelets need before the server accepts connections.
+//! Fills the caches that kubelets need, while requests from the network wait.
 //!
 //! After a restart all kubelets resume their watches at once. If those had to wait for a cache, they would hold every
-//! seat, and rejecting the retries of the others would take the CPU that the cache needs to fill.
+//! seat, and rejecting the retries of the others would take the CPU that the cache needs to fill. Renewals of nodes'
+//! Leases need none of these caches, and wait neither for them nor for the watches.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use isopod_api::status::Status;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::registry::{Registry, Stored};
+use crate::request_info::RequestInfo;
 
 /// The core resources that kubelets watch, or that the Node authorizer reads.
 const RESOURCES: [&str; 5] = ["nodes", "pods", "services", "configmaps", "secrets"];
@@ -18,8 +22,47 @@ const REVISIONS_PER_NODE: i64 = 24;
 /// Health checks get no answer meanwhile, and kubeadm's startup probe allows four minutes.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Returns when the caches are filled, or cannot be. The first request for one that failed tries again.
-pub(crate) async fn run(registry: &Registry) {
+/// Requests that may wait: the watches of 5,000 nodes with 50 each.
+const WAITING_MAX: usize = 250_000;
+/// Waiting requests that are released between two rounds of the runtime's other tasks. A request that runs takes many
+/// times the memory of one that waits, and Lease renewals would queue behind all of them.
+const RELEASED_MAX: usize = 256;
+
+/// Whether the caches are filled, and the requests that wait for that.
+pub(crate) struct WarmUp {
+    done: OnceCell<()>,
+    waiting: Semaphore,
+    released: Semaphore,
+}
+
+impl WarmUp {
+    pub(crate) fn new() -> Self {
+        let [waiting, released] = [WAITING_MAX, RELEASED_MAX].map(Semaphore::new);
+        Self { done: OnceCell::new(), waiting, released }
+    }
+
+    /// Returns when the caches are filled, or cannot be. The first request for one that failed tries again.
+    pub(crate) async fn run(&self, registry: &Registry) {
+        self.done.get_or_init(|| Box::pin(fill(registry))).await;
+    }
+
+    /// Whether a request has to [`WarmUp::wait`].
+    pub(crate) fn holds(&self, request: &RequestInfo) -> bool {
+        !self.done.initialized() && (&*request.resource, &*request.namespace) != ("leases", "kube-node-lease")
+    }
+
+    /// Waits until the caches are filled, and then for the request's turn.
+    pub(crate) async fn wait(&self, registry: &Registry) -> Result<(), Status> {
+        let refusal = |_| Status::too_many_requests("the server is starting, please try again later", 5);
+        let _place = self.waiting.try_acquire().map_err(refusal)?;
+        self.run(registry).await;
+        let _turn = self.released.acquire().await;
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+}
+
+async fn fill(registry: &Registry) {
     let all = RESOURCES.iter().filter_map(|plural| registry.stored("", plural).ok());
     // A KMS plugin may itself need this server.
     let all: Vec<Arc<Stored>> = all.filter(|stored| !stored.cache.spec.asks_others()).collect();

@@ -67,7 +67,6 @@ impl ApiServer {
             if let Err(error) = listen(&listener, Backlog::MAXALLOWABLE) {
                 tracing::warn!(%error, "failed to enlarge the listen backlog");
             }
-            shutdown.run_until_cancelled(self.warm_up()).await;
             let connections = TaskTracker::new();
             let limit = ConnectionLimit::new("API server", self.config.connections_max);
             loop {

@@ -19,7 +19,8 @@ use isopod_apiserver::limits::{GZIP_BYTES_MIN, LIST_CHUNK_BYTES};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{AdminAuthenticator, server_with};
+use crate::support::memory_store::MemoryStore;
+use crate::support::{AdminAuthenticator, config, server_on, server_with};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PROTO: &str = "application/vnd.kubernetes.protobuf";
@@ -298,4 +299,27 @@ async fn a_goaway_ends_the_connection_after_its_requests() {
     let client = Client(sender);
     assert_eq!(client.bytes(http::Request::get("http://server/livez")).await, "ok");
     serving.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_renews_its_lease_while_its_watches_wait_for_the_caches() {
+    let store = MemoryStore::new();
+    server_on(Arc::clone(&store), |_| {}).await.stop();
+    store.stalled.send_replace(Some("/pods/"));
+    let change = Box::new(|mut layers: isopod_apiserver::layers::Layers| {
+        layers.authenticators = vec![Arc::new(AdminAuthenticator)];
+        layers
+    });
+    let server = ApiServer::with_layers(config(), store.clone(), change).await.unwrap();
+    let client = Client::of(&server).await;
+    let mut watch = std::pin::pin!(client.open("?watch=1"));
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(30), &mut watch).await.is_err());
+    let leases = "http://server/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    drop(
+        client.clone().send(http::Request::post(leases), json!({"metadata": {"name": "n"}}).to_json()).await,
+    );
+    assert!(futures::poll!(&mut watch).is_pending());
+    store.stalled.send_replace(None);
+    drop(watch.await);
+    server.stop();
 }

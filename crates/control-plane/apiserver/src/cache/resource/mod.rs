@@ -8,6 +8,7 @@
 
 mod fill;
 mod index;
+mod preloaded;
 #[cfg(test)]
 mod tests;
 mod watchers;
@@ -25,6 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::index::Index;
+use self::preloaded::Preloaded;
 use self::watchers::{Watcher, Watchers};
 pub use super::backlog::{CountedEvent, Events, FilteredEvent};
 use super::backlog::{LiveBytes, queue, ring_overflows};
@@ -190,6 +192,8 @@ pub(super) struct State {
     live: LiveBytes,
     /// Every event after this revision is in the ring.
     ring_start: i64,
+    /// Dropped when `ring_start` changes.
+    preloaded: Option<Preloaded>,
     /// Watches from this revision or older are permanently expired.
     forgotten: i64,
     watchers: Watchers,
@@ -295,8 +299,22 @@ impl Cache {
             state.ring_bytes += event.bytes;
             state.ring.push_front(event);
         }
-        state.ring_start = after;
+        state.start_ring_at(after);
         true
+    }
+
+    /// Keeps the events of `(after, until]`, unless the ring no longer starts at `until`.
+    pub(super) fn keep_preloaded(&self, after: i64, until: i64, events: Vec<Event>) {
+        let preloaded = Preloaded::new(&self.spec, after, events);
+        let mut state = self.state.lock();
+        if state.ring_start == until && matches!(state.phase, Phase::Ready) {
+            state.preloaded = Some(preloaded);
+        }
+    }
+
+    pub(super) fn drop_preloaded(&self) {
+        // Freed after the lock is released.
+        let _preloaded = self.state.lock().preloaded.take();
     }
 
     /// Applies one change from the store. Only the feed calls this, so changes are ordered.
@@ -380,6 +398,10 @@ impl Cache {
     pub fn forget(&self, before: i64) {
         let mut state = self.state.lock();
         state.pages.retain(|p| p.revision >= before);
+        let ring_start = state.ring_start;
+        if let Some(preloaded) = &mut state.preloaded {
+            preloaded.start = preloaded.start.max(before.min(ring_start));
+        }
         while state.ring.front().is_some_and(|e| e.revision <= before) {
             state.drop_oldest();
         }
@@ -397,20 +419,21 @@ impl Cache {
     /// Like [`Cache::watch`], with the events that have already happened at the front of the queue.
     pub fn subscribe(&self, filter: Filter, after: i64) -> Result<Events, Status> {
         let mut state = self.state.lock();
-        if after < state.ring_start || !matches!(state.phase, Phase::Ready) {
+        let oldest = state.preloaded.as_ref().map_or(state.ring_start, |preloaded| preloaded.start);
+        if after < oldest || !matches!(state.phase, Phase::Ready) {
             return Err(Status::too_old_resource_version(
                 u64::try_from(after).unwrap_or(0),
-                u64::try_from(state.ring_start).unwrap_or(0),
+                u64::try_from(oldest).unwrap_or(0),
             ));
         }
+        let scope = filter.scope(self.spec.namespaced, self.spec.index);
+        let preloaded = state.preloaded.iter().flat_map(|preloaded| preloaded.after(after, &scope));
         let start = state.ring.partition_point(|e| e.revision <= after);
-        let backlog = state
-            .ring
-            .range(start..)
+        let backlog = preloaded
+            .chain(state.ring.range(start..))
             .filter_map(|e| Some((filter.change(e, &self.spec.form)?, Arc::clone(e))))
             .collect();
         let (sender, events) = queue(backlog);
-        let scope = filter.scope(self.spec.namespaced, self.spec.index);
         let after = after.max(state.revision);
         state.watchers.add(scope, Watcher { filter, after, sender });
         Ok(events)
@@ -482,7 +505,7 @@ impl State {
         self.watchers = Watchers::default();
         self.ring.clear();
         self.ring_bytes = 0;
-        self.ring_start = self.revision;
+        self.start_ring_at(self.revision);
         self.forgotten = self.forgotten.max(revision - 1);
     }
 
@@ -501,7 +524,11 @@ impl State {
     fn drop_oldest(&mut self) {
         if let Some(old) = self.ring.pop_front() {
             self.ring_bytes -= old.bytes;
-            self.ring_start = old.revision;
+            self.start_ring_at(old.revision);
         }
+    }
+
+    fn start_ring_at(&mut self, revision: i64) {
+        (self.ring_start, self.preloaded) = (revision, None);
     }
 }

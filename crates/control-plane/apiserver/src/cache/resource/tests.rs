@@ -158,3 +158,55 @@ fn event_ring_grows_with_the_object_count() {
         |objects| (1..).find(|events| ring_overflows(*events, events * (16 << 10), objects)).unwrap() - 1;
     assert_eq!([0, 8192, 16_384, 1_000_000].map(kept), [512, 512, 1024, 4096]);
 }
+
+/// A filled cache on a store in which pod `a/pN` was written on node `nM` for each N, M being N modulo 100.
+async fn restarted(count: usize, filler_bytes: usize) -> (Arc<Cache>, Arc<dyn isopod_kv::Store>) {
+    let storage = Arc::new(isopod_etcd::storage::SimStorage::new(1));
+    let store: Arc<dyn isopod_kv::Store> =
+        isopod_etcd::open_in(storage, isopod_etcd::Config::new("sim")).unwrap();
+    for number in 0..count {
+        let spec = json!({"nodeName": format!("n{}", number % 100), "hostname": "x".repeat(filler_bytes)});
+        let pod = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {}, "spec": spec});
+        let (key, value) = (format!("/registry/pods/a/p{}", number % 150).into(), pod.to_json().into());
+        store.put(isopod_kv::PutRequest { key, value, ..Default::default() }).await.unwrap();
+    }
+    let cache = pods();
+    cache.reset();
+    cache.ensure(&store).await.unwrap();
+    (cache, store)
+}
+
+fn resumed(cache: &Cache, fields: &str, after: i64) -> Option<Vec<(Change, i64)>> {
+    let backlog = cache.watch(selecting(fields), after).ok()?.backlog;
+    Some(backlog.iter().map(|(change, event)| (*change, event.revision)).collect())
+}
+
+#[tokio::test]
+async fn a_nodes_watch_resumes_from_preloaded_events_until_the_ring_has_a_gap() {
+    use Change::{Added, Deleted, Modified};
+    let (cache, store) = restarted(200, 0).await;
+    assert_eq!(resumed(&cache, "spec.nodeName=n7", 1), None);
+    cache.preload_history(&*store, 1000).await;
+    write(&cache, "a/p107", Some("n7"));
+    // Write N has revision N + 2, and write 157 moves pod 7 to another node.
+    let all = vec![(Added, 9), (Added, 109), (Deleted, 159), (Modified, 202)];
+    assert_eq!(resumed(&cache, "spec.nodeName=n7", 1), Some(all.clone()));
+    assert_eq!(resumed(&cache, "spec.nodeName=n7", 109), Some(all[2..].to_vec()));
+    assert_eq!(resumed(&cache, "", 1).unwrap().len(), 201);
+    cache.forget(100);
+    assert!(resumed(&cache, "", 99).is_none() && resumed(&cache, "", 100).is_some());
+    (0..limits::EVENT_RING_MAX).for_each(|_| write(&cache, "a/q", Some("other")));
+    assert_eq!(resumed(&cache, "spec.nodeName=n7", 109), None);
+}
+
+#[tokio::test]
+async fn the_newest_events_are_preloaded_if_not_all_fit_or_exist() {
+    let (cache, store) = restarted(20, limits::EVENT_RING_BYTES_MAX / 10).await;
+    cache.preload_history(&*store, 1000).await;
+    assert_eq!((resumed(&cache, "", 11), resumed(&cache, "", 12).map(|all| all.len())), (None, Some(9)));
+
+    let (cache, store) = restarted(200, 0).await;
+    store.compact(150).await.unwrap();
+    cache.preload_history(&*store, 160).await;
+    assert_eq!(resumed(&cache, "", 161).map(|all| all.len()), Some(40));
+}

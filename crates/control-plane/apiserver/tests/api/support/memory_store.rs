@@ -33,6 +33,8 @@ pub struct MemoryStore {
     pub ranges: watch::Sender<Vec<Bytes>>,
     /// Range requests wait while this is locked.
     pub range_gate: tokio::sync::Mutex<()>,
+    /// Range requests wait while their first key ends with this.
+    pub stalled: watch::Sender<Option<&'static str>>,
     /// The next transaction that compares this key fails.
     pub failing_key: Mutex<Option<Bytes>>,
 }
@@ -52,6 +54,7 @@ impl MemoryStore {
             lag,
             ranges: watch::Sender::default(),
             range_gate: tokio::sync::Mutex::default(),
+            stalled: watch::Sender::default(),
             failing_key: Mutex::default(),
         })
     }
@@ -159,6 +162,8 @@ impl WatchControl for Control {
 impl Store for MemoryStore {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         self.ranges.send_modify(|keys| keys.push(request.key.clone()));
+        let is_free = |end: &Option<&str>| end.is_none_or(|end| !request.key.ends_with(end.as_bytes()));
+        let _ = self.stalled.subscribe().wait_for(is_free).await;
         let _open = self.range_gate.lock().await;
         self.state.lock().range(&request)
     }
