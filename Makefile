@@ -22,7 +22,7 @@ SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
 ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
 .PHONY: all build deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
-	test-release test-simulation test-faults test-vm test-vm-container-view test-deps bench audit licences lint lint-scripts docs deps clean
+	test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
 
@@ -149,7 +149,7 @@ sign:
 
 # Nodes on cgroup v2, on arm64, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an
 # extension API server that is compiled first.
-test-vm: test-vm-container-view
+test-vm: test-vm-container-view test-vm-scale-to-zero
 	scripts/cross-arm64 $(RELEASE_BUILD) --target aarch64-unknown-linux-gnu
 	$(CARGO) test --release --package isopod --package isopod-network --package isopod-proxy --package isopod-dir-tree --test vm --test selinux --test wireguard --test sctp --test quota --test extension
 
@@ -158,6 +158,12 @@ test-vm-container-view: build test-deps
 	@scripts/install-deps vm
 	@scripts/install-peer
 	$(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' -- compat::container_view:: local_volumes::freezing::
+
+# Holding connections with the kernel's `nft_queue`, which a machine may lack.
+test-vm-scale-to-zero: build test-deps
+	@scripts/install-deps vm
+	@scripts/install-peer
+	VM_PACKAGES=curl $(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' -- scale_to_zero::first_request scale_to_zero::ipv6
 
 # Needs to reach the RustSec database.
 audit:

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, Cluster, Host, run_ok, sleeper, until};
 use serde_json::json;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -93,6 +93,52 @@ fn first_request_wakes_a_workload_by_cluster_ip_node_port_load_balancer_and_ingr
     sleeps(&cluster, "inner")?;
     cluster.kubectl(&["delete", "hpa", "inner"])?;
     is_refused(&cluster, &ways[0].2)
+}
+
+#[test]
+fn ipv6_and_udp_wake_a_workload_and_a_connection_is_not_held_for_ever() -> Result<()> {
+    sandbox!();
+    let ranges =
+        ["--cluster-cidr=10.42.0.0/16,fd42::/48", "--service-cluster-ip-range=10.43.0.0/16,fd43::/108"];
+    let cluster = cluster_with(&[&sleeper::FLAGS[..], &ranges].concat())?;
+    let [mut six, mut udp, broken] =
+        ["six", "udp", "broken"].map(|name| sleeper::objects(name, BUSYBOX, CONNECTIONS));
+    six[0]["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
+    six[1]["spec"]["ipFamilies"] = json!(["IPv6"]);
+    udp[1]["spec"]["ports"][0]["protocol"] = "UDP".into();
+    cluster.apply(&sleeper::manifest([six, udp, broken].into_iter().flatten()))?;
+
+    sleeps(&cluster, "broken")?;
+    cluster.kubectl(&[
+        "patch",
+        "deployment/broken",
+        r#"-p={"spec":{"template":{"spec":{"nodeName":"absent"}}}}"#,
+    ])?;
+    let mut curl = cluster.host.command("curl");
+    curl.args(["-s", "--max-time", "120", &cluster_ip(&cluster, "broken")?]);
+    std::thread::scope(|scope| {
+        let held = scope.spawn(|| curl.status());
+        has_replicas(&cluster, "broken", "1")?;
+        ensure!(!held.is_finished(), "the connection was not held");
+
+        sleeps(&cluster, "six")?;
+        wakes(&cluster.host, "six", &format!("[{}]", cluster_ip(&cluster, "six")?))?;
+
+        sleeps(&cluster, "udp")?;
+        let address = (cluster_ip(&cluster, "udp")?, 80);
+        cluster.host.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?.send_to(b"once", &address)?))?;
+        until("the pod has received the datagram, for which it has no socket", TIMEOUT, || {
+            let script = "awk '/^Udp: [0-9]/ {print $3}' /proc/net/snmp";
+            let count = cluster.kubectl(&["exec", "deployment/udp", "--", "sh", "-c", script])?;
+            ensure!(count.trim() == "1", "{count} datagrams");
+            Ok(())
+        })?;
+
+        let status = held.join().expect("waiting for a process does not panic")?;
+        ensure!(status.code() == Some(7), "curl was not refused: {status}");
+        Ok(())
+    })
 }
 
 fn is_refused(cluster: &Cluster, address: &str) -> Result<()> {

@@ -27,8 +27,9 @@ const CTA_PROTOINFO: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 const CTA_ID: u16 = 12;
-/// From this state on (`LAST_ACK`, `TIME_WAIT`, `CLOSE`), both sides have closed a TCP connection.
-const TCP_LAST_ACK: u8 = 6;
+/// The states of a TCP connection that the server has answered and that not both sides have closed: `SYN_RECV` to
+/// `CLOSE_WAIT`. An unanswered one is listed for two minutes after its client has given up.
+const TCP_OPEN: std::ops::RangeInclusive<u8> = 2..=5;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
@@ -80,7 +81,7 @@ fn translated(data: &[u8]) -> Option<Translated> {
         protocol,
         to,
         answered_by,
-        is_open: state.is_none_or(|state| *state < TCP_LAST_ACK),
+        is_open: state.is_none_or(|state| TCP_OPEN.contains(state)),
     })
 }
 
@@ -163,6 +164,24 @@ mod tests {
             });
         });
         out
+    }
+
+    #[test]
+    fn an_unanswered_or_closed_tcp_connection_is_not_open() {
+        let (client, service, pod) = (([10, 42, 0, 9], 4000), ([10, 43, 0, 10], 80), ([10, 42, 0, 5], 8080));
+        let is_open = |state: u8| {
+            let mut data =
+                [tuple(CTA_TUPLE_ORIG, client, service, 6), tuple(CTA_TUPLE_REPLY, pod, client, 6)].concat();
+            wire::attribute(&mut data, CTA_ID, |out| out.extend([0, 0, 0, 1]));
+            wire::nested(&mut data, CTA_PROTOINFO, |out| {
+                wire::nested(out, CTA_PROTOINFO_TCP, |out| {
+                    wire::attribute(out, CTA_PROTOINFO_TCP_STATE, |out| out.push(state));
+                });
+            });
+            translated(&data).unwrap().is_open
+        };
+        let [syn_sent, established, close_wait, time_wait] = [1, 3, 5, 7].map(is_open);
+        assert!(!syn_sent && established && close_wait && !time_wait);
     }
 
     #[test]
