@@ -240,6 +240,8 @@ fn own(fd: RawFd) -> OwnedFd {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
@@ -253,6 +255,53 @@ mod tests {
         }
         assert!(matches!(decode::<Request>(&mut buffer).unwrap().unwrap().call, Call::ReopenLog { .. }));
         assert!(buffer.is_empty());
+    }
+
+    /// Whether `now` has every field of `released`, with the same value.
+    fn includes(now: &Value, released: &Value) -> bool {
+        match released {
+            Value::Object(fields) => {
+                fields.iter().all(|(name, value)| now.get(name).is_some_and(|now| includes(now, value)))
+            }
+            _ => now == released,
+        }
+    }
+
+    fn assert_kept<T: Serialize + DeserializeOwned>(released: &Value) {
+        let now = serde_json::to_value(T::deserialize(released).unwrap()).unwrap();
+        assert!(includes(&now, released), "{released} became {now}");
+    }
+
+    #[test]
+    fn messages_of_released_shims_keep_their_names_and_fields() {
+        let start = json!({"id": "c", "bundle": "/b", "log_path": "/l", "cgroup": "/g", "uid": 7, "tty": true,
+            "stdin": true, "stdin_once": true, "shared_pids": true, "oci_runtime": "/runsc", "gvisor": true});
+        let exec = json!({"id": "c", "args": ["sh"], "tty": true, "stdin": true, "stdout": true, "stderr": true,
+            "kill_on_close": true});
+        for call in [
+            json!("Watch"),
+            json!({"Start": start}),
+            json!({"Signal": {"id": "c", "signal": 15, "all": true}}),
+            json!({"Exec": exec}),
+            json!({"Attach": {"id": "c", "stdin": true, "stdout": true, "stderr": true}}),
+            json!({"ReopenLog": {"id": "c"}}),
+            json!({"Remove": {"id": "c"}}),
+            json!("Shutdown"),
+        ] {
+            assert_kept::<Request>(&json!({"version": VERSION, "call": call}));
+        }
+        let exit = json!({"code": 137, "at_nanos": 2, "oom_killed": true});
+        for reply in [
+            json!("Done"),
+            json!({"Failed": {"message": "why"}}),
+            json!({"Started": {"pid": 9, "at_nanos": 1}}),
+            json!("Attached"),
+            json!({"Exited": exit}),
+            json!({"State": {"id": "c", "pid": 9, "started_at_nanos": 1, "exit": exit}}),
+            json!("Synced"),
+        ] {
+            assert_kept::<Reply>(&reply);
+        }
     }
 
     #[test]
