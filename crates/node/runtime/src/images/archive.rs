@@ -21,22 +21,32 @@ use crate::error::{Context, Error};
 /// Imports every image of the archive.
 pub(crate) fn import(store: &ImageStore, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {
     let busy = store.busy()?;
-    let imported = install_all(store, path, options);
+    let imported = Archive::open(store, path).and_then(|archive| {
+        install_all(store, &archive, path, options).map_err(|error| {
+            if archive.is_truncated {
+                Error::Invalid(format!("{error}: the file is truncated"))
+            } else {
+                error
+            }
+        })
+    });
     drop(busy);
     // After a failure, this removes the layers that were installed before it.
     let collected = store.collect_garbage();
     imported.and_then(|names| collected.map(|()| names))
 }
 
-fn install_all(store: &ImageStore, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {
-    let archive = Archive::open(store, path)?;
+fn install_all(
+    store: &ImageStore,
+    archive: &Archive,
+    path: &Path,
+    options: &ImportOptions,
+) -> Result<Vec<String>, Error> {
     if !archive.has("manifest.json") && !archive.has("index.json") {
-        return Err(Error::Invalid(format!(
-            "{} is neither a docker archive (manifest.json) nor an OCI layout (index.json)",
-            path.display()
-        )));
+        let message = "the archive has neither manifest.json (docker) nor index.json (OCI layout)";
+        return Err(Error::Invalid(message.to_owned()));
     }
-    let mut images = layout::images(&archive)?;
+    let mut images = layout::images(archive)?;
     if let Some(tag) = &options.tag {
         // An index lists an image once for each of its names.
         let count = images.iter().map(|image| &image.config).collect::<BTreeSet<_>>().len();
@@ -60,7 +70,7 @@ fn install_all(store: &ImageStore, path: &Path, options: &ImportOptions) -> Resu
     }
     let mut imported = Vec::new();
     for image in images {
-        imported.extend(install(store, &archive, image, options.pinned)?);
+        imported.extend(install(store, archive, image, options.pinned)?);
     }
     let mut seen = BTreeSet::new();
     imported.retain(|name| seen.insert(name.clone()));

@@ -97,9 +97,11 @@ fn archives_give_the_same_names_and_digests_as_in_containerd() -> Result<()> {
     }
     containerd.import(&scratch.join("oci.tar"))?;
     let export = scratch.join("export.tar");
+    // Without `--local`, ctr 2.1 sometimes exits before it has written the whole archive.
     containerd.ctr(&[
         "images",
         "export",
+        "--local",
         &export.to_string_lossy(),
         "test.local/a:1",
         "test.local/nested:1",

@@ -20,10 +20,15 @@ const HEADERS_BYTES_MAX: usize = 64 << 20;
 /// Limit on the decompressed size of an archive, which may hold several images.
 const ARCHIVE_BYTES_MAX: u64 = 512 << 30;
 
+/// A tar file consists of blocks of this size, and ends with an empty one.
+const BLOCK_BYTES: u64 = 512;
+
 /// A tar file with an index of its members.
 pub(super) struct Archive {
     file: File,
     members: HashMap<String, Member>,
+    /// The file stops before its last block. What it has may still suffice.
+    pub(super) is_truncated: bool,
 }
 
 enum Member {
@@ -54,7 +59,7 @@ impl Archive {
         };
         let mut file = plain.unwrap_or(file);
         file.seek(SeekFrom::Start(0)).what(what)?;
-        let mut members = HashMap::new();
+        let (mut members, mut end) = (HashMap::new(), 0);
         let left = Cell::new(HEADERS_BYTES_MAX);
         let mut archive = tar::Archive::new(HeaderReader { file: &file, left: &left });
         for entry in archive.entries_with_seek().what(what)? {
@@ -66,6 +71,7 @@ impl Archive {
                 )),
                 _ => Error::Invalid(format!("{} is not a tar archive, or is truncated", path.display())),
             })?;
+            end = entry.raw_file_position().saturating_add(entry.size());
             let name = normalise(&String::from_utf8_lossy(&entry.path_bytes()));
             let member = match entry.header().entry_type() {
                 tar::EntryType::Regular | tar::EntryType::Continuous => {
@@ -90,7 +96,8 @@ impl Archive {
                 )));
             }
         }
-        Ok(Self { file, members })
+        let is_truncated = file.metadata().what(what)?.len() / BLOCK_BYTES <= end.div_ceil(BLOCK_BYTES);
+        Ok(Self { file, members, is_truncated })
     }
 
     pub(super) fn has(&self, name: &str) -> bool {

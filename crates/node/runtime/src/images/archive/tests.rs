@@ -104,6 +104,28 @@ fn archives_in_bzip2_and_lz4_are_read_also_in_several_streams() {
 }
 
 #[test]
+fn a_truncated_archive_is_called_so_unless_its_images_are_whole() {
+    let mut builder = tar::Builder::new(Vec::new());
+    let config = json!({"os": "linux", "comment": "x".repeat(1000)}).to_string();
+    let list = json!([{"Config": "config.json", "RepoTags": ["r.example/a:1"], "Layers": []}]).to_string();
+    append(&mut builder, EntryType::Regular, &[("path", &b"config.json"[..])], config.as_bytes());
+    append(&mut builder, EntryType::Regular, &[("path", &b"manifest.json"[..])], list.as_bytes());
+    let whole = builder.into_inner().unwrap();
+    let needed = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    for length in (0..needed).step_by(128).chain([needed - 1]) {
+        let error = import_error(|file| file.write_all_at(&whole[..length], 0).unwrap());
+        assert!(error.contains("is truncated"), "{length}: {error}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("archive");
+    std::fs::write(&path, &whole[..needed]).unwrap();
+    let store = ImageStore::open_for(&dir.path().join("store"), None).unwrap();
+    assert_eq!(store.import(&path, &ImportOptions::default()).unwrap(), ["r.example/a:1"]);
+    let empty = import_error(|file| file.write_all_at(&[0; 1024], 0).unwrap());
+    assert!(empty.ends_with("nor index.json (OCI layout)"), "{empty}");
+}
+
+#[test]
 fn an_unknown_compression_is_named() {
     let error = import_error(|file| file.write_all_at(b"\xfd7zXZ\0\0\x04", 0).unwrap());
     assert!(error.ends_with("is compressed with xz: only gzip, zstd, bzip2 and LZ4 are read"), "{error}");
