@@ -37,10 +37,10 @@ pub(crate) fn start(informers: &Informers, zone: Arc<Zone>) -> Sources {
         let (services, slices, zone) = (services.store(), slices.store(), zone.clone());
         move |name: &str| {
             let key = ObjectKey::from(name);
-            let service = services.get(&key);
-            let slices = slices.by_index(BY_SERVICE, name);
-            let record = service.and_then(|service| convert::service(&service, &slices));
-            zone.set_service(key.namespace(), key.name(), record);
+            zone.refresh_service(key.namespace(), key.name(), || {
+                let service = services.get(&key)?;
+                convert::service(&service, &slices.by_index(BY_SERVICE, name))
+            });
         }
     };
     services.on_change({

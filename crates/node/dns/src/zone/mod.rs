@@ -10,7 +10,7 @@ use hickory_proto::rr::rdata::SOA;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use index::Index;
 use ipnet::IpNet;
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockUpgradableReadGuard};
 use std::net::IpAddr;
 
 /// Settings of the zone.
@@ -52,7 +52,20 @@ impl Zone {
 
     /// Adds, updates or removes a Service.
     pub fn set_service(&self, namespace: &str, name: &str, service: Option<Service>) {
-        self.index.write().set_service(namespace, name, service);
+        self.refresh_service(namespace, name, || service);
+    }
+
+    /// Like [`Zone::set_service`], with the result of `read`. Lookups go on while it runs, but other changes wait, so
+    /// that the last of two concurrent callers has the newest data.
+    pub(crate) fn refresh_service(
+        &self,
+        namespace: &str,
+        name: &str,
+        read: impl FnOnce() -> Option<Service>,
+    ) {
+        let index = self.index.upgradable_read();
+        let service = read();
+        RwLockUpgradableReadGuard::upgrade(index).set_service(namespace, name, service);
     }
 
     /// Adds or removes a namespace.
@@ -75,5 +88,33 @@ impl Zone {
         let soa =
             SOA::new(under("ns.dns"), under("hostmaster"), serial, 7200, 1800, 86_400, self.settings.ttl);
         Record::from_rdata(self.domain.clone(), self.settings.ttl, RData::SOA(soa))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    #[test]
+    fn a_slow_refresh_does_not_undo_a_later_one() {
+        let domain = "cluster.local".to_owned();
+        let zone = &Zone::new(Settings { domain, ttl: 5, service_ip: None, reverse: Vec::new() });
+        let kind = Kind::Headless(Vec::new());
+        let service = Service { namespace: "ns".into(), name: "web".into(), kind };
+        std::thread::scope(|scope| {
+            zone.refresh_service("ns", "web", || {
+                let (done, is_done) = mpsc::channel();
+                scope.spawn(move || {
+                    zone.set_service("ns", "web", Some(service));
+                    let _ = done.send(());
+                });
+                // The later change gets the time to overtake this one, if it can.
+                let _ = is_done.recv_timeout(Duration::from_millis(100));
+                None
+            });
+        });
+        assert!(zone.index.read().service("ns", "web").is_some());
     }
 }
