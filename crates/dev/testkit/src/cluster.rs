@@ -10,6 +10,7 @@ use crate::kubectl::Kubectl;
 use crate::lan::{Host, Lan};
 use crate::wait::until;
 use anyhow::{Context, Result, bail, ensure};
+use nix::mount::{MntFlags, umount2};
 use std::fs::File;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -249,6 +250,11 @@ impl Drop for Cluster {
         }
         if let Err(error) = self.isopod(&["down", "--purge"], &[]) {
             eprintln!("purge of a test cluster failed: {error:#}");
+        }
+        // Pods of another runtime, such as containerd, leave mounts that would stop the directory's removal.
+        let mounts = isopod_mount_table::read().unwrap_or_default();
+        for mount in mounts.iter().rev().filter(|mount| mount.point.starts_with(self.directory.path())) {
+            let _ = umount2(&mount.point, MntFlags::MNT_DETACH);
         }
     }
 }

@@ -154,17 +154,29 @@ struct Cgroups(Vec<PathBuf>);
 impl Cgroups {
     fn create() -> Result<Self> {
         static COUNTER: AtomicU32 = AtomicU32::new(0);
-        let name = format!("isopod-test-{}-{}", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed));
+        let hierarchies = hierarchies()?;
+        // On cgroup v2 the current cgroup has processes, so its children would get no controllers.
+        let parent_in = |hierarchy: &Hierarchy| match hierarchy.controllers {
+            Some(_) => hierarchy.path.join(&hierarchy.current),
+            None => hierarchy.path.clone(),
+        };
+        // A test that was killed leaves its cgroups, and its PID is used again.
+        let name = loop {
+            let name =
+                format!("isopod-test-{}-{}", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed));
+            if !hierarchies.iter().any(|hierarchy| parent_in(hierarchy).join(&name).exists()) {
+                break name;
+            }
+        };
         let mut cgroups = Self(Vec::new());
-        for Hierarchy { path, controllers, current } in hierarchies()? {
-            // On cgroup v2 the current cgroup has processes, so its children would get no controllers.
-            let parent = if controllers.is_some() { path.join(current) } else { path };
+        for hierarchy in &hierarchies {
+            let parent = parent_in(hierarchy);
             let cgroup = parent.join(&name);
             fs::create_dir(&cgroup).with_context(|| cgroup.display().to_string())?;
             cgroups.0.push(cgroup.clone());
             // A new cpuset of cgroup v1 is empty and admits no process.
             for file in ["cpuset.cpus", "cpuset.mems"] {
-                if controllers.is_some() && cgroup.join(file).exists() {
+                if hierarchy.controllers.is_some() && cgroup.join(file).exists() {
                     fs::write(cgroup.join(file), fs::read(parent.join(file))?)?;
                 }
             }
