@@ -21,10 +21,19 @@ pub(crate) fn wait(seconds: u64) {
 
 /// CPU time of a process in seconds.
 pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
+    sum_of_times(pid, 2)
+}
+
+/// Includes the children that the process has reaped.
+pub(crate) fn cpu_seconds_with_children(pid: u32) -> Result<f64> {
+    sum_of_times(pid, 4)
+}
+
+/// Of `utime`, `stime`, `cutime` and `cstime`, the first `count`.
+fn sum_of_times(pid: u32, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields: Vec<&str> = stat.rsplit_once(')').context("stat")?.1.split_whitespace().collect();
-    let ticks: f64 = fields[11].parse::<f64>()? + fields[12].parse::<f64>()?;
-    Ok(ticks / 100.0)
+    let times = stat.rsplit_once(')').context("stat")?.1.split_whitespace().skip(11).take(count);
+    Ok(times.map(str::parse::<f64>).sum::<Result<f64, _>>()? / 100.0)
 }
 
 /// A field of a `name: value` file of /proc, in its own unit.

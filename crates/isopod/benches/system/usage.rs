@@ -1,6 +1,6 @@
 //! What the programs of a node use, seen from a PID namespace that has nothing but a cluster and this benchmark.
 
-use crate::node::field;
+use crate::node::{cpu_seconds_with_children, field};
 use anyhow::{Context, Result};
 use std::fs;
 
@@ -18,12 +18,6 @@ pub(crate) struct Usage {
     pub(crate) own_seconds: f64,
     /// CPU time of the machine, kernel threads included, less that of this benchmark and of the excluded process.
     pub(crate) machine_seconds: f64,
-}
-
-fn cpu_seconds(pid: u32) -> Option<f64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
-    Some(times.filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SECOND)
 }
 
 impl Usage {
@@ -45,12 +39,13 @@ impl Usage {
         let kernel =
             ["SUnreclaim", "KernelStack", "PageTables", "Percpu"].map(|name| field("/proc/meminfo", name));
         let pss = |pid: &u32| field(&format!("/proc/{pid}/smaps_rollup"), "Pss").ok();
+        let seconds = |pid| cpu_seconds_with_children(pid).ok();
         Ok(Self {
             kibibytes: pids.iter().filter_map(pss).sum::<u64>() as f64,
             kernel_kibibytes: kernel.into_iter().sum::<Result<u64>>()? as f64,
-            own_seconds: pids.iter().copied().filter_map(cpu_seconds).sum(),
+            own_seconds: pids.iter().copied().filter_map(seconds).sum(),
             machine_seconds: busy
-                - others.into_iter().filter(|pid| *pid != 1).filter_map(cpu_seconds).sum::<f64>(),
+                - others.into_iter().filter(|pid| *pid != 1).filter_map(seconds).sum::<f64>(),
         })
     }
 }

@@ -17,7 +17,7 @@ enum Line {
 #[derive(Debug)]
 pub(super) struct Records {
     pub(super) origin: Origin,
-    /// Each table as the last run that measured it has recorded it.
+    /// Each column of a table as the last run that measured it has recorded it.
     pub(super) tables: BTreeMap<Table, Vec<Row>>,
 }
 
@@ -36,8 +36,10 @@ impl Records {
                 Line::Row(row) => {
                     let records = records.as_mut().context("a row has no commit, build and machine")?;
                     let rows = records.tables.entry(row.table).or_default();
-                    if of_this_run.insert(row.table) {
-                        rows.clear();
+                    for new in &row.figures {
+                        if of_this_run.insert((row.table, new.column.clone())) {
+                            rows.retain(|old| old.figures.iter().all(|figure| figure.column != new.column));
+                        }
                     }
                     rows.push(row);
                 }
@@ -75,6 +77,15 @@ pub(super) mod tests {
         let tables = Records::parse(&[first, second].concat()).unwrap().tables;
         assert_eq!(tables[&Table::Node], [row(Table::Node, "new"), row(Table::Node, "next")]);
         assert_eq!(tables[&Table::Metrics], [row(Table::Metrics, "kept")]);
+    }
+
+    #[test]
+    fn runs_that_measure_different_columns_of_a_table_add_up() {
+        let origin = origin("abc", Build::Make);
+        let cell = |column, value| Table::ExternalEtcd.row("time").column(column, value, Unit::Seconds);
+        let runs = [cell("a", 1.0), cell("b", 2.0), cell("a", 3.0)].map(|row| run(&origin, vec![row]));
+        let tables = Records::parse(&runs.concat()).unwrap().tables;
+        assert_eq!(tables[&Table::ExternalEtcd], [cell("b", 2.0), cell("a", 3.0)]);
     }
 
     #[test]
