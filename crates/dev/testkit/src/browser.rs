@@ -133,6 +133,21 @@ impl Browser {
         })
     }
 
+    /// Presses the mouse button on an element, and releases it at the same position after `meanwhile`.
+    pub fn click_slowly(&self, xpath: &str, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+        let mouse = |actions: Value| {
+            let source = json!({"type": "pointer", "id": "mouse", "actions": actions});
+            self.session_command("/actions", json!({"actions": [source]})).map(drop)
+        };
+        until("the press", FIND_TIME_MAX, || {
+            let origin = json!({ELEMENT: self.find(xpath)?});
+            let point = json!({"type": "pointerMove", "origin": origin, "x": 0, "y": 0});
+            mouse(json!([point, {"type": "pointerDown", "button": 0}]))
+        })?;
+        meanwhile()?;
+        mouse(json!([{"type": "pointerUp", "button": 0}]))
+    }
+
     /// Writes into a field, in place of what is there.
     pub fn write(&self, xpath: &str, text: &str) -> Result<()> {
         let element = self.find(xpath)?;

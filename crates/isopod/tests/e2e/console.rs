@@ -61,6 +61,9 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
     // From the first page to the line that says why.
     browser.click("//section[h2='Failing pods']//a[starts-with(., 'broken-')]")?;
     browser.wait_for_element("//dd[contains(., 'exit code 3')]")?;
+    // The topology and its findings move the link down when they are drawn.
+    browser.wait_for_element("//div[@class='topology' and not(@aria-busy)]")?;
+    browser.wait_for_element("//div[@class='findings']/p")?;
     browser.click("//article//a[.='Log']")?;
     browser.wait_for_element(
         "//div[@role='log']//div[contains(., 'no database: <img src=x') and contains(., '<b>bold</b>')]",
@@ -70,6 +73,14 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
         let base = url.split('#').next().unwrap_or_default();
         browser.open(&format!("{base}#/show/deployments.apps/shop/web{tab}"))
     };
+    // A link works although an update replaces it during the click.
+    page("")?;
+    browser.click_slowly("//header//a[.='Deployment']", || {
+        cluster.kubectl(&["-n", "shop", "annotate", "deployment/web", "state=redrawn"])?;
+        browser.wait_for_element("//li[contains(., 'redrawn')]")
+    })?;
+    browser.wait_for_element("//main[not(.//div[@class='summary'])]//a[.='broken']")?;
+
     page("")?;
     browser.wait_for_element("//li[contains(., '<b>bold</b>')]")?;
     let markup =
