@@ -1,13 +1,12 @@
-//! Applies a script to the kernel. Packets see either all of it or none of it.
+//! Applies a script to the kernel, in one transaction or, if it replaces whole tables, in
+//! [stages](isopod_proxy_core::nftables::Stage).
 //!
 //! In a user namespace the socket's send buffer, and so a transaction, is limited to twice `net.core.wmem_max`. A
-//! larger script that replaces whole tables is applied in [stages](isopod_proxy_core::nftables::Stage). Any other is
-//! refused unchanged, and the caller replaces its tables instead. Tables that only filter are always replaced in stages,
-//! because a single transaction lets packets that are in flight pass neither version.
+//! larger script that does not replace whole tables is refused unchanged, and the caller replaces its tables instead.
 
 use crate::netlink::{Channel, Netlink, NetlinkError, Refusal};
 use crate::ruleset;
-use isopod_proxy_core::nftables::{Batch, Script, staging_name};
+use isopod_proxy_core::nftables::{Action, Batch, Script, TableFamily, staging_name};
 use std::io;
 
 /// The most of a command's text that an error has.
@@ -55,7 +54,7 @@ impl From<NetlinkError> for NftablesError {
     }
 }
 
-/// Applies a script. After an error, packets still pass either the old or the new rules.
+/// Applies a script. After an error, packets still pass the old rules, the new rules or both.
 pub async fn apply(netlink: &mut Netlink, script: Script) -> Result<(), NftablesError> {
     if script.is_empty() {
         return Ok(());
@@ -64,8 +63,8 @@ pub async fn apply(netlink: &mut Netlink, script: Script) -> Result<(), Nftables
 }
 
 fn apply_on(channel: &mut Channel, mut script: Script) -> Result<(), NftablesError> {
-    let only_filters = script.only_filters();
-    let replaced = script.replaced_tables().filter(|_| only_filters || channel.is_limited());
+    let has_base_chains = script.has_base_chains();
+    let replaced = script.replaced_tables().filter(|_| has_base_chains || channel.is_limited());
     let Some(replaced) = replaced else { return commit(channel, &script) };
     let mut staged = ruleset::tables(channel)?;
     let exists = staged.iter().any(|t| replaced.iter().any(|r| r.family == t.family && *r.name == t.name));
@@ -74,7 +73,7 @@ fn apply_on(channel: &mut Channel, mut script: Script) -> Result<(), NftablesErr
         replaced.iter().any(|r| r.family == table.family && staging_name(&r.name) == table.name)
     });
     let is_staged = staged.iter().flat_map(|table| &table.chains).any(|chain| chain.hook.is_some());
-    if !(only_filters && (exists || is_staged)) {
+    if !(has_base_chains && (exists || is_staged)) {
         let length = script.commands.len();
         staged.into_iter().for_each(|table| script.table(table.family, table.name).remove());
         match commit(channel, &script) {
@@ -94,7 +93,16 @@ fn move_tables(channel: &mut Channel, script: &Script, is_to_staging: bool) -> R
         send(channel, &stage.fill, &request)?;
     }
     commit(channel, &stage.switch)?;
-    if stage.sweep.is_empty() { Ok(()) } else { commit(channel, &stage.sweep) }
+    wait_for_packets_in_flight(channel)?;
+    commit(channel, &stage.sweep)
+}
+
+/// Returns when every packet that entered a netfilter hook before the call has left it, which takes an RCU grace
+/// period. The kernel waits for one when it aborts a transaction, but not when it commits one.
+fn wait_for_packets_in_flight(channel: &mut Channel) -> Result<(), NftablesError> {
+    let mut script = Script::default();
+    script.table(TableFamily::Ip, "isopod-wait").push(Action::AddTable(None));
+    send(channel, &script, &Batch::new(&script).dry_run())
 }
 
 fn commit(channel: &mut Channel, script: &Script) -> Result<(), NftablesError> {
@@ -113,13 +121,17 @@ pub(crate) fn send(channel: &mut Channel, script: &Script, request: &[u8]) -> Re
 mod tests {
     use super::*;
     use isopod_proxy_core::input::Family::V4;
+    use isopod_proxy_core::input::Protocol::Udp;
     use isopod_proxy_core::nftables::{
         BaseChain, Constant, Element, ElementData, Field, HookPoint, Set, SetData, Statement,
     };
     use isopod_testkit::netns::{isolated, run};
     use isopod_testkit::nft;
+    use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+    use nix::unistd::Pid;
     use std::net::{Ipv4Addr, UdpSocket};
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::mpsc::{TrySendError, sync_channel};
 
     /// The send buffer with the usual `net.core.wmem_max` is ten times this.
     const SMALL_BUFFER_BYTES: usize = 20_000;
@@ -190,10 +202,61 @@ mod tests {
         });
     }
 
-    /// The kernel empties a deleted verdict map at once, also for a packet that is about to look it up.
+    /// Keeps each packet in `base` for milliseconds, as a stalled CPU does. The kernel reads its list of filter chains
+    /// and its list of NAT chains once for a packet, so `base` must be of the same type as the chain under test.
+    fn delay(base: BaseChain) -> Script {
+        let mut script = Script::default();
+        let mut table = script.table(V4, "delay");
+        table.recreate(None);
+        let jumps = |chain| vec![vec![Statement::jump(chain)]; 60];
+        table.chain("c", Vec::new());
+        table.chain("b", jumps("c"));
+        table.chain("a", jumps("b"));
+        table.base_chain("out", base, jumps("a"));
+        script
+    }
+
+    /// Restricts the calling thread to the first or the last of `cpus`.
+    fn pin(cpus: &CpuSet, is_first: bool) {
+        let mut allowed = (0..CpuSet::count()).filter(|cpu| cpus.is_set(*cpu).unwrap());
+        let mut one = CpuSet::new();
+        one.set(if is_first { allowed.next() } else { allowed.next_back() }.unwrap()).unwrap();
+        sched_setaffinity(Pid::from_raw(0), &one).unwrap();
+    }
+
+    /// Replaces the table `t` repeatedly, each time while a packet to 127.0.0.1 is in flight on another CPU. Counts the
+    /// packets that were not dropped.
+    fn packets_passed_while_replacing(script: &Script, delay: Script) -> usize {
+        const REPLACEMENTS: usize = 20;
+        let mut channel = Channel::open().unwrap();
+        apply_on(&mut channel, delay).unwrap();
+        apply_on(&mut channel, script.clone()).unwrap();
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let passes = || socket.send_to(b"", (Ipv4Addr::LOCALHOST, 9)).is_ok();
+        let (cpus, mut passed) = (sched_getaffinity(Pid::from_raw(0)).unwrap(), 0);
+        let (departure, departures) = sync_channel(0);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // Owned here, so that a panic ends the other thread's loop.
+                let departure = departure;
+                pin(&cpus, true);
+                while departure.try_send(()) != Err(TrySendError::Disconnected(())) {
+                    passed += usize::from(passes());
+                }
+            });
+            pin(&cpus, false);
+            for () in departures.into_iter().take(REPLACEMENTS) {
+                apply_on(&mut channel, script.clone()).unwrap();
+            }
+        });
+        assert!(!run("nft list tables").contains("staging"));
+        run("nft delete table ip t");
+        assert!(passes());
+        passed
+    }
+
     #[test]
     fn no_packet_slips_through_the_replacement_of_a_filter() {
-        const REPLACEMENTS: usize = 100;
         let (mut script, key) = (Script::default(), [Field::Destination(V4)]);
         let mut table = script.table(V4, "t");
         table.recreate(None);
@@ -203,21 +266,28 @@ mod tests {
         table.base_chain("out", BaseChain::Filter(HookPoint::Output, 0), vec![rule]);
         let key = vec![Constant::Address(Ipv4Addr::LOCALHOST.into())];
         table.add_elements("m", vec![Element { key, data: ElementData::Goto("deny".into()) }]);
+        let delay = delay(BaseChain::Filter(HookPoint::Output, -150));
+        assert_eq!(isolated(|| packets_passed_while_replacing(&script, delay)), 0);
+    }
+
+    #[test]
+    fn no_packet_misses_its_translation_in_the_replacement_of_a_table_with_nat() {
+        let (mut script, key) = (Script::default(), [Field::Destination(V4), Field::Port(Udp)]);
+        let mut table = script.table(V4, "t");
+        table.recreate(None);
+        table.set(Set::map("m", &key, SetData::Endpoint(V4, Udp)));
+        let rule = vec![Statement::Dnat(V4, key.to_vec(), "m".into())];
+        table.base_chain("out", BaseChain::Nat(HookPoint::Output, -100), vec![rule]);
+        let key = vec![Constant::Address(Ipv4Addr::LOCALHOST.into()), Constant::Port(9)];
+        let data = ElementData::Endpoint((Ipv4Addr::LOCALHOST, 10).into());
+        table.add_elements("m", vec![Element { key, data }]);
         isolated(|| {
-            let mut channel = Channel::open().unwrap();
-            apply_on(&mut channel, script.clone()).unwrap();
-            let (socket, is_done) = (UdpSocket::bind("127.0.0.1:0").unwrap(), AtomicBool::new(false));
-            std::thread::scope(|scope| {
-                scope.spawn(|| {
-                    while !is_done.load(Ordering::Relaxed) {
-                        socket.send_to(b"", (Ipv4Addr::LOCALHOST, 9)).unwrap_err();
-                    }
-                });
-                let applied = (0..REPLACEMENTS).try_for_each(|_| apply_on(&mut channel, script.clone()));
-                is_done.store(true, Ordering::Relaxed);
-                applied.unwrap();
-            });
-            assert_eq!(run("nft list tables"), "table ip t\n");
+            // A dropped packet leaves no conntrack entry, so each is the first of its flow.
+            run("nft add table ip sink");
+            run("nft add chain ip sink post { type filter hook postrouting priority 0 ; }");
+            run("nft add rule ip sink post udp dport 10 drop");
+            let delay = delay(BaseChain::Nat(HookPoint::Output, -150));
+            assert_eq!(packets_passed_while_replacing(&script, delay), 0);
         });
     }
 

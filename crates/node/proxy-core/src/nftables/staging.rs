@@ -1,15 +1,15 @@
-//! Replaces tables in several transactions, so that packets still see either all old or all new rules.
+//! Replaces tables in several transactions, so that every packet passes the old rules, the new rules or both.
 //!
-//! A transaction must fit into the socket's send buffer, which a process in a user namespace cannot enlarge beyond
-//! `net.core.wmem_max`. A table without base chains sees no packets, so it can be filled in any number of transactions.
-//! One small transaction then adds its base chains and deletes the old table. Tables cannot be renamed, so this is done
-//! twice: to a staging table, and back.
+//! A transaction is atomic for each base chain, but not for a packet: one that is in flight can miss the new table, and
+//! then reach the old one when that is empty already. It would pass a filter, or leave its whole flow without NAT. The
+//! two versions therefore overlap: the old table is deleted later, when those packets have left. Until then a packet
+//! must pass the filters of both, and the first version that translates it decides. Tables cannot be renamed, so this
+//! is done twice: to a staging table, and back.
 //!
-//! A transaction is atomic for each base chain, but not for a packet: one that is in flight can pass the new table while
-//! that is still empty, and then the old one when that is empty already. Tables that only filter therefore overlap: the
-//! old table is deleted in a later transaction, and until then a packet must pass both.
+//! A table without base chains sees no packets, so it can be filled in any number of transactions. That matters in a
+//! user namespace, where a transaction cannot exceed a send buffer that `net.core.wmem_max` limits.
 
-use super::script::{Action, BaseChain, Script, TableId};
+use super::script::{Action, Script, TableId};
 
 /// The name of the table that stands in for another while that is replaced.
 #[must_use]
@@ -22,9 +22,9 @@ pub fn staging_name(table: &str) -> String {
 pub struct Stage {
     /// Creates the new tables without base chains. May be split.
     pub fill: Script,
-    /// Adds the base chains, and deletes the old tables unless they overlap. Must be one transaction.
+    /// Adds the base chains. Must be one transaction.
     pub switch: Script,
-    /// Deletes the old tables that overlap with the new ones.
+    /// Deletes the old tables. Must wait for the packets that were in flight during the switch.
     pub sweep: Script,
 }
 
@@ -44,20 +44,16 @@ impl Script {
         self.commands.iter().all(|command| tables.contains(&&command.table)).then_some(tables)
     }
 
-    /// Whether it creates base chains, and none for NAT. Two versions of such tables can be in effect together.
+    /// Whether it creates chains that see packets.
     #[must_use]
-    pub fn only_filters(&self) -> bool {
-        let mut are_filters = self.commands.iter().filter_map(|command| match command.action {
-            Action::AddBaseChain(_, base) => Some(matches!(base, BaseChain::Filter(..))),
-            _ => None,
-        });
-        are_filters.next() == Some(true) && are_filters.all(|is_filter| is_filter)
+    pub fn has_base_chains(&self) -> bool {
+        self.commands.iter().any(|command| matches!(command.action, Action::AddBaseChain(..)))
     }
 
     /// The move to the staging tables, or back. Empty unless the script [replaces tables](Self::replaced_tables).
     #[must_use]
     pub fn stage(&self, is_to_staging: bool) -> Stage {
-        let (mut stage, overlaps) = (Stage::default(), self.only_filters());
+        let mut stage = Stage::default();
         for table in self.replaced_tables().unwrap_or_default() {
             let (own, staging) = (table.name.to_string(), staging_name(&table.name));
             let (new, old) = if is_to_staging { (staging, own) } else { (own, staging) };
@@ -78,8 +74,7 @@ impl Script {
                     _ => fill.push(action.clone()),
                 }
             }
-            let removal = if overlaps { &mut stage.sweep } else { &mut stage.switch };
-            removal.table(table.family, old).remove();
+            stage.sweep.table(table.family, old).remove();
         }
         stage
     }
@@ -89,11 +84,11 @@ impl Script {
 mod tests {
     use super::*;
     use crate::input::Family;
-    use crate::nftables::{HookPoint, Statement};
+    use crate::nftables::{BaseChain, HookPoint, Statement};
     use expect_test::expect;
 
     #[test]
-    fn staging_adds_base_chains_last_and_overlaps_only_filter_chains() {
+    fn staging_adds_base_chains_last_and_then_deletes_the_old_table() {
         let mut script = Script::default();
         let mut table = script.table(Family::V4, "t");
         table.recreate(None);
@@ -115,9 +110,6 @@ mod tests {
             delete table ip t
         "#]]
         .assert_eq(&format!("{fill}\n{switch}\n{sweep}"));
-        script.table(Family::V4, "t").base_chain("nat", BaseChain::Nat(HookPoint::Output, 0), Vec::new());
-        let Stage { switch, sweep, .. } = script.stage(true);
-        assert!(sweep.is_empty() && switch.to_string().ends_with("delete table ip t\n"));
         script.table(Family::V6, "t").chain("c", Vec::new());
         assert_eq!(script.replaced_tables(), None);
     }
