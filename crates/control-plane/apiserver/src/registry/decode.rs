@@ -166,9 +166,9 @@ pub fn decode_object(
 /// An empty `managedFields` in JSON resets the managers like one empty entry, but decoding has dropped it.
 pub(crate) fn keep_reset_of_managers(object: &mut Value, body: &[u8]) {
     let is_empty_list = || {
-        let metadata = codec::outline::field(str::from_utf8(body).ok()?, "metadata")?;
-        let entries = codec::outline::field(metadata, "managedFields")?.strip_prefix('[')?;
-        Some(entries.trim_start() == "]")
+        let mut metadata = codec::outline::metadata(str::from_utf8(body).ok()?);
+        let (_, entries) = metadata.find(|(name, _)| *name == "managedFields")?;
+        Some(entries.strip_prefix('[')?.trim_start() == "]")
     };
     if object["metadata"]["managedFields"].is_null() && is_empty_list() == Some(true) {
         object["metadata"]["managedFields"] = isopod_api::json!([{}]);
