@@ -143,8 +143,11 @@ fn a_shim_that_is_still_starting_is_waited_for_and_removed() {
     let node = executor.block_on(Node::open(|config| {
         let (launched, released, shim) = (launched.display(), released.display(), config.shim_exe.display());
         let wait = format!("while [ -e {launched} ] && [ ! -e {released} ]; do /bin/sleep 0.01; done");
-        config.shim_args = vec!["-c".into(), format!(": >{launched}; {wait}; exec {shim} \"$0\"")];
-        config.shim_exe = "/bin/sh".into();
+        // This is the shims' parent, which starts before the server asks it for a shim. `read -t 0` only polls.
+        let asked = "until read -t 0; do /bin/sleep 0.01; done";
+        let script = format!("{asked}; : >{launched}; {wait}; exec {shim} \"$0\"");
+        config.shim_args = ["--norc", "-c", &script].map(String::from).into();
+        config.shim_exe = "/bin/bash".into();
     }));
     executor.block_on(async {
         let config = node.sandbox("late");
