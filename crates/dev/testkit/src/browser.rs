@@ -124,12 +124,19 @@ impl Browser {
         self.find(xpath).map(drop)
     }
 
-    /// Clicks on an element.
+    /// Clicks on an element, again if the page got no click. The driver reports success also for one that the browser
+    /// has dropped, as it does if the element is replaced meanwhile.
     pub fn click(&self, xpath: &str) -> Result<()> {
-        // A page that is just being drawn may put another in its place.
+        const LISTEN: &str = "window.awaitsClick = true; \
+            addEventListener('click', () => { window.awaitsClick = false; }, {capture: true, once: true})";
         until("the click", FIND_TIME_MAX, || {
             let element = self.find(xpath)?;
-            self.session_command(&format!("/element/{element}/click"), json!({})).map(drop)
+            self.script(LISTEN, &[])?;
+            self.session_command(&format!("/element/{element}/click"), json!({}))?;
+            // A click that loads another document leaves no variable, or fails the script.
+            let awaits = self.script("return window.awaitsClick", &[]);
+            ensure!(!awaits.is_ok_and(|awaits| awaits == true), "{xpath} got no click");
+            Ok(())
         })
     }
 
