@@ -1,8 +1,8 @@
 //! A node's ruleset state: the API objects, what the kernel has, and the transactions that sync the two.
 //!
 //! Invariant: once every [`Changes`] has been applied in order, the kernel has a chain for each address of each
-//! isolated local pod, and no other. After a failure, [`Ruleset::forget`] forces a full resync, also in one
-//! transaction, so an isolated pod is never exposed in between.
+//! isolated local pod, and no other. After a failure, [`Ruleset::forget`] forces a full resync, which replaces
+//! the whole table, so an isolated pod is never exposed in between.
 
 use crate::TABLE;
 use crate::group::{Group, Kind, Labels, NamespacedPod};

@@ -2,7 +2,7 @@
 //!
 //! The IO shell of `isopod-netpolicy-core`. It watches policies, namespaces, local pods and the controller manager's
 //! summary of all other pods, and applies pending changes to nftables in one transaction. Rules persist when the
-//! process exits and the next process replaces them atomically, so a restart never lifts isolation.
+//! process exits and the next process replaces them without a gap, so a restart never lifts isolation.
 //!
 //! As upstream requires, a pod is isolated before its first container starts. The pod network is wrapped in a
 //! [`guard`](Policies::guard), which reports a pod's IPs before the API has them and returns to the runtime only once

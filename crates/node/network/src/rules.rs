@@ -40,7 +40,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) leases: &'a BTreeMap<IpAddr, Lease>,
 }
 
-/// The script that recreates all tables in one transaction.
+/// The script that recreates all tables.
 pub(crate) fn full(inputs: &Inputs<'_>) -> Script {
     let mut out = Script::default();
     table(&mut out, inputs, Family::V4);

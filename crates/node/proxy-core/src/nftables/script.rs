@@ -1,4 +1,4 @@
-//! Scripts: the commands of one transaction, and their text in the syntax of `nft`.
+//! Scripts: the commands of one change to the rules, and their text in the syntax of `nft`.
 
 use super::joined;
 use super::rule::Rule;
