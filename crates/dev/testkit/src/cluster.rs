@@ -221,9 +221,7 @@ impl Cluster {
 
     /// The last lines of the log.
     pub fn log_tail(&self) -> String {
-        let text = std::fs::read_to_string(self.log()).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(60)..].join("\n")
+        crate::sandbox::log_tail(&self.log())
     }
 }
 
@@ -237,7 +235,7 @@ impl Deref for Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if crate::sandbox::wants_logs() {
             eprintln!("--- the server's log ends with\n{}", self.log_tail());
         }
         if let Some(mut server) = self.server.take() {

@@ -58,7 +58,7 @@ impl Deref for LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if crate::sandbox::wants_logs() {
             let mut tail = Command::new("sh");
             tail.args(["-c", "tail -n 60 state/clusters/*/nodes/*/root/var/lib/isopod/server.log"]);
             let logs = run_ok(tail.current_dir(&self.directory)).unwrap_or_else(|error| error.to_string());

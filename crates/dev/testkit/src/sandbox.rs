@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// Set for the process inside the sandbox.
 const INSIDE: &str = "ISOPOD_TEST_SANDBOX";
+/// The value of [`INSIDE`] for a test whose output is captured.
+const CAPTURED: &str = "captured";
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// Directories with fixed paths in which nodes and container runtimes keep state.
 const PRIVATE_DIRECTORIES: [&str; 6] =
@@ -57,6 +59,20 @@ pub fn enter() -> Result<bool> {
     Ok(true)
 }
 
+/// Whether a fixture should print its logs when it is dropped. It cannot tell that its test returns an error, so it
+/// always does in a sandbox, whose output is shown only after a failure.
+pub fn wants_logs() -> bool {
+    std::thread::panicking() || std::env::var_os(INSIDE).is_some_and(|value| value == CAPTURED)
+}
+
+/// The last lines of a log file, or nothing if it cannot be read.
+pub fn log_tail(path: &Path) -> String {
+    let log = fs::read(path).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(60)..].join("\n")
+}
+
 /// Runs in a sandbox the test that contains the closure with this type name. For [`sandbox!`](crate::sandbox!).
 #[doc(hidden)]
 pub fn run(closure: &str) -> Result<()> {
@@ -71,7 +87,7 @@ pub fn run(closure: &str) -> Result<()> {
         .arg("--")
         .arg(std::env::current_exe()?)
         .args([test, "--exact", "--nocapture"])
-        .env(INSIDE, "1")
+        .env(INSIDE, CAPTURED)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log.try_clone()?)

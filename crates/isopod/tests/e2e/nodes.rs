@@ -90,8 +90,8 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", std::fs::read_to_string(self.directory.join("kubelet.log")).unwrap_or_default());
+        if isopod_testkit::sandbox::wants_logs() {
+            eprintln!("{}", isopod_testkit::sandbox::log_tail(&self.directory.join("kubelet.log")));
         }
         self.stop();
         let mut command = self.host.command(&binary().to_string_lossy());

@@ -80,9 +80,7 @@ impl Server {
     }
 
     fn log_tail(&self) -> String {
-        let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        format!("--- {}\n{}", self.name, lines[lines.len().saturating_sub(40)..].join("\n"))
+        format!("--- {}\n{}", self.name, isopod_testkit::sandbox::log_tail(&self.directory.join("log")))
     }
 
     /// Waits until `isopod member list` shows `NAME=STATUS ...`.
@@ -127,7 +125,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if isopod_testkit::sandbox::wants_logs() {
             eprintln!("{}", self.log_tail());
         }
         self.kill();

@@ -66,9 +66,9 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
-            eprintln!("--- agent\n{log}");
+        if crate::sandbox::wants_logs() {
+            let log = crate::sandbox::log_tail(&self.directory.join("log"));
+            eprintln!("--- an agent's log ends with\n{log}");
         }
         self.kill();
         if let Err(error) = run_ok(self.isopod("down").arg("--purge")) {
