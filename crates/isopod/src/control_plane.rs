@@ -25,7 +25,7 @@ use isopod_client::{Clock, Informers, SystemClock};
 use isopod_controller_manager::OwnerGraph;
 use isopod_installation::admin;
 use isopod_kv::Store;
-use isopod_membership::{Member, NodeSettings, Services, SharedTokens};
+use isopod_membership::{Member, NodeSettings, Removals, Services, SharedTokens};
 use isopod_pki::Pki;
 use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, SocketAddr};
@@ -50,6 +50,7 @@ pub(crate) struct ControlPlane {
     pub(crate) informers: Informers,
     /// The informers of the other components.
     pub(crate) readers: Readers,
+    pub(crate) removals: Removals,
     /// Replaced when it is renewed.
     kubelet_serving: Arc<ServingCertificate>,
     /// Ends when any part fails.
@@ -291,6 +292,7 @@ impl ControlPlane {
         let mut plane = ControlPlane {
             readers: Readers::new(&api, &informers, &config.node_name).await,
             informers,
+            removals: Removals::default(),
             kubelet_serving: served.kubelet.clone(),
             pki: Arc::new(pki),
             api,
@@ -311,6 +313,7 @@ impl ControlPlane {
             member,
             &plane.informers,
             admin,
+            plane.removals.clone(),
             &mut plane.parts,
             shutdown,
         );

@@ -4,14 +4,19 @@
 //! late, when the name may already belong to a replacement; and a refused removal that succeeded hours later would stop
 //! a server that its administrator believes to be safe. There is no finalizer, so a deletion never hangs, and a server
 //! without a Node is never removed.
+//!
+//! A deletion is remembered only in memory, by every server, since any of them may be elected meanwhile. A running
+//! server registers its Node again and gets another pod CIDR, for which it restarts: [`Removals`] makes it wait.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use isopod_client::{Change, EventRecorder, EventType, Informers, object_reference};
+use isopod_client::{
+    Change, EventRecorder, EventType, Informer, Informers, ObjectKey, Store, object_reference,
+};
 use isopod_etcd::Engine;
 use isopod_kv::Member;
 use k8s_openapi::api::core::v1::Node;
@@ -39,47 +44,177 @@ const REMOVAL_MAX: Duration = Duration::from_secs(10);
 /// The deleted Nodes of servers, by member ID.
 type DeletedNodes = BTreeMap<u64, Arc<Node>>;
 
+/// Whether this server is acting on the deletion of a server's Node. Clones share the state.
+#[derive(Clone, Default)]
+pub struct Removals(watch::Sender<bool>);
+
+impl Removals {
+    /// Waits until a restart would forget no deletion.
+    pub async fn wait_idle(&self) {
+        // The sender lives in `self`, so waiting cannot fail.
+        let _ = self.0.subscribe().wait_for(|is_busy| !is_busy).await;
+    }
+}
+
 /// Runs until `stop`. `client` must be allowed to delete Nodes and to record events.
 pub fn remove_members_of_deleted_nodes(
     engine: Arc<Engine>,
     data_dir: PathBuf,
     informers: Informers,
     client: kube::Client,
+    removals: Removals,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        stop.run_until_cancelled(run(engine, data_dir, informers, client)).await;
+        let events = EventRecorder::new(client.clone(), "isopod-membership", &engine.config().name);
+        let (informer, nodes) = (informers.get::<Node>(), Api::all(client));
+        let remover = Remover { engine, data_dir, registered: informer.store(), nodes, events };
+        stop.run_until_cancelled(remover.run(&informer, removals)).await;
     })
 }
 
-async fn run(engine: Arc<Engine>, data_dir: PathBuf, informers: Informers, client: kube::Client) {
-    let (pending, mut changes) = watch::channel(DeletedNodes::new());
-    let (noted, weak) = (pending.clone(), Arc::downgrade(&engine));
-    informers.get::<Node>().on_change(move |change| {
-        let Change::Deleted(node) = change else { return };
-        let members = weak.upgrade().map(|engine| engine.members()).unwrap_or_default();
-        let own = members.iter().filter(|member| is_node_of(node, member));
-        noted.send_modify(|pending| pending.extend(own.map(|member| (member.id, node.clone()))));
-    });
-    let events = EventRecorder::new(client.clone(), "isopod-membership", &engine.config().name);
-    let nodes = Api::<Node>::all(client);
-    while changes.changed().await.is_ok() {
-        while tokio::time::timeout(SETTLE, changes.changed()).await.is_ok() {}
-        let mut deleted = DeletedNodes::new();
-        pending.send_if_modified(|pending| {
-            deleted = std::mem::take(pending);
-            false
+/// A server's one chance to decide on a deletion, which it gets by being the leader soon enough.
+struct Turn(Option<Instant>);
+
+impl Turn {
+    fn new(now: Instant) -> Self {
+        Self(Some(now + ELECTION_MAX))
+    }
+
+    fn is_open(&self, now: Instant) -> bool {
+        self.0.is_some_and(|until| now < until)
+    }
+
+    /// Whether the server decides now.
+    fn take(&mut self, is_leader: bool, now: Instant) -> bool {
+        is_leader && self.is_open(now) && self.0.take().is_some()
+    }
+}
+
+struct Remover {
+    engine: Arc<Engine>,
+    data_dir: PathBuf,
+    registered: Store<Node>,
+    nodes: Api<Node>,
+    events: EventRecorder,
+}
+
+impl Remover {
+    async fn run(&self, informer: &Informer<Node>, Removals(busy): Removals) {
+        let (pending, mut changes) = watch::channel(DeletedNodes::new());
+        let (noted, noted_busy, weak) = (pending.clone(), busy.clone(), Arc::downgrade(&self.engine));
+        informer.on_change(move |change| {
+            let Change::Deleted(node) = change else { return };
+            let members = weak.upgrade().map(|engine| engine.members()).unwrap_or_default();
+            // The Nodes of agents only prolong a bulk deletion.
+            noted.send_modify(|pending| {
+                for member in members.iter().filter(|member| is_node_of(node, member)) {
+                    pending.insert(member.id, node.clone());
+                    noted_busy.send_replace(true);
+                }
+            });
         });
-        let before = engine.members();
-        let until = Instant::now() + ELECTION_MAX;
-        while !deleted.is_empty() && engine.leader() == 0 && Instant::now() < until {
+        while changes.changed().await.is_ok() {
+            while tokio::time::timeout(SETTLE, changes.changed()).await.is_ok() {}
+            let mut deleted = DeletedNodes::new();
+            pending.send_if_modified(|pending| {
+                deleted = std::mem::take(pending);
+                false
+            });
+            self.handle(&deleted, &changes).await;
+            // The lock keeps the handler from noting a deletion in between.
+            let pending = pending.borrow();
+            busy.send_replace(!pending.is_empty());
+        }
+    }
+
+    /// Removes the members if this server is or becomes the leader, and waits for them to go. It gives up when further
+    /// Nodes are deleted, which must not wait.
+    async fn handle(&self, deleted: &DeletedNodes, changes: &watch::Receiver<DeletedNodes>) {
+        let engine = &self.engine;
+        let mut leaving: Vec<Member> = engine.members();
+        leaving.retain(|member| deleted.contains_key(&member.id));
+        let (mut turn, mut until) = (Turn::new(Instant::now()), Instant::now() + REMOVAL_MAX);
+        while !leaving.is_empty() && Instant::now() < until {
+            let leader = engine.leader();
+            if turn.take(leader == engine.member_id(), Instant::now()) {
+                self.remove_all(deleted).await;
+                until = Instant::now() + REMOVAL_MAX;
+            }
+            leaving = self.delete_leftovers(leaving).await;
+            let awaits_election = leader == 0 && turn.is_open(Instant::now());
+            if !awaits_election && changes.has_changed().unwrap_or(true) {
+                return;
+            }
             tokio::time::sleep(RETRY).await;
         }
-        if engine.leader() == engine.member_id() {
-            remove_all(&engine, &data_dir, &deleted, &events).await;
+    }
+
+    async fn remove_all(&self, deleted: &DeletedNodes) {
+        // An earlier leader may have removed some.
+        let mut left: Vec<u64> = self.engine.members().iter().map(|member| member.id).collect();
+        left.retain(|id| deleted.contains_key(id));
+        for attempt in 1..=ATTEMPTS {
+            let mut failed = Vec::new();
+            for id in left {
+                let node = &*deleted[&id];
+                let name = node.metadata.name.as_deref().unwrap_or_default();
+                match self.remove_one(id, deleted).await {
+                    Ok(()) => {
+                        info!(node = name, "removed the etcd member of a deleted Node");
+                        let text = format!("Removed the etcd member {name}");
+                        self.events.event(object_reference(node), EventType::Normal, "MemberRemoved", text);
+                    }
+                    Err(_) if attempt < ATTEMPTS => failed.push(id),
+                    Err(error) => {
+                        let error = error.report();
+                        warn!(node = name, error, "kept the etcd member of a deleted Node");
+                        let text = format!("Kept the etcd member {name}: {error}");
+                        self.events.event(
+                            object_reference(node),
+                            EventType::Warning,
+                            "MemberNotRemoved",
+                            text,
+                        );
+                    }
+                }
+            }
+            if failed.is_empty() {
+                return;
+            }
+            left = failed;
+            tokio::time::sleep(RETRY).await;
         }
-        let leaving: Vec<Member> = before.into_iter().filter(|m| deleted.contains_key(&m.id)).collect();
-        delete_leftovers(&engine, &nodes, leaving, &changes).await;
+    }
+
+    /// Removes a member; it may be gone already.
+    async fn remove_one(&self, id: u64, deleted: &DeletedNodes) -> Result<(), Error> {
+        let tls = read_client_tls(&self.data_dir)?;
+        let listed = self.engine.members();
+        let members = after_election(|| survey(&listed, &tls, BUSY_STATUS_TIME_MAX)).await;
+        let Some(target) = members.iter().find(|member| member.id == id) else { return Ok(()) };
+        check_intent(&members, id, deleted, |name| self.registered.get(&ObjectKey::new("", name)).is_some())?;
+        remove_member(&members, target, &tls).await
+    }
+
+    /// Deletes the Nodes that kubelets registered again before their servers were removed, and returns the members that
+    /// are left. Every server does this, because the leader may have removed itself.
+    async fn delete_leftovers(&self, leaving: Vec<Member>) -> Vec<Member> {
+        let members = self.engine.members();
+        let (mut left, gone): (Vec<_>, Vec<_>) =
+            leaving.into_iter().partition(|old| members.iter().any(|member| member.name == old.name));
+        for member in gone {
+            match self.nodes.delete(&member.name, &DeleteParams::default()).await {
+                Ok(_) => {}
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(error) => {
+                    warn!(node = member.name, %error, "failed to delete the Node of a removed server");
+                    // The removal itself may have caused an election.
+                    left.push(member);
+                }
+            }
+        }
+        left
     }
 }
 
@@ -89,49 +224,16 @@ fn is_node_of(node: &Node, member: &Member) -> bool {
     is_labelled && node.metadata.name.as_ref() == Some(&member.name)
 }
 
-async fn remove_all(engine: &Engine, data_dir: &Path, deleted: &DeletedNodes, events: &EventRecorder) {
-    let mut left: Vec<u64> = deleted.keys().copied().collect();
-    for attempt in 1..=ATTEMPTS {
-        let mut failed = Vec::new();
-        for id in left {
-            let node = &*deleted[&id];
-            let name = node.metadata.name.as_deref().unwrap_or_default();
-            match remove_one(engine, data_dir, id, deleted).await {
-                Ok(()) => {
-                    info!(node = name, "removed the etcd member of a deleted Node");
-                    let text = format!("Removed the etcd member {name}");
-                    events.event(object_reference(node), EventType::Normal, "MemberRemoved", text);
-                }
-                Err(_) if attempt < ATTEMPTS => failed.push(id),
-                Err(error) => {
-                    let error = error.report();
-                    warn!(node = name, error, "kept the etcd member of a deleted Node");
-                    let text = format!("Kept the etcd member {name}: {error}");
-                    events.event(object_reference(node), EventType::Warning, "MemberNotRemoved", text);
-                }
-            }
-        }
-        if failed.is_empty() {
-            return;
-        }
-        left = failed;
-        tokio::time::sleep(RETRY).await;
-    }
-}
-
-/// Removes a member; it may be gone already.
-async fn remove_one(engine: &Engine, data_dir: &Path, id: u64, deleted: &DeletedNodes) -> Result<(), Error> {
-    let tls = read_client_tls(data_dir)?;
-    let listed = engine.members();
-    let members = after_election(|| survey(&listed, &tls, BUSY_STATUS_TIME_MAX)).await;
-    let Some(target) = members.iter().find(|member| member.id == id) else { return Ok(()) };
-    check_intent(&members, id, deleted)?;
-    remove_member(&members, target, &tls).await
-}
-
-/// Refuses a deletion that may not be meant to remove the member `id`.
-fn check_intent(members: &[MemberState], id: u64, deleted: &DeletedNodes) -> Result<(), Error> {
-    let running = members.iter().filter(|member| member.is_healthy() && deleted.contains_key(&member.id));
+/// Refuses a deletion that may not be meant to remove the member `id`. A server whose Node `is_registered` again was
+/// running, even if it does not answer at the moment.
+fn check_intent(
+    members: &[MemberState],
+    id: u64,
+    deleted: &DeletedNodes,
+    is_registered: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
+    let leaving = members.iter().filter(|member| deleted.contains_key(&member.id));
+    let running = leaving.filter(|member| member.is_healthy() || is_registered(&member.name));
     if running.count() > 1 {
         return Err(refused(
             "the Nodes of several running servers were deleted at once: use `isopod member remove` to remove them",
@@ -146,35 +248,6 @@ fn check_intent(members: &[MemberState], id: u64, deleted: &DeletedNodes) -> Res
         ));
     }
     Ok(())
-}
-
-/// Deletes the Nodes that kubelets registered again before their servers were removed. Every server does this, because
-/// the leader may have removed itself. It gives up when further Nodes are deleted, which must not wait.
-async fn delete_leftovers(
-    engine: &Engine,
-    nodes: &Api<Node>,
-    mut leaving: Vec<Member>,
-    changes: &watch::Receiver<DeletedNodes>,
-) {
-    let until = Instant::now() + REMOVAL_MAX;
-    while !leaving.is_empty() && Instant::now() < until && !changes.has_changed().unwrap_or(true) {
-        let members = engine.members();
-        let (kept, gone): (Vec<_>, Vec<_>) =
-            leaving.into_iter().partition(|old| members.iter().any(|member| member.name == old.name));
-        leaving = kept;
-        for member in gone {
-            match nodes.delete(&member.name, &DeleteParams::default()).await {
-                Ok(_) => {}
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                Err(error) => {
-                    warn!(node = member.name, %error, "failed to delete the Node of a removed server");
-                    // The removal itself may have caused an election.
-                    leaving.push(member);
-                }
-            }
-        }
-        tokio::time::sleep(RETRY).await;
-    }
 }
 
 #[cfg(test)]
@@ -199,7 +272,7 @@ mod tests {
     fn a_bulk_deletion_of_running_servers_removes_no_member() {
         let is_meant = |letters, ids: &[u64]| {
             let deleted: DeletedNodes = ids.iter().map(|id| (*id, Arc::default())).collect();
-            check_intent(&cluster(letters), ids[0], &deleted).is_ok()
+            check_intent(&cluster(letters), ids[0], &deleted, |_| false).is_ok()
         };
         assert!(is_meant("uuu", &[1]) && is_meant("uuudd", &[1, 4, 5]));
         assert!(!is_meant("uuu", &[1, 2]) && !is_meant("uud", &[3, 1, 2]));
@@ -209,6 +282,23 @@ mod tests {
     fn garbage_collection_removes_no_member() {
         let mut node = Node::default();
         node.metadata.owner_references = Some(vec![Default::default()]);
-        assert!(check_intent(&cluster("uuu"), 1, &[(1, Arc::new(node))].into()).is_err());
+        assert!(check_intent(&cluster("uuu"), 1, &[(1, Arc::new(node))].into(), |_| false).is_err());
+    }
+
+    #[test]
+    fn a_server_that_restarts_after_a_bulk_deletion_counts_as_running() {
+        let deleted = DeletedNodes::from([1, 2].map(|id| (id, Arc::default())));
+        assert!(check_intent(&cluster("udu"), 2, &deleted, |name| name != "n2").is_ok());
+        assert!(check_intent(&cluster("udu"), 2, &deleted, |_| true).is_err());
+    }
+
+    #[test]
+    fn a_server_decides_once_and_only_if_it_is_elected_soon() {
+        let start = Instant::now();
+        let mut turn = Turn::new(start);
+        assert!(!turn.take(false, start));
+        assert!(turn.take(true, start + ELECTION_MAX / 2));
+        assert!(!turn.take(true, start + ELECTION_MAX / 2));
+        assert!(!Turn::new(start).take(true, start + ELECTION_MAX));
     }
 }

@@ -42,7 +42,7 @@ pub mod user_kubeconfig;
 mod vip;
 
 pub use ask::Join;
-pub use deleted_nodes::remove_members_of_deleted_nodes;
+pub use deleted_nodes::{Removals, remove_members_of_deleted_nodes};
 pub use error::Error;
 pub use follow::follow;
 pub use image_settings::ImageSettings;

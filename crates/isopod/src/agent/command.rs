@@ -146,6 +146,7 @@ fn node(
         tuning: crate::components::kubelet::tuning::Tuning::default(),
         cluster_images: None,
         is_standalone_kubelet: false,
+        removals: isopod_membership::Removals::default(),
     })
 }
 

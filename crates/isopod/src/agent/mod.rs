@@ -77,6 +77,8 @@ pub(crate) struct Node {
     pub(crate) cluster_images: Option<Arc<dyn Cluster>>,
     /// Whether the control plane may be upstream's, which need not let nodes read NetworkPolicies.
     pub(crate) is_standalone_kubelet: bool,
+    /// What a restart for another pod CIDR waits for. Only servers remove etcd members.
+    pub(crate) removals: isopod_membership::Removals,
 }
 
 impl Node {
@@ -241,6 +243,7 @@ pub(crate) async fn start_node_with(
         services.clone(),
         node.data_dir.clone(),
         dns_service_ip.is_some(),
+        node.removals.clone(),
         shutdown,
     );
     let told = network.clone();
@@ -370,6 +373,7 @@ pub(crate) async fn start(
         tuning: Tuning::default(),
         cluster_images: Some(images::ClusterImages::of_server(config, plane)),
         is_standalone_kubelet: false,
+        removals: plane.removals.clone(),
     };
     let node = node.prepare(&config.kubelet)?;
     let dns = ClusterDns::new(&node, config.dns_service_ip());

@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::StopPodSandboxRequest;
 use isopod_daemon::restart;
+use isopod_membership::Removals;
 use isopod_runtime::Runtime;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub(super) fn follow(
     runtime: Arc<Runtime>,
     data_dir: PathBuf,
     serves_dns: bool,
+    removals: Removals,
     shutdown: &CancellationToken,
 ) {
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
@@ -37,6 +39,8 @@ pub(super) fn follow(
                 warn!(error = format!("{error:#}"), "failed to stop the sandboxes of the previous pod CIDR");
             }
             if serves_dns && !known.is_empty() {
+                // The Node's deletion may be meant to remove this server, and a restart would forget it.
+                removals.wait_idle().await;
                 info!(from = ?known, to = ?ranges, "the pod CIDR changed, restarting");
                 return restart::request(restart::same_command(), STOP_TIME_MAX);
             }

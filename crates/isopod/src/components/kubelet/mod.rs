@@ -170,6 +170,7 @@ impl Flags {
             tuning: self.tuning.clone(),
             cluster_images: None,
             is_standalone_kubelet: true,
+            removals: isopod_membership::Removals::default(),
         };
         Ok((node, given))
     }

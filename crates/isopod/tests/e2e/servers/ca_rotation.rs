@@ -1,7 +1,6 @@
 //! CA rotation, as one command and in steps. Either runs on any one server, and nothing is copied.
 
 use super::expired_certificates::{mark_lost, wait_for_status_error};
-use super::members::wait_for_member_kept_event;
 use super::{Server, TIMEOUT, three_servers};
 use crate::{BUSYBOX, agents, cluster_with, sandbox};
 use anyhow::{Result, ensure};
@@ -181,9 +180,5 @@ fn a_rotation_reaches_all_servers_and_agents() -> Result<()> {
         ensure!(!server.directory.join("data/pki/etcd/ca.next.key").exists());
         reach_agent(server)?;
     }
-
-    // Deleting all Nodes does not dismantle the control plane.
-    servers[0].kubectl(&["delete", "nodes", "--all"])?;
-    wait_for_member_kept_event(&servers[0], "deleted at once")?;
     servers[0].wait_for_members("node-1=healthy node-2=healthy node-3=healthy")
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use isopod_testkit::{run, run_ok, until};
 
 /// Waits for an event that says why the member of a deleted Node was kept.
-pub(super) fn wait_for_member_kept_event(server: &Server, reason: &str) -> Result<()> {
+fn wait_for_member_kept_event(server: &Server, reason: &str) -> Result<()> {
     until("the member is kept", TIMEOUT, || {
         let events = server.kubectl(&["get", "events", "-A", "--field-selector=reason=MemberNotRemoved"])?;
         ensure!(events.contains(reason), "{events}");
@@ -14,22 +14,41 @@ pub(super) fn wait_for_member_kept_event(server: &Server, reason: &str) -> Resul
     })
 }
 
-/// Waits until a server's Node is registered and has its role.
-fn wait_for_label(server: &Server, node: &str) -> Result<()> {
-    until("the Node has its role", TIMEOUT, || {
-        let row = server.kubectl(&["get", node])?;
-        ensure!(row.contains("control-plane"), "{row}");
+/// Waits until a server's Node is Ready, which takes a pod CIDR, and has its role.
+fn wait_for_node(server: &Server) -> Result<()> {
+    until("the Node is Ready and has its role", TIMEOUT, || {
+        let row = server.kubectl(&["get", "node", server.name])?;
+        ensure!(row.contains(" Ready ") && row.contains("control-plane"), "{row}");
         Ok(())
     })
+}
+
+/// Waits until a server has restarted for the pod CIDR that its Node got when it was registered again.
+fn wait_for_restart(server: &Server) -> Result<()> {
+    until("the server has restarted", TIMEOUT, || {
+        let log = std::fs::read_to_string(server.directory.join("log"))?;
+        let (_, since) = log.rsplit_once("the pod CIDR changed").context("it has not begun to")?;
+        ensure!(since.contains("node registered"), "its kubelet is not back");
+        Ok(())
+    })
+}
+
+#[test]
+fn deleting_all_nodes_keeps_the_members_and_says_why() -> Result<()> {
+    sandbox!();
+    let (_cluster, servers) = three_servers(&[], None)?;
+    servers.iter().try_for_each(wait_for_node)?;
+    servers[0].kubectl(&["delete", "nodes", "--all"])?;
+    wait_for_member_kept_event(&servers[0], "deleted at once")?;
+    servers.iter().try_for_each(wait_for_restart)?;
+    servers[0].wait_for_members("node-1=healthy node-2=healthy node-3=healthy")
 }
 
 #[test]
 fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     sandbox!();
     let (_cluster, [mut first, second, mut third]) = three_servers(&[], None)?;
-    for name in ["node/node-1", "node/node-2", "node/node-3"] {
-        wait_for_label(&first, name)?;
-    }
+    [&first, &second, &third].into_iter().try_for_each(wait_for_node)?;
     // The garbage collector deletes the Node, but the permission to patch one is not enough to remove a member.
     let owner = r#"{"metadata": {"ownerReferences":
         [{"apiVersion": "v1", "kind": "Namespace", "name": "gone", "uid": "0"}]}}"#;
@@ -43,6 +62,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     ensure!(said.contains("the members are node-1, node-2, node-3"), "{said}");
 
     wait_for_member_kept_event(&first, "garbage collector")?;
+    wait_for_restart(&first)?;
 
     // With one server down, no other may go.
     third.kill();
@@ -62,6 +82,8 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     let said = third.refused_start(&join)?;
     ensure!(said.contains("run `isopod member remove node-3`") && !said.contains("snapshot"), "{said}");
     wait_for_member_kept_event(&first, "would lose quorum")?;
+    wait_for_restart(&second)?;
+    first.wait_for_members("node-1=healthy node-2=healthy node-3=unreachable")?;
     run_ok(second.isopod("member").args(["remove", "node-3"]))?;
     third.launch(&join)?;
     third.wait_ready()?;
@@ -75,7 +97,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     ensure!(said.contains("was removed from its cluster: to join again with its volumes"), "{said}");
 
     // So does a running one, even the leader.
-    wait_for_label(&second, "node/node-1")?;
+    wait_for_node(&first)?;
     second.kubectl(&["delete", "node", "node-1"])?;
     second.wait_for_members("node-2=healthy").with_context(|| first.log_tail())?;
     first.wait_for_exit()?;
