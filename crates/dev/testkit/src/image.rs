@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::command::run_ok;
+use crate::slow_shell::slow_shell;
 
 /// An image to be built: files of one layer and a configuration.
 #[derive(Debug, Default)]
@@ -163,8 +164,11 @@ pub fn busybox(name: &str) -> Result<Image> {
         .directory("dev")
         .directory("proc")
         .directory("sys");
+    image = match slow_shell() {
+        Some(script) => image.file("/bin/sh", script, 0o755),
+        None => image.link("/bin/sh", "busybox"),
+    };
     for applet in [
-        "sh",
         "cat",
         "ls",
         "echo",

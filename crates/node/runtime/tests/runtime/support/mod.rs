@@ -254,8 +254,12 @@ pub(crate) fn image_parts() -> (Vec<u8>, Vec<u8>, String) {
         tar_entry(&mut first, Directory, dir, if dir == "tmp" { 0o1777 } else { 0o755 }, "", b"");
     }
     tar_entry(&mut first, Regular, "bin/busybox", 0o755, "", &busybox);
+    match isopod_testkit::slow_shell() {
+        Some(script) => tar_entry(&mut first, Regular, "bin/sh", 0o755, "", script.as_bytes()),
+        None => tar_entry(&mut first, Symlink, "bin/sh", 0o777, "busybox", b""),
+    }
     for applet in
-        "sh cat echo sleep id ls mount mknod chroot true false kill stty tty cp tar wc env ps hostname nc stat unshare touch dd tail head seq printf"
+        "cat echo sleep id ls mount mknod chroot true false kill stty tty cp tar wc env ps hostname nc stat unshare touch dd tail head seq printf"
             .split(' ')
     {
         tar_entry(&mut first, Symlink, &format!("bin/{applet}"), 0o777, "busybox", b"");
