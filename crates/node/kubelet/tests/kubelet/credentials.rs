@@ -81,9 +81,12 @@ async fn credential_provider_plugins_supply_pull_credentials() {
     node.until("red", "/status/containerStatuses/0/state/waiting/reason", "ErrImagePull").await;
     node.pod("again", spec("blue")).await;
     node.until("again", "/status/phase", "Running").await;
-    let told = node.events("Pulled").await;
     let found = "Container image \"acc.example.com/private/app:1\" already present on machine";
-    assert!(told.iter().any(|text| text.starts_with(found)), "{told:?}");
+    node.eventually("the image is reported as present", || async {
+        let told = node.events("Pulled").await;
+        if told.iter().any(|text| text.starts_with(found)) { Ok(()) } else { Err(format!("{told:?}")) }
+    })
+    .await;
     node.end().await;
 }
 

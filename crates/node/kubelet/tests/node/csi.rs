@@ -210,10 +210,7 @@ pub async fn csi_volume_life_cycle_survives_driver_failures(c: &mut Cluster) {
     process = Process::start(&driver);
     let pod = c.phase("db", "Running").await;
     let rows = driver.state.join("volumes/h-rows/rows");
-    assert_eq!(
-        c.eventually("a row", || async { std::fs::read_to_string(&rows).map_err(|e| e.to_string()) }).await,
-        "row\n"
-    );
+    c.file_has(&rows, "row\n").await;
     assert_eq!(std::os::unix::fs::MetadataExt::gid(&std::fs::metadata(&rows).unwrap()), 2000);
 
     let uid = pod["metadata"]["uid"].as_str().unwrap();
@@ -393,12 +390,9 @@ pub async fn csi_driver_in_a_pod_publishes_volumes(c: &mut Cluster) {
             {"name": "raw", "persistentVolumeClaim": {"claimName": "raw"}}]})).await;
     c.phase("user", "Running").await;
     let volume = state.join("volumes/h-files");
-    let written = |file: &str| std::fs::read_to_string(volume.join(file)).map_err(|e| e.to_string());
-    c.eventually("the pod writes to the driver's volume", || async { written("fixed") }).await;
-    assert_eq!(
-        (written("f").unwrap().as_str(), written("kind").unwrap().as_str()),
-        ("hello\n", "character special file\n")
-    );
+    for (file, text) in [("f", "hello\n"), ("kind", "character special file\n"), ("fixed", "refused\n")] {
+        c.file_has(&volume.join(file), text).await;
+    }
     let driver = Driver { name: name.into(), state, kubelet: kubelet.into() };
     assert!(last(&driver, "NodePublishVolume").contains("target_path: \"/var/lib/kubelet/"));
     let published = c.dir.path().join("kubelet/plugins/kubernetes.io/csi/volumeDevices/publish/pv-raw");

@@ -1,6 +1,8 @@
 //! Tests CSIDriver options and driver failures. The driver is the migration target of an in-tree plugin, so no volume
 //! has a `csi` source.
 
+use std::os::unix::fs::MetadataExt;
+
 use isopod_testkit::csi::Driver;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
@@ -49,6 +51,12 @@ pub async fn csi_driver_options_reach_the_driver(c: &mut Cluster) {
     objects(c).await;
     c.pod("first", pod()).await;
     c.phase("first", "Running").await;
+    let rows = |volume: &str| driver.state.join("volumes").join(volume).join("rows");
+    for volume in ["vol-1", "vol-own"] {
+        c.file_has(&rows(volume), "row\n").await;
+        // The `fsGroup` is left to the driver.
+        assert_eq!(std::fs::metadata(rows(volume)).unwrap().gid(), 0, "{volume}");
+    }
     check_requested_options(&driver);
     std::fs::write(driver.state.join("limit"), "9").unwrap();
 
@@ -69,6 +77,7 @@ pub async fn csi_driver_options_reach_the_driver(c: &mut Cluster) {
     wait_for_calls(c, &driver, "NodeUnstageVolume", "no luck", 1).await;
     c.pod("second", pod()).await;
     c.phase("second", "Running").await;
+    c.file_has(&rows("vol-1"), "row\nrow\n").await;
     wait_for_calls(c, &driver, "NodeStageVolume", "\"vol-1\"", 2).await;
     driver.fail("NodeUnstageVolume", None);
 
@@ -81,8 +90,7 @@ pub async fn csi_driver_options_reach_the_driver(c: &mut Cluster) {
     .await;
 
     check_pod_deleted_during_shutdown(c, &driver, &mut process).await;
-    let rows = std::fs::read_to_string(driver.state.join("volumes/vol-1/rows")).unwrap();
-    assert_eq!(rows, "row\nrow\n");
+    assert_eq!(std::fs::read_to_string(rows("vol-1")).unwrap(), "row\nrow\n");
     drop(process);
     std::fs::remove_file(driver.kubelet.join(format!("plugins_registry/{NAME}-reg.sock"))).unwrap();
 }
@@ -106,11 +114,6 @@ fn check_requested_options(driver: &Driver) {
     assert!(secrets < token && (context < secrets || token < context), "{published}");
     assert_eq!(published.matches(tokens).count(), 1, "{published}");
     assert!(last(driver, "NodePublishVolume").contains("readonly: false"));
-    // The driver applies the `fsGroup`.
-    for volume in ["vol-1", "vol-own"] {
-        let rows = std::fs::metadata(driver.state.join("volumes").join(volume).join("rows")).unwrap();
-        assert_eq!(std::os::unix::fs::MetadataExt::gid(&rows), 0, "{volume}");
-    }
 }
 
 /// Node and driver go down together, and the pod is deleted before either comes back.

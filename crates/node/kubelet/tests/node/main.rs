@@ -333,7 +333,8 @@ async fn probes_set_readiness_and_restart_containers(c: &mut Cluster) {
             // The liveness probe starts only once the shell has created the file.
             "startupProbe": {"exec": {"command": ["test", "-e", "/tmp/ok"]}, "periodSeconds": 1, "failureThreshold": 60},
             "readinessProbe": {"exec": {"command": ["test", "-e", "/tmp/ready"]}, "periodSeconds": 1},
-            "livenessProbe": {"exec": {"command": ["test", "-e", "/tmp/ok"]}, "periodSeconds": 1, "failureThreshold": 1, "terminationGracePeriodSeconds": 1}}]}),
+            "livenessProbe": {"exec": {"command": ["test", "-e", "/tmp/ok"]}, "periodSeconds": 1, "timeoutSeconds": 30,
+                "failureThreshold": 1, "terminationGracePeriodSeconds": 1}}]}),
     )
     .await;
     let pod = c.phase("probed", "Running").await;
@@ -347,7 +348,7 @@ async fn probes_set_readiness_and_restart_containers(c: &mut Cluster) {
     c.pod(
         "odd",
         json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "command": ["sleep", "1000"],
-            "livenessProbe": {"exec": {"command": ["/none"]}, "periodSeconds": 1, "failureThreshold": 1}}]}),
+            "livenessProbe": {"exec": {"command": ["/none"]}, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1}}]}),
     )
     .await;
     c.eventually("the probe is tried again", || async {

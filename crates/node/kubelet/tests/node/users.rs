@@ -11,7 +11,7 @@ use crate::support::{self, Cluster};
 async fn pod_in_user_namespace(c: &Cluster, name: &str, host: &std::path::Path) -> serde_json::Value {
     let script = "id -u; cat /cfg/a /sec/password; \
         stat -c '%u:%g %a' /cfg/..data/a /sec/..data/password /tok/..data/token /empty /etc/hosts /dev/termination-log; \
-        echo x > /empty/f; echo x > /host/made; touch /host/f 2>/dev/null && echo touched; \
+        echo x > /host/made; touch /host/f 2>/dev/null && echo touched; echo x > /empty/f; \
         while ! rm /empty/end 2>/dev/null; do sleep 0.05; done";
     c.pod(
         name,

@@ -222,6 +222,15 @@ impl Cluster {
         self.pods().logs(name, &params).await.unwrap_or_else(|e| format!("error: {e}"))
     }
 
+    /// Waits until a container has written this text to a file. A running container may not have done anything yet.
+    pub async fn file_has(&self, path: &Path, want: &str) {
+        self.eventually(&format!("{} has {want:?}", path.display()), || async {
+            let found = std::fs::read_to_string(path).map_err(|e| e.to_string())?;
+            if found == want { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    }
+
     pub async fn delete(&self, name: &str, grace: u32) {
         self.pods().delete(name, &DeleteParams::default().grace_period(grace)).await.unwrap();
         self.gone(name).await;
