@@ -348,22 +348,16 @@ impl Inner {
     }
 
     /// Stops a container: its stop signal, then after `timeout` seconds SIGKILL.
-    pub(crate) async fn stop_container(&self, container: &Container, timeout: i64) -> Result<(), Error> {
+    pub(crate) async fn stop_container(&self, container: &Arc<Container>, timeout: i64) -> Result<(), Error> {
         if !container.is_running() {
             return Ok(());
         }
         let mut ended = container.ended.subscribe();
-        let (signal, sent) = {
-            let record = container.record.lock();
-            (record.stop_signal, record.stop_signal_sent)
-        };
         let shim = &container.sandbox.shim;
         if timeout > 0 {
-            // A shortened grace period is another call, and many programs abort their shutdown on a second signal.
-            if !sent {
-                shim.signal(&container.id, signal, false).await.or_else(|e| still_running(container, e))?;
-                container.record.lock().stop_signal_sent = true;
-            }
+            // On a task of its own, since the caller may drop this call before the shim replies.
+            let signalled = tokio::spawn(send_stop_signal_once(container.clone())).await;
+            signalled.map_err(|e| Error::Shim(format!("failed to send the stop signal: {e}")))??;
             let limit = Duration::from_secs(u64::try_from(timeout).unwrap_or(0));
             if tokio::time::timeout(limit, ended.wait_for(|ended| *ended)).await.is_ok() {
                 return Ok(());
@@ -380,7 +374,7 @@ impl Inner {
     }
 
     /// Removes a container, a running one by force.
-    pub(crate) async fn remove_container(&self, container: &Container) -> Result<(), Error> {
+    pub(crate) async fn remove_container(&self, container: &Arc<Container>) -> Result<(), Error> {
         self.stop_container(container, 0).await?;
         let _changing = container.changing.lock().await;
         if self.containers.read().get(&container.id).is_none() {
@@ -439,6 +433,21 @@ impl Inner {
 /// A failure to send a signal matters only if the container is still running.
 fn still_running(container: &Container, error: Error) -> Result<(), Error> {
     if container.has_ended() { Ok(()) } else { Err(error) }
+}
+
+/// A shortened grace period is another call, and many programs abort their shutdown on a second signal.
+async fn send_stop_signal_once(container: Arc<Container>) -> Result<(), Error> {
+    let signal = {
+        let mut record = container.record.lock();
+        if std::mem::replace(&mut record.stop_signal_sent, true) {
+            return Ok(());
+        }
+        record.stop_signal
+    };
+    let signalled = container.sandbox.shim.signal(&container.id, signal, false).await;
+    signalled
+        .or_else(|e| still_running(&container, e))
+        .inspect_err(|_| container.record.lock().stop_signal_sent = false)
 }
 
 /// Unmounts everything in a container's directory.

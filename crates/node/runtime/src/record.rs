@@ -72,7 +72,7 @@ pub(crate) struct ContainerRecord {
     pub(crate) cgroup: String,
     pub(crate) log_path: String,
     pub(crate) stop_signal: i32,
-    /// Whether this process has sent the stop signal.
+    /// Whether this process has sent the stop signal, or is sending it.
     #[serde(skip)]
     pub(crate) stop_signal_sent: bool,
     pub(crate) uid: u32,

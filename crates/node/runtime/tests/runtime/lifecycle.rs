@@ -17,6 +17,7 @@ async fn containers_survive_a_runtime_restart() {
     let ends = node.create(&sandbox, container("ends", "echo before; exec sleep 1000")).await;
     node.start(&stays).await;
     node.start(&ends).await;
+    node.until("the line is in the log", || node.log("ends.log") == ["stdout F before"]).await;
     let pid = node.exec(&stays, "cat /proc/1/stat").await.0;
     // A second runtime on the same directories is what a restarted server has.
     node.runtime.close();
@@ -51,6 +52,26 @@ async fn with_shim(node: &Node) -> (String, PodSandboxStatusRequest, Pid) {
     let record: serde_json::Value = serde_json::from_str(&info["info"]).unwrap();
     let shim = i32::try_from(record["shim_pid"].as_i64().unwrap()).unwrap();
     (id, request, Pid::from_raw(shim))
+}
+
+/// The kubelet drops its call when a pod's grace period is shortened.
+#[tokio::test(flavor = "multi_thread")]
+async fn stop_signal_is_sent_once_if_the_call_is_dropped_before_the_shim_replies() {
+    let node = Node::new().await;
+    let (_, sandbox, shim) = with_shim(&node).await;
+    let script = "trap 'echo term' TERM; echo ready; while :; do sleep 0.05; done";
+    let id = node.create(&sandbox.pod_sandbox_id, container("traps", script)).await;
+    node.start(&id).await;
+    node.until("the trap is set", || node.log("traps.log") == ["stdout F ready"]).await;
+    let stop =
+        |timeout| node.runtime.stop_container(StopContainerRequest { container_id: id.clone(), timeout });
+    kill(shim, Signal::SIGSTOP).unwrap();
+    let dropped = tokio::time::timeout(std::time::Duration::from_millis(200), stop(60)).await;
+    kill(shim, Signal::SIGCONT).unwrap();
+    assert!(dropped.is_err(), "{dropped:?}");
+    node.until("the signal arrives", || node.log("traps.log").len() == 2).await;
+    stop(1).await.unwrap();
+    assert_eq!(node.log("traps.log"), ["stdout F ready", "stdout F term"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
