@@ -196,9 +196,13 @@ impl Cgroups {
                 continue;
             }
             let dir = mount.join(group.trim_start_matches('/'));
-            std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
             let procs = dir.join("cgroup.procs");
-            std::fs::write(&procs, "0").what(|| format!("write {}", procs.display()))?;
+            let join = || {
+                std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
+                std::fs::write(&procs, "0").what(|| format!("write {}", procs.display()))
+            };
+            // Another runtime that is purged removes the group while it is empty.
+            join().or_else(|_| join())?;
         }
         Ok(())
     }
