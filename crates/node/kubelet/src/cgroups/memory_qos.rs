@@ -11,8 +11,9 @@ use isopod_kubelet_core::{cgroup, resources};
 use k8s_openapi::api::core::v1::{Container, Node, Pod};
 use nix::unistd::{SysconfVar, sysconf};
 
+use super::files::{number, put};
 use super::systemd::UnitChange;
-use super::{BURSTABLE, Cgroups, Layout, number, put};
+use super::{BURSTABLE, Cgroups, Layout};
 use crate::bus::{Property, Variant};
 
 impl Cgroups {
