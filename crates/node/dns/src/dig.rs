@@ -130,16 +130,20 @@ impl Server {
         let short: Vec<String> = text
             .split(";; ANSWER SECTION:\n")
             .nth(1)
-            .map(|section| {
-                section
-                    .lines()
-                    .take_while(|l| !l.is_empty())
-                    .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
-                    .collect()
-            })
+            .map(|section| section.lines().take_while(|l| !l.is_empty()).map(as_first_answered).collect())
             .unwrap_or_default();
         assert_eq!(short, answers, "{question}: {text}");
     }
+}
+
+/// A record with single spaces, and with the TTL of 30 s from which it has counted down in the cache. The cluster's
+/// records have 5 s.
+fn as_first_answered(record: &str) -> String {
+    let mut words: Vec<&str> = record.split_whitespace().collect();
+    if words[1].parse().is_ok_and(|ttl: u32| (6..30).contains(&ttl)) {
+        words[1] = "30";
+    }
+    words.join(" ")
 }
 
 #[tokio::test]

@@ -41,6 +41,8 @@ async fn unreachable_node_is_tainted_and_evicted_and_untainted_on_recovery() {
     }
     let nodes = cluster.api("v1", "Node", "nodes", None);
     eventually("ranges", || async {
+        heartbeat(&cluster, "good").await;
+        heartbeat(&cluster, "bad").await;
         let found = list(&nodes).await;
         let mut ranges: Vec<&str> = found.iter().filter_map(|n| n["spec"]["podCIDR"].as_str()).collect();
         ranges.sort_unstable();
@@ -68,9 +70,12 @@ async fn unreachable_node_is_tainted_and_evicted_and_untainted_on_recovery() {
     let bad = serde_json::to_value(bad).unwrap();
     let ready = &bad["status"]["conditions"][0];
     assert_eq!((&ready["status"], &ready["reason"]), (&json!("Unknown"), &json!("NodeStatusUnknown")));
-    let effects: Vec<&Value> =
-        bad["spec"]["taints"].as_array().unwrap().iter().map(|t| &t["effect"]).collect();
-    assert!(effects.contains(&&json!("NoExecute")) && effects.contains(&&json!("NoSchedule")), "{bad}");
+    eventually("both taints", || async {
+        heartbeat(&cluster, "good").await;
+        let taints = nodes.get("bad").await.unwrap().data["spec"]["taints"].to_string();
+        if taints.contains("NoExecute") && taints.contains("NoSchedule") { Ok(()) } else { Err(taints) }
+    })
+    .await;
     eventually("recovery", || async {
         heartbeat(&cluster, "good").await;
         heartbeat(&cluster, "bad").await;

@@ -300,12 +300,15 @@ fn a_killed_leader_is_replaced(cluster: &mut Cluster, writer: &Writer) {
 }
 
 fn leadership_moves(cluster: &Cluster) {
-    let from = cluster.leader();
-    let to = (from + 1) % 3;
+    let to = (cluster.leader() + 1) % 3;
     let target = cluster.status(to).member;
     let refused = cluster.run(to, &["move-leader", &format!("{target:x}")]);
     assert!(!refused.status.success(), "only the leader moves its leadership");
-    cluster.ctl(from, &["move-leader", &format!("{target:x}")]);
+    // After a call that timed out, another member may lead.
+    cluster.until("leadership moves", || {
+        let output = cluster.run(cluster.leader(), &["move-leader", &format!("{target:x}")]);
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
     assert_eq!(cluster.status(to).leader, target);
 }
 

@@ -76,6 +76,12 @@ struct Progress {
     tried: [AtomicU64; WRITERS],
 }
 
+impl Progress {
+    fn total(&self) -> u64 {
+        self.answered.iter().map(|count| count.load(Ordering::SeqCst)).sum()
+    }
+}
+
 async fn kill_repeatedly() {
     let dir = tempfile::tempdir().unwrap();
     let progress = Arc::new(Progress::default());
@@ -83,9 +89,17 @@ async fn kill_repeatedly() {
     for round in 0..KILLS {
         let member = Member::start(dir.path());
         revision = verify(&*member.store, &progress, revision).await;
+        let before = progress.total();
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| tokio::spawn(write(member.store.clone(), progress.clone(), writer)))
             .collect();
+        while progress.total() < before + WRITERS as u64 {
+            assert!(
+                !writers.iter().any(tokio::task::JoinHandle::is_finished),
+                "a write failed before the kill"
+            );
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
         // Different moments in the life of the log; what matters is not which, but that they differ.
         tokio::time::sleep(Duration::from_millis(30 + round * 17 % 200)).await;
         drop(member);
@@ -95,9 +109,7 @@ async fn kill_repeatedly() {
     }
     let member = Member::start(dir.path());
     verify(&*member.store, &progress, revision).await;
-    let total: u64 = progress.answered.iter().map(|count| count.load(Ordering::SeqCst)).sum();
-    assert!(total > KILLS * WRITERS as u64, "the writers got somewhere");
-    println!("{KILLS} kills, {total} answered writes, none lost");
+    println!("{KILLS} kills, {} answered writes, none lost", progress.total());
 }
 
 async fn write(store: Arc<dyn Store>, progress: Arc<Progress>, writer: usize) {

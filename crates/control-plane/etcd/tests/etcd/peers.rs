@@ -303,8 +303,16 @@ async fn restarted_member_follows_a_leader_that_joined_while_it_was_down() {
     members.push(start(3, listeners.next().unwrap(), 4).await);
     settled(&engines(&members)).await;
     let leads = |(engine, ..): &&(Arc<Engine>, _, _)| engine.leader() == engine.member_id();
-    let leader = members.iter().find(leads).unwrap().0.clone();
-    leader.move_leader(4).await.unwrap();
+    // A transfer times out while the new member is catching up.
+    let moved = async {
+        while members.iter().any(|(engine, ..)| engine.leader() != 4) {
+            if let Some((leader, ..)) = members.iter().find(leads) {
+                let _ = leader.move_leader(4).await;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, moved).await.expect("the new member leads");
 
     let address = urls[0].trim_start_matches("http://").to_owned();
     members.push(start(0, TcpListener::bind(address).await.unwrap(), 3).await);

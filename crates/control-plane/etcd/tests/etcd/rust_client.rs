@@ -96,7 +96,7 @@ async fn rust_client_uses_leases_locks_and_elections() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_client_authenticates_and_refreshes_expired_tokens() {
-    let ttl = Duration::from_secs(1);
+    let ttl = Duration::from_secs(5);
     let served = TestServer::start_configured(|config| config.auth_token_ttl = ttl).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     client.user_add("root", "secret", None).await.unwrap();
@@ -114,7 +114,7 @@ async fn rust_client_authenticates_and_refreshes_expired_tokens() {
     let mut eve = connect(&served, ConnectOptions::new().with_user("eve", "pass")).await;
     assert_eq!(eve.get("a", None).await.unwrap().count(), 1);
     assert!(eve.put("a", "2", None).await.unwrap_err().to_string().contains("permission denied"));
-    tokio::time::sleep(2 * ttl).await;
+    tokio::time::sleep(ttl + Duration::from_secs(1)).await;
     // The error makes the crate authenticate again.
     root.put("a", "3", None).await.unwrap();
     assert!(eve.get("a", None).await.unwrap_err().to_string().contains("invalid auth token"));

@@ -86,6 +86,8 @@ async fn watch_reports_objects_entering_and_leaving_its_selector() {
     caller.put(&format!("{MAPS}/w"), &map(json!({"a": "2"}))).await;
     caller.put(&format!("{MAPS}/w"), &map(json!({"a": "1"}))).await;
     caller.delete(&format!("{MAPS}/w"), &json!(null)).await;
+    // A list waits until the cache has all writes, which the short watch may not.
+    assert_eq!(caller.get(MAPS).await.code, 200);
     let uri = format!("{MAPS}?watch=true&timeoutSeconds=1&labelSelector=a%3D1&resourceVersion={start}");
     let watched = caller.get(&uri).await;
     let types: Vec<String> = String::from_utf8(watched.bytes)

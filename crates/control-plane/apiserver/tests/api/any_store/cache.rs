@@ -163,6 +163,8 @@ async fn watches_resume_after_a_restart() {
     }
     assert_eq!(watched(&caller, &from).await, all);
     caller.post(MAPS, &labelled("d", "x")).await;
+    // A list waits until the cache has all writes, which the short watch may not.
+    assert_eq!(caller.get(MAPS).await.code, 200);
     let later = [all, pairs(&[("ADDED", "d")])].concat();
     assert_eq!(watched(&caller, &from).await, later, "with an event from after the restart");
     // An object that left the selection before the restart is reported as deleted.

@@ -58,6 +58,8 @@ async fn protobuf_watch_events_carry_the_same_bytes_as_a_get() {
     let before = caller.get(MAPS).await.body["metadata"]["resourceVersion"].take();
     with_map(&caller).await;
     let read = caller.send("GET", &format!("{MAPS}/a"), &[("accept", PROTO)], vec![]).await.bytes;
+    // A list waits until the cache has all writes, which the short watch may not.
+    assert_eq!(caller.get(MAPS).await.code, 200);
     let uri = format!("{MAPS}?watch=true&timeoutSeconds=1&resourceVersion={}", before.as_str().unwrap());
     let watch = || caller.send("GET", &uri, &[("accept", PROTO)], vec![]);
     let (first, second) = tokio::join!(watch(), watch());

@@ -49,8 +49,14 @@ async fn failed_webhook_calls_are_reported_with_upstream_messages() {
         (misnamed, "x509: certificate is valid for 127.0.0.1, not localhost"),
         (json!({"url": format!("https://{closed}/")}), "connection refused"),
     ] {
+        let seconds = if want == "context deadline exceeded" { 1 } else { 30 };
         let configured = |policy: &str| {
-            json!([webhook("one", &client, &maps, json!({"failurePolicy": policy, "timeoutSeconds": 1}))])
+            json!([webhook(
+                "one",
+                &client,
+                &maps,
+                json!({"failurePolicy": policy, "timeoutSeconds": seconds})
+            )])
         };
         configure(&caller, VALIDATING, "one", configured("Fail")).await;
         let failed = caller.post(MAPS, &map("a", "k", "v")).await;

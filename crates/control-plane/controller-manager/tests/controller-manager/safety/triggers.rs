@@ -143,10 +143,13 @@ async fn quota_is_freed_without_the_garbage_collector_and_kept_while_an_api_is_d
     })
     .await;
     let name = "count/things.down.example.com";
-    let used = Patch::Merge(json!({"status": {"used": {name: "3"}}}));
-    quotas.patch_status("q", &PatchParams::default(), &used).await.unwrap();
+    // First the limit: a recount drops the usage of what has none.
     patch(&quotas, "q", json!({"spec": {"hard": {name: "5"}}})).await;
     wait_for(&quotas, "q", |found| found["status"]["hard"][name] == "5").await;
+    let used = Patch::Merge(json!({"status": {"used": {name: "3"}}}));
+    quotas.patch_status("q", &PatchParams::default(), &used).await.unwrap();
+    patch(&quotas, "q", json!({"spec": {"hard": {name: "6"}}})).await;
+    wait_for(&quotas, "q", |found| found["status"]["hard"][name] == "6").await;
     assert_eq!(get(&quotas, "q").await["status"]["used"][name], "3");
     cluster.end().await;
 }
