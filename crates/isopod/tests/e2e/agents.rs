@@ -2,7 +2,7 @@
 
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run_ok};
+use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run_ok, until};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,13 +18,16 @@ fn image(cluster: &Cluster) -> Result<PathBuf> {
     busybox(BUSYBOX)?.write(cluster.directory.path())
 }
 
-/// A pod on a node that writes a line and stays.
+/// Runs a pod that writes a line and stays, and waits until the API server can read that line.
 fn run_pod(cluster: &Cluster, name: &str, node: &str) -> Result<()> {
     let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "nodeName": node, "containers": [{"name": "c", "image": BUSYBOX, "command": ["sh", "-c", "echo here; sleep 3600"]}]}});
     cluster.apply(&pod.to_string())?;
     cluster.kubectl(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"])?;
-    Ok(())
+    // The API server reaches the kubelet only if that shows a certificate that it trusts.
+    eventually("the kubelet has a serving certificate", MINUTE, || {
+        cluster.kubectl(&["logs", name]).is_ok_and(|log| log.trim() == "here")
+    })
 }
 
 const CONTAINER: &str =
@@ -57,16 +60,13 @@ fn an_agent_joins_with_a_token() -> Result<()> {
     agent.launch(&["--server", &server, "--token", token.trim(), "--node-name", "node-2"])?;
     eventually("node-2 is Ready", MINUTE, || is_ready(&cluster, "node-2"))?;
     run_pod(&cluster, "p", "node-2")?;
-    // The API server reaches the kubelet only if that shows a certificate that it trusts.
-    eventually("the kubelet has a serving certificate", MINUTE, || {
-        cluster.kubectl(&["logs", "p"]).is_ok_and(|log| log.trim() == "here")
-    })?;
     let requests = cluster.kubectl(&["get", "csr", "-o", "jsonpath={.items[*].spec.signerName}"])?;
     for signer in ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"] {
         ensure!(requests.contains(signer), "{requests}");
     }
-    // Its kube-proxy works: a pod there reaches the API server by its Service.
-    cluster.kubectl(&["exec", "p", "--", "sh", "-c", "echo | timeout 5 nc 10.43.0.1 443"])?;
+    until("a pod reaches the API server through the agent's kube-proxy", MINUTE, || {
+        cluster.kubectl(&["exec", "p", "--", "sh", "-c", "echo | timeout 5 nc 10.43.0.1 443"])
+    })?;
 
     // The token is good for joining, and not for becoming a node that is there.
     let host = cluster.lan.host()?;
@@ -100,7 +100,10 @@ fn an_agent_joins_with_a_token() -> Result<()> {
     let old = renewed()?;
     eventually("the node goes on", MINUTE, || renewed().is_ok_and(|new| new != old))?;
     ensure!(cluster.kubectl(&["get", "pod", "p", "-o", CONTAINER])? == before);
-    ensure!(cluster.kubectl(&["exec", "p", "--", "echo", "still"])?.trim() == "still");
+    let still = until("the kubelet knows its pod", MINUTE, || {
+        cluster.kubectl(&["exec", "p", "--", "echo", "still"])
+    })?;
+    ensure!(still.trim() == "still");
     Ok(())
 }
 
@@ -144,10 +147,8 @@ fn an_agent_joins_from_behind_nat() -> Result<()> {
     let kubelet = format!("{}:10250", host.address);
     let _agent = Agent::join(&cluster, host, "node-2", &image(&cluster)?)?;
     eventually("node-2 is Ready", MINUTE, || is_ready(&cluster, "node-2"))?;
+    // Its log comes through the tunnel that the node opens.
     run_pod(&cluster, "p", "node-2")?;
-    eventually("the node has opened its tunnel", MINUTE, || {
-        cluster.kubectl(&["logs", "p"]).is_ok_and(|log| log.trim() == "here")
-    })?;
     let mut direct = cluster.host.command("curl");
     let direct =
         isopod_testkit::run(direct.args(["-sk", "-m", "2", &format!("https://{kubelet}/healthz")]), None)?;

@@ -38,10 +38,13 @@ spec:
         })
     };
     replicas("3")?;
-    let described = k(&["describe", "hpa", "mill"])?;
-    for wanted in ["SuccessfulRescale", "ValidMetricFound", "resource cpu on pods"] {
-        ensure!(described.contains(wanted), "{wanted}: {described}");
-    }
+    until("the HPA reports the rescale", TIMEOUT, || {
+        let described = k(&["describe", "hpa", "mill"])?;
+        for wanted in ["SuccessfulRescale", "ValidMetricFound", "resource cpu on pods"] {
+            ensure!(described.contains(wanted), "{wanted}: {described}");
+        }
+        Ok(())
+    })?;
     // Without waiting for five minutes, as it does by default.
     k(&[
         "patch",

@@ -15,6 +15,8 @@ fn create(cluster: &Cluster, manifest: &str) -> Result<Finished> {
 fn invalid_objects_are_refused_with_field_errors() -> Result<()> {
     sandbox!();
     let cluster = control_plane()?;
+    // Without it, admission refuses a pod before validation does.
+    crate::addons::wait_for_output(&cluster, "get serviceaccount default", |_| true)?;
     let table = [
         (
             "{\"apiVersion\":\"v1\",\"kind\":\"ConfigMap\",\"metadata\":{\"name\":\"A_b\"}}",

@@ -56,7 +56,14 @@ fn a_pod_writes_to_a_csi_volume() -> Result<()> {
     let nodes = cluster.kubectl(&["get", "csinodes"])?;
     ensure!(nodes.lines().any(|line| line.starts_with("node-1") && line.contains(" 1 ")), "{nodes}");
     let kept = driver.state.join("volumes/rows-1/rows");
-    ensure!(fs::read_to_string(&kept)? == "row\n", "what the pod writes is where the driver keeps it");
+    let wait_for_rows = |what: &str, rows: &str| {
+        until(what, MINUTE, || {
+            let found = fs::read_to_string(&kept)?;
+            ensure!(found == rows, "{found:?}");
+            Ok(())
+        })
+    };
+    wait_for_rows("what the pod writes is where the driver keeps it", "row\n")?;
 
     // A server that is killed finds the volume again, and takes it back when the pod ends.
     cluster.kill()?;
@@ -75,6 +82,6 @@ fn a_pod_writes_to_a_csi_volume() -> Result<()> {
     cluster.apply(&manifest)?;
     attach(&cluster)?;
     cluster.kubectl(&ready)?;
-    ensure!(fs::read_to_string(&kept)? == "row\nrow\n", "the next pod finds what the last one left");
+    wait_for_rows("the next pod finds what the last one left", "row\nrow\n")?;
     end_pod(&cluster)
 }

@@ -2,7 +2,8 @@
 
 use crate::{local_control_plane, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::run;
+use isopod_testkit::{run, until};
+use std::time::Duration;
 
 const DEFINITION: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
@@ -102,9 +103,14 @@ fn custom_resources_are_served_until_their_crd_is_deleted() -> Result<()> {
 
     k(&["delete", "crd", "crontabs.stable.example.com", "--timeout=30s"])?;
     // kubectl remembers for hours which kinds there are.
-    let gone = cluster.kubectl_try(&["get", "crontabs.v1.stable.example.com"])?;
-    ensure!(!gone.ok && gone.err.contains("the server could not find the requested resource"), "{gone:?}");
-    Ok(())
+    until("the kind is no longer served", Duration::from_secs(60), || {
+        let gone = cluster.kubectl_try(&["get", "crontabs.v1.stable.example.com"])?;
+        ensure!(
+            !gone.ok && gone.err.contains("the server could not find the requested resource"),
+            "{gone:?}"
+        );
+        Ok(())
+    })
 }
 
 const BARS: &str = r#"

@@ -15,7 +15,7 @@ fn pod(name: &str, variable: &str, more: &Value) -> String {
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "terminationGracePeriodSeconds": 0,
         "containers": [{"name": "c", "image": BUSYBOX,
-            "command": ["sh", "-c", format!("echo ${variable}; ls /dev/widget; exec sleep 1000000")]}]}});
+            "command": ["sh", "-c", format!("echo ${variable}; ls /dev/widget 2>&1; exec sleep 1000000")]}]}});
     for (key, value) in more.as_object().into_iter().flatten() {
         match key.as_str() {
             "resources" => pod["spec"]["containers"][0][key] = value.clone(),
@@ -49,7 +49,11 @@ fn wait_until_unschedulable(cluster: &Cluster, name: &str, wanted: &str) -> Resu
 
 fn ready(cluster: &Cluster, name: &str) -> Result<String> {
     cluster.kubectl(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=60s"])?;
-    cluster.kubectl(&["logs", name])
+    until("the pod has printed its variable and its device", MINUTE, || {
+        let log = cluster.kubectl(&["logs", name])?;
+        ensure!(log.lines().count() >= 2, "{log:?}");
+        Ok(log)
+    })
 }
 
 /// Waits until the first pod tells how its device is: resource, device, health and message.

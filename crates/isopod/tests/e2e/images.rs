@@ -125,9 +125,11 @@ fn private_images_are_pulled_only_with_a_pull_secret() -> Result<()> {
         "jsonpath={.status.containerStatuses[0].imageID}",
     ])?;
     ensure!(id.contains("sha256:"), "{id}");
-    let events = cluster.kubectl(&["get", "events", "--field-selector", "involvedObject.name=pulled"])?;
-    ensure!(events.contains("Pulling image") && events.contains("Successfully pulled image"), "{events}");
-    Ok(())
+    crate::addons::wait_for_output(
+        &cluster,
+        "get events --field-selector involvedObject.name=pulled",
+        |events| events.contains("Pulling image") && events.contains("Successfully pulled image"),
+    )
 }
 
 /// An image of Debian's redis-server with the libraries it needs.

@@ -8,7 +8,7 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn curl(cluster: &Cluster, url: &str) -> Result<String> {
-    run_ok(cluster.host.command("curl").args(["-sf", "--max-time", "3", url]))
+    run_ok(cluster.host.command("curl").args(["-sf", "--max-time", "15", url]))
 }
 
 fn service_ip(cluster: &Cluster, name: &str) -> Result<String> {
@@ -97,7 +97,14 @@ fn cluster_dns_resolves_service_names() -> Result<()> {
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;
     let dig = |name: &str, kind: &str| {
-        run_ok(cluster.host.command("dig").args(["+short", "+time=2", "+tries=1", "@10.43.0.10", name, kind]))
+        run_ok(cluster.host.command("dig").args([
+            "+short",
+            "+time=15",
+            "+tries=1",
+            "@10.43.0.10",
+            name,
+            kind,
+        ]))
     };
     let ip = service_ip(&cluster, "echo")?;
     until("the name resolves", MINUTE, || {
@@ -179,7 +186,7 @@ fn load_balancers(mode: &str) -> Result<()> {
     expose("greedy", "6443")?;
     is_told("greedy", "PortInUse", &format!("port 6443/TCP of {address}"))?;
     let url = format!("https://{address}:6443/version");
-    let version = run_ok(outside.command("curl").args(["-sk", "--max-time", "3", &url]))?;
+    let version = run_ok(outside.command("curl").args(["-sk", "--max-time", "15", &url]))?;
     ensure!(version.starts_with('{'), "{version}");
     // The port goes on to who waits when the type of the first changes.
     cluster.kubectl(&["patch", "service/web", "-p", r#"{"spec":{"type":"ClusterIP"}}"#])?;

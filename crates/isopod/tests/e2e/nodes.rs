@@ -106,8 +106,8 @@ impl Drop for Node {
 #[test]
 fn pods_of_a_stopped_node_are_replaced_on_another_node() -> Result<()> {
     sandbox!();
-    // Shorter than the default of 50 s, as upstream's flag of that name allows.
-    let options = ClusterOptions { flags: vec!["--node-monitor-grace-period=10s".into()] };
+    // Shorter than the default of 50 s, and longer than the 10 s between a live kubelet's heartbeats.
+    let options = ClusterOptions { flags: vec!["--node-monitor-grace-period=20s".into()] };
     let mut cluster = Cluster::start(binary(), &options)?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
     let mut node = start_node(&mut cluster, "node-2")?;
@@ -132,8 +132,11 @@ fn pods_of_a_stopped_node_are_replaced_on_another_node() -> Result<()> {
     })?;
     node.stop();
     k(&cluster, &["wait", "--for=condition=Ready=Unknown", "node/node-2", "--timeout=60s"])?;
-    let taints = k(&cluster, &["get", "node", "node-2", "-o", "jsonpath={.spec.taints[*].key}"])?;
-    ensure!(taints.contains("node.kubernetes.io/unreachable"), "{taints}");
+    crate::addons::wait_for_output(
+        &cluster,
+        "get node node-2 -o jsonpath={.spec.taints[*].key}",
+        |taints| taints.contains("node.kubernetes.io/unreachable"),
+    )?;
     eventually("replacements run on the first node", Duration::from_secs(90), || {
         let path = "jsonpath={range .items[?(@.status.phase==\"Running\")]}{.spec.nodeName}{\"\\n\"}{end}";
         let running = k(&cluster, &["get", "pods", "-l", "app=spread", "-o", path]).unwrap_or_default();

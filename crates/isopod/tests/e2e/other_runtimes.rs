@@ -4,7 +4,7 @@ use crate::{BUSYBOX, binary, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_cri::{RuntimeService, grpc, v1};
 pub(crate) use isopod_testkit::upstream_node::tools;
-use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run, run_ok, upstream_node};
+use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run, run_ok, until, upstream_node};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -64,8 +64,11 @@ pub(crate) fn check_pod_life_cycle(cluster: &Cluster) -> Result<()> {
     let ready = cluster.kubectl(&["wait", "--for=condition=Ready", "pod/all", "--timeout=60s"]);
     ready.with_context(|| cluster.kubectl(&["describe", "pod", "all"]).unwrap_or_default())?;
     let ip = cluster.kubectl(&["get", "pod", "all", "-o", "jsonpath={.status.podIP}"])?;
-    let said = cluster.kubectl(&["logs", "all"])?;
-    ensure!(said == format!("hello from all at {ip} as 1000\n"), "{said:?}");
+    until("the pod has logged", MINUTE, || {
+        let said = cluster.kubectl(&["logs", "all"])?;
+        ensure!(said == format!("hello from all at {ip} as 1000\n"), "{said:?}");
+        Ok(())
+    })?;
     let mut exec = cluster.kubectl_command(&["exec", "-i", "all", "--", "sh", "-c", "cat; exit 7"]);
     let exec = run(&mut exec, Some("through and back"))?;
     ensure!(exec.out == "through and back" && exec.err.contains("exit code 7"), "{exec:?}");

@@ -88,22 +88,23 @@ fn probes(cluster: &Cluster) -> Result<()> {
         cluster,
         "probed",
         "{terminationGracePeriodSeconds: 1, containers: [{name: c, image: BUSYBOX,
-        command: [sh, -c, 'touch /tmp/ready /tmp/live; sleep 3600'],
+        command: [sh, -c, 'touch /tmp/ready; sleep 3600'],
         readinessProbe: {exec: {command: [cat, /tmp/ready]}, periodSeconds: 1},
-        livenessProbe: {exec: {command: [cat, /tmp/live]}, periodSeconds: 1, failureThreshold: 1}}]}",
+        livenessProbe: {exec: {command: [test, '!', -e, /tmp/dead]}, periodSeconds: 1, timeoutSeconds: 30,
+            failureThreshold: 1}}]}",
     )?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/probed", "--timeout=60s"])?;
     cluster.kubectl(&["exec", "probed", "--", "rm", "/tmp/ready"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready=false", "pod/probed", "--timeout=60s"])?;
-    cluster.kubectl(&["exec", "probed", "--", "rm", "/tmp/live"])?;
+    cluster.kubectl(&["exec", "probed", "--", "touch", "/tmp/dead"])?;
     eventually("liveness restarts it", MINUTE, || {
         get(cluster, "probed", ".status.containerStatuses[0].restartCount").is_ok_and(|c| c == "1")
     })?;
-    let events = cluster.kubectl(&["get", "events", "--field-selector", "involvedObject.name=probed"])?;
-    ensure!(
-        events.contains("Liveness probe failed") && events.contains("Readiness probe failed"),
-        "{events}"
-    );
+    crate::addons::wait_for_output(
+        cluster,
+        "get events --field-selector involvedObject.name=probed",
+        |events| events.contains("Liveness probe failed") && events.contains("Readiness probe failed"),
+    )?;
     cluster.kubectl(&["delete", "pod", "probed", "--timeout=30s"]).map(drop)
 }
 

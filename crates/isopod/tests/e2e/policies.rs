@@ -43,7 +43,7 @@ fn network_policies_are_enforced_on_every_node() -> Result<()> {
     }
     let service =
         cluster.kubectl(&["-n", "shop", "get", "service", "web", "-o", "jsonpath={.spec.clusterIP}"])?;
-    ensure!(reaches(&cluster, "friend", &service, "80"), "also by the Service");
+    eventually("also by the Service", MINUTE, || reaches(&cluster, "friend", &service, "80"))?;
     ensure!(!reaches(&cluster, "stranger", &service, "80"), "nor by the Service");
     // The node's probes go on, and names resolve where the usual policy for DNS lets them.
     cluster.kubectl(&["-n", "shop", "wait", "--for=condition=Ready", "pod", "--all", "--timeout=60s"])?;

@@ -4,7 +4,7 @@ use crate::parts::Parts;
 use crate::{control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
-use isopod_testkit::{Cluster, eventually, run};
+use isopod_testkit::{Cluster, eventually, run, until};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -47,7 +47,9 @@ fn secrets_are_encrypted_at_rest_and_readable_by_another_api_server() -> Result<
     let log = cluster.data_dir().join("log/audit/audit.log");
     let bad = "{\"apiVersion\":\"v1\",\"kind\":\"Secret\",\"metadata\":{\"name\":\"t\"},\"data\":{\"k\":\"no base64!\"}}";
     ensure!(!run(&mut cluster.kubectl_command(&["create", "-f", "-"]), Some(bad))?.ok);
-    let token = cluster.kubectl(&["create", "token", "default"])?;
+    let token = until("the default ServiceAccount exists", MINUTE, || {
+        cluster.kubectl(&["create", "token", "default"])
+    })?;
     cluster.terminate()?;
     let mode = std::fs::metadata(&log)?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "{mode:o}");

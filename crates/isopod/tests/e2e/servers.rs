@@ -66,6 +66,14 @@ impl Server {
         isopod_testkit::run_ok(command.arg("--request-timeout=5s").args(arguments))
     }
 
+    /// Creates a ConfigMap once the cluster takes writes. A request that timed out may have been committed.
+    pub(crate) fn wait_for_write(&self, name: &str) -> Result<()> {
+        until(&format!("ConfigMap {name} is written"), TIMEOUT, || {
+            let created = self.kubectl(&["create", "configmap", name, "--from-literal=key=value"]);
+            created.or_else(|error| self.kubectl(&["get", "configmap", name]).map_err(|_| error)).map(drop)
+        })
+    }
+
     fn url(&self) -> String {
         format!("https://{}:6443", self.host.address)
     }
@@ -207,9 +215,7 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
     };
     let last = renewed(&second)?;
     cluster.kill()?;
-    eventually("the second server answers", TIMEOUT, || {
-        second.kubectl(&["create", "configmap", "late", "--from-literal=key=value"]).is_ok()
-    })?;
+    second.wait_for_write("late")?;
     eventually("the node without a server has found another", TIMEOUT, || {
         renewed(&second).is_ok_and(|new| new != last)
     })?;
@@ -237,9 +243,7 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
 
     // Now the second one; the first must be a full member again, or nothing could be written.
     second.kill();
-    eventually("the first and third go on", TIMEOUT, || {
-        third.kubectl(&["create", "configmap", "latest", "--from-literal=key=value"]).is_ok()
-    })?;
+    third.wait_for_write("latest")?;
     second.launch(&[])?;
     eventually("four nodes are Ready again", TIMEOUT, || {
         third.kubectl(&["get", "nodes", "-o", NODES_READY]).is_ok_and(|nodes| nodes == all)

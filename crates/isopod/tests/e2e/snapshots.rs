@@ -4,7 +4,7 @@ use crate::servers::Server;
 use crate::{BUSYBOX, binary, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::bucket::{self, Bucket};
-use isopod_testkit::{Cluster, ClusterOptions, eventually, run, run_ok};
+use isopod_testkit::{Cluster, ClusterOptions, eventually, run, run_ok, until};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
@@ -57,7 +57,9 @@ fn whoami(cluster: &Cluster, token: &str) -> Result<String> {
 fn fill(cluster: &Cluster) -> Result<String> {
     cluster.kubectl(&["create", "configmap", "kept", "--from-literal=key=value"])?;
     cluster.kubectl(&["create", "secret", "generic", "hidden", "--from-literal=key=hush"])?;
-    cluster.kubectl(&["create", "token", "default", "--duration=1h"])
+    until("the default ServiceAccount exists", MINUTE, || {
+        cluster.kubectl(&["create", "token", "default", "--duration=1h"])
+    })
 }
 
 fn check_restored(cluster: &Cluster, token: &str) -> Result<()> {
@@ -136,10 +138,11 @@ fn a_restore_on_a_new_machine_needs_the_snapshot_and_passphrase() -> Result<()> 
     // The schedule of the flags begins with a snapshot.
     let mut cluster = server_without_node(&["--snapshot-schedule=1h", "--snapshot-keep=2"])?;
     eventually("a scheduled snapshot", MINUTE, || {
-        snapshot(&cluster, &["list"]).is_ok_and(|list| list.contains("scheduled_node-1_"))
+        snapshot(&cluster, &["list"])
+            .is_ok_and(|list| list.contains("scheduled_node-1_") && list.contains("last taken:"))
     })?;
     let list = snapshot(&cluster, &["list"])?;
-    ensure!(list.contains("by the server's flags") && list.contains("last taken:"), "{list}");
+    ensure!(list.contains("by the server's flags"), "{list}");
     let metrics = cluster.kubectl(&["get", "--raw", "/metrics"])?;
     ensure!(metrics.contains("isopod_scheduled_snapshots_total{result=\"success\"} 1"), "counted");
     let refused = refusal(&cluster, &["schedule", "--off"])?;
@@ -335,9 +338,7 @@ fn an_ha_cluster_is_restored_on_one_server_and_rejoined() -> Result<()> {
     let join = cluster.isopod(&["token"], &["create"])?;
     let mut second = Server::join(&mut cluster, "node-2", join.trim())?;
     let patience = Duration::from_secs(90);
-    eventually("the second server answers", patience, || {
-        second.kubectl(&["create", "configmap", "of-the-second"]).is_ok()
-    })?;
+    second.wait_for_write("of-the-second")?;
     // Taken at the first server, with what the second has just written.
     let (name, said) = save(&cluster, &[])?;
     ensure!(!said.contains("warning"), "{said}");

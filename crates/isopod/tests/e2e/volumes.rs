@@ -8,8 +8,13 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn lines(cluster: &Cluster, pod: &str) -> Result<usize> {
-    Ok(cluster.kubectl(&["exec", pod, "--", "cat", "/data/ledger"])?.lines().count())
+/// Waits until a pod's ledger has that many rows. Each start of the pod adds one.
+fn wait_for_rows(cluster: &Cluster, pod: &str, count: usize) -> Result<()> {
+    until(&format!("{pod} has {count} rows"), MINUTE, || {
+        let ledger = cluster.kubectl(&["exec", pod, "--", "cat", "/data/ledger"])?;
+        ensure!(ledger.lines().count() == count, "{ledger:?}");
+        Ok(())
+    })
 }
 
 fn local_volume_count(cluster: &Cluster) -> usize {
@@ -26,16 +31,13 @@ fn stateful_set_data_persists_until_its_pvc_is_deleted() -> Result<()> {
     let classes = cluster.kubectl(&["get", "storageclass"])?;
     ensure!(classes.contains("local (default)") && classes.contains("WaitForFirstConsumer"), "{classes}");
     for (pod, claim) in [("ledger-0", "data-ledger-0"), ("ledger-1", "data-ledger-1")] {
-        ensure!(lines(&cluster, pod)? == 1, "{pod} began with an empty volume");
+        wait_for_rows(&cluster, pod, 1)?;
         let claim = cluster.kubectl(&["get", "pvc", claim])?;
         ensure!(claim.contains("Bound") && claim.contains("1Gi"), "{claim}");
     }
 
     cluster.kubectl(&["delete", "pod", "ledger-0"])?;
-    until("the next pod finds what the last one left", MINUTE, || {
-        ensure!(lines(&cluster, "ledger-0")? == 2);
-        Ok(())
-    })?;
+    wait_for_rows(&cluster, "ledger-0", 2)?;
     cluster.kill()?;
     cluster.launch()?;
     cluster.wait_ready()?;
@@ -43,7 +45,8 @@ fn stateful_set_data_persists_until_its_pvc_is_deleted() -> Result<()> {
     cluster.kubectl(&["wait", "--for=delete", "pod/ledger-0", "pod/ledger-1", "--timeout=60s"])?;
     cluster.kubectl(&["scale", "statefulset/ledger", "--replicas=2"])?;
     cluster.kubectl(&ready)?;
-    ensure!([lines(&cluster, "ledger-0")?, lines(&cluster, "ledger-1")?] == [3, 2], "no row was lost");
+    wait_for_rows(&cluster, "ledger-0", 3)?;
+    wait_for_rows(&cluster, "ledger-1", 2)?;
 
     cluster.kubectl(&["wait", "pod/scratch", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s"])?;
     ensure!(local_volume_count(&cluster) == 3, "one directory a claim");

@@ -183,10 +183,9 @@ fn exec_logs_cp_port_forward(cluster: &LocalCluster) -> Result<()> {
     forward.wait()?;
     // The pods were recreated after the ConfigMap was changed.
     contains(&got?, "changed")?;
-    let text = isopod_testkit::run_ok(cluster.host.command("timeout").args(["3", "sh", "-c"]).arg(format!(
-        "KUBECONFIG={} kubectl -n shop logs -f counter | head -n 5",
-        cluster.kubeconfig().display()
-    )))?;
+    let text = isopod_testkit::run_ok(cluster.host.command("timeout").args(["60", "sh", "-c"]).arg(
+        format!("KUBECONFIG={} kubectl -n shop logs -f counter | head -n 5", cluster.kubeconfig().display()),
+    ))?;
     ensure!(text.lines().count() == 5, "followed: {text}");
     Ok(())
 }

@@ -203,7 +203,11 @@ fn the_safe_upgrades_policy_is_enforced() -> Result<()> {
 
     let old = definition.replace("v1.5.0", "v1.2.0");
     until("old definitions are refused", MINUTE, || {
-        let refused = apply(cluster, &old)?;
+        // A dry run: once stored, the definition would be unchanged for every later try.
+        let refused = isopod_testkit::run(
+            &mut cluster.kubectl_command(&["apply", "--dry-run=server", "-f", "-"]),
+            Some(&old),
+        )?;
         let why = "denied request: Installing CRDs with version before v1.5.0 is prohibited by default.";
         ensure!(!refused.ok && refused.err.contains(why), "{refused:?}");
         Ok(())

@@ -37,7 +37,7 @@ impl Machine {
         fs::write(self.path("writer.json"), objects.to_string())?;
         self.kubectl(cluster, "create -f writer.json")?;
         self.kubectl(cluster, "wait --for=condition=Ready pod/writer --timeout=60s")?;
-        self.in_writer(cluster, "until [ -s /scratch/count ]; do usleep 10000; done").map(drop)
+        until("the writer writes", LIMIT, || self.in_writer(cluster, "test -s /scratch/count")).map(drop)
     }
 }
 

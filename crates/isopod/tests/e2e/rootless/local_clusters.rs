@@ -36,8 +36,11 @@ fn an_ordinary_user_runs_saves_and_copies_a_cluster() -> Result<()> {
     user.run("isopod cluster save a saved && isopod cluster delete a")?;
     nothing_runs(&user)?;
     user.run("isopod cluster create b --from saved")?;
-    let starts = until("exec in the copy", MINUTE, || exec(&user, "web", "cat /data/own/starts"))?;
-    ensure!(starts == "started\nstarted\n", "{starts}");
+    until("the pod has started on the copy of its volume", MINUTE, || {
+        let starts = exec(&user, "web", "cat /data/own/starts")?;
+        ensure!(starts == "started\nstarted\n", "{starts}");
+        Ok(())
+    })?;
     user.run("isopod cluster delete b")?;
 
     let finished = run(&mut user.shell("isopod cluster run -- sh -c 'id -u; exit 7'; echo $?"), None)?;

@@ -70,8 +70,11 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     let said = refusal(&first, "node-2")?;
     ensure!(said.contains("would lose quorum") && said.contains("node-3"), "{said}");
     first.kubectl(&["delete", "node", "node-2"])?;
+    wait_for_member_kept_event(&first, "would lose quorum")?;
+    wait_for_restart(&second)?;
+    first.wait_for_members("node-1=healthy node-2=healthy node-3=unreachable")?;
 
-    // It has lost its data, and must be removed before it joins again.
+    // The third has lost its data, and must be removed before it joins again.
     std::fs::remove_dir_all(third.directory.join("data/etcd"))?;
     for flags in [&[][..], &["--cluster-init"]] {
         let said = third.refused_start(flags)?;
@@ -81,9 +84,6 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     let join = ["--server", &url, "--token", &token];
     let said = third.refused_start(&join)?;
     ensure!(said.contains("run `isopod member remove node-3`") && !said.contains("snapshot"), "{said}");
-    wait_for_member_kept_event(&first, "would lose quorum")?;
-    wait_for_restart(&second)?;
-    first.wait_for_members("node-1=healthy node-2=healthy node-3=unreachable")?;
     run_ok(second.isopod("member").args(["remove", "node-3"]))?;
     third.launch(&join)?;
     third.wait_ready()?;
