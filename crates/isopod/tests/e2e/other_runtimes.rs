@@ -36,7 +36,7 @@ spec:
   containers:
   - name: main
     image: test.local/busybox:1
-    command: [sh, -c, "echo $(cat /shared/greeting) from $NAME at $IP as $(id -u); trap 'echo bye; exit 0' TERM; while :; do sleep 0.1; done"]
+    command: [sh, -c, "trap 'echo bye; exit 0' TERM; echo $(cat /shared/greeting) from $NAME at $IP as $(id -u); while :; do sleep 0.1; done"]
     env:
     - {name: NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
     - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}

@@ -114,8 +114,9 @@ fn termination(cluster: &Cluster) -> Result<()> {
     let host = path.to_string_lossy();
     pod(cluster, "hooked", &format!("{{terminationGracePeriodSeconds: 600, volumes: [{{name: h, hostPath: {{path: {host}}}}}],
         containers: [{{name: c, image: BUSYBOX, volumeMounts: [{{name: h, mountPath: /h}}],
-        command: [sh, -c, 'trap \"echo term >> /h/log; exit 0\" TERM; while true; do sleep 0.1; done'],
-        lifecycle: {{postStart: {{exec: {{command: [sh, -c, 'echo post >> /h/log']}}}}, preStop: {{exec: {{command: [sh, -c, 'echo pre >> /h/log']}}}}}}}}]}}"))?;
+        command: [sh, -c, 'trap \"echo term >> /h/log; exit 0\" TERM; touch /h/trap; while true; do sleep 0.1; done'],
+        lifecycle: {{postStart: {{exec: {{command: [sh, -c, 'until [ -e /h/trap ]; do sleep 0.1; done; echo post >> /h/log']}}}},
+            preStop: {{exec: {{command: [sh, -c, 'echo pre >> /h/log']}}}}}}}}]}}"))?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/hooked", "--timeout=60s"])?;
     // The grace period is longer than the timeout, so this passes only if the container's exit ends the wait.
     cluster.kubectl(&["delete", "pod", "hooked", "--timeout=60s"])?;
