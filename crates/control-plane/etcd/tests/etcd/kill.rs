@@ -11,10 +11,13 @@ use isopod_etcd::{Config, Listeners, open, serve};
 use isopod_kv::{PutRequest, RangeRequest, Store, grpc};
 use isopod_testkit::CurrentTest;
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 const KILLS: u64 = 20;
 const WRITERS: usize = 16;
+/// The client has no deadline of its own.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Precedes the address in the output of the member.
 const LISTENING: &str = "listening on ";
@@ -104,7 +107,7 @@ async fn kill_repeatedly() {
         tokio::time::sleep(Duration::from_millis(30 + round * 17 % 200)).await;
         drop(member);
         for writer in writers {
-            writer.await.unwrap();
+            writer.await.expect("a write fails once its member is killed");
         }
     }
     let member = Member::start(dir.path());
@@ -118,7 +121,8 @@ async fn write(store: Arc<dyn Store>, progress: Arc<Progress>, writer: usize) {
         progress.tried[writer].store(value, Ordering::SeqCst);
         // A kilobyte of padding makes batches span sectors and files.
         let request = PutRequest::new(format!("/writer/{writer}"), format!("{value} {}", "x".repeat(1000)));
-        if store.put(request).await.is_err() {
+        let put = timeout(REQUEST_TIMEOUT, store.put(request)).await;
+        if put.expect("a write is answered or fails").is_err() {
             return;
         }
         progress.answered[writer].store(value, Ordering::SeqCst);
@@ -129,7 +133,8 @@ async fn write(store: Arc<dyn Store>, progress: Arc<Progress>, writer: usize) {
 async fn verify(store: &dyn Store, progress: &Progress, last_revision: i64) -> i64 {
     let mut revision = 0;
     for writer in 0..WRITERS {
-        let response = store.range(RangeRequest::key(format!("/writer/{writer}"))).await.unwrap();
+        let read = timeout(REQUEST_TIMEOUT, store.range(RangeRequest::key(format!("/writer/{writer}"))));
+        let response = read.await.expect("a read is answered after a restart").unwrap();
         revision = response.header.unwrap().revision;
         let found = response.kvs.first().map_or(0, |kv| {
             let value = std::str::from_utf8(&kv.value).unwrap();
