@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::process::Command;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// An upstream server: knows `example.org`, has a long answer for `long.example`, is silent on `silent.example`.
@@ -123,27 +124,31 @@ impl Server {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Status, flags and the records of the answer.
-    async fn check(&self, question: &str, status: &str, answers: &[&str]) {
+    /// The records of an answer with this status, with single spaces.
+    async fn answers(&self, question: &str, status: &str) -> Vec<String> {
         let text = self.dig(question).await;
         assert!(text.contains(&format!("status: {status},")), "{question}: {text}");
-        let short: Vec<String> = text
-            .split(";; ANSWER SECTION:\n")
-            .nth(1)
-            .map(|section| section.lines().take_while(|l| !l.is_empty()).map(as_first_answered).collect())
-            .unwrap_or_default();
-        assert_eq!(short, answers, "{question}: {text}");
+        let section = text.split(";; ANSWER SECTION:\n").nth(1).unwrap_or_default();
+        let records = section.lines().take_while(|line| !line.is_empty());
+        records.map(|record| record.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
     }
-}
 
-/// A record with single spaces, and with the TTL of 30 s from which it has counted down in the cache. The cluster's
-/// records have 5 s.
-fn as_first_answered(record: &str) -> String {
-    let mut words: Vec<&str> = record.split_whitespace().collect();
-    if words[1].parse().is_ok_and(|ttl: u32| (6..30).contains(&ttl)) {
-        words[1] = "30";
+    async fn check(&self, question: &str, status: &str, answers: &[&str]) {
+        assert_eq!(self.answers(question, status).await, answers, "{question}");
     }
-    words.join(" ")
+
+    /// Expects `aliases`, and then the address of `example.org`, which entered the cache after `since`. Its TTL has
+    /// lost no more seconds than have passed.
+    async fn check_cached(&self, question: &str, aliases: &[&str], since: Instant) {
+        let mut found = self.answers(question, "NOERROR").await;
+        let (address, age_max) = (found.pop().unwrap_or_default(), since.elapsed().as_secs());
+        let mut ttls = 30_u64.saturating_sub(age_max)..=30;
+        assert!(
+            ttls.any(|ttl| address == format!("example.org. {ttl} IN A 192.0.2.1")),
+            "{question}: {address}"
+        );
+        assert_eq!(found, aliases, "{question}");
+    }
 }
 
 #[tokio::test]
@@ -161,18 +166,19 @@ async fn cluster_names_are_answered_and_others_forwarded_and_cached() {
     assert!(text.contains("SOA\tns.dns.cluster.local. hostmaster.cluster.local."), "{text}");
 
     // What is not ours, aliases inside and outside, and one that names itself.
+    let since = Instant::now();
     server.check("example.org", "NOERROR", &["example.org. 30 IN A 192.0.2.1"]).await;
     server.check("none.example", "NXDOMAIN", &[]).await;
     let alias = "away.ns.svc.cluster.local. 5 IN CNAME example.org.";
     server.check("away.ns.svc.cluster.local CNAME", "NOERROR", &[alias]).await;
-    server.check("away.ns.svc.cluster.local", "NOERROR", &[alias, "example.org. 30 IN A 192.0.2.1"]).await;
+    server.check_cached("away.ns.svc.cluster.local", &[alias], since).await;
     let inside = "inside.ns.svc.cluster.local. 5 IN CNAME web.ns.svc.cluster.local.";
     server.check("inside.ns.svc.cluster.local", "NOERROR", &[inside, web]).await;
     assert!(server.dig("loop.ns.svc.cluster.local").await.contains("status: SERVFAIL"));
 
     // Only the first question for a name went upstream, in whatever case it was asked.
     let before = server.asked.load(Ordering::SeqCst);
-    server.check("EXAMPLE.org", "NOERROR", &["example.org. 30 IN A 192.0.2.1"]).await;
+    server.check_cached("EXAMPLE.org", &[], since).await;
     assert_eq!(server.asked.load(Ordering::SeqCst), before);
     server.stop.cancel();
 }
