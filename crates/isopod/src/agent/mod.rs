@@ -313,11 +313,11 @@ pub(crate) fn run_routes(
     client: kube::Client,
     node: &str,
     ranges: &[IpNet],
-    wireguard: Option<wireguard::Config>,
+    overlay: Option<routes::OverlayConfig>,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) {
-    let config = routes::Config { node_name: node.to_owned(), cluster_cidrs: ranges.to_vec(), wireguard };
+    let config = routes::Config { node_name: node.to_owned(), cluster_cidrs: ranges.to_vec(), overlay };
     let stop = shutdown.clone();
     parts.spawn(
         async move { routes::run(client, config, stop).await.context("failed to maintain pod routes") },
@@ -330,15 +330,17 @@ fn announce_addresses(node: &str, node_ips: &[IpAddr], informers: Informers, shu
     tokio::spawn(isopod_load_balancer::run(config, informers, shutdown.clone()));
 }
 
-/// This node's WireGuard configuration. `client` must be allowed to update the Node.
-pub(crate) fn wireguard(
+/// This node's overlay configuration. `client` must be allowed to update the Node.
+pub(crate) fn overlay(
     flags: Overlay,
     client: kube::Client,
     data_dir: &Path,
     hidden: watch::Receiver<Option<wireguard::UnreachableNode>>,
-) -> wireguard::Config {
-    let Overlay { vxlan, endpoint } = flags;
-    wireguard::Config { client, on: !vxlan, state_dir: data_dir.join(NETWORK), endpoint, hidden }
+) -> routes::OverlayConfig {
+    let Overlay { vxlan, endpoint, is_forced } = flags;
+    let wireguard =
+        wireguard::Config { client, on: !vxlan, state_dir: data_dir.join(NETWORK), endpoint, hidden };
+    routes::OverlayConfig { is_forced, wireguard }
 }
 
 /// Starts the node beside the control plane.
@@ -381,7 +383,7 @@ pub(crate) async fn start(
     node.offer_metrics(&config.kube_proxy, client.clone(), plane.readers.node.clone(), shutdown)?;
     // Servers connect to each other directly, so none is behind NAT.
     let (_, hidden) = watch::channel(None);
-    let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);
+    let overlay = overlay(config.overlay, client.clone(), &config.data_dir, hidden);
     let network =
         start_node(node, Some(dns.local()), client, plane.readers.node.clone(), &mut plane.parts, shutdown)
             .await?;
@@ -390,7 +392,7 @@ pub(crate) async fn start(
     let client = plane.client("system:kube-proxy");
     if network.built_in().is_some() {
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);
-        run_routes(client.clone(), node, ranges, Some(wireguard), &mut plane.parts, shutdown);
+        run_routes(client.clone(), node, ranges, Some(overlay), &mut plane.parts, shutdown);
     }
     run_proxy(config, dns.local(), client, plane.readers.proxy.clone(), &mut plane.parts, shutdown)?;
     announce_addresses(&config.node_name, &config.node_ips, plane.readers.proxy.clone(), shutdown);

@@ -5,6 +5,7 @@ use super::ingress::IngressFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use ipnet::IpNet;
+use isopod_cli::flags::Switch;
 use isopod_network::wireguard::PORT;
 use isopod_proxy::Mode;
 use std::net::{IpAddr, SocketAddr};
@@ -22,9 +23,12 @@ pub(crate) struct NodeNetworkFlags {
     /// default [default: nftables if available, else userspace]
     #[arg(long, value_name = "MODE", help_heading = "Networking")]
     pub(crate) proxy_mode: Option<String>,
-    /// Overlay network between nodes that are not on the same link: vxlan, or auto to use WireGuard if available
+    /// Overlay network between nodes that have no direct route: vxlan, or auto to use WireGuard if available
     #[arg(long, default_value = "auto", value_name = "MODE", help_heading = "Networking")]
     overlay: String,
+    /// Use the overlay network also between this node and those on its link, instead of testing for a direct route
+    #[arg(long, switch = false, help_heading = "Networking")]
+    force_overlay: bool,
     /// WireGuard endpoint at which nodes behind NAT reach this node [default: the node IP, port 8473]
     #[arg(long, value_name = "IP[:PORT]", help_heading = "Networking")]
     overlay_endpoint: Option<String>,
@@ -34,12 +38,13 @@ pub(crate) struct NodeNetworkFlags {
     pub(crate) proxy: ProxyFlags,
 }
 
-/// The validated `--overlay` and `--overlay-endpoint`.
+/// The validated `--overlay`, `--force-overlay` and `--overlay-endpoint`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Overlay {
     /// Use VXLAN even if WireGuard is available.
     pub(crate) vxlan: bool,
     pub(crate) endpoint: Option<SocketAddr>,
+    pub(crate) is_forced: bool,
 }
 
 impl NodeNetworkFlags {
@@ -71,7 +76,7 @@ impl NodeNetworkFlags {
             with_port.or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)))
         });
         let endpoint = endpoint.transpose().context("--overlay-endpoint must be IP or IP:PORT")?;
-        Ok(Overlay { vxlan, endpoint })
+        Ok(Overlay { vxlan, endpoint, is_forced: self.force_overlay })
     }
 }
 
@@ -98,7 +103,8 @@ mod tests {
     #[test]
     fn overlay_flags_are_parsed_and_validated() {
         let read = |line: &[&str]| parse::<NodeNetworkFlags>(line).args.overlay().map_err(|e| e.to_string());
-        let overlay = |vxlan, endpoint: &str| Ok(Overlay { vxlan, endpoint: endpoint.parse().ok() });
+        let overlay =
+            |vxlan, endpoint: &str| Ok(Overlay { vxlan, endpoint: endpoint.parse().ok(), is_forced: false });
         assert_eq!(read(&[]), Ok(Overlay::default()));
         assert_eq!(read(&["--overlay-endpoint=[2001:db8::1]:9"]), overlay(false, "[2001:db8::1]:9"));
         assert_eq!(

@@ -5,10 +5,11 @@
 
 mod explain;
 mod firewalls;
+mod other_nodes;
 pub mod socket;
 pub mod traffic;
 
-use crate::{Error, links};
+use crate::{Error, links, overlay};
 use futures::future::BoxFuture;
 use isopod_netfilter::listing::text_of_ruleset;
 use isopod_netfilter::netlink::Netlink;
@@ -73,7 +74,7 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             Err(error) => Err(error.into()),
         };
         match scratch {
-            Ok(links) => probes.push(links),
+            Ok(links) => probes.extend(links),
             Err(error) => probes.push(Probe::new(
                 "network namespaces",
                 "run as root, on a kernel with CONFIG_NET_NS",
@@ -97,20 +98,30 @@ pub fn ruleset() -> BoxFuture<'static, Result<String, Error>> {
 }
 
 /// Moves the calling thread to a new network namespace and creates links in it.
-fn in_scratch_namespace() -> Result<Probe, NamespaceError> {
+fn in_scratch_namespace() -> Result<[Probe; 2], NamespaceError> {
     unshare(CloneFlags::CLONE_NEWNET).map_err(NamespaceError::Unshare)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(Probe::new(
-        "bridge and veth links",
-        "load the modules: modprobe bridge veth",
-        runtime.block_on(probe_links()).err().map(|e| e.report()),
-    ))
+    runtime.block_on(async {
+        let (connection, handle, _) = rtnetlink::new_connection()?;
+        tokio::spawn(connection);
+        let problem = |result: Result<(), Error>| result.err().map(|error| error.report());
+        let links = problem(probe_links(&handle).await);
+        let end = overlay::End {
+            node: [192, 0, 2, 1].into(),
+            mac: links::mac([192, 0, 2, 2].into()),
+            gateways: Vec::new(),
+        };
+        let vxlan = problem(overlay::make(&handle, &end).await.map(drop));
+        let hint = "without it, pods reach only the nodes that a direct route works for; load the module: modprobe vxlan";
+        Ok([
+            Probe::new("bridge and veth links", "load the modules: modprobe bridge veth", links),
+            Probe { optional: true, ..Probe::new("VXLAN", hint, vxlan) },
+        ])
+    })
 }
 
-async fn probe_links() -> Result<(), Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
-    tokio::spawn(connection);
-    let bridge = links::ensure_bridge(&handle, &[], 1500).await?;
+async fn probe_links(handle: &rtnetlink::Handle) -> Result<(), Error> {
+    let bridge = links::ensure_bridge(handle, &[], 1500).await?;
     let here = std::fs::File::open("/proc/thread-self/ns/net")
         .map_err(Error::io("open", "/proc/thread-self/ns/net"))?;
     let veth = links::Veth {
@@ -121,7 +132,7 @@ async fn probe_links() -> Result<(), Error> {
         mtu: 1500,
         bridge,
     };
-    links::add_veth(&handle, veth).await
+    links::add_veth(handle, veth).await
 }
 
 #[cfg(test)]

@@ -60,8 +60,8 @@ pub enum Error {
     /// The WireGuard key cannot be stored.
     #[error("failed to store the WireGuard key")]
     Key(#[source] isopod_pki::Error),
-    /// The Node's WireGuard annotation cannot be updated.
-    #[error("failed to publish this node's WireGuard annotation")]
+    /// The Node's overlay annotations cannot be updated.
+    #[error("failed to publish this node's overlay annotations")]
     Publish(#[source] kube::Error),
     /// The threads that forward host ports cannot be started.
     #[error("failed to start the host port forwarder")]

@@ -6,8 +6,8 @@
 //! directions whether or not bridged traffic passes through netfilter. Neighbour entries are static at both ends: the
 //! first packet does not wait for ARP, and no pod can take over another's address by ARP spoofing.
 //!
-//! Pods on other nodes are reached by direct routes where the nodes share a link, and otherwise over WireGuard or
-//! VXLAN.
+//! Pods on other nodes are reached by direct routes where the nodes share a link that [carries pod traffic](probe), and
+//! otherwise over WireGuard or VXLAN.
 //!
 //! State that must survive a restart is on disk: one file per address ([`addresses`]), and the pod CIDR. Kernel state
 //! is created idempotently, so a new process adopts what the previous one left, and [`purge`] removes all of it.
@@ -28,10 +28,12 @@ pub mod host;
 pub mod host_ports;
 mod links;
 mod loopback;
+mod neighbours;
 pub mod netns;
 mod network;
 mod overlay;
 mod peer;
+mod probe;
 pub mod purge;
 mod reached;
 pub mod routes;

@@ -23,7 +23,7 @@ use std::os::fd::RawFd;
 pub(crate) const MTU_DEFAULT: u32 = 1500;
 
 /// Held during a dump. Tasks share netlink sockets, and the kernel refuses a second dump on one with `EBUSY`.
-static DUMP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+pub(crate) static DUMP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 fn code(error: &rtnetlink::Error) -> i32 {
     match error {
@@ -106,17 +106,19 @@ pub(crate) fn mac(ip: IpAddr) -> Vec<u8> {
 }
 
 /// Creates or adopts the bridge, and returns its index. Its MAC address is fixed, since one inherited from its ports
-/// would change as pods come and go.
+/// would change as pods come and go. The bridge is created with that address, or udev would replace a random one with its
+/// own, possibly after isopod has set it.
 pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32) -> Result<u32, Error> {
     let address = mac(gateways.first().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpNet::addr));
     let present = find(handle, BRIDGE).await?;
     let is_named =
         |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::Address(own) if *own == address);
-    let has_address = present.as_ref().is_some_and(|link| link.attributes.iter().any(is_named));
+    let has_address = present.as_ref().is_none_or(|link| link.attributes.iter().any(is_named));
     let bridge = match present {
         Some(link) => link.header.index,
         None => {
-            let message = LinkBridge::new(BRIDGE).append_info_data(InfoBridge::ForwardDelay(0)).build();
+            let bridge = LinkBridge::new(BRIDGE).append_info_data(InfoBridge::ForwardDelay(0));
+            let message = bridge.address(address.clone()).build();
             let result = handle.link().add(message).execute().await;
             tolerate(result, &[libc::EEXIST]).map_err(Error::netlink(format!("create bridge {BRIDGE}")))?;
             index(handle, BRIDGE).await?
@@ -348,6 +350,13 @@ pub(crate) struct KernelRoute {
     pub(crate) via: Option<IpAddr>,
     pub(crate) link: Option<u32>,
     pub(crate) message: RouteMessage,
+}
+
+impl KernelRoute {
+    /// Whether it is isopod's, and leads to another node. Those without a gateway lead to this node's pods.
+    pub(crate) fn is_to_other_node(&self) -> bool {
+        self.message.header.protocol == ours() && self.via.is_some()
+    }
 }
 
 /// All unicast routes of the main table, of both families.

@@ -1,4 +1,4 @@
-//! The VXLAN overlay, for pod traffic between nodes that share no link.
+//! The VXLAN overlay, for pod traffic between nodes that cannot use a direct route.
 //!
 //! Every node has one VXLAN link, `isopod-vxlan`, on UDP port 8472. Neighbour and FDB entries are derived from Node
 //! objects and never learned, so the overlay needs no multicast and recovers as soon as the underlying network does.
@@ -7,8 +7,7 @@
 //! secure as the underlying network's protection against IP spoofing.
 
 use crate::ways::PeerRoutes;
-use crate::{Error, links, sysctl};
-use futures::TryStreamExt;
+use crate::{Error, links, neighbours, sysctl};
 use ipnet::IpNet;
 use isopod_netfilter::netlink::Netlink;
 use isopod_netfilter::nftables::{BaseChain, Constant, Element, Field, HookPoint, Script, Set, Statement};
@@ -55,13 +54,17 @@ pub(crate) async fn ensure(
             if old.is_some() {
                 links::remove(handle, LINK).await?;
             }
-            make(handle, end.node).await?
+            make(handle, end).await?
         }
     };
     guard(Family::of(end.node), nodes).await;
     let index = link.header.index;
-    let set = LinkUnspec::new_with_index(index).address(end.mac.clone()).mtu(ways.mtu).up().build();
-    handle.link().set(set).execute().await.map_err(Error::netlink(format!("set up {LINK}")))?;
+    let mut set = LinkUnspec::new_with_index(index).mtu(ways.mtu).up();
+    // Setting the MAC address, even to the same value, flushes the neighbour entries and so drops packets.
+    if !link.attributes.contains(&LinkAttribute::Address(end.mac.clone())) {
+        set = set.address(end.mac.clone());
+    }
+    handle.link().set(set.build()).execute().await.map_err(Error::netlink(format!("set up {LINK}")))?;
     for gateway in &end.gateways {
         links::add_address(handle, index, IpNet::from(*gateway)).await?;
     }
@@ -91,9 +94,10 @@ fn leaves_from(link: &LinkMessage, node: IpAddr) -> bool {
     })
 }
 
-async fn make(handle: &Handle, node: IpAddr) -> Result<LinkMessage, Error> {
-    let link = LinkVxlan::new(LINK, ID).port(PORT).learning(false);
-    let link = match node {
+/// The link is created with its MAC address, since udev replaces a random one.
+pub(crate) async fn make(handle: &Handle, end: &End) -> Result<LinkMessage, Error> {
+    let link = LinkVxlan::new(LINK, ID).port(PORT).learning(false).address(end.mac.clone());
+    let link = match end.node {
         IpAddr::V4(ip) => link.local(ip),
         IpAddr::V6(ip) => link.local6(ip),
     };
@@ -142,9 +146,7 @@ async fn forget_others(handle: &Handle, link: u32, ways: &PeerRoutes) -> Result<
         })
     };
     for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
-        let listed = handle.neighbours().get().set_address_family(family).execute();
-        let listed: Vec<NeighbourMessage> =
-            listed.try_collect().await.map_err(Error::netlink("list neighbours"))?;
+        let listed = neighbours::list(handle, family).await?;
         for old in listed.into_iter().filter(|old| old.header.ifindex == link && !wanted(old)) {
             // It may already be gone.
             let _ = handle.neighbours().del(old).execute().await;

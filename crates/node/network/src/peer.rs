@@ -1,11 +1,14 @@
 //! The fields of Node objects that routes between nodes depend on. Pure.
 
+use crate::addresses::gateway;
 use crate::wireguard::WireguardAnnotation;
 use ipnet::IpNet;
+use isopod_api::keys::FORCE_OVERLAY;
 use isopod_api::well_known::FAKE_NODE;
 use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -24,6 +27,8 @@ pub(crate) struct Peer {
     pub(crate) end: Option<IpNet>,
     /// Its WireGuard annotation.
     pub(crate) wireguard: Option<WireguardAnnotation>,
+    /// Whether it runs with `--force-overlay`.
+    pub(crate) forces_overlay: bool,
     pub(crate) is_server: bool,
     /// Whether it is a ready server.
     pub(crate) is_ready: bool,
@@ -52,6 +57,7 @@ impl Peer {
                 .filter_map(|a| isopod_api::ip::parse(&a.address))
                 .collect(),
             wireguard: WireguardAnnotation::of(node),
+            forces_overlay: node.annotations().get(FORCE_OVERLAY).is_some_and(|value| value == "true"),
             is_server,
             is_ready: is_server && is_ready(node),
             created: node.metadata.creation_timestamp.clone(),
@@ -70,6 +76,11 @@ impl Peer {
 
     pub(crate) fn address(&self, ipv6: bool) -> Option<IpAddr> {
         self.addresses.iter().copied().find(|ip| ip.is_ipv6() == ipv6)
+    }
+
+    /// The gateway in its pod CIDR of one family.
+    pub(crate) fn gateway(&self, ipv6: bool) -> Option<IpAddr> {
+        self.ranges.iter().find(|range| range.addr().is_ipv6() == ipv6).map(|range| gateway(*range))
     }
 
     /// Whether API servers cannot connect to it.

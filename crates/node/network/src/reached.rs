@@ -1,23 +1,48 @@
 //! Reports from the kernel's routes how this node reaches the pods of other nodes.
 
+use crate::links::KernelRoute;
 use crate::{Error, links, overlay, wireguard};
+use rtnetlink::Handle;
 use std::collections::BTreeMap;
+
+/// What carries the packets of a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Carrier {
+    Direct,
+    Vxlan,
+    Wireguard,
+}
+
+/// isopod's routes to the pods of other nodes.
+pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(KernelRoute, Carrier)>, Error> {
+    let mut tunnels = BTreeMap::new();
+    for (link, carrier) in [(overlay::LINK, Carrier::Vxlan), (wireguard::LINK, Carrier::Wireguard)] {
+        tunnels.extend(links::find(handle, link).await?.map(|link| (link.header.index, carrier)));
+    }
+    let with_carrier = |route: KernelRoute| {
+        let carrier = route.link.and_then(|link| tunnels.get(&link)).copied().unwrap_or(Carrier::Direct);
+        (route, carrier)
+    };
+    Ok(links::routes(handle)
+        .await?
+        .into_iter()
+        .filter(KernelRoute::is_to_other_node)
+        .map(with_carrier)
+        .collect())
+}
 
 /// Counts the pod CIDRs of other nodes by how they are reached: `directly`, `by VXLAN` or `by WireGuard`.
 pub async fn reached() -> Result<BTreeMap<&'static str, usize>, Error> {
     let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
     tokio::spawn(connection);
-    let mut ways = BTreeMap::new();
-    for (link, way) in [(overlay::LINK, "by VXLAN"), (wireguard::LINK, "by WireGuard")] {
-        ways.extend(links::find(&handle, link).await?.map(|link| (link.header.index, way)));
-    }
     let mut counts = BTreeMap::new();
-    for route in links::routes(&handle).await? {
-        // Routes of ours without a gateway lead to pods of this node.
-        if route.message.header.protocol == links::ours() && route.via.is_some() {
-            let way = route.link.and_then(|link| ways.get(&link)).copied().unwrap_or("directly");
-            *counts.entry(way).or_default() += 1;
-        }
+    for (_, carrier) in routes(&handle).await? {
+        let words = match carrier {
+            Carrier::Direct => "directly",
+            Carrier::Vxlan => "by VXLAN",
+            Carrier::Wireguard => "by WireGuard",
+        };
+        *counts.entry(words).or_default() += 1;
     }
     Ok(counts)
 }

@@ -1,4 +1,4 @@
-//! Syncs routes to the pods of other nodes from Node objects: direct where the nodes share a link, and otherwise over
+//! Syncs routes to the pods of other nodes from Node objects: direct where [probes](crate::probe) pass, and otherwise over
 //! [WireGuard](crate::wireguard) or [VXLAN](crate::overlay), as decided by [`ways`].
 //!
 //! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
@@ -7,12 +7,14 @@
 
 use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
+use crate::probe::Prober;
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
 use crate::wireguard::{self, Key, Wireguard};
 use crate::{BRIDGE, Error, links, overlay};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use isopod_api::keys::FORCE_OVERLAY;
 use isopod_backoff::Backoff;
 use isopod_client::{Event, Watch};
 use isopod_netfilter::monitor::{Monitor, OwnTables, Scope};
@@ -23,7 +25,7 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::LinkAttribute;
-use rtnetlink::packet_route::route::RouteMessage;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -36,6 +38,10 @@ const RESYNC: Duration = Duration::from_secs(60);
 /// Changes within this time are handled together.
 const SETTLE: Duration = Duration::from_millis(50);
 
+/// The same for the results of probes. It is short, since a strict reverse path filter drops packets until both nodes have
+/// switched.
+const PROBE_SETTLE: Duration = Duration::from_millis(2);
+
 /// Backoff between checks whether WireGuard has completed a handshake with a node.
 const HANDSHAKE_POLL_MIN: Duration = Duration::from_millis(100);
 const HANDSHAKE_POLL_MAX: Duration = Duration::from_secs(5);
@@ -46,8 +52,16 @@ pub struct Config {
     pub node_name: String,
     /// The cluster's pod CIDRs; nothing outside them is routed to another node. Empty if unknown.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Enables WireGuard in addition to VXLAN, if this component may publish it to other nodes.
-    pub wireguard: Option<wireguard::Config>,
+    /// Set in a server or agent, which runs the built-in pod network and may annotate its Node.
+    pub overlay: Option<OverlayConfig>,
+}
+
+/// What a node publishes about its overlay network.
+pub struct OverlayConfig {
+    /// Use the overlay also for the nodes on this node's links.
+    pub is_forced: bool,
+    /// WireGuard, in addition to VXLAN.
+    pub wireguard: wireguard::Config,
 }
 
 /// Keeps the routes to all other nodes until `shutdown`. Routes stay when it ends: a restart must not cut traffic.
@@ -58,7 +72,8 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         // A link that goes down takes its routes with it, and one that comes may be shared with other nodes.
-        let groups = [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
+        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
+        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
         let (connection, handle, mut changes) =
             rtnetlink::new_multicast_connection(&groups).map_err(Error::io("open", "netlink socket"))?;
         tokio::spawn(connection);
@@ -79,6 +94,11 @@ pub fn run(
                 () = tokio::time::sleep_until(keeper.look), if !keeper.unreached.is_empty() => {
                     if keeper.has_reached_others().await {
                         due = Instant::now();
+                    }
+                }
+                event = keeper.prober.next() => {
+                    if keeper.prober.handle(event, &keeper.handle).await {
+                        due = due.min(Instant::now() + PROBE_SETTLE);
                     }
                 }
                 () = changed(&mut keeper.wireguard) => due = due.min(Instant::now() + SETTLE),
@@ -119,9 +139,11 @@ async fn changed(wireguard: &mut Option<Wireguard>) {
     }
 }
 
-/// Whether a link or address change may affect the routes to nodes. Pod links change all the time and do not.
+/// Whether a change may affect the routes to nodes. Pod links and their routes change all the time and do not.
 fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
-    let NetlinkPayload::InnerMessage(change) = change else { return false };
+    let NetlinkPayload::InnerMessage(change) = change else {
+        return matches!(change, NetlinkPayload::Overrun(_));
+    };
     match change {
         RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) => {
             let ours =
@@ -129,6 +151,11 @@ fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
             !link.attributes.iter().any(ours)
         }
         RouteNetlinkMessage::NewAddress(_) | RouteNetlinkMessage::DelAddress(_) => true,
+        // systemd-networkd and NetworkManager remove other programs' routes when they restart.
+        RouteNetlinkMessage::DelRoute(route) => {
+            route.header.protocol == links::ours()
+                && route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
+        }
         _ => false,
     }
 }
@@ -138,6 +165,8 @@ struct RouteSyncer {
     handle: rtnetlink::Handle,
     config: Config,
     wireguard: Option<Wireguard>,
+    is_forced: bool,
+    prober: Prober,
     /// Nodes without a WireGuard handshake yet, the time of the next check, and its backoff.
     unreached: BTreeSet<Key>,
     look: Instant,
@@ -149,11 +178,13 @@ struct RouteSyncer {
 
 impl RouteSyncer {
     fn new(handle: rtnetlink::Handle, mut config: Config) -> Self {
-        let wireguard = config.wireguard.take().map(Wireguard::new);
+        let overlay = config.overlay.take();
         Self {
             handle,
             config,
-            wireguard,
+            is_forced: overlay.as_ref().is_some_and(|overlay| overlay.is_forced),
+            wireguard: overlay.map(|overlay| Wireguard::new(overlay.wireguard)),
+            prober: Prober::new(),
             unreached: BTreeSet::new(),
             look: Instant::now(),
             backoff: Backoff::new(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX),
@@ -203,10 +234,12 @@ impl RouteSyncer {
 
     async fn try_sync(&mut self, nodes: &BTreeMap<String, Peer>) -> Result<(), Error> {
         let handle = self.handle.clone();
-        let is_ours = |route: &links::KernelRoute| route.message.header.protocol == links::ours();
-        let others = links::routes(&handle).await?.into_iter().filter(|route| !is_ours(route));
+        let (ours, others): (Vec<_>, Vec<_>) = links::routes(&handle)
+            .await?
+            .into_iter()
+            .partition(|route| route.message.header.protocol == links::ours());
         let known: Vec<HostRoute> =
-            others.map(|r| HostRoute { to: r.to, via: r.via, link: r.link }).collect();
+            others.iter().map(|r| HostRoute { to: r.to, via: r.via, link: r.link }).collect();
         let links = links::facts(&handle).await?;
         let here = links::own_addresses(&handle).await?;
         let own = self.config.node_name.clone();
@@ -214,6 +247,12 @@ impl RouteSyncer {
         let is_built_in = links::find(&handle, BRIDGE).await?.is_some();
         let has_gateway = |node: &&Peer| node.ranges.iter().any(|range| here.contains(&gateway(*range)));
         let own_node = nodes.get(&own).filter(|node| is_built_in && has_gateway(node));
+        if own_node.is_none() && self.wireguard.is_some() {
+            // Nothing can be probed until the pod network is up, and routes that work must stay meanwhile.
+            return Ok(());
+        }
+        let own_node = self.with_own_flags(own_node).await;
+        let own_node = own_node.as_ref();
         let mut peers = self.others(nodes, nodes.get(&own).map_or(&[][..], |node| &node.ranges));
         if !is_built_in {
             for peer in &mut peers {
@@ -221,7 +260,9 @@ impl RouteSyncer {
             }
         }
         let open = self.open().await?;
-        let ways = ways::find(own_node, &peers, &HostState { routes: &known, links: &links, open: &open });
+        let host = HostState { routes: &known, links: &links, open: &open };
+        let neighbours = own_node.map(|own| ways::neighbours(own, &peers, &host)).unwrap_or_default();
+        let ways = ways::find(own_node, &peers, &host, &self.prober.choose(neighbours, &ours));
         for range in &ways.none {
             tracing::warn!(%range, "cannot route pod CIDR: its node has no address in this node's IP family");
         }
@@ -235,7 +276,7 @@ impl RouteSyncer {
         let Some(node) = own_node else {
             self.guard = None;
             overlay::remove(&handle).await?;
-            return install(&handle, wanted).await;
+            return install(&handle, wanted, &BTreeSet::new()).await;
         };
         let gateways: Vec<IpAddr> = node.ranges.iter().map(|range| gateway(*range)).collect();
         let mut through = |ranges: &mut dyn Iterator<Item = IpNet>, link: u32| {
@@ -244,24 +285,17 @@ impl RouteSyncer {
                 let Some(source) = source else { continue };
                 let via = gateway(range);
                 let route = overlay::route(range, via, link, *source);
-                wanted.insert(range, DesiredRoute { via, link: Some(link), route });
+                wanted.entry(range).or_insert(DesiredRoute { via, link: Some(link), route });
             }
         };
-        if ways.tunnels.is_empty() {
-            self.guard = None;
-            overlay::remove(&handle).await?;
-        } else {
-            let end = overlay::End {
-                node: node.addresses[0],
-                mac: ways::mac(node.ranges[0]),
-                gateways: gateways.clone(),
-            };
-            let all: BTreeSet<IpAddr> =
-                peers.iter().flat_map(|peer| peer.addresses.iter().copied()).collect();
-            let brought = overlay::ensure(&handle, &end, &ways, &all).await;
-            // Also after a failure, or the table's replacement would count as its loss and cause another sync.
-            self.guard.insert(OwnTables::new(overlay::TABLE)).record(&mut self.netfilter).await;
-            through(&mut ways.tunnels.keys().copied(), brought?);
+        // A kernel without VXLAN still gets the other routes.
+        let vxlan = self.tunnel(node, &ways, &gateways, &peers).await.unwrap_or_else(|error| {
+            tracing::warn!(error = %error.report(), "failed to configure VXLAN between nodes");
+            None
+        });
+        self.prober.set_tunnels(vxlan, ways.tunnels.values());
+        if let Some(link) = vxlan {
+            through(&mut ways.tunnels.keys().copied(), link);
         }
         // A WireGuard failure must not break the other routes.
         match self.seal(node, &ways, &gateways).await {
@@ -278,7 +312,50 @@ impl RouteSyncer {
             self.backoff.reset();
             self.look = Instant::now() + self.backoff.next_delay();
         }
-        install(&handle, wanted).await
+        // Their routes stay if the VXLAN link could not be updated.
+        let kept = if vxlan.is_none() { ways.tunnels.keys().copied().collect() } else { BTreeSet::new() };
+        install(&handle, wanted, &kept).await?;
+        // Only now, so that no CIDR that leaves the tunnel is without a route in between.
+        if ways.tunnels.is_empty() {
+            self.guard = None;
+            overlay::remove(&handle).await?;
+        }
+        Ok(())
+    }
+
+    /// This node with its own `--force-overlay`, which is published if the Node does not have it yet.
+    async fn with_own_flags(&self, node: Option<&Peer>) -> Option<Peer> {
+        let mut node = node?.clone();
+        if let Some(publisher) = &self.wireguard
+            && std::mem::replace(&mut node.forces_overlay, self.is_forced) != self.is_forced
+        {
+            let annotation = serde_json::json!({FORCE_OVERLAY: self.is_forced.then_some("true")});
+            report(publisher.annotate(&self.config.node_name, annotation).await);
+        }
+        Some(node)
+    }
+
+    /// Syncs this node's VXLAN link, and returns its index.
+    async fn tunnel(
+        &mut self,
+        node: &Peer,
+        ways: &PeerRoutes,
+        gateways: &[IpAddr],
+        peers: &[Peer],
+    ) -> Result<Option<u32>, Error> {
+        if ways.tunnels.is_empty() {
+            return Ok(None);
+        }
+        let end = overlay::End {
+            node: node.addresses[0],
+            mac: ways::mac(node.ranges[0]),
+            gateways: gateways.to_vec(),
+        };
+        let all: BTreeSet<IpAddr> = peers.iter().flat_map(|peer| peer.addresses.iter().copied()).collect();
+        let link = overlay::ensure(&self.handle, &end, ways, &all).await;
+        // Also after a failure, or the table's replacement would count as its loss and cause another sync.
+        self.guard.insert(OwnTables::new(overlay::TABLE)).record(&mut self.netfilter).await;
+        link.map(Some)
     }
 
     /// Syncs this node's WireGuard link and annotation, and returns the index of the link.
@@ -310,11 +387,16 @@ struct DesiredRoute {
     route: RouteMessage,
 }
 
-async fn install(handle: &rtnetlink::Handle, wanted: BTreeMap<IpNet, DesiredRoute>) -> Result<(), Error> {
+/// Makes isopod's routes to other nodes the `wanted` ones, and removes none to the `kept` CIDRs.
+async fn install(
+    handle: &rtnetlink::Handle,
+    wanted: BTreeMap<IpNet, DesiredRoute>,
+    kept: &BTreeSet<IpNet>,
+) -> Result<(), Error> {
     // Read now, since recreating a link deletes its routes.
     let mut ours = links::routes(handle).await?;
-    ours.retain(|route| route.message.header.protocol == links::ours() && route.via.is_some());
-    for old in ours.iter().filter(|r| !wanted.contains_key(&r.to)) {
+    ours.retain(links::KernelRoute::is_to_other_node);
+    for old in ours.iter().filter(|r| !wanted.contains_key(&r.to) && !kept.contains(&r.to)) {
         report(links::remove_route(handle, old.message.clone(), &old.to.to_string()).await);
     }
     for (range, way) in wanted {

@@ -1,7 +1,7 @@
 //! Chooses how packets reach the pods of other nodes. Pure.
 //!
-//! Nodes on the same link use direct routes, which are cheapest and keep the full MTU. Across routers or provider
-//! networks, traffic is encapsulated: in [WireGuard](crate::wireguard) if both kernels support it and the tunnel has
+//! Nodes on the same link use direct routes, which are cheapest and keep the full MTU, if [probes](crate::probe) show that
+//! the link carries pod traffic. Otherwise traffic is encapsulated: in [WireGuard](crate::wireguard) if both kernels support it and the tunnel has
 //! been seen to work, and otherwise in [VXLAN](crate::overlay). Encapsulation also carries an IP family that the pods
 //! have and the two nodes lack.
 //!
@@ -11,6 +11,7 @@
 
 use crate::addresses::gateway;
 use crate::peer::Peer;
+use crate::probe::Choice;
 use crate::wireguard::{self, Key, Remote};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,20 @@ pub(crate) struct Tunnel {
     pub(crate) node: IpAddr,
 }
 
+/// One pod CIDR of a node on one of this node's links.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Neighbour {
+    pub(crate) range: IpNet,
+    /// The gateway in that CIDR, and the one in this node's CIDR of the same family.
+    pub(crate) gateway: IpAddr,
+    pub(crate) own_gateway: IpAddr,
+    /// The node's address, and the link that it is on.
+    pub(crate) address: IpAddr,
+    pub(crate) link: u32,
+    /// Whether either node has `--force-overlay`.
+    pub(crate) is_forced: bool,
+}
+
 /// The kernel's routes, links and WireGuard state.
 pub(crate) struct HostState<'a> {
     pub(crate) routes: &'a [HostRoute],
@@ -76,7 +91,7 @@ impl HostState<'_> {
         mtu.saturating_sub(around).max(MTU_MIN)
     }
 
-    /// A node's address in one family, if it shares a link with this node and can be routed to directly.
+    /// A node's address in one family, if it shares a link with this node.
     fn near(&self, own: Option<&Peer>, other: &Peer, ipv6: bool) -> Option<IpAddr> {
         // A default route without a gateway is point-to-point, and its peer has no routes to pods.
         let is_near = |ip: &IpAddr| {
@@ -91,7 +106,8 @@ impl HostState<'_> {
 /// The routes to the pod CIDRs of all other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerRoutes {
-    /// Direct routes: each CIDR with the address of its node or of the hub.
+    /// Direct routes: each CIDR with the address of its node or of the hub. They take precedence over a tunnel for the
+    /// same CIDR, which is then only set up for probing.
     pub(crate) direct: BTreeMap<IpNet, IpAddr>,
     /// Through WireGuard.
     pub(crate) sealed: BTreeSet<IpNet>,
@@ -107,17 +123,52 @@ pub(crate) struct PeerRoutes {
     pub(crate) none: Vec<IpNet>,
 }
 
-/// Computes the routes from a node. Until its own Node object is known, it has only direct routes.
-pub(crate) fn find(own: Option<&Peer>, others: &[Peer], here: &HostState<'_>) -> PeerRoutes {
+/// The candidates for direct routes.
+pub(crate) fn neighbours(own: &Peer, others: &[Peer], here: &HostState<'_>) -> Vec<Neighbour> {
+    let neighbour = |other: &Peer, range: IpNet| {
+        let ipv6 = range.addr().is_ipv6();
+        let address = here.near(Some(own), other, ipv6)?;
+        Some(Neighbour {
+            range,
+            gateway: gateway(range),
+            own_gateway: own.gateway(ipv6)?,
+            address,
+            link: here.best(address)?.link?,
+            is_forced: own.forces_overlay || other.forces_overlay,
+        })
+    };
+    others
+        .iter()
+        .flat_map(|other| other.ranges.iter().filter_map(move |range| neighbour(other, *range)))
+        .collect()
+}
+
+/// Computes the routes from a node. `choices` are those for its [`neighbours`], by gateway. A node without the built-in
+/// pod network, which is `None`, has no tunnels and no gateway to probe from, so its routes are all direct.
+pub(crate) fn find(
+    own: Option<&Peer>,
+    others: &[Peer],
+    here: &HostState<'_>,
+    choices: &BTreeMap<IpAddr, Choice>,
+) -> PeerRoutes {
     let mut ways = PeerRoutes { mtu: u32::MAX, sealed_mtu: u32::MAX, ..PeerRoutes::default() };
     let hub = own.and_then(|own| hub(own, others));
     for other in others {
         let next = own.and_then(|own| passes_on(own, other, hub?, here.open)).unwrap_or(other);
         for range in &other.ranges {
             let ipv6 = range.addr().is_ipv6();
-            if let Some(node) = here.near(own, other, ipv6).or_else(|| here.near(own, next, ipv6)) {
-                ways.direct.insert(*range, node);
-                continue;
+            let on_link = |hop: &Peer| {
+                let choice = hop.gateway(ipv6).and_then(|gateway| choices.get(&gateway));
+                let choice = choice.copied().unwrap_or(Choice::Direct);
+                here.near(own, hop, ipv6).filter(|_| choice != Choice::Tunnel).map(|node| (node, choice))
+            };
+            if let Some((node, choice)) = on_link(other).or_else(|| on_link(next)) {
+                if choice != Choice::Pending {
+                    ways.direct.insert(*range, node);
+                }
+                if choice != Choice::Leaving {
+                    continue;
+                }
             }
             let Some((own, outer)) = own.and_then(|own| Some((own, own.addresses.first()?.is_ipv6()))) else {
                 continue;
@@ -130,6 +181,8 @@ pub(crate) fn find(own: Option<&Peer>, others: &[Peer], here: &HostState<'_>) ->
                 remote.endpoint = endpoint;
                 remote.ranges.insert(*range);
                 if here.open.contains(&key) {
+                    // The handshake shows that this tunnel works.
+                    ways.direct.remove(range);
                     ways.sealed.insert(*range);
                     continue;
                 }
@@ -213,7 +266,7 @@ mod tests {
         ];
         let links = [(2, Link { mtu: 1500, shared: true }), (3, Link { mtu: 1420, shared: false })].into();
         let here = HostState { routes: &routes, links: &links, open: &BTreeSet::new() };
-        let found = find(Some(own), std::slice::from_ref(other), &here);
+        let found = find(Some(own), std::slice::from_ref(other), &here, &BTreeMap::new());
         let direct = found.direct.iter().map(|(range, node)| format!("{range} by {node}"));
         let tunnels =
             found.tunnels.iter().map(|(range, t)| format!("{range} by {} in {}", t.gateway, t.node));
@@ -274,6 +327,11 @@ mod tests {
 
     /// How one node reaches the others, by node number. `open` are those with a WireGuard handshake.
     fn routes_by_node(own: &Peer, others: &[&Peer], open: &[u8]) -> Vec<String> {
+        routes_with_choice(own, others, open, Choice::Direct)
+    }
+
+    /// The same, with the `choice` of the probes for all neighbours.
+    fn routes_with_choice(own: &Peer, others: &[&Peer], open: &[u8], choice: Choice) -> Vec<String> {
         let route = |to: &str, via: Option<&str>| HostRoute {
             to: to.parse().unwrap(),
             via: via.map(|via| via.parse().unwrap()),
@@ -289,7 +347,9 @@ mod tests {
         let links = [(2, Link { mtu: 1500, shared: true })].into();
         let open = open.iter().map(|number| Key([*number; 32])).collect();
         let others: Vec<Peer> = others.iter().map(|other| (*other).clone()).collect();
-        let found = find(Some(own), &others, &HostState { routes: &routes, links: &links, open: &open });
+        let here = HostState { routes: &routes, links: &links, open: &open };
+        let choices = neighbours(own, &others, &here).iter().map(|near| (near.gateway, choice)).collect();
+        let found = find(Some(own), &others, &here, &choices);
         let number = |range: &IpNet| range.to_string().split('.').nth(2).unwrap().to_owned();
         let mut all: Vec<String> =
             found.direct.iter().map(|(r, node)| format!("{} by {node}", number(r))).collect();
@@ -317,6 +377,22 @@ mod tests {
             ["2 in VXLAN to 198.51.100.2"]
         );
         assert_eq!(routes_by_node(&one, &[&sealed(2, "192.0.2.2", None)], &[2]), ["2 by 192.0.2.2"]);
+    }
+
+    #[test]
+    fn a_neighbour_is_routed_as_the_probes_have_chosen() {
+        let (one, two) = (sealed(1, "192.0.2.1", None), sealed(2, "192.0.2.2", None));
+        let (direct, vxlan, key) =
+            ("2 by 192.0.2.2", "2 in VXLAN to 192.0.2.2", "key 2 at 192.0.2.2:8473 for 2");
+        for (choice, open, wanted) in [
+            (Choice::Pending, &[][..], &[][..]),
+            (Choice::Direct, &[2], &[direct]),
+            (Choice::Leaving, &[], &[direct, vxlan, key]),
+            (Choice::Leaving, &[2], &["2 sealed", key]),
+            (Choice::Tunnel, &[], &[vxlan, key]),
+        ] {
+            assert_eq!(routes_with_choice(&one, &[&two], open, choice), wanted, "{choice:?}");
+        }
     }
 
     /// Two networks behind NAT use the same CIDR as each other and as the server.

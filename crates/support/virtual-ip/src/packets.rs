@@ -167,7 +167,7 @@ fn icmpv6(mut message: Vec<u8>, from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> V
 }
 
 /// The Internet checksum of an even number of bytes.
-fn checksum(bytes: &[u8]) -> u16 {
+pub fn checksum(bytes: &[u8]) -> u16 {
     let sum: u32 = bytes.chunks(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]]))).sum();
     let folded = (sum & 0xffff) + (sum >> 16);
     !((folded + (folded >> 16)) as u16)

@@ -1,8 +1,13 @@
 //! Turns failed traffic tests into one sentence for each cause, with its remedy. Pure.
 
 use super::firewalls::{self, Frontend, Hook, Suspect, Table, Verdict};
+use super::other_nodes::{NODE_PORT, OtherNode};
 use super::traffic::{Diagnosis, Outcome, Route};
+use crate::reached::Carrier;
+use crate::{overlay, wireguard};
 use ipnet::IpNet;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// What is known about the host after a failure.
 pub(super) struct HostState {
@@ -10,6 +15,8 @@ pub(super) struct HostState {
     pub(super) forwards_ipv4: bool,
     pub(super) forwards_ipv6: bool,
     pub(super) firewalls: Vec<Table>,
+    /// The nodes whose pods were not reached, by pod gateway.
+    pub(super) other_nodes: BTreeMap<IpAddr, OtherNode>,
 }
 
 /// The diagnosis for a network to which no pod can be attached.
@@ -82,6 +89,9 @@ fn cause(outcome: &Outcome, failed: &[&Outcome], host: &HostState) -> String {
     {
         return firewall(suspect, cidr);
     }
+    if let Some(node) = host.other_nodes.get(&outcome.destination).filter(|_| hooks.is_empty()) {
+        return between_nodes(*node);
+    }
     let advice = match outcome.route {
         _ if !hooks.is_empty() => "look for firewall rules or routes that affect the link isopod0",
         Route::PodToOtherNode => {
@@ -96,6 +106,32 @@ fn cause(outcome: &Outcome, failed: &[&Outcome], host: &HostState) -> String {
         }
     };
     format!("with the error \"{}\": {advice}", outcome.failure.as_deref().unwrap_or_default())
+}
+
+/// The cause and the remedy if pod traffic works on this node, and is lost on the way to another.
+fn between_nodes(node: OtherNode) -> String {
+    const WHERE: &str = "between the nodes, in security groups and host firewalls";
+    let (vxlan, wireguard) = (overlay::PORT, wireguard::PORT);
+    match (node.carrier, node.address) {
+        (_, Some((ip, false))) => format!(
+            "because the node {ip} does not answer at its own address either: check that it is up, and allow TCP port \
+             {NODE_PORT} and UDP ports {vxlan} and {wireguard} {WHERE}"
+        ),
+        (Carrier::Direct, Some((ip, true))) => format!(
+            "because packets with pod addresses are dropped on the way to the node {ip}, as cloud networks do, and the \
+             overlay network has not connected instead: allow UDP port {vxlan} {WHERE}, and upgrade that node if it \
+             runs an older isopod"
+        ),
+        (Carrier::Vxlan, Some((ip, true))) => format!(
+            "because the node {ip} answers, but not through VXLAN: allow UDP port {vxlan} {WHERE}, and run `isopod \
+             status` on that node"
+        ),
+        (Carrier::Wireguard, _) => format!(
+            "because the WireGuard tunnel carries no traffic: check that the other node is up, and allow UDP port \
+             {wireguard} {WHERE}"
+        ),
+        (_, None) => "because the overlay network has no address for that node: read the log".to_owned(),
+    }
 }
 
 fn firewall(suspect: Suspect<'_>, cidr: IpNet) -> String {
@@ -145,7 +181,13 @@ mod tests {
         let failed = |&route: &Route| Outcome { route, destination, failure: Some("timed out".into()) };
         let outcomes: Vec<Outcome> = routes.iter().map(failed).collect();
         let cluster_cidrs = vec!["10.42.0.0/16".parse().unwrap()];
-        let host = HostState { cluster_cidrs, forwards_ipv4, forwards_ipv6: false, firewalls };
+        let host = HostState {
+            cluster_cidrs,
+            forwards_ipv4,
+            forwards_ipv6: false,
+            firewalls,
+            other_nodes: BTreeMap::new(),
+        };
         let text: String = failures(&outcomes, &host).into_iter().map(|found| found.message + "\n").collect();
         want.assert_eq(&text);
     }
@@ -163,6 +205,34 @@ mod tests {
                 traffic is cut (pod to pod) because chain through of the nftables table inet host blocks it: run `nft 'insert rule inet host through ip saddr 10.42.0.0/16 accept; insert rule inet host through ip daddr 10.42.0.0/16 accept'`, and make that permanent in the firewall's configuration
             "#]],
         );
+    }
+
+    #[test]
+    fn a_cut_between_nodes_names_the_node_and_what_to_open() {
+        let destination = [10, 42, 1, 1].into();
+        let outcomes =
+            [Outcome { route: Route::PodToOtherNode, destination, failure: Some("timed out".into()) }];
+        for (carrier, answers, wanted) in [
+            (Carrier::Direct, false, "the node 192.0.2.2 does not answer at its own address"),
+            (
+                Carrier::Direct,
+                true,
+                "packets with pod addresses are dropped on the way to the node 192.0.2.2",
+            ),
+            (Carrier::Vxlan, true, "but not through VXLAN: allow UDP port 8472"),
+            (Carrier::Wireguard, true, "allow UDP port 8473"),
+        ] {
+            let node = OtherNode { carrier, address: Some(([192, 0, 2, 2].into(), answers)) };
+            let host = HostState {
+                cluster_cidrs: Vec::new(),
+                forwards_ipv4: true,
+                forwards_ipv6: false,
+                firewalls: Vec::new(),
+                other_nodes: [(destination, node)].into(),
+            };
+            let message = &failures(&outcomes, &host)[0].message;
+            assert!(message.contains(wanted), "{message}");
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! [socket](super::socket).
 
 use super::explain::{self, HostState};
-use super::firewalls;
+use super::{firewalls, other_nodes};
 use crate::addresses::{PROBE_PREFIX, gateway};
 use crate::{Error, Network, links, netns};
 use futures::StreamExt;
@@ -196,9 +196,10 @@ pub(super) async fn test(network: &Network, targets: &Targets) -> Report {
             Ok(outcomes) if outcomes.iter().all(|outcome| outcome.failure.is_none()) => {
                 Report { outcomes, diagnoses: Vec::new() }
             }
-            Ok(outcomes) => {
-                Report { diagnoses: explain::failures(&outcomes, &host_state(network).await), outcomes }
-            }
+            Ok(outcomes) => Report {
+                diagnoses: explain::failures(&outcomes, &host_state(network, &outcomes).await),
+                outcomes,
+            },
             Err(error) if error.code == isopod_cri::Code::ResourceExhausted => Report::default(),
             Err(error) => unattached(error.message),
         }
@@ -206,13 +207,21 @@ pub(super) async fn test(network: &Network, targets: &Targets) -> Report {
     tokio::join!(report, client.detach(network), server.detach(network)).0
 }
 
-async fn host_state(network: &Network) -> HostState {
+async fn host_state(network: &Network, outcomes: &[Outcome]) -> HostState {
+    let cut =
+        outcomes.iter().filter(|outcome| outcome.route == Route::PodToOtherNode && outcome.failure.is_some());
+    let gateways: Vec<IpAddr> = cut.map(|outcome| outcome.destination).collect();
+    let (firewalls, other_nodes) = tokio::join!(
+        tokio::time::timeout(LISTING_TIME_MAX, firewalls::read()),
+        other_nodes::inspect(&network.handle, &gateways),
+    );
     let is_off = |path| std::fs::read_to_string(path).is_ok_and(|value| value.trim() == "0");
     HostState {
         cluster_cidrs: network.config.cluster_cidrs.clone(),
         forwards_ipv4: !is_off("/proc/sys/net/ipv4/ip_forward"),
         forwards_ipv6: !is_off("/proc/sys/net/ipv6/conf/all/forwarding"),
-        firewalls: tokio::time::timeout(LISTING_TIME_MAX, firewalls::read()).await.unwrap_or_default(),
+        firewalls: firewalls.unwrap_or_default(),
+        other_nodes: other_nodes.unwrap_or_default(),
     }
 }
 
@@ -256,8 +265,7 @@ async fn send(
 async fn other_gateways(network: &Network) -> Vec<IpAddr> {
     let routes = links::routes(&network.handle).await.unwrap_or_default();
     let to_pods = |route: &&links::KernelRoute| {
-        route.message.header.protocol == links::ours()
-            && route.via.is_some()
+        route.is_to_other_node()
             && network.config.cluster_cidrs.iter().any(|cluster| cluster.contains(&route.to))
     };
     routes.iter().filter(to_pods).map(|route| gateway(route.to)).take(OTHER_NODES_MAX).collect()

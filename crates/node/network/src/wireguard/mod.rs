@@ -1,4 +1,4 @@
-//! WireGuard between nodes that share no link: pod traffic is encrypted and traverses NAT.
+//! WireGuard between nodes that cannot use a direct route: pod traffic is encrypted and traverses NAT.
 //!
 //! Every node generates a key when it first needs one, and publishes the public key in the Node annotation
 //! [`WIREGUARD`]. [`ways`](crate::ways) decides which nodes are peers. Both ends send a keepalive every
@@ -133,6 +133,11 @@ impl Wireguard {
         }
         let text = wanted.map(|end| serde_json::to_string(&end).expect("text and numbers"));
         let annotations = serde_json::json!({WIREGUARD.legacy: text, WIREGUARD.name: null});
+        self.annotate(node, annotations).await
+    }
+
+    /// Merges annotations into this node's Node object.
+    pub(crate) async fn annotate(&self, node: &str, annotations: serde_json::Value) -> Result<(), Error> {
         let patch = serde_json::json!({"metadata": {"annotations": annotations}});
         let nodes: Api<Node> = Api::all(self.config.client.clone());
         let patched = nodes.patch_metadata(node, &PatchParams::default(), &Patch::Merge(patch)).await;

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cni;
+mod direct_routes;
 mod nodes;
 mod overlay;
 mod pods;

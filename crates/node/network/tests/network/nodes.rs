@@ -24,6 +24,7 @@ pub(crate) struct Node {
     number: u8,
     /// Whether it uses WireGuard.
     pub(crate) sealed: bool,
+    pub(crate) forces_overlay: bool,
     /// The NAT router that it is behind.
     pub(crate) router: Option<IpAddr>,
     pub(crate) is_server: bool,
@@ -38,6 +39,7 @@ impl Node {
             pod: Arc::new(Netns::new()),
             number,
             sealed: false,
+            forces_overlay: false,
             router: None,
             is_server: false,
             directory: tempfile::tempdir().unwrap(),
@@ -86,7 +88,7 @@ impl Node {
             recorder: None,
         };
         let cluster_cidrs = config.cluster_cidrs.clone();
-        let (state_dir, on) = (config.state_dir.clone(), self.sealed);
+        let (state_dir, on, is_forced) = (config.state_dir.clone(), self.sealed, self.forces_overlay);
         let is_new = !self.directory.path().join("addresses").exists();
         let hidden = self.router.map(|router| UnreachableNode { router: Some(router) });
         let run = async move {
@@ -106,7 +108,8 @@ impl Node {
             }
             let (_, hidden) = watch::channel(hidden);
             let wireguard = wireguard::Config { client: api.client(), on, state_dir, endpoint: None, hidden };
-            let config = routes::Config { node_name: name, cluster_cidrs, wireguard: Some(wireguard) };
+            let overlay = Some(routes::OverlayConfig { is_forced, wireguard });
+            let config = routes::Config { node_name: name, cluster_cidrs, overlay };
             routes::run(api.client(), config, stop).await.unwrap();
         };
         let thread = std::thread::spawn(move || {

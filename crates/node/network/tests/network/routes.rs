@@ -49,7 +49,7 @@ fn routes_follow_added_changed_and_deleted_nodes() {
             run("ip address add 10.42.0.1/32 dev eth0");
             let shutdown = CancellationToken::new();
             let cluster = vec!["10.42.0.0/16".parse().unwrap()];
-            let config = routes::Config { node_name: "me".into(), cluster_cidrs: cluster, wireguard: None };
+            let config = routes::Config { node_name: "me".into(), cluster_cidrs: cluster, overlay: None };
             let task = tokio::spawn(routes::run(api.client(), config, shutdown.clone()));
             routes_become(&["10.42.1.0/24 via 192.0.2.2 dev eth0 proto 118"]).await;
             put_node(&api, "two", "10.42.1.0/24", "192.0.2.3");

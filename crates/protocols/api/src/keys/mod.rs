@@ -77,6 +77,9 @@ keys! {
     /// With `true`, backends also get headers with underscores or dots in their names.
     ENABLE_UNDERSCORES_IN_HEADERS: &str = "isopod.io/enable-underscores-in-headers",
         Annotation on "Ingress" by "you";
+    /// `true` on a node that runs with `--force-overlay`. Other nodes then use the overlay network to reach its pods.
+    FORCE_OVERLAY: &str = "isopod.io/force-overlay",
+        Annotation on "Node" by "the node";
     /// With `true`, HTTP requests are redirected to HTTPS, if the Ingress has `tls`.
     HTTPS_REDIRECT: &str = "isopod.io/https-redirect",
         Annotation on "Ingress" by "you";
