@@ -24,6 +24,9 @@ const ARCHIVES: [(&str, &str); 8] = [
     ("dl", "-l:libdl.a"),
 ];
 
+/// The functions of the C library that `src/host_libc.rs` replaces.
+const WRAPPED: [&str; 4] = ["__libc_dlopen_mode", "dlopen", "gai_strerror", "getaddrinfo"];
+
 /// Lays scripts for the linker under the names of the shared libraries, where it looks first.
 fn link_statically(directory: &Path) -> Result<(), Box<dyn Error>> {
     for (name, archives) in ARCHIVES {
@@ -71,7 +74,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rustc-env=ISOPOD_COMMIT={}", source_commit().as_deref().unwrap_or("unknown"));
     if !has_libseccomp() {
         println!(
-            "cargo::error=libseccomp.a is missing; on Debian and Ubuntu: apt-get install libseccomp-dev"
+            "cargo::error=libseccomp.a is missing; `scripts/install-deps` installs it, or names its package"
         );
         return Ok(());
     }
@@ -79,6 +82,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let gnu = env::var("CARGO_CFG_TARGET_ENV").is_ok_and(|env| env == "gnu");
     if gnu && !features.split(',').any(|feature| feature == "crt-static") {
         link_statically(&PathBuf::from(env::var("OUT_DIR")?))?;
+    }
+    // The tidy test links another program with this script.
+    if Path::new("src/host_libc.rs").exists() {
+        for function in WRAPPED {
+            println!("cargo::rustc-link-arg-bins=-Wl,--wrap={function}");
+        }
     }
     // Cargo's own `strip` does not reach a package whose profile has settings of its own.
     println!("cargo::rerun-if-env-changed=ISOPOD_KEEP_SYMBOLS");

@@ -1,8 +1,9 @@
 //! Maps the user to root, and the user's subordinate IDs (subuid(5), subgid(5)) to the IDs from 1 up.
 
 use crate::helper;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use isopod_installation::process::Process;
+use isopod_name_service::users::{self, IdKind, User};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
@@ -26,14 +27,26 @@ impl IdMapping {
     /// Fails with the remedy if a program or the IDs are missing.
     pub(super) fn of_this_user() -> Result<Self> {
         let (uid, gid) = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        // A static binary has no NSS, so a user from LDAP is known only by the variable.
-        let name = user_name(&read("/etc/passwd"), uid).or_else(|| std::env::var("USER").ok());
+        // A directory server that is unreachable leaves only the variable.
+        let name = User::with_uid(uid).map(|user| user.name).or_else(|| std::env::var("USER").ok());
         let name = name.unwrap_or_else(|| uid.to_string());
-        let files = ["/etc/subuid", "/etc/subgid"].map(read);
+        let module = users::subordinate_id_module();
+        let read = |path: &str, kind| match &module {
+            Some(module) => users::subordinate_ids(&name, kind).with_context(|| {
+                format!("failed to run getsubids, which reads subordinate IDs from the NSS module {module}")
+            }),
+            None => Ok(std::fs::read_to_string(path).unwrap_or_default()),
+        };
+        let files = [read("/etc/subuid", IdKind::User)?, read("/etc/subgid", IdKind::Group)?];
         let map = |path: &str, text: &str, program: &str, own: u32| -> Result<IdMap> {
             let subordinate = ranges_of(text, &name, uid, own);
             let count: u64 = subordinate.iter().map(|range| range.end - range.start).sum();
+            if let Some(module) = module.as_ref().filter(|_| count < COUNT_MIN) {
+                bail!(
+                    "rootless mode needs {COUNT_MIN} subordinate IDs, but the NSS module {module} has {count} for \
+                     {name}: assign a range in the directory, as with `ipa subid-generate`"
+                );
+            }
             let free = first_free(&files.join("\n"));
             let suggested = format!("{free}-{}", free + COUNT_MIN - 1);
             ensure!(
@@ -59,14 +72,6 @@ impl IdMapping {
         }
         Ok(())
     }
-}
-
-fn user_name(passwd: &str, uid: u32) -> Option<String> {
-    passwd.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)?.parse() == Ok(uid)).then(|| name.to_owned())
-    })
 }
 
 /// The valid lines, as owner and range.
@@ -120,11 +125,5 @@ mod tests {
         assert_eq!(triples(1000, &ranges), [[0, 1000, 1], [1, 300_000, 1000], [1001, 200_000, 65_536]]);
         assert!(ranges_of(text, "eve", 1001, 1001).is_empty());
         assert_eq!((first_free(text), first_free("")), (301_000, 100_000));
-    }
-
-    #[test]
-    fn the_user_name_is_looked_up_by_uid() {
-        let passwd = "root:x:0:0::/root:/bin/sh\n\nann:x:1000:7::/home/ann:/bin/sh\n";
-        assert_eq!((user_name(passwd, 1000).as_deref(), user_name(passwd, 7)), (Some("ann"), None));
     }
 }

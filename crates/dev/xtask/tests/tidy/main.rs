@@ -149,6 +149,7 @@ fn layer(name: &str) -> u8 {
         | "isopod-streaming"
         | "isopod-netfilter"
         | "isopod-mount-table"
+        | "isopod-name-service"
         | "isopod-cgroup-delegation"
         | "isopod-userns"
         | "isopod-virtual-ip"
