@@ -7,10 +7,17 @@ profile isopod-default flags=(attach_disconnected,mediate_deleted) {
   umount,
   unix,
 
-  # The node ends containers; they reach each other as far as their namespaces let them.
-  signal (receive) peer=unconfined,
-  signal (send,receive) peer=isopod-default,
-  ptrace (trace,read,tracedby,readby) peer=isopod-default,
+  # The node signals and inspects containers under any profile of its own, which decides whether it may.
+  signal (receive),
+  ptrace (tracedby,readby),
+  # Containers reach each other as far as their namespaces let them. In a user namespace, the kernel may stack this
+  # profile with the runtime's.
+  signal (send) peer=isopod-default,
+  signal (send) peer=isopod-default//&*,
+  signal (send) peer=*//&isopod-default,
+  ptrace (trace,read) peer=isopod-default,
+  ptrace (trace,read) peer=isopod-default//&*,
+  ptrace (trace,read) peer=*//&isopod-default,
 
   deny mount,
 

@@ -1,11 +1,12 @@
 //! AppArmor: selects a container's profile, and provides the default profile.
 //!
 //! The kernel accepts only compiled profiles. `apparmor_parser`, which distributions with AppArmor install, compiles
-//! and loads the default profile when the first container after a boot needs it.
+//! and loads the default profile when this process first needs it, which replaces that of an earlier release.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use isopod_cri::v1::security_profile::ProfileType;
 use isopod_cri::v1::{LinuxContainerSecurityContext, SecurityProfile};
@@ -24,12 +25,15 @@ pub(crate) struct AppArmor {
     sys: PathBuf,
     /// The profile compiler, if it is installed.
     parser: Option<PathBuf>,
+    /// Whether this process has loaded the default profile.
+    has_loaded: &'static AtomicBool,
 }
 
 impl AppArmor {
     pub(crate) fn of_machine() -> Self {
+        static HAS_LOADED: AtomicBool = AtomicBool::new(false);
         let parser = PARSERS.iter().map(PathBuf::from).find(|path| path.exists());
-        Self { sys: PathBuf::from("/sys"), parser }
+        Self { sys: PathBuf::from("/sys"), parser, has_loaded: &HAS_LOADED }
     }
 
     /// Whether containers can be given profiles.
@@ -81,8 +85,11 @@ impl AppArmor {
             _ if security.privileged => Ok(None),
             (None, true) if !self.has_parser() => Ok(None),
             (_, true) => {
+                let is_outdated = !self.has_loaded.swap(true, Ordering::Relaxed);
                 if !self.is_loaded(DEFAULT)? {
                     self.load(DEFAULT_TEXT)?;
+                } else if is_outdated && let Err(error) = self.load(DEFAULT_TEXT) {
+                    tracing::warn!(%error, "failed to update the loaded AppArmor profile");
                 }
                 Ok(Some(DEFAULT.to_owned()))
             }
@@ -158,7 +165,7 @@ mod tests {
             std::fs::set_permissions(&path, mode).unwrap();
             path
         });
-        let machine = AppArmor { sys: dir.path().to_owned(), parser };
+        let machine = AppArmor { sys: dir.path().to_owned(), parser, has_loaded: Box::leak(Box::default()) };
         (dir, machine)
     }
 
@@ -237,6 +244,16 @@ mod tests {
         let refused =
             machine.profile(&security_context(Some(ProfileType::RuntimeDefault), "", false)).unwrap_err();
         assert!(refused.to_string().contains("package apparmor"), "{refused}");
+    }
+
+    #[test]
+    fn the_default_profile_of_an_earlier_process_is_replaced_once() {
+        let (_dir, machine) = machine("Y\n", Some(WORKS));
+        std::fs::write(machine.profiles(), "isopod-default (enforce)\n").unwrap();
+        for _ in 0..3 {
+            machine.profile(&security_context(None, "", false)).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(machine.profiles()).unwrap().lines().count(), 2);
     }
 
     #[test]
