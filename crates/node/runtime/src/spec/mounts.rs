@@ -64,7 +64,12 @@ pub(super) fn mounts(
         } else {
             let mapped = Mapping::maps(input.users, &mount.uid_mappings, &mount.gid_mappings)?;
             let identity = identities.get(&mount.container_path).copied();
-            let source = stage.put(source(mount, &target, identity)?, identity, mapped);
+            let source = source(mount, &target, identity)?;
+            if mount.propagation == MountPropagation::PropagationBidirectional as i32 {
+                let table = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
+                require_shared(&source.canonicalize().unwrap_or_else(|_| source.clone()), &table)?;
+            }
+            let source = stage.put(source, identity, mapped);
             let target = if moves_dev && target == "/dev" { LEGACY_DEV.to_owned() } else { target };
             let entry = from_cri(mount, &target, &source)?;
             (target, entry)
@@ -165,6 +170,20 @@ fn source(mount: &Mount, target: &str, identity: Option<(u64, u64)>) -> Result<P
     }
 }
 
+/// On a private mount, a container's mounts would never reach the host, and a CSI driver's volumes would be empty
+/// directories. The message starts as containerd's does.
+fn require_shared(source: &Path, table: &[isopod_mount_table::Mount]) -> Result<(), Error> {
+    match isopod_mount_table::containing(table, source) {
+        Some(mount) if !mount.is_shared => Err(Error::Precondition(format!(
+            "path {source:?} is mounted on {:?} but it is not a shared mount, which Bidirectional propagation needs: \
+             run `mount --make-rshared {}` on the node",
+            mount.point,
+            mount.point.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn entry(target: &str, kind: &str, source: &str, options: &[&str]) -> Value {
     json!({"destination": target, "type": kind, "source": source, "options": options})
 }
@@ -251,6 +270,19 @@ pub(super) fn rootfs_propagation(input: &Input<'_>) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bidirectional_propagation_is_refused_on_a_private_mount() {
+        let table = isopod_mount_table::parse(
+            b"1 0 8:1 / / rw - ext4 a rw\n2 1 8:2 / /var rw shared:1 - ext4 b rw\n",
+        );
+        require_shared(Path::new("/var/lib/kubelet"), &table).unwrap();
+        let refused = require_shared(Path::new("/mnt"), &table).unwrap_err().to_string();
+        assert!(
+            refused.contains(r#"path "/mnt" is mounted on "/" but it is not a shared mount"#),
+            "{refused}"
+        );
+    }
 
     #[test]
     fn mount_identities_are_read_from_either_spelling_of_their_annotation() {
