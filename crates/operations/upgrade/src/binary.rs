@@ -135,10 +135,25 @@ pub(super) fn check_replaceable(path: &Path) -> Result<()> {
         .with_context(|| format!("cannot replace {}", path.display()))
 }
 
+/// Gives a new file the SELinux label of the one that it replaces. It would otherwise get that of its directory, and
+/// the service would start without the right to label containers.
+fn keep_label(old: &Path, new: &File) -> std::io::Result<()> {
+    const LABEL: &str = "security.selinux";
+    let (mut label, mut current) = ([0; 4096], [0; 4096]);
+    let Ok(length) = rustix::fs::getxattr(old, LABEL, &mut label) else { return Ok(()) };
+    let label = &label[..length];
+    // A filesystem with one label for all its files refuses to set any.
+    if rustix::fs::fgetxattr(new, LABEL, &mut current).is_ok_and(|length| current[..length] == *label) {
+        return Ok(());
+    }
+    Ok(rustix::fs::fsetxattr(new, LABEL, label, rustix::fs::XattrFlags::empty())?)
+}
+
 /// Replaces `to` by renaming, since shims still run the old file.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     let copied = isopod_atomic_file::write_with(to, EXECUTABLE, |file| {
         std::io::copy(&mut File::open(from)?, file)?;
+        keep_label(to, file)?;
         file.set_permissions(std::fs::Permissions::from_mode(EXECUTABLE.mode))
     });
     copied.with_context(|| format!("failed to copy {} to {}", from.display(), to.display()))
@@ -263,6 +278,20 @@ mod tests {
         assert_eq!(name(&elf(1, [183, 0])).as_deref(), Some("arm64"));
         assert_eq!(name(&elf(2, [0, 22])).as_deref(), Some("ELF machine 22"));
         assert_eq!((name(b"\x7fELF\x02\x01"), name(b"#!/bin/sh\nexec /usr/bin/isopod")), (None, None));
+    }
+
+    #[test]
+    fn a_replaced_binary_keeps_its_selinux_label() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let (old, new) = (directory.path().join("isopod"), directory.path().join("next"));
+        std::fs::write(&old, "old")?;
+        std::fs::write(&new, "new")?;
+        let (label, mut read) = (b"system_u:object_r:container_runtime_exec_t:s0\0", [0; 64]);
+        rustix::fs::setxattr(&old, "security.selinux", label, rustix::fs::XattrFlags::empty())?;
+        copy(&new, &old)?;
+        let length = rustix::fs::getxattr(&old, "security.selinux", &mut read)?;
+        assert_eq!((std::fs::read(&old)?, &read[..length]), (b"new".to_vec(), &label[..]));
+        Ok(())
     }
 
     #[test]
