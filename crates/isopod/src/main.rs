@@ -16,6 +16,7 @@ mod config;
 mod control_plane;
 mod flags;
 mod high_availability;
+mod host_libc;
 mod identities;
 mod import;
 mod last_start;
@@ -41,7 +42,7 @@ use components::upstream::version::VersionRequest;
 use components::upstream::{self, TranslatedArguments};
 use isopod_api::release::Selection;
 use isopod_cli::output;
-use isopod_daemon::{container, handover, restart};
+use isopod_daemon::{container, fatal_signal, handover, restart};
 use isopod_installation::default_file::DefaultFile;
 use isopod_volumes::backup::Partial;
 use nix::sys::prctl::set_thp_disable;
@@ -243,6 +244,8 @@ fn main() -> ExitCode {
         let _ = set_thp_disable(false);
         return isopod_runtime::shim::main(&directory);
     }
+    fatal_signal::report(env!("ISOPOD_COMMIT"));
+    host_libc::use_built_in_sources();
     if arguments.get(1).is_some_and(|a| a == isopod_kubelet::THAW_SUBCOMMAND) {
         return isopod_kubelet::thaw_main(&arguments[2..]);
     }

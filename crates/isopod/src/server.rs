@@ -66,6 +66,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     isopod_node_ip::check::server(&config.addresses()).await?;
     data_dir::prepare(&config.data_dir)?;
     let _lock = data_dir::lock(&config.data_dir)?;
+    let _run = isopod_daemon::fatal_signal::record_run(&config.data_dir);
     isopod_snapshot::refuse_unfinished(&config.data_dir)?;
     isopod_volumes::backup::first_start::refuse_unfinished(&config.data_dir)?;
     rejoin::set_server_aside(&config.data_dir)?;

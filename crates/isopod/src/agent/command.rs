@@ -181,6 +181,7 @@ async fn run_node(
     let Some(upgrades) = isopod_upgrade::prepare(data_dir, &args.upgrade).await? else { return Ok(()) };
     data_dir::prepare(data_dir)?;
     let _lock = data_dir::lock(data_dir)?;
+    let _run = isopod_daemon::fatal_signal::record_run(data_dir);
     let kubelet_dir = data_dir.join("kubelet");
     isopod_pki::make_directory(&kubelet_dir)?;
     process::write_pid_file(data_dir)?;
@@ -254,9 +255,9 @@ async fn run_node(
         network.follow_service_cidrs(&informers, &shutdown);
         let (told, hidden) = watch::channel(None);
         if network.built_in().is_some() {
-            let wireguard = Some(super::wireguard(overlay, client.clone(), data_dir, hidden));
+            let overlay = Some(super::overlay(overlay, client.clone(), data_dir, hidden));
             let ranges = &settings.cluster_cidr;
-            super::run_routes(client.clone(), &joined.node, ranges, wireguard, &mut parts, &shutdown);
+            super::run_routes(client.clone(), &joined.node, ranges, overlay, &mut parts, &shutdown);
         }
         upgrades.follow(client.clone(), &shutdown);
         isopod_certificates::node_report::report(

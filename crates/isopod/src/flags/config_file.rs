@@ -20,7 +20,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 /// The flags of a command that runs a node.
-pub(crate) trait NodeCommand: Args {
+pub(crate) trait NodeCommand: Args + Clone {
     fn node(&mut self) -> &mut NodeFlags;
     fn components(&self) -> &ComponentFlags;
     fn data_dir(&self) -> &Path;

@@ -49,6 +49,27 @@ fn up_demo_status_and_down_work_and_a_purge_leaves_nothing() -> Result<()> {
 }
 
 #[test]
+fn up_applies_new_flags_to_a_running_server_or_refuses_them() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
+    let up = |cluster: &Cluster, flag: &str| run(&mut cluster.isopod_command(&["up"], &[flag]), None);
+    // Whatever supervises this server would start it with its own flags again.
+    let refused = up(&cluster, "--max-pods=7")?;
+    ensure!(!refused.ok && refused.err.contains("--max-pods was not applied"), "{refused:?}");
+    cluster.terminate()?;
+
+    cluster.isopod(&["up"], &[])?;
+    let has_seven = ["wait", "node/node-1", "--for=jsonpath={.status.capacity.pods}=7", "--timeout=60s"];
+    contains(&cluster.isopod(&["up"], &["--max-pods=7"])?, "restarting the server to apply --max-pods")?;
+    cluster.kubectl(&has_seven)?;
+    contains(&cluster.isopod(&["up"], &["--max-pods=7"])?, "server is already running")?;
+
+    let failed = up(&cluster, "--kubernetes-version=1.34")?;
+    ensure!(!failed.ok && failed.err.contains("started with its previous flags again"), "{failed:?}");
+    until("the server is back", Duration::from_secs(60), || cluster.kubectl(&has_seven)).map(drop)
+}
+
+#[test]
 fn up_starts_a_stopped_agent_as_an_agent() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;

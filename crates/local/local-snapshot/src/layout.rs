@@ -28,6 +28,8 @@ const LOGS: [&str; 4] =
     ["var/log/pods", "var/log/containers", "var/lib/isopod/log/pods", "var/lib/isopod/log/audit"];
 /// In the data directory. Rotation appends a number.
 const NODE_LOG: &str = "server.log";
+/// In the data directory. A copy has had none of the original's crashes.
+const NODE_RUNS: &str = "runs.log";
 /// The PersistentVolumes of the default storage class, and the `emptyDir` volumes.
 const VOLUMES: [&str; 2] = ["var/lib/isopod/kubelet/local-volumes", "var/lib/isopod/kubelet/pods"];
 /// Written from outside of the node, where no overlay is mounted.
@@ -39,7 +41,7 @@ pub(crate) fn is_transient(path: &Path) -> bool {
         return false;
     };
     LOGS.iter().any(|logs| parent == Path::new(logs))
-        || (parent == Path::new(DATA) && name.starts_with(NODE_LOG))
+        || (parent == Path::new(DATA) && (name.starts_with(NODE_LOG) || name == NODE_RUNS))
         || (parent.parent() == Some(Path::new(CONTAINERS)) && !CONTAINER_RECORDS.contains(&&*name))
 }
 

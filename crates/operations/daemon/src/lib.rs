@@ -9,8 +9,10 @@
 extern crate isopod_cli;
 
 pub mod container;
+pub mod fatal_signal;
 pub mod handover;
 pub mod notify;
 pub mod restart;
+pub mod service;
 pub mod shutdown;
 pub mod systemd;

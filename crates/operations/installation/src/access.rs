@@ -2,11 +2,13 @@
 
 use futures::future::LocalBoxFuture;
 use std::env;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_membership::user_kubeconfig::Files;
+use isopod_name_service::users::User;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::directories::Directories;
@@ -95,4 +97,18 @@ impl AccessFlags {
 /// The files in which the user's kubectl may look for contexts.
 pub fn user_files(admin: &Path) -> Files {
     Files::new(&std::env::var_os("KUBECONFIG").unwrap_or_default(), std::env::home_dir(), admin)
+}
+
+/// The kubeconfig of the user who has become root with sudo or doas. A rootless cluster is another user's own.
+pub fn invoker_files(data_dir: &Path) -> Option<Files> {
+    if !nix::unistd::geteuid().is_root() || data_dir.join(crate::data_dir::ROOTLESS).exists() {
+        return None;
+    }
+    let user = match env::var("SUDO_UID") {
+        Ok(uid) => User::with_uid(uid.parse().ok()?),
+        Err(_) => User::named(&env::var("DOAS_USER").ok()?),
+    };
+    // Files in it get the directory's owner, and that of a system account may be everybody's, such as `/`.
+    let is_own = |user: &User| user.uid != 0 && user.home.metadata().is_ok_and(|home| home.uid() == user.uid);
+    Some(Files::single(user.filter(is_own)?.home.join(".kube/config")))
 }

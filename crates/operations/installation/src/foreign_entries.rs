@@ -12,8 +12,15 @@ use std::path::Path;
 fn is_state(name: &str) -> bool {
     let directories =
         ["cni", "etcd", "kubelet", "network", "pki", "registry", "rootless", "runtime", "upgrade"];
-    let files =
-        ["admin.kubeconfig", "join-ca.sha256", "lock", "runtime-endpoint", "server.log", "server.pid"];
+    let files = [
+        "admin.kubeconfig",
+        "join-ca.sha256",
+        "lock",
+        "runs.log",
+        "runtime-endpoint",
+        "server.log",
+        "server.pid",
+    ];
     let records = ["addons", "agent", "agent-flags", "node", "rejoin", "server-flags"];
     directories.contains(&name)
         || files.contains(&name)

@@ -5,7 +5,8 @@
 //! |---|---|
 //! | where the directories are | [`directories`], [`default_file`] |
 //! | who may use them | [`data_dir`], [`run_dir`], [`foreign_entries`] |
-//! | what runs there | [`role`], [`process`], [`node`], [`server_log`] |
+//! | what runs there | [`role`], [`process`], [`node`], [`server_log`], [`runs`] |
+//! | what starts it | [`service`], [`service_flags`] |
 //! | what the next start needs | [`node_record`], [`last_start`], [`saved_flags`], [`rejoin`] |
 //! | how a command reaches the API | [`admin`], [`access`] |
 //!
@@ -26,5 +27,8 @@ pub mod process;
 pub mod rejoin;
 pub mod role;
 pub mod run_dir;
+pub mod runs;
 pub mod saved_flags;
 pub mod server_log;
+pub mod service;
+pub mod service_flags;

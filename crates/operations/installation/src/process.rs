@@ -4,11 +4,14 @@
 //! crash is not mistaken for ours. The data directory must also be locked: a copy of the directory has the pid file too.
 
 use crate::role::Role;
+use crate::service::start_hint;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Name of the pid file in the data directory.
 const PID_FILE: &str = "server.pid";
@@ -72,9 +75,17 @@ impl Process {
         match (Self::of(data_dir), Role::of(data_dir)?) {
             (Some(process), _) => Ok(process),
             (None, Role::Agent(_)) => {
-                bail!("the agent of {} is stopped: start it with `isopod up`", data_dir.display())
+                bail!(
+                    "the agent of {} is stopped: start it with {}",
+                    data_dir.display(),
+                    start_hint(data_dir)
+                )
             }
-            (None, _) => bail!("no server is running on {}: start one with `isopod up`", data_dir.display()),
+            (None, _) => bail!(
+                "no server is running on {}: start one with {}",
+                data_dir.display(),
+                start_hint(data_dir)
+            ),
         }
     }
 
@@ -83,6 +94,13 @@ impl Process {
         crate::data_dir::require_entry(data_dir)?;
         crate::role::refuse_agent(data_dir)?;
         Self::running(data_dir)
+    }
+
+    /// Its command line without the program's name; empty if it is gone.
+    pub fn arguments(&self) -> Vec<OsString> {
+        let line = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        let words = line.strip_suffix(b"\0").unwrap_or(&line).split(|byte| *byte == 0);
+        words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect()
     }
 
     /// Its [`memory`].
@@ -139,6 +157,11 @@ pub fn write_pid_file(data_dir: &Path) -> Result<()> {
     let file = path(data_dir);
     isopod_pki::write_private(&file, format!("{pid} {start}\n").as_bytes())
         .with_context(|| format!("failed to write {}", file.display()))
+}
+
+/// When the running server or agent last read its flags, which a restart in place does too.
+pub fn started_at(data_dir: &Path) -> Option<SystemTime> {
+    path(data_dir).metadata().and_then(|metadata| metadata.modified()).ok()
 }
 
 /// Removes the pid file.

@@ -13,16 +13,23 @@ const FILE: &str = "agent-flags.json";
 const JOIN: [&str; 2] = ["server", "token"];
 
 /// Values by flag name.
-#[derive(Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SavedFlags(pub BTreeMap<String, Vec<String>>);
 
 impl SavedFlags {
     /// The flags of the command line, with absolute paths. A configuration file is read again at the next start.
     pub fn new<A: Args>(flags: &ParsedFlags<A>) -> Result<Self> {
+        Self::those(flags, |name| !flags.locations.has(name))
+    }
+
+    /// The same, with the values of the configuration file.
+    pub fn with_file<A: Args>(flags: &ParsedFlags<A>) -> Result<Self> {
+        Self::those(flags, |_| true)
+    }
+
+    fn those<A: Args>(flags: &ParsedFlags<A>, is_kept: impl Fn(&str) -> bool) -> Result<Self> {
         let mut saved = BTreeMap::new();
-        for (name, values) in
-            flags.absolute_values()?.0.into_iter().filter(|(name, _)| !flags.locations.has(name))
-        {
+        for (name, values) in flags.absolute_values()?.0.into_iter().filter(|(name, _)| is_kept(name)) {
             let values: Option<Vec<String>> =
                 values.into_iter().map(|value| value.into_string().ok()).collect();
             let values = values.with_context(|| format!("--{name} is not UTF-8"))?;

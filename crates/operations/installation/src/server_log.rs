@@ -1,5 +1,6 @@
 //! Rotates the log of a server started by `isopod up`: at [`BYTES_MAX`], keeping [`OLD_FILES_MAX`] old files.
 
+use crate::process::Process;
 use anyhow::{Context, Result};
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -50,6 +51,12 @@ pub async fn keep_bounded(data_dir: PathBuf, shutdown: CancellationToken) {
             warn!(error = format!("{error:#}"), "failed to rotate the server log");
         }
     }
+}
+
+/// Whether the process writes to the log, as one that `isopod up` has started does. No supervisor starts it again.
+pub fn is_output_of(process: Process, data_dir: &Path) -> bool {
+    let stderr = Path::new(&format!("/proc/{}/fd/2", process.pid)).canonicalize();
+    stderr.is_ok_and(|stderr| path(data_dir).canonicalize().is_ok_and(|log| log == stderr))
 }
 
 fn is_stderr(path: &Path) -> bool {

@@ -11,9 +11,10 @@ use std::time::Instant;
 /// A server or agent that `isopod up` has started.
 pub struct Background {
     name: &'static str,
-    child: Child,
+    /// `None` for a service.
+    child: Option<Child>,
     /// The file that has its output.
-    pub log: PathBuf,
+    log: PathBuf,
     /// Where in the log this run begins.
     log_offset: u64,
 }
@@ -52,12 +53,26 @@ impl Background {
             .spawn()
             .with_context(|| format!("failed to start the {name}"))?;
         step(begin, &format!("{name} started, pid {}, log {}", child.id(), log.display()));
-        Ok(Self { name, child, log, log_offset })
+        Ok(Self { name, child: Some(child), log, log_offset })
+    }
+
+    /// A service that is about to start, and whose exit only its log shows.
+    pub(crate) fn of_service(name: &'static str, log: PathBuf) -> Self {
+        Self { name, child: None, log_offset: log.metadata().map_or(0, |metadata| metadata.len()), log }
     }
 
     /// Fails with the end of the log if the process has exited.
     pub fn check_running(&mut self) -> Result<()> {
-        match self.child.try_wait()? {
+        let Some(child) = &mut self.child else {
+            return match tail(&self.log, self.log_offset)
+                .lines()
+                .find_map(|line| line.strip_prefix("isopod: "))
+            {
+                Some(error) => bail!("the {} exited during startup: {error}", self.name),
+                None => Ok(()),
+            };
+        };
+        match child.try_wait()? {
             None => Ok(()),
             Some(code) => {
                 bail!(

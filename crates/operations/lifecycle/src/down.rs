@@ -4,19 +4,21 @@ use crate::{purge, teardown};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use isopod_installation::access::user_files;
+use isopod_installation::access::{invoker_files, user_files};
 use isopod_installation::directories::Directories;
 use isopod_installation::node::CRI_SOCKET;
 use isopod_installation::process::{Process, pause};
 use isopod_installation::role::Role;
-use isopod_installation::{admin, data_dir, run_dir};
+use isopod_installation::service::Service;
+use isopod_installation::service_flags::DropIn;
+use isopod_installation::{admin, data_dir, run_dir, runs};
 use isopod_membership::user_kubeconfig::LocalCluster;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
 /// Time a server may take to stop its components.
-pub(super) const STOP_TIME_MAX: Duration = Duration::from_secs(20);
+pub const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Flags of `isopod down`.
 #[derive(Args, Debug, Clone)]
@@ -52,9 +54,17 @@ pub fn run(args: DownArgs) -> LocalBoxFuture<'static, Result<()>> {
         }
         // Damaged files must not keep anything running.
         let name = if matches!(Role::of(data_dir), Ok(Role::Agent(_))) { "agent" } else { "server" };
-        match Process::of(data_dir) {
+        let (process, service) = (Process::of(data_dir), Service::of(data_dir));
+        // Also without a process, since a service that keeps failing is started again and again.
+        if let Some(service) = service
+            && let Err(error) = isopod_daemon::service::stop(service).await
+        {
+            eprintln!("warning: failed to stop {service}: {error:#}");
+        }
+        match process {
             Some(process) => {
                 process.stop(STOP_TIME_MAX);
+                runs::record_stop(data_dir);
                 println!("{name} stopped");
             }
             None => println!("{name} is not running"),
@@ -79,7 +89,14 @@ pub fn run(args: DownArgs) -> LocalBoxFuture<'static, Result<()>> {
             return Ok(());
         }
         let kubeconfig = admin::kubeconfig(data_dir);
-        user_files(&kubeconfig).remove(&LocalCluster::of_server(kubeconfig.clone(), data_dir))?;
+        let ours = LocalCluster::of_server(kubeconfig.clone(), data_dir);
+        user_files(&kubeconfig).remove(&ours)?;
+        if let Some(Err(error)) = invoker_files(data_dir).map(|files| files.remove(&ours)) {
+            eprintln!("warning: {:#}", anyhow::Error::from(error));
+        }
+        if service.is_some() {
+            DropIn::LASTING.restore(None)?;
+        }
         if kubeconfig.exists() {
             std::fs::remove_file(&kubeconfig)
                 .with_context(|| format!("failed to remove {}", kubeconfig.display()))?;

@@ -1,6 +1,6 @@
 //! Starts and stops the server or agent on this machine: the steps of `isopod up`, `check`, `down` and `rejoin`.
 //!
-//! `isopod up` [checks](check) the machine, starts the process in the [`background`], and waits for
+//! `isopod up` [checks](check) the machine, starts the process as its [`service`] or in the [`background`], and waits for
 //! [a server](up_server) or [an agent](up_agent). The binary puts these steps in order, since it has the server's flags.
 //! [`down`] and [`rejoin`] need only the data directory.
 
@@ -14,6 +14,7 @@ pub mod check;
 pub mod down;
 mod purge;
 pub mod rejoin;
+pub mod service;
 mod teardown;
 pub mod up_agent;
 pub mod up_server;

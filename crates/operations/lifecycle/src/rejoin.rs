@@ -15,6 +15,7 @@ use isopod_installation::node_record::NodeRecord;
 use isopod_installation::process::Process;
 use isopod_installation::rejoin::{self, Request, SERVER_IDENTITY, Step};
 use isopod_installation::saved_flags::SavedFlags;
+use isopod_installation::service::{self, Init, Service};
 use isopod_installation::{data_dir, last_start, role};
 use isopod_membership::{Joined, TargetCluster, check_node_token};
 use std::ffi::OsString;
@@ -67,6 +68,7 @@ pub fn run(args: RejoinArgs) -> LocalBoxFuture<'static, Result<Rejoined>> {
         let first = if is_server { Step::SetServerAside } else { Step::JoinAsAgent(name.clone()) };
         let request = Request { server: args.server.clone(), token, step: first };
         let unit = unit(data_dir, is_server).await?;
+        let openrc = Service::of(data_dir).filter(|service| service.init == Init::OpenRc);
         if is_server {
             leave_as_server(data_dir, &request, &name, begin).await?;
         } else {
@@ -78,6 +80,9 @@ pub fn run(args: RejoinArgs) -> LocalBoxFuture<'static, Result<Rejoined>> {
         if let Some(unit) = &unit {
             systemd::restart(unit).await?;
             step(begin, &format!("{unit} restarted"));
+        } else if let Some(service) = openrc {
+            isopod_daemon::service::restart(service).await?;
+            step(begin, &format!("{service} restarted"));
         } else {
             if let Some(process) = Process::of(data_dir) {
                 process.stop(STOP_TIME_MAX);
@@ -91,16 +96,13 @@ pub fn run(args: RejoinArgs) -> LocalBoxFuture<'static, Result<Rejoined>> {
             }
         }
         // `up` starts a server that has no service.
-        while (unit.is_some() || !is_server) && rejoin::path(data_dir).exists() {
+        while (unit.is_some() || openrc.is_some() || !is_server) && rejoin::path(data_dir).exists() {
             agent.as_mut().map_or(Ok(()), Background::check_running)?;
             ensure!(
                 begin.elapsed().as_secs() < args.timeout_seconds,
                 "not joined after {} s, and still trying: see {}",
                 args.timeout_seconds,
-                unit.map_or_else(
-                    || "server.log in the data directory".to_owned(),
-                    |unit| format!("`journalctl -u {unit}`")
-                )
+                unit.map_or_else(|| service::log_hint(data_dir), |unit| format!("`journalctl -u {unit}`"))
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }

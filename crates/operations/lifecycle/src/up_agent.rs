@@ -1,12 +1,10 @@
-//! `isopod up` on the data directory of an agent: starts the agent again, with the flags of its last start.
+//! `isopod up` on the data directory of an agent: waits for its node.
 
 use crate::background::{Background, step};
 use crate::up_server::why_not_ready;
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
 use isopod_client::Servers;
-use isopod_installation::process::Process;
-use isopod_installation::saved_flags::SavedFlags;
 use isopod_membership::Joined;
 use isopod_rules::node::is_ready;
 use jiff::Timestamp;
@@ -20,22 +18,17 @@ use std::time::{Duration, Instant};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts the agent with these flags unless it runs, and waits for its node to be Ready.
-pub fn up<'a>(
+/// Waits until the node is Ready, with a lease that was renewed after `since`. Fails as soon as the process exits, if this
+/// command has `started` it.
+pub fn wait_ready<'a>(
     data_dir: &'a Path,
-    flags: &'a SavedFlags,
     joined: &'a Joined,
+    since: Timestamp,
+    begin: Instant,
     timeout: Duration,
+    mut started: Option<&'a mut Background>,
 ) -> LocalBoxFuture<'a, Result<()>> {
     Box::pin(async move {
-        let (begin, mut since) = (Instant::now(), Timestamp::now());
-        let mut started = None;
-        if let Some(agent) = Process::of(data_dir) {
-            step(begin, &format!("agent is already running, pid {}", agent.pid));
-            since = Timestamp::MIN;
-        } else {
-            started = Some(Background::start("agent", flags.arguments(), data_dir, begin)?);
-        }
         loop {
             if let Some(agent) = &mut started {
                 agent.check_running()?;

@@ -2,8 +2,8 @@
 //!
 //! A problem that explains others is reported alone: without quorum, failing health checks are no news.
 
-use crate::certificates;
 use crate::report::{AddonStatus, LostVolume, ProcessRole, Report, VirtualIpStatus, VolumeStatus};
+use crate::{certificates, crashes};
 use isopod_installation::data_dir::FREE_BYTES_MIN;
 use jiff::Timestamp;
 
@@ -22,6 +22,15 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
             volumes(&report.volumes, &mut problems, &mut warnings);
             virtual_ips(&report.virtual_ips, &mut problems, &mut warnings);
         }
+    }
+    crashes::assess(&report.crashes, report.role, &report.hints.log, now, &mut problems, &mut warnings);
+    if let (Some(service), Some(process)) = (report.hints.bypassed, &report.process) {
+        warnings.push(format!(
+            "the {} runs outside of {service}, which cannot start meanwhile: run `kill {}`, which leaves containers \
+             running, and then `isopod up`",
+            report.role.name(),
+            process.pid
+        ));
     }
     if let Some(store) = &report.store {
         problems.extend(store.alarms.iter().map(|alarm| format!("the store rejects writes: {alarm}")));
@@ -85,7 +94,7 @@ fn addons(addons: &AddonStatus, warnings: &mut Vec<String>) {
 fn unavailability(report: &Report) -> Option<String> {
     let role = report.role.name();
     let Some(process) = &report.process else {
-        return Some(format!("the {role} is not running: start it with `isopod up`"));
+        return Some(format!("the {role} is not running: start it with {}", report.hints.start));
     };
     if process.suspended {
         return Some(format!("the {role} is suspended: resume it with `kill -CONT {}`", process.pid));

@@ -17,7 +17,7 @@ use isopod_ingress_core::acme::schedule::Failure;
 use isopod_installation::admin::{self, text_of};
 use isopod_installation::directories::Directories;
 use isopod_installation::role::Role;
-use isopod_installation::{data_dir, node};
+use isopod_installation::{data_dir, node, runs};
 use isopod_membership::Joined;
 use isopod_membership::members::{self, Health};
 use isopod_rules::node::is_ready;
@@ -46,6 +46,8 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
         let mut report = Report {
             role: if matches!(role, Role::Agent(_)) { ProcessRole::Agent } else { ProcessRole::Server },
             process: local::process(directories),
+            crashes: runs::crashes(data_dir, Timestamp::now()),
+            hints: local::hints(data_dir),
             disk: local::disk(data_dir),
             addons: local::addons(data_dir),
             certificates: local::certificates(data_dir, &role),

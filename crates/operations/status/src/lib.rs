@@ -12,6 +12,7 @@ mod acme;
 mod assess;
 mod backups;
 mod certificates;
+mod crashes;
 pub mod gather;
 mod local;
 pub mod report;
@@ -27,6 +28,8 @@ use clap::{Args, ValueEnum};
 use futures::future::LocalBoxFuture;
 use isopod_installation::directories::Directories;
 use isopod_installation::process::Process;
+use isopod_installation::runs;
+use jiff::Timestamp;
 use std::time::Duration;
 
 /// The part of the timeout that is kept for the command's own start and output.
@@ -58,8 +61,9 @@ enum OutputFormat {
 /// Prints the state of the cluster; fails unless it is healthy.
 pub fn run(args: StatusArgs) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
-        if matches!(args.output, OutputFormat::Text) {
-            Process::running(&args.directories.data_dir)?;
+        let data_dir = &args.directories.data_dir;
+        if matches!(args.output, OutputFormat::Text) && runs::crashes(data_dir, Timestamp::now()).is_empty() {
+            Process::running(data_dir)?;
         }
         let patience = Duration::from_secs(args.timeout_seconds.into()).saturating_sub(RESERVE);
         let report = gather::report(&args.directories, patience).await?;

@@ -1,12 +1,13 @@
 //! The parts of the status that are read from files, and so are known in any state.
 
-use crate::report::{AddonStatus, CertificateStatus, DiskStatus, ProcessStatus};
+use crate::report::{AddonStatus, CertificateStatus, DiskStatus, Hints, ProcessStatus};
 use isopod_addons::{FileState, Inventory};
 use isopod_installation::directories::Directories;
 use isopod_installation::node::shim_pids;
 use isopod_installation::process::{self, Process};
 use isopod_installation::role::Role;
 use isopod_installation::run_dir;
+use isopod_installation::service::{self, Service};
 use isopod_kubelet::certificates::{CLIENT_FILE, SERVING_FILE};
 use jiff::Timestamp;
 use std::path::Path;
@@ -26,6 +27,15 @@ pub(super) fn process(directories: &Directories) -> Option<ProcessStatus> {
         shims: shims.len(),
         shim_memory_bytes: shims.into_iter().filter_map(process::memory).sum(),
     })
+}
+
+pub(super) fn hints(data_dir: &Path) -> Hints {
+    let is_bypassed = |service: &Service| Process::of(data_dir).is_some_and(|process| !service.runs(process));
+    Hints {
+        start: service::start_hint(data_dir),
+        log: service::log_hint(data_dir),
+        bypassed: Service::of(data_dir).filter(is_bypassed),
+    }
 }
 
 pub(super) fn addons(data_dir: &Path) -> AddonStatus {

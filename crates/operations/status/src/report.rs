@@ -1,6 +1,8 @@
 //! What `isopod status` has found. These types are the output of `-o json`, so fields may only be added.
 
 use crate::store::StoreStatus;
+use isopod_installation::runs::Crash;
+use isopod_installation::service::Service;
 use isopod_network::check::traffic;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -21,6 +23,10 @@ pub struct Report {
     pub(crate) role: ProcessRole,
     /// `None` if it is stopped.
     pub(crate) process: Option<ProcessStatus>,
+    /// The recent crashes of the process, oldest first.
+    pub(crate) crashes: Vec<Crash>,
+    #[serde(skip)]
+    pub(crate) hints: Hints,
     pub(crate) api: ApiStatus,
     pub(crate) store: Option<StoreStatus>,
     /// `None` unless this is an HA server.
@@ -42,6 +48,17 @@ pub struct Report {
     /// The certificates whose last order failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) acme_failures: Vec<isopod_ingress_core::acme::schedule::Failure>,
+}
+
+/// What the remedies name, which depends on whether a service runs the process.
+#[derive(Debug, Default)]
+pub(crate) struct Hints {
+    /// The command that starts it.
+    pub(crate) start: String,
+    /// Where its log is.
+    pub(crate) log: String,
+    /// The installed service, if the process runs outside of it.
+    pub(crate) bypassed: Option<Service>,
 }
 
 #[derive(Debug, Default, Serialize)]

@@ -45,24 +45,20 @@ struct CommandLine {
 }
 
 impl CommandLine {
-    fn of(proc: &Path, data_dir: &Path) -> Result<Self> {
-        let strings = |name: &str| -> Result<Vec<OsString>> {
-            let path = proc.join(name);
-            let bytes = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
-            let all = bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0);
-            Ok(all.map(|string| OsStr::from_bytes(string).to_owned()).collect())
-        };
+    fn of(process: Process, data_dir: &Path) -> Result<Self> {
+        let proc = PathBuf::from(format!("/proc/{}", process.pid));
+        let path = proc.join("environ");
+        let bytes = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        let variables = bytes.strip_suffix(b"\0").unwrap_or(&bytes).split(|byte| *byte == 0);
         let (stderr, log) = (proc.join("fd/2"), server_log::path(data_dir));
         // A terminal or a pipe may go away with the process.
         let output = if stderr.is_file() { server_log::open(&stderr)? } else { server_log::open(&log)? };
         Ok(Self {
-            arguments: without_join_flags(strings("cmdline")?.into_iter().skip(1).collect()),
-            environment: strings("environ")?,
+            arguments: without_join_flags(process.arguments()),
+            environment: variables.map(|variable| OsStr::from_bytes(variable).to_owned()).collect(),
             directory: proc.join("cwd").canonicalize().unwrap_or_else(|_| "/".into()),
             output,
-            is_background: stderr
-                .canonicalize()
-                .is_ok_and(|path| log.canonicalize().is_ok_and(|log| log == path)),
+            is_background: server_log::is_output_of(process, data_dir),
         })
     }
 
@@ -83,7 +79,7 @@ impl Launcher {
     async fn of(process: Process, data_dir: &Path) -> Result<Self> {
         match systemd::unit_of(process).await? {
             Some(unit) => Ok(Self::Systemd(unit)),
-            None => CommandLine::of(Path::new(&format!("/proc/{}", process.pid)), data_dir).map(Self::Direct),
+            None => CommandLine::of(process, data_dir).map(Self::Direct),
         }
     }
 

@@ -95,7 +95,10 @@ impl Machine {
         command.arg(format!("--pid=/proc/{pid}/ns/pid_for_children"));
         command.args(["sh", "-c", &format!("cd \"$HOME\" || exit; {line}")]).env_clear();
         command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin").env("HOME", self.releases());
-        command.env("URL", format!("http://{ADDRESS}"));
+        // With a mirror, the script does not ask the package manager, which would change the real machine.
+        command
+            .env("URL", format!("http://{ADDRESS}"))
+            .env("ISOPOD_KUBECTL_URL", format!("http://{ADDRESS}/none"));
         run(command.env("TOKEN", format!("{}.abcdef.0123456789abcdef", "0".repeat(64))), None)
     }
 

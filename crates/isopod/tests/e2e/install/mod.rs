@@ -1,8 +1,10 @@
 //! `install.sh` on a machine with the real systemd, which downloads from a server on its loopback interface.
 
 mod bad_input;
+mod compat;
 mod machine;
 mod restart;
+mod service;
 mod tutorial;
 
 use crate::{binary, control_plane, sandbox};

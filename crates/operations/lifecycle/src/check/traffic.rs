@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
 use isopod_installation::process::Process;
-use isopod_installation::server_log;
+use isopod_installation::service;
 use isopod_network::check::socket;
 use isopod_network::check::traffic::{Diagnosis, Report, Route};
 use std::path::Path;
@@ -75,7 +75,7 @@ pub fn after_start(data_dir: &Path, expected: bool, timeout: Duration) -> LocalB
             let asked = begin.elapsed();
             let answer = request(data_dir, timeout.max(ANSWER_TIME_MAX)).await;
             if Process::of(data_dir).is_none() {
-                bail!("isopod exited after its start: see {}", server_log::path(data_dir).display());
+                bail!("isopod exited after its start: see {}", service::log_hint(data_dir));
             }
             match answer? {
                 None if expected && asked < SETUP_PATIENCE => {}

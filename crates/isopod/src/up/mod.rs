@@ -2,25 +2,31 @@
 //!
 //! They turn the flags into the inputs of `isopod-lifecycle`, which has the steps.
 
+mod changes;
+mod start;
+mod through_service;
+
 use crate::agent::command::AgentArgs;
 use crate::config::Config;
 use crate::flags::{ServerArgs, config_file, k3s_variables};
 use crate::last_start;
 use anyhow::{Context, Result};
 use clap::Args;
-use isopod_cli::flags::{ParsedFlags, S3_SECRET_FLAGS, TOKEN_FLAGS};
-use isopod_installation::access::user_files;
-use isopod_installation::data_dir;
+use isopod_cli::flags::{ParsedFlags, TOKEN_FLAGS};
+use isopod_installation::access::{invoker_files, user_files};
 use isopod_installation::process::Process;
-use isopod_installation::role::{self, Role};
+use isopod_installation::role::Role;
 use isopod_installation::saved_flags::SavedFlags;
+use isopod_installation::{data_dir, service};
 use isopod_lifecycle::background::{Background, step};
 use isopod_lifecycle::check::{self, Machine};
 use isopod_lifecycle::rejoin::{RejoinArgs, Rejoined};
 use isopod_lifecycle::{up_agent, up_server};
 use isopod_membership::user_kubeconfig::{self, LocalCluster};
+use jiff::Timestamp;
+use start::{Started, Starter, token_file};
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Flags of `isopod up`.
@@ -40,14 +46,18 @@ pub(crate) struct UpArgs {
     /// Do not reuse the flags of the last start
     #[arg(long, help_heading = "Startup")]
     pub(crate) reset_flags: bool,
+    /// The server's flags on the command line, once [completed](Self::completed).
+    #[arg(skip)]
+    pub(crate) given: SavedFlags,
 }
 
 impl UpArgs {
     /// Adds the default configuration file and, for a server, the flags of its last start.
-    pub(crate) fn completed(self) -> Result<Self> {
+    pub(crate) fn completed(mut self) -> Result<Self> {
+        self.given = SavedFlags::new(&self.server)?;
         let given = config_file::with_default(self.server);
         if self.reset_flags {
-            return Ok(Self { server: given, ..self });
+            return Ok(Self { server: config_file::merge(given)?, ..self });
         }
         let (server, remarks) = last_start::recall(given)?;
         if Process::of(&server.args.directories.data_dir).is_none() {
@@ -55,31 +65,6 @@ impl UpArgs {
         }
         Ok(Self { server, ..self })
     }
-}
-
-/// The file that passes a flag's join token to the server; on its command line every local user could read it.
-fn token_file(data_dir: &Path, flag: &str) -> PathBuf {
-    data_dir.join(format!("join.{flag}"))
-}
-
-/// Moves the secrets for S3 into files, to keep them off the server's command line. They stay for its restarts.
-fn store_s3_secrets(flags: &mut ParsedFlags<ServerArgs>, data_dir: &Path) -> Result<()> {
-    for flag in S3_SECRET_FLAGS {
-        let value = flags.values.0.get_mut(flag).and_then(|values| values.last_mut());
-        let Some(value) = value.filter(|value| !value.is_empty()) else { continue };
-        let path = match value.to_str().and_then(|text| text.strip_prefix('@')) {
-            Some(path) => PathBuf::from(path),
-            None => {
-                let path = data_dir.join(flag);
-                isopod_pki::write_private(&path, value.as_encoded_bytes())
-                    .with_context(|| format!("--{flag}"))?;
-                path
-            }
-        };
-        *value = "@".into();
-        value.push(std::path::absolute(path)?);
-    }
-    Ok(())
 }
 
 /// The arguments that start `isopod server` with the same flags, which must already include the configuration file's.
@@ -93,79 +78,84 @@ pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, data_dir: &Path)
     Ok(std::iter::once("server".into()).chain(values.arguments()).collect())
 }
 
-/// Starts the server, or the agent in an agent's data directory, unless it runs, and waits for the node to be Ready.
+/// Starts the server, or the agent in an agent's data directory, unless it runs with these flags, and waits for the node to
+/// be Ready.
 pub(crate) async fn run(args: UpArgs) -> Result<()> {
-    let begin = Instant::now();
-    let mut flags = k3s_variables::add(config_file::merge(args.server.clone())?)?;
+    let (begin, since) = (Instant::now(), Timestamp::now());
+    let flags = k3s_variables::add(config_file::merge(args.server.clone())?)?;
     let config = Config::load(flags.clone())?;
     config.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     data_dir::require_entry(&config.data_dir)?;
     let timeout = Duration::from_secs(args.timeout_seconds);
+    let starter = Starter { args: &args, config: &config, begin };
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
-        if Process::of(&config.data_dir).is_none() {
-            // The agent's saved flags may lift a requirement, so a failed check is only a warning.
-            check_machine(&config, begin, false).await?;
-        }
-        if args.reset_flags && Process::of(&config.data_dir).is_none() {
-            SavedFlags::default().save(&config.data_dir)?;
-        }
-        let mut saved = SavedFlags::load(&config.data_dir)?;
-        saved
-            .override_with::<AgentArgs>(SavedFlags::new(&args.server)?)
-            .with_context(|| format!("{} is the data directory of an agent", config.data_dir.display()))?;
-        up_agent::up(&config.data_dir, &saved, &joined, timeout).await?;
+        let mut started = starter.agent().await?;
+        let since = if matches!(started, Started::Earlier) { Timestamp::MIN } else { since };
+        let ready =
+            up_agent::wait_ready(&config.data_dir, &joined, since, begin, timeout, started.watch()).await;
+        started.finish::<AgentArgs>(ready, &config.data_dir, begin)?;
         return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false, timeout).await };
     }
-    let (mut started, node) = (None, config.agent.then_some(config.node_name.as_str()));
-    let ready = if let Some(server) = Process::of(&config.data_dir) {
-        step(begin, &format!("server is already running, pid {}", server.pid));
-        up_server::wait_ready(&config.kubeconfig, node, begin, args.timeout_seconds, None).await
-    } else {
-        config.check_files()?;
-        role::check_server(&config.data_dir, config.store_kind())?;
-        check_machine(&config, begin, !args.ignore_checks).await?;
-        data_dir::prepare(&config.data_dir)?;
-        for (flag, token) in config.tokens.by_flag() {
-            isopod_pki::write_private(&token_file(&config.data_dir, flag), token.expose().as_bytes())
-                .context("failed to pass the token to the server")?;
-        }
-        store_s3_secrets(&mut flags, &config.data_dir)?;
-        let arguments = server_arguments(&flags, &config.data_dir)?;
-        let remembered = Some((last_start::VARIABLE, serde_json::to_string(&last_start::of(&flags)?)?));
-        let server = Background::start_with("server", arguments, remembered, &config.data_dir, begin)?;
-        let server = started.insert(server);
-        let outcome =
-            up_server::wait_ready(&config.kubeconfig, node, begin, args.timeout_seconds, Some(&mut *server))
-                .await;
+    let (mut started, node) =
+        (starter.server(flags).await, config.agent.then_some(config.node_name.as_str()));
+    let mut ready = Ok(());
+    if let Ok(started) = &mut started {
+        ready = up_server::wait_ready(&config.kubeconfig, node, begin, args.timeout_seconds, started.watch())
+            .await;
+    }
+    if !matches!(started, Ok(Started::Earlier)) {
         // The server has read the tokens or has failed.
         for flag in TOKEN_FLAGS {
             let _ = std::fs::remove_file(token_file(&config.data_dir, flag));
         }
-        outcome.with_context(|| format!("see {}", server.log.display()))
-    };
+        ready = ready.with_context(|| format!("see {}", service::log_hint(&config.data_dir)));
+    }
+    let mut started = started?;
+    let ready = started.finish::<ServerArgs>(ready, &config.data_dir, begin);
     // A node may wait for something that the user installs through the API, which takes the context.
     if ready.as_ref().is_err_and(|error| !error.is::<up_server::NodeNotReady>()) {
         return ready;
     }
     isopod_installation::admin::wait_for_rsa_key(&config.data_dir).await;
     if !args.no_context {
-        let ours = LocalCluster::of_server(config.kubeconfig.clone(), &config.data_dir);
-        if let Some(file) = user_files(&config.kubeconfig).add(&ours)? {
-            step(begin, &format!("context \"{}\" is in {}", user_kubeconfig::NAME, file.display()));
-        }
+        add_context(&config, begin)?;
     }
     ready?;
     let warned = up_server::warn_of_other_virtual_ips(&config.data_dir, config.flags.api_vip);
     if config.agent && !args.ignore_checks {
-        let expected =
-            started.is_some() && config.flags.node.has_built_in_network(&config.flags.directories.run_dir);
+        let expected = !matches!(started, Started::Earlier)
+            && config.flags.node.has_built_in_network(&config.flags.directories.run_dir);
         let ((), checked) = tokio::join!(warned, check_traffic(&config, begin, expected, timeout));
-        started.as_mut().map_or(Ok(()), Background::check_running)?;
+        started.watch().map_or(Ok(()), Background::check_running)?;
         checked?;
     } else {
         warned.await;
     }
     println!("kubeconfig: {}", config.kubeconfig.display());
+    Ok(())
+}
+
+/// Gives the cluster's context to this user and, under sudo, also to the user who ran that.
+fn add_context(config: &Config, begin: Instant) -> Result<()> {
+    let ours = LocalCluster::of_server(config.kubeconfig.clone(), &config.data_dir);
+    let report =
+        |file: &Path| step(begin, &format!("context \"{}\" is in {}", user_kubeconfig::NAME, file.display()));
+    let files = user_files(&config.kubeconfig);
+    let own = files.add(&ours)?;
+    own.inspect(|file| report(file));
+    let Some(invoker) = invoker_files(&config.data_dir).filter(|invoker| invoker.usual() != own) else {
+        return Ok(());
+    };
+    match invoker.add(&ours) {
+        Ok(file) => file.into_iter().for_each(|file| report(file)),
+        // Root may be unable to write to a home directory on NFS.
+        Err(error) => {
+            eprintln!(
+                "warning: {:#}; see \"Access as a non-root user\" in docs/install.md",
+                anyhow::Error::from(error)
+            )
+        }
+    }
     Ok(())
 }
 
@@ -185,7 +175,9 @@ async fn check_traffic(config: &Config, begin: Instant, expected: bool, timeout:
 pub(crate) async fn rejoin(args: RejoinArgs) -> Result<()> {
     let Rejoined { flags, timeout_seconds, summary } = isopod_lifecycle::rejoin::run(args).await?;
     let server = ParsedFlags::parse(flags)?;
-    let args = UpArgs { server, no_context: true, ignore_checks: true, timeout_seconds, reset_flags: false };
+    let given = SavedFlags::default();
+    let args =
+        UpArgs { server, no_context: true, ignore_checks: true, timeout_seconds, reset_flags: false, given };
     run(args.completed()?).await?;
     print!("{summary}");
     Ok(())

@@ -1,0 +1,104 @@
+//! Finds the flags of `isopod up` that the running server or agent does not have, so that none is dropped.
+
+use crate::flags::config_file::{self, NodeCommand};
+use isopod_cli::config_file::{CONFIG, with_drop_ins};
+use isopod_cli::flags::{ParsedFlags, TOKEN_FLAGS, declarations};
+use isopod_installation::default_file::DefaultFile;
+use isopod_installation::process::Process;
+use isopod_installation::saved_flags::SavedFlags;
+use std::ffi::OsStr;
+use std::path::Path;
+
+/// Flags that select the process, or that have been checked against its data directory.
+const SELECTING: [&str; 4] = [CONFIG, "data-dir", "node-name", "rootless"];
+
+/// Whether the configuration file counts for a process that has not read it since it was changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum EditedFile {
+    Ignore,
+    Read,
+}
+
+/// The flags with which a process was started, including those of its configuration file. Whatever cannot be read counts
+/// as unset.
+pub(super) fn of_process<A: NodeCommand>(
+    process: Process,
+    data_dir: &Path,
+    edited: EditedFile,
+) -> SavedFlags {
+    let Ok(flags) = ParsedFlags::<A>::parse(process.arguments().into_iter().skip(1)) else {
+        return SavedFlags::default();
+    };
+    let started = isopod_installation::process::started_at(data_dir);
+    let is_older = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok() <= started;
+    let is_read = |path: &Path| {
+        edited == EditedFile::Read
+            || with_drop_ins(path).is_ok_and(|files| files.iter().all(|file| is_older(file)))
+    };
+    let file =
+        DefaultFile::default().select(&flags.values).filter(|path| is_read(path) && path != "/dev/null");
+    let merged = file.and_then(|_| config_file::merge_agent(flags.clone(), &mut Vec::new()).ok());
+    SavedFlags::with_file(&merged.unwrap_or(flags)).unwrap_or_default()
+}
+
+/// The names of the `wanted` flags that differ from the `running` ones or their defaults. For a member of an HA cluster,
+/// the flags that found or join one have had their effect.
+pub(super) fn differing<A: NodeCommand>(
+    wanted: &SavedFlags,
+    running: &SavedFlags,
+    is_member: bool,
+) -> Vec<String> {
+    let command = declarations::<A>();
+    let default = |name: &str| {
+        let flag = command.get_arguments().find(|flag| flag.get_long() == Some(name))?;
+        let values: Vec<&OsStr> = flag.get_default_values().iter().map(AsRef::as_ref).collect();
+        Some(values.join(OsStr::new(",")).to_string_lossy().into_owned())
+    };
+    let is_done = |name: &str| {
+        is_member
+            && (["cluster-init", "server"].contains(&name)
+                || name == "token" && wanted.0.contains_key("server"))
+    };
+    let differs = |(name, values): &(&String, &Vec<String>)| {
+        let current = running.0.get(*name).map(|values| values.join(",")).or_else(|| default(name));
+        // A process has a token only as the name of a file, whose content may have changed.
+        TOKEN_FLAGS.contains(&name.as_str()) || current != Some(values.join(","))
+    };
+    let candidates =
+        wanted.0.iter().filter(|(name, _)| !SELECTING.contains(&name.as_str()) && !is_done(name));
+    candidates.filter(differs).map(|(name, _)| name.clone()).collect()
+}
+
+/// Flag names for a sentence.
+pub(super) fn list(names: &[String]) -> String {
+    names.iter().map(|name| format!("--{name}")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::ServerArgs;
+    use crate::flags::tests::parse;
+
+    #[test]
+    fn only_flags_that_would_change_the_running_server_differ() {
+        let flags = |line: &str| {
+            SavedFlags::new(&parse::<ServerArgs>(&line.split_whitespace().collect::<Vec<_>>())).unwrap()
+        };
+        for (wanted, running, is_member, names) in [
+            ("", "--registry", false, ""),
+            ("--registry --max-pods=9", "--max-pods=9", false, "--registry"),
+            ("--tls-san=a,b", "--tls-san=a --tls-san=b", false, ""),
+            ("--tls-san=a", "--tls-san=a,b", false, "--tls-san"),
+            ("--https-port=6443 --manage-firewall --data-dir=/d", "", false, ""),
+            ("--https-port=6443", "--https-port=1", false, "--https-port"),
+            ("--cluster-init", "", false, "--cluster-init"),
+            ("--server=https://a --token=t", "", false, "--server, --token"),
+            ("--server=https://a --token=t", "", true, ""),
+            ("--cluster-init --token=@f", "--token=@f", true, "--token"),
+        ] {
+            let found = differing::<ServerArgs>(&flags(wanted), &flags(running), is_member);
+            assert_eq!(list(&found), names, "{wanted} beside {running}");
+        }
+    }
+}

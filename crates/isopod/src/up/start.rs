@@ -1,0 +1,249 @@
+//! Gets the server or agent running with the flags of `isopod up`: as its service, or else in the background. One that runs
+//! with other flags is restarted, which leaves its containers running.
+
+use super::changes::{self, EditedFile};
+use super::through_service::{self, ServiceFlags, ServiceStart};
+use super::{UpArgs, check_machine, server_arguments};
+use crate::agent::command::AgentArgs;
+use crate::config::Config;
+use crate::flags::ServerArgs;
+use crate::flags::config_file::NodeCommand;
+use crate::last_start;
+use anyhow::{Context, Result, bail};
+use isopod_cli::config_file::CONFIG;
+use isopod_cli::flags::{ParsedFlags, S3_SECRET_FLAGS, TOKEN_FLAGS};
+use isopod_daemon::restart::without_join_flags;
+use isopod_installation::process::Process;
+use isopod_installation::saved_flags::SavedFlags;
+use isopod_installation::service::Service;
+use isopod_installation::service_flags::DropIn;
+use isopod_installation::{data_dir, role, server_log};
+use isopod_lifecycle::background::{Background, step};
+use isopod_lifecycle::down::STOP_TIME_MAX;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How the process has come to run.
+pub(super) enum Started {
+    Earlier,
+    /// With the arguments of the process that it replaces.
+    Background(Background, Option<Vec<OsString>>),
+    Service(ServiceStart),
+}
+
+impl Started {
+    /// What tells that the new process has exited.
+    pub(super) fn watch(&mut self) -> Option<&mut Background> {
+        match self {
+            Self::Earlier => None,
+            Self::Background(process, _) => Some(process),
+            Self::Service(start) => start.watch.as_mut(),
+        }
+    }
+
+    /// Completes the `outcome` of waiting for the process. If the process has exited, it gets its previous flags again.
+    pub(super) fn finish<A: NodeCommand>(
+        &mut self,
+        outcome: Result<()>,
+        data_dir: &Path,
+        begin: Instant,
+    ) -> Result<()> {
+        let has_exited = self.watch().is_some_and(|process| process.check_running().is_err());
+        match (self, outcome) {
+            (Self::Service(start), Ok(())) => start.verify::<A>(data_dir),
+            (Self::Service(start), Err(error)) if has_exited => Err(start.undo(error)),
+            (Self::Background(_, Some(previous)), Err(error)) if has_exited => {
+                let is_agent = previous.first().is_some_and(|command| command == "agent");
+                let saved = SavedFlags::read(&isopod_installation::last_start::path(data_dir))?;
+                let variable = (last_start::VARIABLE, serde_json::to_string(&saved)?);
+                let (name, variable) = if is_agent { ("agent", None) } else { ("server", Some(variable)) };
+                Background::start_with(name, std::mem::take(previous), variable, data_dir, begin)?;
+                Err(error.context(format!("the {name} is started with its previous flags again")))
+            }
+            (_, outcome) => outcome,
+        }
+    }
+}
+
+/// The file that passes a flag's join token to the server; on its command line every local user could read it.
+pub(super) fn token_file(data_dir: &Path, flag: &str) -> PathBuf {
+    data_dir.join(format!("join.{flag}"))
+}
+
+/// Moves the secrets for S3 into files, to keep them off the server's command line. They stay for its restarts.
+fn store_s3_secrets(flags: &mut ParsedFlags<ServerArgs>, data_dir: &Path) -> Result<()> {
+    for flag in S3_SECRET_FLAGS {
+        let value = flags.values.0.get_mut(flag).and_then(|values| values.last_mut());
+        let Some(value) = value.filter(|value| !value.is_empty()) else { continue };
+        let path = match value.to_str().and_then(|text| text.strip_prefix('@')) {
+            Some(path) => PathBuf::from(path),
+            None => {
+                let path = data_dir.join(flag);
+                isopod_pki::write_private(&path, value.as_encoded_bytes())
+                    .with_context(|| format!("--{flag}"))?;
+                path
+            }
+        };
+        *value = "@".into();
+        value.push(std::path::absolute(path)?);
+    }
+    Ok(())
+}
+
+/// One run of the command.
+pub(super) struct Starter<'a> {
+    pub(super) args: &'a UpArgs,
+    pub(super) config: &'a Config,
+    pub(super) begin: Instant,
+}
+
+impl Starter<'_> {
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.args.timeout_seconds)
+    }
+
+    /// Whether the running process has all the `wanted` flags, and none that `--reset-flags` drops of the `remembered`
+    /// ones. Fails if it lacks some and cannot be restarted.
+    fn is_up_to_date<A: NodeCommand>(
+        &self,
+        name: &str,
+        process: Process,
+        wanted: &SavedFlags,
+        remembered: &SavedFlags,
+    ) -> Result<bool> {
+        let data_dir = &self.config.data_dir;
+        let service = Service::of(data_dir);
+        let is_service = service.is_some_and(|service| service.runs(process));
+        let running = changes::of_process::<A>(process, data_dir, EditedFile::Ignore);
+        let mut names =
+            changes::differing::<A>(wanted, &running, isopod_membership::settings_path(data_dir).exists());
+        let is_rootless = self.config.flags.rootless.rootless;
+        // Rootless mode adds these two, which a server that was started by hand has not on its command line.
+        names.retain(|name| !is_rootless || !["private-registry", "run-dir"].contains(&name.as_str()));
+        let has_others = match is_service {
+            true => DropIn::LASTING.content()?.is_some(),
+            false => remembered.0.keys().any(|name| name != CONFIG && !wanted.0.contains_key(name)),
+        };
+        if self.args.reset_flags && has_others {
+            names.push("reset-flags".to_owned());
+        }
+        let (flags, pid) = (changes::list(&names), process.pid);
+        if names.is_empty() {
+            step(self.begin, &format!("{name} is already running, pid {pid}"));
+        } else if is_rootless {
+            bail!(
+                "the {name} is already running, so {flags} was not applied: run `isopod down`, and repeat this command"
+            );
+        } else if is_service || server_log::is_output_of(process, data_dir) {
+            step(self.begin, &format!("restarting the {name} to apply {flags}; containers keep running"));
+        } else {
+            bail!(
+                "the {name} is already running as pid {pid}, which `isopod up` has not started, so {flags} was not \
+                 applied: change the flags where it is started, and restart it"
+            );
+        }
+        Ok(names.is_empty())
+    }
+
+    /// Stops the running process, unless the service manager is about to, and returns its arguments.
+    fn stop(&self, service: Option<Service>) -> Option<Vec<OsString>> {
+        let process = Process::of(&self.config.data_dir)?;
+        if service.is_some_and(|service| service.runs(process)) {
+            return None;
+        }
+        let arguments = without_join_flags(process.arguments());
+        process.stop(STOP_TIME_MAX);
+        Some(arguments)
+    }
+
+    /// The flags for a service. `remembered` are those of the last start, which are passed on unless they were the
+    /// service's own.
+    async fn service_flags(&self, service: Service, remembered: SavedFlags) -> SavedFlags {
+        let own = isopod_daemon::service::definition(service).await;
+        let mut flags = remembered;
+        flags.0.retain(|name, _| !own.contains(&format!("--{name}")));
+        flags.0.extend(self.args.given.0.clone());
+        flags
+    }
+
+    /// `flags` include those of the configuration file, of the last start and of the environment.
+    pub(super) async fn server(&self, mut flags: ParsedFlags<ServerArgs>) -> Result<Started> {
+        let (config, data_dir) = (self.config, &self.config.data_dir);
+        if let Some(process) = Process::of(data_dir) {
+            let remembered =
+                SavedFlags::read(&isopod_installation::last_start::path(data_dir)).unwrap_or_default();
+            let has_file = self.args.given.0.contains_key(CONFIG);
+            let wanted = if has_file { &SavedFlags::with_file(&flags)? } else { &self.args.given };
+            if self.is_up_to_date::<ServerArgs>("server", process, wanted, &remembered)? {
+                return Ok(Started::Earlier);
+            }
+        }
+        config.check_files()?;
+        role::check_server(data_dir, config.store_kind())?;
+        let service = through_service::select(data_dir, flags.merged_file.as_deref()).await?;
+        if let Some(service) = service.filter(|service| service.is_agent()) {
+            bail!(
+                "{service} is installed, but this machine belongs to no cluster: run install.sh with --server again"
+            );
+        }
+        check_machine(config, self.begin, !self.args.ignore_checks).await?;
+        data_dir::prepare(data_dir)?;
+        for (flag, token) in config.tokens.by_flag() {
+            isopod_pki::write_private(&token_file(data_dir, flag), token.expose().as_bytes())
+                .context("failed to pass the token to the server")?;
+        }
+        store_s3_secrets(&mut flags, data_dir)?;
+        let previous = self.stop(service);
+        let Some(service) = service else {
+            let remembered = Some((last_start::VARIABLE, serde_json::to_string(&last_start::of(&flags)?)?));
+            let arguments = server_arguments(&flags, data_dir)?;
+            let server = Background::start_with("server", arguments, remembered, data_dir, self.begin)?;
+            return Ok(Started::Background(server, previous));
+        };
+        let mut lasting = self.service_flags(service, last_start::of(&flags)?).await;
+        // What the service would not find in its file: these flags, and those from the environment.
+        let (mut once, in_file) = (SavedFlags::with_file(&flags)?, &self.args.server.locations);
+        once.0.retain(|name, _| !in_file.has(name));
+        for (name, values) in &mut once.0 {
+            if TOKEN_FLAGS.contains(&name.as_str()) {
+                *values = vec![format!("@{}", token_file(data_dir, name).display())];
+            } else if let Some(kept) = lasting.0.get_mut(name) {
+                kept.clone_from(values);
+            }
+        }
+        lasting.0.retain(|name, _| !last_start::NOT_REMEMBERED.contains(&name.as_str()));
+        once.0.retain(|name, _| !lasting.0.contains_key(name));
+        let flags = ServiceFlags { lasting, once, is_reset: self.args.reset_flags };
+        ServiceStart::begin(service, flags, data_dir, self.begin, self.timeout()).await.map(Started::Service)
+    }
+
+    pub(super) async fn agent(&self) -> Result<Started> {
+        let (data_dir, given) = (&self.config.data_dir, &self.args.given);
+        let remembered = SavedFlags::load(data_dir).or_else(|error| match self.args.reset_flags {
+            true => Ok(SavedFlags::default()),
+            false => Err(error),
+        })?;
+        let mut flags = if self.args.reset_flags { SavedFlags::default() } else { remembered.clone() };
+        flags
+            .override_with::<AgentArgs>(given.clone())
+            .with_context(|| format!("{} is the data directory of an agent", data_dir.display()))?;
+        if let Some(process) = Process::of(data_dir)
+            && self.is_up_to_date::<AgentArgs>("agent", process, given, &remembered)?
+        {
+            return Ok(Started::Earlier);
+        }
+        let file = flags.0.get(CONFIG).and_then(|files| files.last()).map(Path::new);
+        let service = through_service::select(data_dir, file).await?;
+        // The agent's saved flags may lift a requirement, so a failed check is only a warning.
+        check_machine(self.config, self.begin, false).await?;
+        let previous = self.stop(service);
+        let Some(service) = service else {
+            let agent = Background::start_with("agent", flags.arguments(), None, data_dir, self.begin)?;
+            return Ok(Started::Background(agent, previous));
+        };
+        let lasting = self.service_flags(service, flags).await;
+        let flags = ServiceFlags { lasting, once: SavedFlags::default(), is_reset: self.args.reset_flags };
+        ServiceStart::begin(service, flags, data_dir, self.begin, self.timeout()).await.map(Started::Service)
+    }
+}
