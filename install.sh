@@ -1,29 +1,30 @@
 #!/bin/sh
 { # One compound command: a shell runs none of it if the download of this script is cut short.
-# Installs, upgrades or removes isopod as a systemd service; see `install.sh --help` and docs/install.md.
+# Installs, upgrades or removes isopod as a service of systemd or OpenRC; see `install.sh --help` and docs/install.md.
 #
 # Nothing is changed until the release is verified and unpacked. After that, files are replaced only through `put`, and
 # `roll_back` restores them unless the service starts.
 set -eu
 
-# `make release RELEASE_URL=...` fills this in.
+# `make release RELEASE_URL=... RELEASE_SIGNER=...` fills these in.
 default_url=''
+default_signer=''
+kubectl_default_url=https://dl.k8s.io/release
 
 bin_dir=/usr/local/bin
 binary=$bin_dir/isopod
 share_dir=/usr/local/share/isopod
-unit_dir=/etc/systemd/system
 clusters_unit=isopod-clusters.service
 data_dir=/var/lib/isopod
 # Beside the binary, since /tmp may be in memory or mounted noexec, and a rename must not cross filesystems.
 work=$bin_dir/.isopod-install
-# Under /run, so that the token never reaches a disk.
-join_dir=/run/systemd/system/isopod-agent.service.d
+# Gives an agent under OpenRC its server and token for one start.
+join_drop_in=/etc/isopod.yaml.d/up_once.yaml
 marker='# Written by install.sh'
 
 usage() {
     cat <<'USAGE'
-Installs isopod as a systemd service, or upgrades it in place. Run it as root.
+Installs isopod as a service of systemd or OpenRC, or upgrades it in place. Run it as root.
 
 Usage: install.sh [OPTIONS]
 
@@ -31,6 +32,12 @@ Usage: install.sh [OPTIONS]
                             [default: this script's directory if it has them, else the release's own address]
   --server URL              Join this cluster as an agent, e.g. https://HOST:6443 [env: ISOPOD_SERVER]
   --token-file FILE         File with a token from `isopod token create --node` [env: ISOPOD_TOKEN, the token itself]
+  --signed-by URL|FILE      Verify the release with cosign: the GitHub repository whose workflow signed it, or a public key
+                            [env: ISOPOD_SIGNED_BY] [default: the release's own repository, if cosign is installed]
+  --kubectl-url URL         Mirror of https://dl.k8s.io/release, from which a missing kubectl is installed
+                            [env: ISOPOD_KUBECTL_URL]
+  --no-kubectl              Do not install kubectl
+  --only-kubectl            Install only kubectl, if it is missing
   --ignore-checks           Install even if `isopod check` fails
   --timeout-seconds N       How long to wait for the service, and for the node to be Ready [default: 120]
   --uninstall               Stop isopod and its containers and remove it, but keep its data and settings
@@ -65,11 +72,14 @@ attempt() {
 parse_arguments() {
     base=${ISOPOD_BASE_URL:-} server=${ISOPOD_SERVER:-} token=${ISOPOD_TOKEN:-}
     unset ISOPOD_TOKEN
+    signer=${ISOPOD_SIGNED_BY:-} kubectl_url=${ISOPOD_KUBECTL_URL:-$kubectl_default_url} kubectl=missing
     token_file='' ignore_checks='' seconds=120 uninstall='' purge='' purged_dir=''
     while [ $# -gt 0 ]; do
         option=${1%%=*}
         case $1 in
             --ignore-checks) ignore_checks=yes ;;
+            --no-kubectl) kubectl=never ;;
+            --only-kubectl) kubectl=only ;;
             --uninstall) uninstall=yes ;;
             --purge) purge=yes ;;
             -h | --help) usage && exit ;;
@@ -93,6 +103,8 @@ set_option() {
     case $1 in
         --base-url) base=$2 ;;
         --server) server=$2 ;;
+        --signed-by) signer=$2 ;;
+        --kubectl-url) kubectl_url=$2 ;;
         --token-file) token_file=$2 ;;
         --timeout-seconds) seconds=$2 ;;
         --data-dir) purged_dir=$2 ;;
@@ -120,25 +132,65 @@ check_join() {
 check_platform() {
     [ "$(uname -s)" = Linux ] || die "isopod needs Linux, not $(uname -s): run it in a container (docs/containers.md)"
     case $(uname -m) in
-        x86_64) archive=isopod-linux-amd64.tar.gz ;;
-        aarch64 | arm64) archive=isopod-linux-arm64.tar.gz ;;
+        x86_64) architecture=amd64 ;;
+        aarch64 | arm64) architecture=arm64 ;;
         *) die "unsupported architecture $(uname -m): isopod needs a 64-bit kernel on x86-64 or arm64" ;;
     esac
+    archive=isopod-linux-$architecture.tar.gz
     case $(uname -r). in
-        [0-4].* | 5.[0-9][!0-9]* | 5.1[01][!0-9]*) die "unsupported kernel $(uname -r): isopod needs Linux 5.12 or later" ;;
+        [0-4].* | 5.[0-9][!0-9]* | 5.1[01][!0-9]*)
+            die "unsupported kernel $(uname -r): isopod sets up containers with mount_setattr, which needs Linux 5.12" \
+                "or later; install a newer kernel, such as that of Debian's backports or Ubuntu's HWE"
+            ;;
     esac
     [ "$(id -u)" = 0 ] || die "run this script as root, for example with sudo"
-    [ -d /run/systemd/system ] ||
-        die "systemd is not running: unpack $archive yourself, and run \`isopod up\` or \`isopod server\`"
-    for program in flock gzip sha256sum systemctl tar timeout; do
+    for program in flock gzip sha256sum tar timeout; do
         has $program || die "$program is not installed"
     done
+}
+
+# Sets what differs between the service managers. `join_dir` is under /run, so that the token never reaches a disk.
+find_init() {
+    if [ -d /run/systemd/system ]; then
+        init=systemd server_unit=isopod.service agent_unit=isopod-agent.service
+        unit_dir=/etc/systemd/system agent_settings=/etc/default/isopod-agent
+        join_dir=/run/systemd/system/isopod-agent.service.d
+        has systemctl || die "systemctl is not installed"
+    elif [ -e /run/openrc/softlevel ]; then
+        init=openrc server_unit=isopod agent_unit=isopod-agent
+        unit_dir=/etc/init.d agent_settings=/etc/conf.d/isopod-agent
+        join_dir=/run/isopod-join
+    else
+        die "systemd is not running, nor is OpenRC: unpack $archive yourself, and run \`isopod up\` or \`isopod server\`"
+    fi
+}
+
+# service ACTION: does one thing to `unit`. A daemon that OpenRC starts must not inherit the script's lock or its output.
+service() {
+    case $init:$1 in
+        systemd:state) systemctl is-active "$unit" || true ;;
+        systemd:is-enabled) systemctl is-enabled --quiet "$unit" ;;
+        systemd:enable) systemctl enable --no-reload "$unit" ;;
+        systemd:reload) systemctl daemon-reload ;;
+        systemd:start) systemctl start --no-block "$unit" ;;
+        systemd:pid) systemctl show --property MainPID --value "$unit" ;;
+        systemd:log) echo "journalctl -u $unit" ;;
+        systemd:*) systemctl "$1" "$unit" ;;
+        openrc:state) if rc-service "$unit" status > /dev/null 2>&1; then echo active; else echo inactive; fi ;;
+        openrc:is-enabled) [ -e "/etc/runlevels/default/$unit" ] ;;
+        openrc:enable) rc-update add "$unit" default ;;
+        openrc:disable) rc-update del "$unit" default ;;
+        openrc:pid) read_status "$binary" && status_field pid ;;
+        openrc:log) echo "tail /var/log/$unit.log" ;;
+        openrc:reload | openrc:reset-failed) ;;
+        openrc:*) rc-service --quiet "$unit" "$1" > /dev/null 9>&- ;;
+    esac
 }
 
 # Sets `unit` to the service that an earlier run has installed, if any.
 find_installation() {
     unit=''
-    for name in isopod.service isopod-agent.service; do
+    for name in $server_unit $agent_unit; do
         [ -e "$unit_dir/$name" ] || continue
         grep -qs "^$marker" "$unit_dir/$name" ||
             die "$unit_dir/$name was not written by this script: remove or unmask it first"
@@ -173,22 +225,24 @@ find_release() {
     esac
 }
 
+# fetch NAME [DIRECTORY]: gets a file of the release, or of another directory.
 fetch() {
-    case $base in
+    from=${2:-$base}
+    case $from in
         http://* | https://*)
             if has curl; then
-                set -- "$1" curl --fail --silent --show-error --location --proto-redir "=https,${base%%:*}" --retry 2 \
-                    --connect-timeout 30 --speed-time 60 --speed-limit 1 --output "$work/$1" "$base/$1"
+                set -- "$1" curl --fail --silent --show-error --location --proto-redir "=https,${from%%:*}" --retry 2 \
+                    --connect-timeout 30 --speed-time 60 --speed-limit 1 --output "$work/$1" "$from/$1"
             else
                 # No -T: some builds of BusyBox crash on it.
-                set -- "$1" wget -nv -t 2 -O "$work/$1" "$base/$1"
+                set -- "$1" wget -nv -t 2 -O "$work/$1" "$from/$1"
             fi
             ;;
-        *) set -- "$1" cp -- "$base/$1" "$work/$1" ;;
+        *) set -- "$1" cp -- "$from/$1" "$work/$1" ;;
     esac
     file=$1
     shift
-    attempt "failed to get $base/$file" "$@"
+    attempt "failed to get $from/$file" "$@"
 }
 
 digest() { sha256sum < "$1" | cut -d ' ' -f 1; }
@@ -198,12 +252,39 @@ same() {
     if has cmp; then cmp -s "$1" "$2"; else [ "$(digest "$1")" = "$(digest "$2")" ]; fi
 }
 
+# The signature is that of SHA256SUMS, which covers the other files.
+verify_signature() {
+    if ! has cosign; then
+        [ -z "$signer" ] || die "--signed-by needs cosign, which is not installed"
+        return
+    fi
+    signer=${signer:-$default_signer}
+    case $signer in
+        '')
+            echo "warning: the signature is not verified, since this script knows no signer: pass --signed-by" >&2
+            return
+            ;;
+        https://*)
+            workflow=$(printf '%s' "${signer%/}/.github/workflows/release.yml" | sed 's/[^A-Za-z0-9/:_-]/\\&/g')
+            set -- --certificate-oidc-issuer https://token.actions.githubusercontent.com \
+                --certificate-identity-regexp "^$workflow@refs/tags/"
+            ;;
+        # The key alone is trusted, so this needs no network.
+        *) set -- --key "$signer" --insecure-ignore-tlog ;;
+    esac
+    echo "verifying the signature"
+    fetch SHA256SUMS.sigstore.json
+    attempt "$base/SHA256SUMS is not signed by $signer" \
+        cosign verify-blob --bundle "$work/SHA256SUMS.sigstore.json" "$@" "$work/SHA256SUMS"
+}
+
 # Leaves the verified files in `work`.
 get_release() {
     find_release
     attempt "failed to create $work" install -d -m 700 "$work"
     echo "getting $base/$archive"
     fetch SHA256SUMS
+    verify_signature
     expected=$(sed -n "s/^\([0-9a-f]\{64\}\) [ *]$archive\$/\1/p" "$work/SHA256SUMS")
     [ -n "$expected" ] || die "$base/SHA256SUMS has no checksum for $archive"
     fetch "$archive"
@@ -216,22 +297,39 @@ get_release() {
     rm "$work/$archive"
     attempt "the binary in $archive does not run on this machine" "$work/isopod" --version
     version=$output
+    label_binary
 }
+
+# With SELinux, only a program with the label of a container runtime may confine containers. The label stays with the file.
+label_binary() {
+    labelled=''
+    [ -e /sys/fs/selinux/enforce ] || return 0
+    # An administrator's own choice stays.
+    context=$(stat -c %C "$binary" 2> /dev/null) || context=''
+    case $context in *:bin_t:* | '') set -- -t container_runtime_exec_t ;; *) set -- "$context" ;; esac
+    # It fails if the policy lacks the type, which `isopod check` reports.
+    if chcon "$@" "$work/isopod" 2> /dev/null; then labelled=yes; fi
+}
+
+read_status() { status=$("$1" status -o json 2> /dev/null) || true; }
 
 # The first value of a key in the output of `isopod status`.
 status_field() { printf '%s\n' "$status" | sed -n "/^ *\"$1\": /{s/^[^:]*: \"\{0,1\}\([^\",]*\).*/\1/p;q;}"; }
 
 # Sets `unit` for a first installation, and refuses what would not start.
 check_machine() {
-    status=$("$work/isopod" status -o json 2> /dev/null) || true
+    read_status "$work/isopod"
     pid=$(status_field pid)
     [ -z "$pid" ] || die "isopod is already running without this script's service: put its flags into" \
         "/etc/isopod.yaml and stop it with \`kill $pid\`, which leaves containers running"
-    unit=isopod.service
-    [ -z "$server" ] && [ "$(status_field role)" != agent ] || unit=isopod-agent.service
+    unit=$server_unit
+    [ -z "$server" ] && [ "$(status_field role)" != agent ] || unit=$agent_unit
     [ -z "$ignore_checks" ] || return 0
+    # The service would start it too, but the check comes first.
+    [ $init = systemd ] || rc-service --quiet --ifexists cgroups start 9>&- || true
     report=$("$work/isopod" check 2>&1) && passed=yes || passed=''
-    printf '%s\n' "$report" | sed -n 's/^warning  */warning: /p' >&2
+    # This shell is no container runtime, whereas the service is one if its binary gets the label.
+    printf '%s\n' "$report" | sed -n "${labelled:+/^warning  *selinux:/d;} s/^warning  */warning: /p" >&2
     [ -z "$passed" ] || return 0
     missing=$(printf '%s\n' "$report" | sed -n 's/^missing  */- /p')
     [ -n "$missing" ] || die "$(printf '%s\n' "$report" | sed -n 's/^isopod: //p' | grep . || echo "$report")"
@@ -273,21 +371,61 @@ put_unit() {
     put 644 unit "$2/$1"
 }
 
-# Everything but the binary.
-put_files() {
-    uninstaller > "$work/uninstall"
-    put 755 uninstall "$bin_dir/isopod-uninstall"
+openrc_script() {
+    # shellcheck disable=SC2016 # OpenRC expands the variable
+    if [ "$unit" = $server_unit ]; then words='server --config /etc/isopod.yaml'; else words='agent $ISOPOD_AGENT_FLAGS'; fi
+    cat <<SCRIPT
+#!/sbin/openrc-run
+$marker, and replaced by it. To change a setting, set its variable in /etc/conf.d/$unit.
+description="isopod: Kubernetes ${words%% *}"
+command=$binary
+command_args="$words"
+supervisor=supervise-daemon
+: "\${respawn_delay:=1}" "\${respawn_max:=0}" "\${retry:=TERM/40/KILL/5}"
+output_log=/var/log/$unit.log
+error_log=/var/log/$unit.log
+# Containers keep running while the service is stopped.
+rc_cgroup_cleanup=no
+
+depend() {
+    want cgroups
+    after net firewall
+}
+
+start_pre() {
+    checkpath --quiet --file --mode 0600 "\$output_log"
+    # As under systemd. CSI drivers need it for their mounts to reach other pods.
+    mount --make-rshared /
+}
+SCRIPT
+}
+
+put_service() {
+    if [ $init = openrc ]; then
+        openrc_script > "$work/unit"
+        put 755 unit "$unit_dir/$unit"
+        printf '/var/log/%s.log {\n    missingok\n    notifempty\n    copytruncate\n}\n' "$unit" > "$work/logrotate"
+        [ ! -d /etc/logrotate.d ] || put 644 logrotate /etc/logrotate.d/isopod
+        return
+    fi
     put_unit "$unit" "$unit_dir"
     for dir in "$unit_dir" /etc/systemd/user; do
         # An administrator's own unit or mask stays.
         [ ! -e "$dir/$clusters_unit" ] || grep -qs "^$marker" "$dir/$clusters_unit" || continue
         put_unit $clusters_unit "$dir"
     done
+}
+
+# Everything but the binary.
+put_files() {
+    uninstaller > "$work/uninstall"
+    put 755 uninstall "$bin_dir/isopod-uninstall"
+    put_service
     put 644 LICENSE "$share_dir/LICENSE"
     put 644 THIRD-PARTY-NOTICES "$share_dir/THIRD-PARTY-NOTICES"
     # Both may come to hold secrets.
     [ -e /etc/isopod.yaml ] || put 600 isopod.yaml /etc/isopod.yaml
-    [ $unit = isopod.service ] || [ -e /etc/default/isopod-agent ] || put 600 isopod-agent.default /etc/default/isopod-agent
+    [ "$unit" = $server_unit ] || [ -e $agent_settings ] || put 600 isopod-agent.default $agent_settings
     [ -n "$server" ] || return 0
     # The first part of a token is the public hash of the cluster's CA. A later run compares both.
     printf '%s %s\n' "$server" "${token%%.*}" > "$work/cluster"
@@ -298,6 +436,11 @@ put_files() {
 offer_token() {
     attempt "failed to create $join_dir" install -d -m 755 "$join_dir"
     printf '%s\n' "$token" > "$join_dir/join.token"
+    if [ $init = openrc ]; then
+        mkdir -p "${join_drop_in%/*}"
+        printf 'server: "%s"\ntoken: "@%s"\n' "$server" "$join_dir/join.token" > $join_drop_in
+        return
+    fi
     # shellcheck disable=SC2016 # systemd expands the variable
     printf '[Service]\nExecStart=\nExecStart=%s agent $ISOPOD_AGENT_FLAGS --server %s --token @%s\n' \
         "$binary" "$server" "$join_dir/join.token" > "$join_dir/join.conf"
@@ -305,28 +448,51 @@ offer_token() {
 }
 
 withdraw_token() {
-    [ -e "$join_dir/join.token" ] || return 0
+    [ -n "${join_dir:-}" ] && [ -e "$join_dir/join.token" ] || return 0
     rm -f "$join_dir/join.token" "$join_dir/join.conf"
     rmdir "$join_dir" 2> /dev/null || true
-    systemctl daemon-reload
+    [ $init = systemd ] || { rm -f $join_drop_in && rmdir "${join_drop_in%/*}" 2> /dev/null; } || true
+    service reload
 }
 
 # Why the service has exited: isopod's error message, else the end of its log.
 failure() {
-    journalctl --sync 2> /dev/null || true
-    log=$(journalctl --quiet --output cat --unit "$unit" --since "@$began" 2> /dev/null) || true
+    if [ $init = systemd ]; then
+        journalctl --sync 2> /dev/null || true
+        log=$(journalctl --quiet --output cat --unit "$unit" --since "@$began" 2> /dev/null) || true
+    else
+        log=$(tail -c "+$((began + 1))" "/var/log/$unit.log" 2> /dev/null) || true
+    fi
     printf '%s\n' "$log" | sed -n 's/^isopod: //p' | tail -n 1 | grep . ||
-        printf 'see "journalctl -u %s"\n%s\n' "$unit" "$(printf '%s\n' "$log" | tail -n 10)"
+        printf 'see "%s"\n%s\n' "$(service log)" "$(printf '%s\n' "$log" | tail -n 10)"
+}
+
+# Fails with 124, as `timeout` does, if the service has neither started nor exited in time.
+restart_and_wait() {
+    if [ $init = systemd ]; then
+        began=$(date +%s.%N | sed 's/\.%*N*$//')
+        # In the background, so that a signal ends the wait.
+        timeout "$seconds" systemctl --no-ask-password restart "$unit" 2> /dev/null 9>&- &
+        wait $!
+        return
+    fi
+    began=$(stat -c %s "/var/log/$unit.log" 2> /dev/null) || began=0
+    service restart || return 1
+    # OpenRC does not wait for a daemon, so its status has to tell.
+    deadline=$(($(date +%s) + seconds))
+    until read_status "$binary" && status_field version | grep -q '^v'; do
+        ! tail -c "+$((began + 1))" "/var/log/$unit.log" | grep -q '^isopod: ' || return 1
+        [ "$(date +%s)" -lt $deadline ] || return 124
+        sleep 1
+    done
 }
 
 start() {
     [ -z "$server" ] || offer_token
-    attempt "failed to reload systemd" systemctl daemon-reload
+    attempt "failed to reload $init" service reload
     echo "starting $unit"
-    restarted=yes began=$(date +%s.%N | sed 's/\.%*N*$//')
-    # In the background, so that a signal ends the wait.
-    timeout "$seconds" systemctl --no-ask-password restart "$unit" 2> /dev/null 9>&- &
-    if wait $!; then return; else code=$?; fi
+    restarted=yes
+    if restart_and_wait; then return; else code=$?; fi
     [ $code -ge 124 ] || die "$unit failed to start: $(failure)"
     # A server of an HA cluster waits for quorum, which may take the installation of the next one.
     if [ -e "$data_dir/cluster.json" ] && [ -z "$was_installed" ]; then
@@ -341,7 +507,7 @@ upgrade() {
     attempt "failed to keep a copy of $binary" ln "$binary" "$work/previous"
     echo "upgrading $unit"
     if ! error=$("$binary" upgrade --local --timeout "${seconds}s" "$work/isopod" 2>&1 > /dev/null); then
-        case $error in *' is not healthy'*) error="$error; to upgrade it anyway, first run \`systemctl stop $unit\`" ;; esac
+        case $error in *' is not healthy'*) error="$error; to upgrade it anyway, first stop $unit" ;; esac
         die "failed to upgrade: ${error#isopod: }"
     fi
     mv "$work/previous" "$binary.isopod-old"
@@ -350,14 +516,68 @@ upgrade() {
 
 wait_ready() {
     output=$("$binary" up --ignore-checks --timeout-seconds "$seconds" 2>&1) && ready=yes || ready=''
-    # If the service has just exited, the command has started a process outside of it.
+    # If the service has just exited, an older release has started a process outside of it.
     pid=$(printf '%s\n' "$output" | sed -n 's/.* started, pid \([0-9]*\),.*/\1/p')
     if [ -n "$pid" ]; then
         kill "$pid" 2> /dev/null || true
-        die "$unit is installed, but has exited: see \`journalctl -u $unit\`"
+        die "$unit is installed, but has exited: see \`$(service log)\`"
     fi
     [ -n "$ready" ] || die "$unit is installed, but: $(printf '%s\n' "$output" | sed -n 's/^isopod: //p')"
     printf '%s\n' "$output" | sed -n '/is already running/d; /API server is ready/d; s/^\[[^]]*\] //; p'
+}
+
+download_kubectl() {
+    minor=$("${ISOPOD_BINARY:-$binary}" version 2> /dev/null | sed -n 's/^Kubernetes v\([0-9]*\.[0-9]*\).*/-\1/p')
+    fetch "stable$minor.txt" "${kubectl_url%/}"
+    release=$(grep -Ex 'v[0-9.]+' "$work/stable$minor.txt") || die "$kubectl_url/stable$minor.txt names no release"
+    for name in kubectl.sha256 kubectl; do fetch $name "${kubectl_url%/}/$release/bin/linux/$architecture"; done
+    [ "$(digest "$work/kubectl")" = "$(cut -c 1-64 "$work/kubectl.sha256")" ] ||
+        die "kubectl $release from $kubectl_url does not match its checksum"
+    chmod 755 "$work/kubectl"
+    attempt "failed to write $bin_dir/kubectl" mv "$work/kubectl" "$bin_dir/kubectl"
+    # By this the uninstaller knows the file as its own.
+    [ ! -d $share_dir ] || sha256sum "$bin_dir/kubectl" > $share_dir/kubectl.sha256
+    echo "kubectl $release is installed in $bin_dir"
+}
+
+# The package manager verifies the package. Debian 12's kubectl is too old, and has another name.
+package_kubectl() {
+    umask 022
+    if has apk; then apk add --quiet kubectl
+    elif has dnf; then dnf install --assumeyes --quiet kubernetes-client
+    elif has apt-get; then DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet kubectl
+    fi > /dev/null 2>&1 9>&-
+    has kubectl && echo "kubectl is installed from the distribution's package"
+}
+
+# The cluster works without kubectl, so a failure is only a warning.
+install_kubectl() {
+    if [ $kubectl = never ] || has kubectl; then return; fi
+    echo "getting kubectl from $kubectl_url"
+    if result_line=$(download_kubectl 2>&1); then echo "$result_line" && return; fi
+    [ "$kubectl_url" != $kubectl_default_url ] || ! (package_kubectl) || return 0
+    echo "warning: kubectl is not installed: ${result_line#install.sh: }" >&2
+}
+
+# sudo's secure_path lacks /usr/local/bin on RHEL and its relatives.
+link_for_sudo() {
+    has sudo && sudo -n true 2> /dev/null || return 0
+    for name in isopod isopod-uninstall kubectl; do
+        [ -x "$bin_dir/$name" ] && ! sudo -n sh -c "command -v $name" > /dev/null 2>&1 || continue
+        ln -s "$bin_dir/$name" "/usr/sbin/$name" 2> /dev/null ||
+            echo "warning: sudo does not search $bin_dir: run \`sudo $bin_dir/$name\`" >&2
+    done
+}
+
+next_step() {
+    prefix=${SUDO_USER:+sudo }
+    if [ "$unit" = $agent_unit ]; then
+        echo "next, on a server: kubectl get nodes"
+    elif ! has kubectl; then
+        echo "next: install kubectl (https://kubernetes.io/docs/tasks/tools/), or try \`${prefix}isopod demo\` without it"
+    else
+        echo "next: kubectl --context isopod get nodes, and \`${prefix}isopod demo\` for an example"
+    fi
 }
 
 commit() {
@@ -366,8 +586,8 @@ commit() {
 }
 
 roll_back() {
-    [ -z "$restarted" ] || systemctl stop "$unit"
-    [ -z "$enabled" ] || systemctl disable "$unit"
+    [ -z "$restarted" ] || service stop
+    [ -z "$enabled" ] || service disable
     # The data of an etcd member stays, since its cluster may need it for quorum.
     if [ -n "$restarted" ] && [ -z "$had_data" ] && [ ! -e "$data_dir/cluster.json" ]; then
         "$binary" down --purge < /dev/null
@@ -378,9 +598,9 @@ roll_back() {
     done
     rmdir "$share_dir"
     withdraw_token
-    systemctl daemon-reload
-    [ -z "$restarted" ] || systemctl reset-failed "$unit"
-    [ -z "$restarted" ] || [ -z "$was_running" ] || systemctl start --no-block "$unit"
+    service reload
+    [ -z "$restarted" ] || service reset-failed
+    [ -z "$restarted" ] || [ -z "$was_running" ] || service start
 }
 
 clean_up() {
@@ -398,28 +618,30 @@ clean_up() {
 
 install_release() {
     refuse_package
-    [ -z "$server" ] || [ "$unit" != isopod.service ] ||
+    [ -z "$server" ] || [ "$unit" != $server_unit ] ||
         die "this machine is a server: \`isopod rejoin\` joins it to another cluster as a server, with its volumes"
     was_installed=$unit had_data='' was_running=''
     [ ! -e "$data_dir" ] || had_data=yes
     get_release
     [ -n "$was_installed" ] || check_machine
-    state=$(systemctl is-active "$unit") || true
+    state=$(service state)
     case $state in active | activating) was_running=yes ;; esac
     # Without the installed binary there is no trial, and the service is restarted.
     [ -e "$binary" ] || state=inactive
 
-    [ -e "$unit_dir/$clusters_unit" ] && had_clusters_unit=yes || had_clusters_unit=''
+    [ $init != systemd ] || [ -e "$unit_dir/$clusters_unit" ] && had_clusters_unit=yes || had_clusters_unit=''
     put_files
-    if [ "$state" = active ] &&
-        ! same "$work/isopod" "/proc/$(systemctl show --property MainPID --value "$unit")/exe"; then
+    context=${labelled:+$(stat -c %C "$work/isopod")}
+    if [ "$state" = active ] && ! same "$work/isopod" "/proc/$(service pid)/exe"; then
         upgrade
     else
         put 755 isopod "$binary"
     fi
-    if ! systemctl is-enabled --quiet "$unit"; then
+    # An older release drops the label when it upgrades itself, or never had it.
+    [ -z "$context" ] || chcon "$context" "$binary" || true
+    if ! service is-enabled; then
         enabled=yes
-        attempt "failed to enable $unit" systemctl enable --no-reload "$unit"
+        attempt "failed to enable $unit" service enable
     fi
     if [ "$state" != active ] || is_changed "$unit_dir/$unit" || is_changed "$share_dir/cluster"; then
         start
@@ -429,8 +651,12 @@ install_release() {
     # Only once, so that it can be disabled.
     [ -n "$had_clusters_unit" ] || attempt "failed to enable $clusters_unit" systemctl enable --no-reload $clusters_unit
     withdraw_token
+    # Before the wait, since a node that needs a CNI plugin is Ready only after kubectl has installed that.
+    [ "$unit" = $agent_unit ] || install_kubectl
+    link_for_sudo
     wait_ready
     echo "$version $result as $unit; to remove it: isopod-uninstall"
+    next_step
 }
 
 # The script that is installed as isopod-uninstall, so that removing isopod needs no download.
@@ -453,7 +679,8 @@ esac
 written() { grep -ls '^# Written by install.sh' "$@" || true; }
 units=$(written /etc/systemd/system/isopod.service /etc/systemd/system/isopod-agent.service \
     /etc/systemd/system/isopod-clusters.service)
-export ISOPOD_CLUSTERS_DIR=/var/lib/isopod-clusters
+scripts=$(written /etc/init.d/isopod /etc/init.d/isopod-agent)
+export PATH="$PATH:/usr/sbin:/sbin" ISOPOD_CLUSTERS_DIR=/var/lib/isopod-clusters
 if [ $# -gt 0 ] && [ -t 0 ]; then
     # Before anything is stopped. Whatever keeps the listing from working also fails the purge below, or is an old release.
     doomed=$("$binary" down "$@" --dry-run 2> /dev/null) || true
@@ -468,6 +695,7 @@ if [ $# -gt 0 ] && [ -t 0 ]; then
     fi
 fi
 for unit in $units; do systemctl stop "${unit##*/}"; done
+for script in $scripts; do rc-service --quiet "${script##*/}" stop; done
 # If this fails, everything is still there to try again.
 "$binary" down "$@" < /dev/null || { echo "isopod-uninstall: the service is stopped, but still installed" >&2; exit 1; }
 if [ -d $ISOPOD_CLUSTERS_DIR ] && [ $# = 0 ]; then
@@ -482,13 +710,22 @@ for unit in $units; do
     systemctl reset-failed "${unit##*/}" 2> /dev/null || true
     rm "$unit"
 done
+for script in $scripts; do
+    rm -f "$script" /etc/runlevels/*/"${script##*/}" /etc/logrotate.d/isopod
+    [ $# = 0 ] || rm -f "/etc/conf.d/${script##*/}" "/var/log/${script##*/}.log"
+done
 # The settings belong to the package, if that has been installed since.
 if [ $# -gt 0 ] && [ ! -e /usr/lib/systemd/system/isopod.service ]; then
     rm -rf /etc/isopod.yaml /etc/default/isopod-agent /etc/systemd/system/isopod.service.d \
         /etc/systemd/system/isopod-agent.service.d
 fi
-systemctl daemon-reload
+[ ! -d /run/systemd/system ] || systemctl daemon-reload
+# A kubectl that has been replaced since is the administrator's.
+if sha256sum -c /usr/local/share/isopod/kubectl.sha256 > /dev/null 2>&1; then rm /usr/local/bin/kubectl; fi
 rm -rf /usr/local/share/isopod /usr/local/bin/isopod /usr/local/bin/isopod-uninstall
+for name in isopod isopod-uninstall kubectl; do
+    [ -e "/usr/sbin/$name" ] || [ "$(readlink "/usr/sbin/$name")" != "/usr/local/bin/$name" ] || rm "/usr/sbin/$name"
+done
 if [ $# -gt 0 ]; then
     echo "isopod is removed"
 else
@@ -516,19 +753,26 @@ remove() {
 }
 
 main() {
-    export LC_ALL=C PATH="$PATH:/usr/sbin:/sbin"
+    export LC_ALL=C PATH="$PATH:/usr/sbin:/sbin:$bin_dir"
     umask 077
     # Unset, so that `token` is not exported even if the caller has a variable of that name.
     unset token
     parse_arguments "$@"
     [ -n "$uninstall" ] || check_join
     check_platform
+    [ $kubectl = only ] || find_init
     exec 9> /run/isopod-install.lock
     flock -n 9 || die "another install.sh is running on this machine"
     changed='' restarted='' enabled=''
     trap clean_up EXIT
     trap 'exit 1' HUP INT TERM PIPE
     rm -rf "$work"
+    if [ $kubectl = only ]; then
+        install -d -m 700 "$work"
+        install_kubectl
+        link_for_sudo
+        return
+    fi
     find_installation
     if [ -n "$uninstall" ]; then remove; else install_release; fi
 }

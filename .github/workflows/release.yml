@@ -47,6 +47,7 @@ jobs:
         working-directory: ${{ matrix.directory }}
     env:
       CARGO_HOME: /tmp/cargo-${{ matrix.directory }}
+      RELEASE_SIGNER: ${{ github.server_url }}/${{ github.repository }}
       RELEASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
