@@ -11,7 +11,10 @@ export CARGO
 export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH):$(CURDIR)/target/tools/nextest/bin:$(CURDIR)/target/tools/deny/bin
 # Many tests wait for processes, so more of them run at once than there are cores.
 TEST_THREADS ?= $(or $(E2E_THREADS),$(shell echo $$(($$(nproc) + 2))))
-RELEASE_BUILD = $(CARGO) build --release --package isopod
+# .cargo/config.toml names Debian's directory for libseccomp's archive.
+LIBSECCOMP = $(if $(shell ls /usr/lib64/libseccomp.a 2> /dev/null),env LIBSECCOMP_LIB_PATH=/usr/lib64 )
+SUDO := $(if $(filter 0,$(shell id -u)),,sudo )
+RELEASE_BUILD = $(LIBSECCOMP)$(CARGO) build --release --package isopod
 # Clippy compiles the workspace's crates for the tests, so that linting needs no compilation of its own.
 WITH_CLIPPY = env RUSTC_WORKSPACE_WRAPPER=clippy-driver
 NEXTEST = $(WITH_CLIPPY) $(CARGO) nextest run --workspace --test-threads=$(TEST_THREADS)
@@ -22,7 +25,7 @@ SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
 ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
 .PHONY: all build deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
-	test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-deps bench audit licences lint lint-scripts docs deps clean
+	test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
 
@@ -33,21 +36,21 @@ build: deps
 	$(RELEASE_BUILD)
 
 up: build
-	$(BIN) check
-	$(BIN) up
-	$(BIN) demo
+	@ISOPOD_BINARY=$(abspath $(BIN)) scripts/install-deps kubectl
+	$(SUDO)$(BIN) check
+	$(SUDO)$(BIN) up
+	$(SUDO)$(BIN) demo
 	@echo
 	@echo "Try next:"
-	@echo "  export KUBECONFIG=/var/lib/isopod/admin.kubeconfig"
-	@echo "  kubectl get nodes,pods,services -A"
-	@echo "  $(BIN) status"
+	@echo "  kubectl --context isopod get nodes,pods,services -A"
+	@echo "  $(SUDO)$(BIN) status"
 	@echo "  make down"
 
 down:
-	$(BIN) down
+	$(SUDO)$(BIN) down
 
 purge:
-	$(BIN) down --purge
+	$(SUDO)$(BIN) down --purge
 
 # The edit loop: no root, no installs, incremental.
 check:
@@ -70,7 +73,7 @@ licences:
 lint-scripts: export PATH := $(PATH):$(CURDIR)/target/tools/actionlint/bin
 lint-scripts:
 	@scripts/install-deps lint
-	@shellcheck --severity=warning --external-sources install.sh $$(grep -l '^#!/bin/sh' scripts/* packaging/*) packaging/*.sh
+	@shellcheck --severity=warning --external-sources install.sh $$(grep -l '^#!/bin/sh' $$(find scripts packaging -type f)) packaging/*.sh
 	@actionlint .github/workflows/*.yml
 
 # The manual as a site in target/docs/site, with its links checked.
@@ -149,7 +152,7 @@ sign:
 
 # Nodes on cgroup v2, on arm64, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an
 # extension API server that is compiled first.
-test-vm: test-vm-container-view test-vm-scale-to-zero
+test-vm: test-vm-container-view test-vm-scale-to-zero test-vm-hosts
 	scripts/cross-arm64 $(RELEASE_BUILD) --target aarch64-unknown-linux-gnu
 	$(CARGO) test --release --package isopod --package isopod-network --package isopod-proxy --package isopod-dir-tree --test vm --test selinux --test wireguard --test sctp --test quota --test extension
 
@@ -164,6 +167,14 @@ test-vm-scale-to-zero: build test-deps
 	@scripts/install-deps vm
 	@scripts/install-peer
 	VM_PACKAGES=curl $(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' -- scale_to_zero::first_request scale_to_zero::ipv6
+
+# The life of an installation on imitations of other systems, one at a time; see docs/install.md.
+HOSTS ?= $(notdir $(wildcard scripts/hosts/profiles/*))
+test-vm-hosts: $(if $(ISOPOD),,build)
+	@scripts/install-deps hosts
+	@failed=; for host in $(HOSTS); do \
+		scripts/stage "host $$host" scripts/hosts/test $(or $(ISOPOD),$(BIN)) $$host || failed="$$failed $$host"; \
+	done; [ -z "$$failed" ] || { echo "failed:$$failed" >&2; exit 1; }
 
 # Needs to reach the RustSec database.
 audit:
