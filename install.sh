@@ -228,6 +228,7 @@ find_release() {
 # fetch NAME [DIRECTORY]: gets a file of the release, or of another directory.
 fetch() {
     from=${2:-$base}
+    from=${from#file://}
     case $from in
         http://* | https://*)
             if has curl; then
@@ -771,6 +772,7 @@ main() {
         install -d -m 700 "$work"
         install_kubectl
         link_for_sudo
+        has kubectl
         return
     fi
     find_installation

@@ -90,6 +90,9 @@ impl Config {
     /// Reads the flags and the configuration file. An error names the flag or field that caused it.
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
         let mut flags = config_file::merge(flags)?;
+        if let Some(file) = flags.merged_file.as_deref().filter(|_| flags.locations.has("data-dir")) {
+            isopod_installation::service::refuse_new_data_dir(file, &flags.args.directories.data_dir)?;
+        }
         let mut notes = std::mem::take(&mut flags.notes);
         let control_plane = component_args::expand_server(&mut flags, &mut notes)?;
         let kube_proxy = component_args::expand_node(&mut flags, &mut notes)?;

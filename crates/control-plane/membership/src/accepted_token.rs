@@ -14,7 +14,7 @@ const FILE: &str = "join-ca.sha256";
 impl JoinToken {
     /// Checks that the token names a CA of the bundle, in PEM, or did at an earlier start. A shared secret names no CA,
     /// and always passes.
-    pub(crate) fn check_cluster(&self, data_dir: &Path, pem: &str) -> Result<(), Error> {
+    pub fn check_cluster(&self, data_dir: &Path, pem: &str) -> Result<(), Error> {
         let Self::Issued(token) = self else { return Ok(()) };
         if std::fs::read(data_dir.join(FILE)).is_ok_and(|accepted| accepted == token.authority()) {
             return Ok(());

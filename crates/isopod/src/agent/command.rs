@@ -254,8 +254,8 @@ async fn run_node(
         ingress.run_on_agent(network.clone(), client.clone(), &informers, &mut parts, &shutdown);
         network.follow_service_cidrs(&informers, &shutdown);
         let (told, hidden) = watch::channel(None);
-        if network.built_in().is_some() {
-            let overlay = Some(super::overlay(overlay, client.clone(), data_dir, hidden));
+        if let Some(network) = network.built_in() {
+            let overlay = Some(super::overlay(overlay, network, client.clone(), data_dir, hidden));
             let ranges = &settings.cluster_cidr;
             super::run_routes(client.clone(), &joined.node, ranges, overlay, &mut parts, &shutdown);
         }

@@ -333,6 +333,7 @@ fn announce_addresses(node: &str, node_ips: &[IpAddr], informers: Informers, shu
 /// This node's overlay configuration. `client` must be allowed to update the Node.
 pub(crate) fn overlay(
     flags: Overlay,
+    network: &isopod_network::Network,
     client: kube::Client,
     data_dir: &Path,
     hidden: watch::Receiver<Option<wireguard::UnreachableNode>>,
@@ -340,7 +341,7 @@ pub(crate) fn overlay(
     let Overlay { vxlan, endpoint, is_forced } = flags;
     let wireguard =
         wireguard::Config { client, on: !vxlan, state_dir: data_dir.join(NETWORK), endpoint, hidden };
-    routes::OverlayConfig { is_forced, wireguard }
+    routes::OverlayConfig { is_forced, wireguard, routed: network.routed.clone() }
 }
 
 /// Starts the node beside the control plane.
@@ -381,16 +382,17 @@ pub(crate) async fn start(
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
     node.offer_metrics(&config.kube_proxy, client.clone(), plane.readers.node.clone(), shutdown)?;
-    // Servers connect to each other directly, so none is behind NAT.
-    let (_, hidden) = watch::channel(None);
-    let overlay = overlay(config.overlay, client.clone(), &config.data_dir, hidden);
+    let own_client = client.clone();
     let network =
         start_node(node, Some(dns.local()), client, plane.readers.node.clone(), &mut plane.parts, shutdown)
             .await?;
     label_control_plane(plane.admin_client(), &config.node_name, &mut plane.parts, shutdown);
     network.follow_service_cidrs(&plane.readers.node, shutdown);
     let client = plane.client("system:kube-proxy");
-    if network.built_in().is_some() {
+    if let Some(network) = network.built_in() {
+        // Servers connect to each other directly, so none is behind NAT.
+        let (_, hidden) = watch::channel(None);
+        let overlay = overlay(config.overlay, network, own_client, &config.data_dir, hidden);
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);
         run_routes(client.clone(), node, ranges, Some(overlay), &mut plane.parts, shutdown);
     }

@@ -54,10 +54,20 @@ pub(crate) fn without_default(mut values: FlagValues) -> FlagValues {
 }
 
 /// Adds the file's values for the flags that are not on the command line. The result has no `--config` flag.
-pub(crate) fn merge(mut flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
+pub(crate) fn merge(flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
+    merge_without(flags, None)
+}
+
+/// [`merge`], except for one of the file's drop-ins.
+pub(crate) fn merge_without(
+    mut flags: ParsedFlags<ServerArgs>,
+    drop_in: Option<&Path>,
+) -> Result<ParsedFlags<ServerArgs>> {
     let Some(path) = flags.args.config.take() else { return Ok(flags) };
     flags.values.0.remove(CONFIG);
-    let merged = merge_files(flags.values, &path, &[])?;
+    let mut files = with_drop_ins(&path)?;
+    files.retain(|file| Some(file.as_path()) != drop_in);
+    let merged = merge_files(flags.values, &files, &[])?;
     Ok(ParsedFlags { merged_file: Some(path), ..merged })
 }
 
@@ -76,7 +86,7 @@ pub(crate) fn merge_agent<A: NodeCommand>(
     };
     let foreign: Vec<&str> =
         keys(&server).filter(|key| own(&agent, key).is_none() && !is_meant(key)).collect();
-    let mut merged = merge_files(flags.values, &path, &foreign)?;
+    let mut merged = merge_files(flags.values, &with_drop_ins(&path)?, &foreign)?;
     notes.append(&mut merged.notes);
     Ok(merged)
 }
@@ -153,10 +163,14 @@ fn read_file<A: NodeCommand>(path: &Path, foreign: &[&str], entries: &mut Entrie
 }
 
 /// Adds the values of a file and its drop-ins to the `given` ones. The `foreign` keys only yield warnings.
-fn merge_files<A: NodeCommand>(given: FlagValues, path: &Path, foreign: &[&str]) -> Result<ParsedFlags<A>> {
+fn merge_files<A: NodeCommand>(
+    given: FlagValues,
+    files: &[PathBuf],
+    foreign: &[&str],
+) -> Result<ParsedFlags<A>> {
     let mut entries = Entries::new();
-    for file in with_drop_ins(path)? {
-        read_file::<A>(&file, foreign, &mut entries)?;
+    for file in files {
+        read_file::<A>(file, foreign, &mut entries)?;
     }
     let (command, k3s) = (declarations::<A>(), K3sFlags::new());
     let mut file = FileSettings { values: FlagValues::default(), locations: SettingLocations::default() };

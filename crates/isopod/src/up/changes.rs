@@ -7,7 +7,7 @@ use isopod_installation::default_file::DefaultFile;
 use isopod_installation::process::Process;
 use isopod_installation::saved_flags::SavedFlags;
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Flags that select the process, or that have been checked against its data directory.
 const SELECTING: [&str; 4] = [CONFIG, "data-dir", "node-name", "rootless"];
@@ -29,20 +29,24 @@ pub(super) fn of_process<A: NodeCommand>(
     let Ok(flags) = ParsedFlags::<A>::parse(process.arguments().into_iter().skip(1)) else {
         return SavedFlags::default();
     };
-    let started = isopod_installation::process::started_at(data_dir);
-    let is_older = |file: &Path| file.metadata().and_then(|metadata| metadata.modified()).ok() <= started;
-    let is_read = |path: &Path| {
-        edited == EditedFile::Read
-            || with_drop_ins(path).is_ok_and(|files| files.iter().all(|file| is_older(file)))
-    };
+    let is_read = |path: &Path| edited == EditedFile::Read || !is_edited(path, data_dir);
     let file =
-        DefaultFile::default().select(&flags.values).filter(|path| is_read(path) && path != "/dev/null");
+        DefaultFile::default().select(&flags.values).filter(|path| path != "/dev/null" && is_read(path));
     let merged = file.and_then(|_| config_file::merge_agent(flags.clone(), &mut Vec::new()).ok());
     SavedFlags::with_file(&merged.unwrap_or(flags)).unwrap_or_default()
 }
 
-/// The names of the `wanted` flags that differ from the `running` ones or their defaults. For a member of an HA cluster,
-/// the flags that found or join one have had their effect.
+/// Whether a configuration file or one of its drop-ins has changed since the running process was started.
+pub(super) fn is_edited(file: &Path, data_dir: &Path) -> bool {
+    let started = isopod_installation::process::started_at(data_dir);
+    let is_newer = |file: &PathBuf| {
+        file.metadata().is_ok_and(|found| found.is_file() && found.modified().ok() > started)
+    };
+    with_drop_ins(file).is_ok_and(|files| files.iter().any(is_newer))
+}
+
+/// The names of the `wanted` flags that differ from the `running` ones or their defaults. If the server `is_member` of the HA cluster
+/// that they found or join, those flags have had their effect.
 pub(super) fn differing<A: NodeCommand>(
     wanted: &SavedFlags,
     running: &SavedFlags,

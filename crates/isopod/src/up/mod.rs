@@ -14,9 +14,10 @@ use anyhow::{Context, Result};
 use clap::Args;
 use isopod_cli::flags::{ParsedFlags, TOKEN_FLAGS};
 use isopod_installation::access::{invoker_files, user_files};
-use isopod_installation::process::Process;
+use isopod_installation::default_file::DefaultFile;
 use isopod_installation::role::Role;
 use isopod_installation::saved_flags::SavedFlags;
+use isopod_installation::service_flags::DropIn;
 use isopod_installation::{data_dir, service};
 use isopod_lifecycle::background::{Background, step};
 use isopod_lifecycle::check::{self, Machine};
@@ -49,6 +50,9 @@ pub(crate) struct UpArgs {
     /// The server's flags on the command line, once [completed](Self::completed).
     #[arg(skip)]
     pub(crate) given: SavedFlags,
+    /// What to say about the flags of the last start, if the server is started.
+    #[arg(skip)]
+    pub(crate) remarks: Vec<String>,
 }
 
 impl UpArgs {
@@ -56,14 +60,17 @@ impl UpArgs {
     pub(crate) fn completed(mut self) -> Result<Self> {
         self.given = SavedFlags::new(&self.server)?;
         let given = config_file::with_default(self.server);
+        if given.args.config.as_deref().is_some_and(|file| DefaultFile::default().is(file)) {
+            // Only root may read that file, and this error says so.
+            data_dir::require_entry(&given.args.directories.data_dir)?;
+        }
         if self.reset_flags {
-            return Ok(Self { server: config_file::merge(given)?, ..self });
+            // They are dropped also if they are no longer valid.
+            let server = config_file::merge_without(given, Some(&DropIn::LASTING.path()))?;
+            return Ok(Self { server, ..self });
         }
         let (server, remarks) = last_start::recall(given)?;
-        if Process::of(&server.args.directories.data_dir).is_none() {
-            remarks.iter().for_each(|remark| eprintln!("{remark}"));
-        }
-        Ok(Self { server, ..self })
+        Ok(Self { server, remarks, ..self })
     }
 }
 
@@ -89,7 +96,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
     let timeout = Duration::from_secs(args.timeout_seconds);
     let starter = Starter { args: &args, config: &config, begin };
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
-        let mut started = starter.agent().await?;
+        let mut started = starter.agent(&joined.node).await?;
         let since = if matches!(started, Started::Earlier) { Timestamp::MIN } else { since };
         let ready =
             up_agent::wait_ready(&config.data_dir, &joined, since, begin, timeout, started.watch()).await;
@@ -175,9 +182,16 @@ async fn check_traffic(config: &Config, begin: Instant, expected: bool, timeout:
 pub(crate) async fn rejoin(args: RejoinArgs) -> Result<()> {
     let Rejoined { flags, timeout_seconds, summary } = isopod_lifecycle::rejoin::run(args).await?;
     let server = ParsedFlags::parse(flags)?;
-    let given = SavedFlags::default();
-    let args =
-        UpArgs { server, no_context: true, ignore_checks: true, timeout_seconds, reset_flags: false, given };
+    let (given, remarks) = Default::default();
+    let args = UpArgs {
+        server,
+        no_context: true,
+        ignore_checks: true,
+        timeout_seconds,
+        reset_flags: false,
+        given,
+        remarks,
+    };
     run(args.completed()?).await?;
     print!("{summary}");
     Ok(())

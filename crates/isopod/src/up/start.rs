@@ -14,6 +14,7 @@ use isopod_cli::config_file::CONFIG;
 use isopod_cli::flags::{ParsedFlags, S3_SECRET_FLAGS, TOKEN_FLAGS};
 use isopod_daemon::restart::without_join_flags;
 use isopod_installation::process::Process;
+use isopod_installation::role::Role;
 use isopod_installation::saved_flags::SavedFlags;
 use isopod_installation::service::Service;
 use isopod_installation::service_flags::DropIn;
@@ -59,7 +60,7 @@ impl Started {
                 let variable = (last_start::VARIABLE, serde_json::to_string(&saved)?);
                 let (name, variable) = if is_agent { ("agent", None) } else { ("server", Some(variable)) };
                 Background::start_with(name, std::mem::take(previous), variable, data_dir, begin)?;
-                Err(error.context(format!("the {name} is started with its previous flags again")))
+                Err(error.context(format!("the {name} is starting with its previous flags again")))
             }
             (_, outcome) => outcome,
         }
@@ -103,6 +104,45 @@ impl Starter<'_> {
         Duration::from_secs(self.args.timeout_seconds)
     }
 
+    /// Whether the server is in an HA cluster, and the token, if there is one, is not another cluster's.
+    fn is_member(&self) -> bool {
+        let data_dir = &self.config.data_dir;
+        let ca = std::fs::read_to_string(data_dir.join("pki/serving-ca.crt")).unwrap_or_default();
+        isopod_membership::settings_path(data_dir).exists()
+            && self.config.join.as_ref().is_none_or(|join| join.token.check_cluster(data_dir, &ca).is_ok())
+    }
+
+    /// Says which settings a start does not apply. `remembered` are the flags of the last one.
+    fn warn_before_start(&self, remembered: &SavedFlags) {
+        self.args.remarks.iter().for_each(|remark| eprintln!("{remark}"));
+        let has_node = !matches!(Role::of(&self.config.data_dir), Ok(Role::Unused));
+        for (flag, command) in [("node-labels", "label"), ("register-with-taints", "taint")] {
+            if has_node
+                && self.args.given.0.get(flag).is_some_and(|values| remembered.0.get(flag) != Some(values))
+            {
+                eprintln!(
+                    "warning: --{flag} applies only when the Node is created: run `kubectl {command} node`"
+                );
+            }
+        }
+    }
+
+    /// Says that the running process has not read the latest version of its configuration file.
+    fn warn_if_edited(&self, process: Process, service: Option<Service>) {
+        let Some(file) = self.args.server.merged_file.as_ref().or(self.args.server.args.config.as_ref())
+        else {
+            return;
+        };
+        if changes::is_edited(file, &self.config.data_dir) {
+            let by_hand = || format!("kill {}` and then `isopod up", process.pid);
+            let restart = service.map_or_else(by_hand, |service| service.command("restart"));
+            eprintln!(
+                "warning: {} has changed since the start: to apply it, run `{restart}`",
+                file.display()
+            );
+        }
+    }
+
     /// Whether the running process has all the `wanted` flags, and none that `--reset-flags` drops of the `remembered`
     /// ones. Fails if it lacks some and cannot be restarted.
     fn is_up_to_date<A: NodeCommand>(
@@ -113,11 +153,10 @@ impl Starter<'_> {
         remembered: &SavedFlags,
     ) -> Result<bool> {
         let data_dir = &self.config.data_dir;
-        let service = Service::of(data_dir);
-        let is_service = service.is_some_and(|service| service.runs(process));
+        let service = Service::of(data_dir).filter(|service| service.runs(process));
+        let is_service = service.is_some();
         let running = changes::of_process::<A>(process, data_dir, EditedFile::Ignore);
-        let mut names =
-            changes::differing::<A>(wanted, &running, isopod_membership::settings_path(data_dir).exists());
+        let mut names = changes::differing::<A>(wanted, &running, self.is_member());
         let is_rootless = self.config.flags.rootless.rootless;
         // Rootless mode adds these two, which a server that was started by hand has not on its command line.
         names.retain(|name| !is_rootless || !["private-registry", "run-dir"].contains(&name.as_str()));
@@ -131,6 +170,7 @@ impl Starter<'_> {
         let (flags, pid) = (changes::list(&names), process.pid);
         if names.is_empty() {
             step(self.begin, &format!("{name} is already running, pid {pid}"));
+            self.warn_if_edited(process, service);
         } else if is_rootless {
             bail!(
                 "the {name} is already running, so {flags} was not applied: run `isopod down`, and repeat this command"
@@ -170,15 +210,16 @@ impl Starter<'_> {
     /// `flags` include those of the configuration file, of the last start and of the environment.
     pub(super) async fn server(&self, mut flags: ParsedFlags<ServerArgs>) -> Result<Started> {
         let (config, data_dir) = (self.config, &self.config.data_dir);
+        let remembered =
+            SavedFlags::read(&isopod_installation::last_start::path(data_dir)).unwrap_or_default();
         if let Some(process) = Process::of(data_dir) {
-            let remembered =
-                SavedFlags::read(&isopod_installation::last_start::path(data_dir)).unwrap_or_default();
             let has_file = self.args.given.0.contains_key(CONFIG);
             let wanted = if has_file { &SavedFlags::with_file(&flags)? } else { &self.args.given };
             if self.is_up_to_date::<ServerArgs>("server", process, wanted, &remembered)? {
                 return Ok(Started::Earlier);
             }
         }
+        self.warn_before_start(&remembered);
         config.check_files()?;
         role::check_server(data_dir, config.store_kind())?;
         let service = through_service::select(data_dir, flags.merged_file.as_deref()).await?;
@@ -218,8 +259,14 @@ impl Starter<'_> {
         ServiceStart::begin(service, flags, data_dir, self.begin, self.timeout()).await.map(Started::Service)
     }
 
-    pub(super) async fn agent(&self) -> Result<Started> {
+    /// `node` is the name with which the agent has joined.
+    pub(super) async fn agent(&self, node: &str) -> Result<Started> {
         let (data_dir, given) = (&self.config.data_dir, &self.args.given);
+        if given.0.contains_key("node-name") && self.config.node_name != node {
+            bail!(
+                "--node-name was not applied: this node has joined as {node}; `isopod rejoin --node-name` changes that"
+            );
+        }
         let remembered = SavedFlags::load(data_dir).or_else(|error| match self.args.reset_flags {
             true => Ok(SavedFlags::default()),
             false => Err(error),
@@ -233,6 +280,7 @@ impl Starter<'_> {
         {
             return Ok(Started::Earlier);
         }
+        self.warn_before_start(&remembered);
         let file = flags.0.get(CONFIG).and_then(|files| files.last()).map(Path::new);
         let service = through_service::select(data_dir, file).await?;
         // The agent's saved flags may lift a requirement, so a failed check is only a warning.

@@ -65,7 +65,7 @@ fn up_applies_new_flags_to_a_running_server_or_refuses_them() -> Result<()> {
     contains(&cluster.isopod(&["up"], &["--max-pods=7"])?, "server is already running")?;
 
     let failed = up(&cluster, "--kubernetes-version=1.34")?;
-    ensure!(!failed.ok && failed.err.contains("started with its previous flags again"), "{failed:?}");
+    ensure!(!failed.ok && failed.err.contains("starting with its previous flags again"), "{failed:?}");
     until("the server is back", Duration::from_secs(60), || cluster.kubectl(&has_seven)).map(drop)
 }
 
@@ -87,6 +87,7 @@ fn up_starts_a_stopped_agent_as_an_agent() -> Result<()> {
         ("status", &[][..], "is stopped: start it with `isopod up`"),
         ("server", &[], "is the data directory of the agent \"node-2\""),
         ("token", &["list"], "is the data directory of the agent \"node-2\""),
+        ("up", &["--node-name=other"], "this node has joined as node-2"),
         ("up", &["--cluster-init"], "--cluster-init is only valid for servers"),
     ] {
         let refused = run(agent.isopod(subcommand).args(arguments), None)?;

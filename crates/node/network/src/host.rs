@@ -97,7 +97,7 @@ fn net_of(message: &AddressMessage) -> Option<IpNet> {
     IpNet::new(ip, message.header.prefix_len).ok()
 }
 
-fn connect() -> Result<rtnetlink::Handle, Error> {
+pub(crate) fn connect() -> Result<rtnetlink::Handle, Error> {
     let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
     tokio::spawn(connection);
     Ok(handle)

@@ -50,7 +50,7 @@ pub use check::{Probe, check};
 pub use error::{BandwidthError, CniConfigError, Error};
 pub use network::{Config, Network};
 pub use purge::purge;
-pub use reached::reached;
+pub use reached::{RoutedCidrs, reached};
 pub use ruleless::without_nftables;
 
 /// Name of the bridge.

@@ -70,6 +70,8 @@ pub struct Network {
     pub(crate) netfilter: tokio::sync::Mutex<Netlink>,
     /// Whether a failure to delete conntrack entries has been logged.
     pub(crate) untracked_told: AtomicBool,
+    /// What the [routes](crate::routes) to other nodes should cover.
+    pub routed: crate::RoutedCidrs,
     /// The MTU of pod links, fixed when the pod CIDR becomes known.
     mtu: AtomicU32,
 }
@@ -113,6 +115,7 @@ impl Network {
                 bridge: tokio::sync::Mutex::default(),
                 netfilter: tokio::sync::Mutex::default(),
                 untracked_told: AtomicBool::new(false),
+                routed: crate::RoutedCidrs::default(),
                 mtu: AtomicU32::new(0),
                 handle,
                 config,

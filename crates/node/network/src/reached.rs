@@ -2,8 +2,25 @@
 
 use crate::links::KernelRoute;
 use crate::{Error, links, overlay, wireguard};
+use ipnet::IpNet;
+use parking_lot::Mutex;
 use rtnetlink::Handle;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The pod CIDRs of other nodes that should have a route, so that the traffic test notices one that has none.
+#[derive(Debug, Clone, Default)]
+pub struct RoutedCidrs(Arc<Mutex<BTreeSet<IpNet>>>);
+
+impl RoutedCidrs {
+    pub(crate) fn set(&self, cidrs: BTreeSet<IpNet>) {
+        *self.0.lock() = cidrs;
+    }
+
+    pub(crate) fn get(&self) -> BTreeSet<IpNet> {
+        self.0.lock().clone()
+    }
+}
 
 /// What carries the packets of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,8 +50,7 @@ pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(KernelRoute, Carrier)
 
 /// Counts the pod CIDRs of other nodes by how they are reached: `directly`, `by VXLAN` or `by WireGuard`.
 pub async fn reached() -> Result<BTreeMap<&'static str, usize>, Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
-    tokio::spawn(connection);
+    let handle = crate::host::connect()?;
     let mut counts = BTreeMap::new();
     for (_, carrier) in routes(&handle).await? {
         let words = match carrier {

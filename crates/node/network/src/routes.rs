@@ -8,6 +8,7 @@
 use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::probe::Prober;
+use crate::reached::RoutedCidrs;
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
 use crate::wireguard::{self, Key, Wireguard};
 use crate::{BRIDGE, Error, links, overlay};
@@ -62,6 +63,8 @@ pub struct OverlayConfig {
     pub is_forced: bool,
     /// WireGuard, in addition to VXLAN.
     pub wireguard: wireguard::Config,
+    /// Receives the CIDRs that should have a route.
+    pub routed: RoutedCidrs,
 }
 
 /// Keeps the routes to all other nodes until `shutdown`. Routes stay when it ends: a restart must not cut traffic.
@@ -74,9 +77,12 @@ pub fn run(
         // A link that goes down takes its routes with it, and one that comes may be shared with other nodes.
         use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
         let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
-        let (connection, handle, mut changes) =
+        let (connection, _subscription, mut changes) =
             rtnetlink::new_multicast_connection(&groups).map_err(Error::io("open", "netlink socket"))?;
         tokio::spawn(connection);
+        // Requests have a socket of their own: when notifications overflow a socket, its replies are dropped too, and a
+        // request would wait forever.
+        let handle = crate::host::connect()?;
         let mut watch = Watch::<Node>::all(client);
         let mut nodes: BTreeMap<String, Peer> = BTreeMap::new();
         let mut listed = BTreeMap::new();
@@ -166,6 +172,7 @@ struct RouteSyncer {
     config: Config,
     wireguard: Option<Wireguard>,
     is_forced: bool,
+    routed: RoutedCidrs,
     prober: Prober,
     /// Nodes without a WireGuard handshake yet, the time of the next check, and its backoff.
     unreached: BTreeSet<Key>,
@@ -183,6 +190,7 @@ impl RouteSyncer {
             handle,
             config,
             is_forced: overlay.as_ref().is_some_and(|overlay| overlay.is_forced),
+            routed: overlay.as_ref().map(|overlay| overlay.routed.clone()).unwrap_or_default(),
             wireguard: overlay.map(|overlay| Wireguard::new(overlay.wireguard)),
             prober: Prober::new(),
             unreached: BTreeSet::new(),
@@ -314,6 +322,7 @@ impl RouteSyncer {
         }
         // Their routes stay if the VXLAN link could not be updated.
         let kept = if vxlan.is_none() { ways.tunnels.keys().copied().collect() } else { BTreeSet::new() };
+        self.routed.set(wanted.keys().chain(&kept).copied().collect());
         install(&handle, wanted, &kept).await?;
         // Only now, so that no CIDR that leaves the tunnel is without a route in between.
         if ways.tunnels.is_empty() {

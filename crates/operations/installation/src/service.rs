@@ -7,6 +7,7 @@ use crate::default_file::DefaultFile;
 use crate::process::Process;
 use crate::role::Role;
 use crate::server_log;
+use anyhow::{Result, ensure};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -108,6 +109,22 @@ impl fmt::Display for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.name, if self.init == Init::Systemd { ".service" } else { "" })
     }
+}
+
+/// Fails if the configuration `file` would make the service leave its cluster for a new one in `data_dir`.
+pub fn refuse_new_data_dir(file: &Path, data_dir: &Path) -> Result<()> {
+    let default = DefaultFile::default();
+    let is_unused = |directory| matches!(Role::of(directory), Ok(Role::Unused));
+    let is_moved = default.is(file) && is_unused(data_dir) && !is_unused(default.data_dir);
+    ensure!(
+        !is_moved || Service::of(default.data_dir).is_none(),
+        "{} sets data-dir to {}, which has no cluster, while {2} has one: remove that key or, to move the cluster, run \
+         `isopod down` and move {2} there",
+        file.display(),
+        data_dir.display(),
+        default.data_dir.display()
+    );
+    Ok(())
 }
 
 /// The command that starts the server or agent of a data directory, for a message.

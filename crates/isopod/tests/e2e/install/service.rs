@@ -52,7 +52,13 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
     // The port of the releases is in use.
     refuses("isopod up --ignore-checks --https-port 8080", "isopod.service keeps its previous flags")?;
     refuses("isopod up --config /dev/null --max-pods 8", "reads /etc/isopod.yaml instead")?;
+    machine.run("echo 'kubelet-config: /gone' >> /etc/isopod.yaml.d/up.yaml")?;
     machine.run(&format!("isopod up --reset-flags && {is_the_service} && {MAX_PODS}=110"))?;
+
+    // Another data directory would be a new, empty cluster.
+    machine.run("echo 'data-dir: /var/lib/other' >> /etc/isopod.yaml && ! systemctl restart isopod")?;
+    refuses("isopod up", "sets data-dir to /var/lib/other, which has no cluster")?;
+    machine.run("test ! -e /var/lib/other && sed -i '$d' /etc/isopod.yaml && isopod up")?;
 
     machine.run("isopod down && ! systemctl is-active isopod")?;
     refuses("isopod status", "start one with `systemctl start isopod`")?;

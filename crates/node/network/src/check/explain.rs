@@ -15,8 +15,8 @@ pub(super) struct HostState {
     pub(super) forwards_ipv4: bool,
     pub(super) forwards_ipv6: bool,
     pub(super) firewalls: Vec<Table>,
-    /// The nodes whose pods were not reached, by pod gateway.
-    pub(super) other_nodes: BTreeMap<IpAddr, OtherNode>,
+    /// The nodes whose pods were not reached, by pod gateway, except those without a route. `None` if unknown.
+    pub(super) other_nodes: Option<BTreeMap<IpAddr, OtherNode>>,
 }
 
 /// The diagnosis for a network to which no pod can be attached.
@@ -89,8 +89,13 @@ fn cause(outcome: &Outcome, failed: &[&Outcome], host: &HostState) -> String {
     {
         return firewall(suspect, cidr);
     }
-    if let Some(node) = host.other_nodes.get(&outcome.destination).filter(|_| hooks.is_empty()) {
-        return between_nodes(*node);
+    if let Some(nodes) =
+        host.other_nodes.as_ref().filter(|_| outcome.route == Route::PodToOtherNode && hooks.is_empty())
+    {
+        let missing = "because this node has no route to that pod CIDR: the log says why it cannot add one";
+        return nodes
+            .get(&outcome.destination)
+            .map_or_else(|| missing.to_owned(), |node| between_nodes(*node));
     }
     let advice = match outcome.route {
         _ if !hooks.is_empty() => "look for firewall rules or routes that affect the link isopod0",
@@ -181,13 +186,8 @@ mod tests {
         let failed = |&route: &Route| Outcome { route, destination, failure: Some("timed out".into()) };
         let outcomes: Vec<Outcome> = routes.iter().map(failed).collect();
         let cluster_cidrs = vec!["10.42.0.0/16".parse().unwrap()];
-        let host = HostState {
-            cluster_cidrs,
-            forwards_ipv4,
-            forwards_ipv6: false,
-            firewalls,
-            other_nodes: BTreeMap::new(),
-        };
+        let host =
+            HostState { cluster_cidrs, forwards_ipv4, forwards_ipv6: false, firewalls, other_nodes: None };
         let text: String = failures(&outcomes, &host).into_iter().map(|found| found.message + "\n").collect();
         want.assert_eq(&text);
     }
@@ -223,15 +223,17 @@ mod tests {
             (Carrier::Wireguard, true, "allow UDP port 8473"),
         ] {
             let node = OtherNode { carrier, address: Some(([192, 0, 2, 2].into(), answers)) };
-            let host = HostState {
+            let mut host = HostState {
                 cluster_cidrs: Vec::new(),
                 forwards_ipv4: true,
                 forwards_ipv6: false,
                 firewalls: Vec::new(),
-                other_nodes: [(destination, node)].into(),
+                other_nodes: Some([(destination, node)].into()),
             };
             let message = &failures(&outcomes, &host)[0].message;
             assert!(message.contains(wanted), "{message}");
+            host.other_nodes = Some(BTreeMap::new());
+            assert!(failures(&outcomes, &host)[0].message.contains("has no route to that pod CIDR"));
         }
     }
 

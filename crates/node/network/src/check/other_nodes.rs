@@ -25,7 +25,7 @@ pub(super) struct OtherNode {
     pub(super) address: Option<(IpAddr, bool)>,
 }
 
-/// Inspects the nodes that have these pod gateways.
+/// Inspects the nodes that have these pod gateways. One without a route is left out.
 pub(super) async fn inspect(
     handle: &Handle,
     gateways: &[IpAddr],

@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use isopod_cri::{PodNetwork, PodNetworkRequest};
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -221,7 +221,7 @@ async fn host_state(network: &Network, outcomes: &[Outcome]) -> HostState {
         forwards_ipv4: !is_off("/proc/sys/net/ipv4/ip_forward"),
         forwards_ipv6: !is_off("/proc/sys/net/ipv6/conf/all/forwarding"),
         firewalls: firewalls.unwrap_or_default(),
-        other_nodes: other_nodes.unwrap_or_default(),
+        other_nodes: other_nodes.ok(),
     }
 }
 
@@ -262,13 +262,23 @@ async fn send(
     join_all(tests).await
 }
 
+/// Those without a route come first.
 async fn other_gateways(network: &Network) -> Vec<IpAddr> {
     let routes = links::routes(&network.handle).await.unwrap_or_default();
     let to_pods = |route: &&links::KernelRoute| {
         route.is_to_other_node()
             && network.config.cluster_cidrs.iter().any(|cluster| cluster.contains(&route.to))
     };
-    routes.iter().filter(to_pods).map(|route| gateway(route.to)).take(OTHER_NODES_MAX).collect()
+    let routed: BTreeSet<_> = routes.iter().filter(to_pods).map(|route| route.to).collect();
+    network
+        .routed
+        .get()
+        .difference(&routed)
+        .chain(&routed)
+        .copied()
+        .map(gateway)
+        .take(OTHER_NODES_MAX)
+        .collect()
 }
 
 /// Starts attempts until one of them succeeds.

@@ -118,3 +118,23 @@ fn force_overlay_on_one_node_moves_both_to_the_tunnel_and_back() {
         both_use(&nodes, path);
     }
 }
+
+#[test]
+fn routes_are_restored_after_a_flood_of_notifications() {
+    let api = FakeApi::default();
+    let (_switch, mut nodes) = link(&api);
+    start(&api, &mut nodes);
+    both_use(&nodes, DIRECT);
+    // Each deletion of isopod's route starts a sync, whose replies would share a socket with the flood.
+    let flood = |round: u32| {
+        let routes = (0..4000)
+            .map(move |n| format!("route replace 172.{}.{}.{}/32 dev eth0\n", 16 + round, n / 250, n % 250));
+        std::iter::once("route flush 10.42.2.0/24\n".to_owned()).chain(routes)
+    };
+    let batch = nodes[0].directory.path().join("batch");
+    std::fs::write(&batch, (0..4).flat_map(flood).collect::<String>() + "route flush root 172.16.0.0/12\n")
+        .unwrap();
+    nodes[0].machine.run(&format!("ip -batch {}", batch.display()));
+    nodes[0].machine.run("ip route flush 10.42.2.0/24");
+    both_use(&nodes, DIRECT);
+}

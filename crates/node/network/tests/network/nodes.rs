@@ -108,7 +108,8 @@ impl Node {
             }
             let (_, hidden) = watch::channel(hidden);
             let wireguard = wireguard::Config { client: api.client(), on, state_dir, endpoint: None, hidden };
-            let overlay = Some(routes::OverlayConfig { is_forced, wireguard });
+            let overlay =
+                Some(routes::OverlayConfig { is_forced, wireguard, routed: network.routed.clone() });
             let config = routes::Config { node_name: name, cluster_cidrs, overlay };
             routes::run(api.client(), config, stop).await.unwrap();
         };
