@@ -32,8 +32,8 @@ Usage: install.sh [OPTIONS]
                             [default: this script's directory if it has them, else the release's own address]
   --server URL              Join this cluster as an agent, e.g. https://HOST:6443 [env: ISOPOD_SERVER]
   --token-file FILE         File with a token from `isopod token create --node` [env: ISOPOD_TOKEN, the token itself]
-  --signed-by URL|FILE      Verify the release with cosign: the GitHub repository whose workflow signed it, or a public key
-                            [env: ISOPOD_SIGNED_BY] [default: the release's own repository, if cosign is installed]
+  --signed-by URL|FILE      Verify the release with cosign: the GitHub repository whose workflow signed it, or a public key;
+                            none skips it [env: ISOPOD_SIGNED_BY] [default: the release's own repository, if cosign is installed]
   --kubectl-url URL         Mirror of https://dl.k8s.io/release, from which a missing kubectl is installed
                             [env: ISOPOD_KUBECTL_URL]
   --no-kubectl              Do not install kubectl
@@ -255,6 +255,7 @@ same() {
 
 # The signature is that of SHA256SUMS, which covers the other files.
 verify_signature() {
+    [ "$signer" != none ] || return 0
     if ! has cosign; then
         [ -z "$signer" ] || die "--signed-by needs cosign, which is not installed"
         return
@@ -275,6 +276,11 @@ verify_signature() {
     esac
     echo "verifying the signature"
     fetch SHA256SUMS.sigstore.json
+    # For a bundle in the current format, cosign 2 would download Sigstore's keys, although a key of one's own needs none.
+    if [ "$1" = --key ] && grep -q '"mediaType"' "$work/SHA256SUMS.sigstore.json"; then
+        echo '{"mediaType": "application/vnd.dev.sigstore.trustedroot+json;version=0.1"}' > "$work/no-keys.json"
+        set -- "$@" --trusted-root "$work/no-keys.json"
+    fi
     attempt "$base/SHA256SUMS is not signed by $signer" \
         cosign verify-blob --bundle "$work/SHA256SUMS.sigstore.json" "$@" "$work/SHA256SUMS"
 }

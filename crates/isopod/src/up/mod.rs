@@ -100,7 +100,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
         let since = if matches!(started, Started::Earlier) { Timestamp::MIN } else { since };
         let ready =
             up_agent::wait_ready(&config.data_dir, &joined, since, begin, timeout, started.watch()).await;
-        started.finish::<AgentArgs>(ready, &config.data_dir, begin)?;
+        started.finish::<AgentArgs>(ready, &config.data_dir, begin).await?;
         return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false, timeout).await };
     }
     let (mut started, node) =
@@ -118,7 +118,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
         ready = ready.with_context(|| format!("see {}", service::log_hint(&config.data_dir)));
     }
     let mut started = started?;
-    let ready = started.finish::<ServerArgs>(ready, &config.data_dir, begin);
+    let ready = started.finish::<ServerArgs>(ready, &config.data_dir, begin).await;
     // A node may wait for something that the user installs through the API, which takes the context.
     if ready.as_ref().is_err_and(|error| !error.is::<up_server::NodeNotReady>()) {
         return ready;

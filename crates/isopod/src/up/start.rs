@@ -44,7 +44,7 @@ impl Started {
     }
 
     /// Completes the `outcome` of waiting for the process. If the process has exited, it gets its previous flags again.
-    pub(super) fn finish<A: NodeCommand>(
+    pub(super) async fn finish<A: NodeCommand>(
         &mut self,
         outcome: Result<()>,
         data_dir: &Path,
@@ -53,7 +53,7 @@ impl Started {
         let has_exited = self.watch().is_some_and(|process| process.check_running().is_err());
         match (self, outcome) {
             (Self::Service(start), Ok(())) => start.verify::<A>(data_dir),
-            (Self::Service(start), Err(error)) if has_exited => Err(start.undo(error)),
+            (Self::Service(start), Err(error)) if has_exited => Err(start.undo(error).await),
             (Self::Background(_, Some(previous)), Err(error)) if has_exited => {
                 let is_agent = previous.first().is_some_and(|command| command == "agent");
                 let saved = SavedFlags::read(&isopod_installation::last_start::path(data_dir))?;

@@ -44,6 +44,7 @@ pub(super) struct ServiceFlags {
 /// A start of the service. Dropping it withdraws the flags that were for this start only.
 pub(super) struct ServiceStart {
     service: Service,
+    was_running: bool,
     lasting: SavedFlags,
     /// The content of the lasting drop-in before this start, if that has changed it.
     previous: Option<Option<Vec<u8>>>,
@@ -70,7 +71,13 @@ impl ServiceStart {
             all.any(|flag| flag.get_long() == Some(name) && matches!(flag.get_action(), ArgAction::Append))
         };
         let before = DropIn::LASTING.content()?;
-        let mut start = Self { service, lasting: flags.lasting, previous: None, watch: None };
+        let mut start = Self {
+            service,
+            was_running: Process::of(data_dir).is_some(),
+            lasting: flags.lasting,
+            previous: None,
+            watch: None,
+        };
         DropIn::LASTING.save(&start.lasting, flags.is_reset, is_list)?;
         start.previous = (DropIn::LASTING.content()? != before).then_some(before);
         DropIn::ONCE.save(&flags.once, true, is_list)?;
@@ -80,13 +87,19 @@ impl ServiceStart {
         }
         match isopod_lifecycle::service::start(service, data_dir, begin, timeout).await {
             Ok(watch) => start.watch = watch,
-            Err(error) => return Err(start.undo(error)),
+            Err(error) => return Err(start.undo(error).await),
         }
         Ok(start)
     }
 
-    /// Takes the new flags back after the service has exited. Its service manager then starts it without them.
-    pub(super) fn undo(&mut self, error: anyhow::Error) -> anyhow::Error {
+    /// Takes the new flags back after the service has exited. If it was running, its service manager starts it without them.
+    pub(super) async fn undo(&mut self, error: anyhow::Error) -> anyhow::Error {
+        // Otherwise its next attempt would lack the flags for joining, and create a cluster of its own.
+        if !self.was_running
+            && let Err(other) = isopod_daemon::service::stop(self.service).await
+        {
+            eprintln!("warning: failed to stop {}: {other:#}", self.service);
+        }
         match self.previous.take().map(|content| DropIn::LASTING.restore(content.as_deref())) {
             Some(Ok(())) => error.context(format!("{} keeps its previous flags", self.service)),
             Some(Err(other)) => error.context(format!("{other:#}")),

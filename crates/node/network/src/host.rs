@@ -1,6 +1,7 @@
 //! The machine's own network: its addresses and routes, their changes, and the address that stands in for a network.
 
-use crate::{Error, links};
+use crate::Error;
+use crate::links::{self, connect};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
@@ -95,12 +96,6 @@ fn net_of(message: &AddressMessage) -> Option<IpNet> {
     }
     let ip = found.filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))?;
     IpNet::new(ip, message.header.prefix_len).ok()
-}
-
-pub(crate) fn connect() -> Result<rtnetlink::Handle, Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
-    tokio::spawn(connection);
-    Ok(handle)
 }
 
 /// The destinations and interface names of the main table's routes that isopod did not cause.

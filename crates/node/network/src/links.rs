@@ -25,6 +25,13 @@ pub(crate) const MTU_DEFAULT: u32 = 1500;
 /// Held during a dump. Tasks share netlink sockets, and the kernel refuses a second dump on one with `EBUSY`.
 pub(crate) static DUMP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
+/// Opens a netlink socket for requests. Must be called within a runtime.
+pub(crate) fn connect() -> Result<Handle, Error> {
+    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
+    tokio::spawn(connection);
+    Ok(handle)
+}
+
 fn code(error: &rtnetlink::Error) -> i32 {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.raw_code().saturating_neg(),

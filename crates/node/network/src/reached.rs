@@ -50,7 +50,7 @@ pub(crate) async fn routes(handle: &Handle) -> Result<Vec<(KernelRoute, Carrier)
 
 /// Counts the pod CIDRs of other nodes by how they are reached: `directly`, `by VXLAN` or `by WireGuard`.
 pub async fn reached() -> Result<BTreeMap<&'static str, usize>, Error> {
-    let handle = crate::host::connect()?;
+    let handle = links::connect()?;
     let mut counts = BTreeMap::new();
     for (_, carrier) in routes(&handle).await? {
         let words = match carrier {

@@ -82,7 +82,7 @@ pub fn run(
         tokio::spawn(connection);
         // Requests have a socket of their own: when notifications overflow a socket, its replies are dropped too, and a
         // request would wait forever.
-        let handle = crate::host::connect()?;
+        let handle = links::connect()?;
         let mut watch = Watch::<Node>::all(client);
         let mut nodes: BTreeMap<String, Peer> = BTreeMap::new();
         let mut listed = BTreeMap::new();

@@ -23,7 +23,7 @@ pub mod top;
 mod virtual_ips;
 mod volumes;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow};
 use clap::{Args, ValueEnum};
 use futures::future::LocalBoxFuture;
 use isopod_installation::directories::Directories;
@@ -62,9 +62,12 @@ enum OutputFormat {
 pub fn run(args: StatusArgs) -> LocalBoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let data_dir = &args.directories.data_dir;
-        if matches!(args.output, OutputFormat::Text) && runs::crashes(data_dir, Timestamp::now()).is_empty() {
-            Process::running(data_dir)?;
-        }
+        let stopped = Process::running(data_dir).err().filter(|_| matches!(args.output, OutputFormat::Text));
+        // A stopped process gets a report only if that has a crash to show.
+        let stopped = match stopped {
+            Some(error) if runs::crashes(data_dir, Timestamp::now()).is_empty() => return Err(error),
+            other => other,
+        };
         let patience = Duration::from_secs(args.timeout_seconds.into()).saturating_sub(RESERVE);
         let report = gather::report(&args.directories, patience).await?;
         match args.output {
@@ -72,7 +75,7 @@ pub fn run(args: StatusArgs) -> LocalBoxFuture<'static, Result<()>> {
             OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&report)?),
         }
         if !report.healthy {
-            bail!("not healthy");
+            return Err(stopped.unwrap_or_else(|| anyhow!("not healthy")));
         }
         Ok(())
     })
