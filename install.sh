@@ -494,11 +494,20 @@ restart_and_wait() {
     done
 }
 
+# A cluster that ran without a service has the flags of its last start, which `isopod up` hands to the service.
+carry_over_flags() {
+    [ -z "$was_installed$server" ] || return 0
+    grep -hs '^  "' "$data_dir/server-flags.json" "$data_dir/agent-flags.json" | grep -qv '^  "config"' || return 0
+    "$binary" up --ignore-checks --no-context --timeout-seconds "$seconds" 2>&1 9>&- |
+        sed -n 's/^\[[^]]*\] \(.* saved in \)/\1/p; s/^isopod: /warning: with the flags of the last start: /p'
+}
+
 start() {
     [ -z "$server" ] || offer_token
     attempt "failed to reload $init" service reload
     echo "starting $unit"
     restarted=yes
+    carry_over_flags
     if restart_and_wait; then return; else code=$?; fi
     [ $code -ge 124 ] || die "$unit failed to start: $(failure)"
     # A server of an HA cluster waits for quorum, which may take the installation of the next one.

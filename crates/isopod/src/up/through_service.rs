@@ -17,6 +17,9 @@ use isopod_lifecycle::background::{Background, step};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+/// How long to wait for a service to run with its previous flags again.
+const RETURN_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// The service that `isopod up` starts, if there is one. `file` is the configuration file that the command has read.
 pub(super) async fn select(data_dir: &Path, file: Option<&Path>) -> Result<Option<Service>> {
     let Some(service) = Service::of(data_dir) else { return Ok(None) };
@@ -92,7 +95,7 @@ impl ServiceStart {
         Ok(start)
     }
 
-    /// Takes the new flags back after the service has exited. If it was running, its service manager starts it without them.
+    /// Takes the new flags back after the service has exited. If it was running, it is started without them.
     pub(super) async fn undo(&mut self, error: anyhow::Error) -> anyhow::Error {
         // Otherwise its next attempt would lack the flags for joining, and create a cluster of its own.
         if !self.was_running
@@ -100,11 +103,17 @@ impl ServiceStart {
         {
             eprintln!("warning: failed to stop {}: {other:#}", self.service);
         }
-        match self.previous.take().map(|content| DropIn::LASTING.restore(content.as_deref())) {
+        let error = match self.previous.take().map(|content| DropIn::LASTING.restore(content.as_deref())) {
             Some(Ok(())) => error.context(format!("{} keeps its previous flags", self.service)),
             Some(Err(other)) => error.context(format!("{other:#}")),
             None => error,
+        };
+        if self.was_running && DropIn::ONCE.restore(None).is_ok() {
+            // The service manager would do so too, but only after this command has returned. It also goes on trying.
+            let _ =
+                tokio::time::timeout(RETURN_TIME_MAX, isopod_daemon::service::restart(self.service)).await;
         }
+        error
     }
 
     /// Fails if the running service has another value for a flag, as when its unit has a command line of its own.

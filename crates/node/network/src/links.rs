@@ -23,7 +23,7 @@ use std::os::fd::RawFd;
 pub(crate) const MTU_DEFAULT: u32 = 1500;
 
 /// Held during a dump. Tasks share netlink sockets, and the kernel refuses a second dump on one with `EBUSY`.
-pub(crate) static DUMP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static DUMP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Opens a netlink socket for requests. Must be called within a runtime.
 pub(crate) fn connect() -> Result<Handle, Error> {
@@ -289,6 +289,16 @@ pub(crate) async fn add_neighbour(handle: &Handle, link: u32, ip: IpAddr, mac: &
     let request =
         handle.neighbours().add(link, ip).link_layer_address(mac).state(NeighbourState::Permanent).replace();
     request.execute().await.map_err(Error::netlink(format!("add neighbour {ip}")))
+}
+
+/// All entries of one neighbour table.
+pub(crate) async fn neighbours(
+    handle: &Handle,
+    family: rtnetlink::packet_route::AddressFamily,
+) -> Result<Vec<NeighbourMessage>, Error> {
+    let _dumping = DUMP.lock().await;
+    let listed = handle.neighbours().get().set_address_family(family).execute();
+    listed.try_collect().await.map_err(Error::netlink("list neighbours"))
 }
 
 /// Removes a neighbour entry, if it exists.

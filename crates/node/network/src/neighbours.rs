@@ -1,7 +1,6 @@
 //! Reads the kernel's neighbour tables: ARP, NDP and the forwarding database (FDB) of the VXLAN link.
 
 use crate::{Error, links};
-use futures::TryStreamExt;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::neighbour::{
@@ -9,13 +8,6 @@ use rtnetlink::packet_route::neighbour::{
 };
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-
-/// All entries of one table.
-pub(crate) async fn list(handle: &Handle, family: AddressFamily) -> Result<Vec<NeighbourMessage>, Error> {
-    let _dumping = links::DUMP.lock().await;
-    let listed = handle.neighbours().get().set_address_family(family).execute();
-    listed.try_collect().await.map_err(Error::netlink("list neighbours"))
-}
 
 /// The IP address of an entry. In the FDB, that is the remote end of a tunnel.
 pub(crate) fn address(entry: &NeighbourMessage) -> Option<IpAddr> {
@@ -44,7 +36,7 @@ pub(crate) struct Table(BTreeMap<(u32, IpAddr), NeighbourMessage>);
 
 impl Table {
     pub(crate) async fn read(handle: &Handle) -> Result<Self, Error> {
-        let entries = list(handle, AddressFamily::Unspec).await?.into_iter();
+        let entries = links::neighbours(handle, AddressFamily::Unspec).await?.into_iter();
         Ok(Self(
             entries.filter_map(|entry| Some(((entry.header.ifindex, address(&entry)?), entry))).collect(),
         ))

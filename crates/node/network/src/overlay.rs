@@ -7,7 +7,7 @@
 //! secure as the underlying network's protection against IP spoofing.
 
 use crate::ways::PeerRoutes;
-use crate::{Error, links, neighbours, sysctl};
+use crate::{Error, links, sysctl};
 use ipnet::IpNet;
 use isopod_netfilter::netlink::Netlink;
 use isopod_netfilter::nftables::{BaseChain, Constant, Element, Field, HookPoint, Script, Set, Statement};
@@ -146,7 +146,7 @@ async fn forget_others(handle: &Handle, link: u32, ways: &PeerRoutes) -> Result<
         })
     };
     for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
-        let listed = neighbours::list(handle, family).await?;
+        let listed = links::neighbours(handle, family).await?;
         for old in listed.into_iter().filter(|old| old.header.ifindex == link && !wanted(old)) {
             // It may already be gone.
             let _ = handle.neighbours().del(old).execute().await;

@@ -38,10 +38,16 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
     };
     let is_the_service = format!("grep \"^$({MAIN_PID} isopod) \" /var/lib/isopod/server.pid");
 
+    // The service takes over a cluster that `isopod up` has started, with its flags.
+    machine
+        .run("tar -xzf first/*.tar.gz isopod && ./isopod up --no-context --max-pods 50 && ./isopod down")?;
     machine.prints(&format!("{INSTALL} $URL/damaged 2>&1"), "does not match its checksum")?;
     machine.run("test ! -e /usr/local/bin/kubectl")?;
     machine.prints(&format!("{INSTALL} $URL/release | tail -n 1"), "next: kubectl")?;
     machine.prints(&format!("{AS_ANN} /usr/local/bin/kubectl get nodes"), " Ready ")?;
+    machine.run(&format!(
+        "{is_the_service} && grep 'max-pods: .*50' /etc/isopod.yaml.d/up.yaml && {MAX_PODS}=50"
+    ))?;
 
     // A flag takes effect, lasts, and causes no second restart.
     machine.prints("isopod up --registry --max-pods 7", "saved in /etc/isopod.yaml.d/up.yaml")?;
@@ -51,6 +57,7 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
     machine.prints("isopod up --registry", "already running")?;
     // The port of the releases is in use.
     refuses("isopod up --ignore-checks --https-port 8080", "isopod.service keeps its previous flags")?;
+    machine.run(&is_the_service)?;
     refuses("isopod up --config /dev/null --max-pods 8", "reads /etc/isopod.yaml instead")?;
     machine.run("echo 'kubelet-config: /gone' >> /etc/isopod.yaml.d/up.yaml")?;
     machine.run(&format!("isopod up --reset-flags && {is_the_service} && {MAX_PODS}=110"))?;

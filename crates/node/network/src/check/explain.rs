@@ -125,7 +125,7 @@ fn between_nodes(node: OtherNode) -> String {
         (Carrier::Direct, Some((ip, true))) => format!(
             "because packets with pod addresses are dropped on the way to the node {ip}, as cloud networks do, and the \
              overlay network has not connected instead: allow UDP port {vxlan} {WHERE}, and upgrade that node if it \
-             runs an older isopod"
+             runs an older isopod, or delete its Node if it runs none"
         ),
         (Carrier::Vxlan, Some((ip, true))) => format!(
             "because the node {ip} answers, but not through VXLAN: allow UDP port {vxlan} {WHERE}, and run `isopod \

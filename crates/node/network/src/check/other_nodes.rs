@@ -2,7 +2,7 @@
 
 use crate::addresses::gateway;
 use crate::reached::{self, Carrier};
-use crate::{Error, neighbours};
+use crate::{Error, links, neighbours};
 use futures::future::join_all;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
@@ -34,7 +34,7 @@ pub(super) async fn inspect(
         return Ok(BTreeMap::new());
     }
     let table = neighbours::Table::read(handle).await?;
-    let forwarding = neighbours::list(handle, AddressFamily::Bridge).await?;
+    let forwarding = links::neighbours(handle, AddressFamily::Bridge).await?;
     let remote_end = |link: u32, via: IpAddr| {
         let mac = table.mac(link, via)?;
         let mut on_link = forwarding.iter().filter(|entry| entry.header.ifindex == link);
