@@ -116,6 +116,14 @@ mod tests {
         lent
     }
 
+    /// Waits for all earlier writes, and replaces their measured duration, which depends on the machine's load.
+    async fn settle(engine: &Engine, write_time: Duration) {
+        engine.put(put()).await.unwrap();
+        let mut driver = engine.driver.lock();
+        driver.write_time = write_time;
+        driver.gathering = None;
+    }
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn caller_thread_is_lent_for_writes_only_while_the_driver_is_idle() {
         let engine = super::super::open_in(std::sync::Arc::new(SimStorage::new(1)), Config::new("")).unwrap();
@@ -123,13 +131,19 @@ mod tests {
         engine.lend_threads();
         assert!(!lends(&engine, false));
         let begun = Instant::now();
+        settle(&engine, Duration::ZERO).await;
+        // The member's own thread may hold the driver for a timer.
         while !lends(&engine, true) {
-            assert!(begun.elapsed() < LONG, "the member's thread has nothing to do soon");
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            assert!(begun.elapsed() < LONG, "the driver is never idle");
+            settle(&engine, Duration::ZERO).await;
         }
+        settle(&engine, WRITE_TIME_MAX).await;
+        assert!(!lends(&engine, true), "writes are slow");
+        settle(&engine, Duration::ZERO).await;
         let driver = engine.driver.lock();
         assert!(!lends(&engine, true), "another does a step");
         drop(driver);
+        settle(&engine, Duration::ZERO).await;
         engine.stop().await;
         assert!(!lends(&engine, true));
         assert_eq!(engine.put(put()).await, Err(isopod_kv::Error::Stopped));
