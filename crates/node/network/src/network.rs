@@ -98,9 +98,7 @@ impl Network {
             if config.cluster_cidrs.iter().any(|net| net.addr().is_ipv6()) {
                 sysctl::forward_ipv6()?;
             }
-            let (connection, handle, _) =
-                rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
-            tokio::spawn(connection);
+            let handle = links::connect()?;
             let network = Arc::new(Self {
                 ruleless: UserspaceFallback::find(&config.state_dir).await?,
                 loopback: LoopbackPorts::new(&config.state_dir),

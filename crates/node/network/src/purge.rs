@@ -44,8 +44,7 @@ fn removed(result: std::io::Result<()>, path: &Path) -> Result<(), Error> {
 }
 
 async fn purge_links() -> Result<(), Error> {
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
-    tokio::spawn(connection);
+    let handle = links::connect()?;
     for route in links::routes(&handle).await? {
         if route.message.header.protocol == links::ours() {
             links::remove_route(&handle, route.message.clone(), &route.to.to_string()).await?;

@@ -1,10 +1,6 @@
-//! Syncs routes to the pods of other nodes from Node objects: direct where [probes](crate::probe) pass, and otherwise over
-//! [WireGuard](crate::wireguard) or [VXLAN](crate::overlay), as decided by [`ways`].
-//!
-//! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
-//! protocol number and a gateway are ever removed. On a node without the built-in pod network, such as one with
-//! isopod's kube-proxy and a network add-on, a pod CIDR that has another program's route is left to that program.
+//! One sync: chooses the path to each node, sets up the tunnels that those paths need, and installs the routes.
 
+use super::install::{DesiredRoute, install, report};
 use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::probe::Prober;
@@ -12,36 +8,15 @@ use crate::reached::RoutedCidrs;
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
 use crate::wireguard::{self, Key, Wireguard};
 use crate::{BRIDGE, Error, links, overlay};
-use futures::StreamExt;
-use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_api::keys::FORCE_OVERLAY;
 use isopod_backoff::Backoff;
-use isopod_client::{Event, Watch};
-use isopod_netfilter::monitor::{Monitor, OwnTables, Scope};
+use isopod_netfilter::monitor::OwnTables;
 use isopod_netfilter::netlink::Netlink;
-use k8s_openapi::api::core::v1::Node;
-use kube::{Client, ResourceExt};
-use rtnetlink::MulticastGroup;
-use rtnetlink::packet_core::NetlinkPayload;
-use rtnetlink::packet_route::RouteNetlinkMessage;
-use rtnetlink::packet_route::link::LinkAttribute;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-
-/// Resync period of the kernel's routes.
-const RESYNC: Duration = Duration::from_secs(60);
-
-/// Changes within this time are handled together.
-const SETTLE: Duration = Duration::from_millis(50);
-
-/// The same for the results of probes. It is short, since a strict reverse path filter drops packets until both nodes have
-/// switched.
-const PROBE_SETTLE: Duration = Duration::from_millis(2);
 
 /// Backoff between checks whether WireGuard has completed a handshake with a node.
 const HANDSHAKE_POLL_MIN: Duration = Duration::from_millis(100);
@@ -67,116 +42,17 @@ pub struct OverlayConfig {
     pub routed: RoutedCidrs,
 }
 
-/// Keeps the routes to all other nodes until `shutdown`. Routes stay when it ends: a restart must not cut traffic.
-pub fn run(
-    client: Client,
-    config: Config,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(async move {
-        // A link that goes down takes its routes with it, and one that comes may be shared with other nodes.
-        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
-        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
-        let (connection, _subscription, mut changes) =
-            rtnetlink::new_multicast_connection(&groups).map_err(Error::io("open", "netlink socket"))?;
-        tokio::spawn(connection);
-        // Requests have a socket of their own: when notifications overflow a socket, its replies are dropped too, and a
-        // request would wait forever.
-        let handle = links::connect()?;
-        let mut watch = Watch::<Node>::all(client);
-        let mut nodes: BTreeMap<String, Peer> = BTreeMap::new();
-        let mut listed = BTreeMap::new();
-        let mut ready = false;
-        let mut due = Instant::now() + RESYNC;
-        let mut keeper = RouteSyncer::new(handle, config);
-        let mut guard_deletions = Monitor::open(Scope::Deletions(overlay::TABLE));
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return Ok(()),
-                () = tokio::time::sleep_until(due), if ready => {
-                    keeper.sync(&nodes).await;
-                    due = Instant::now() + RESYNC;
-                }
-                () = tokio::time::sleep_until(keeper.look), if !keeper.unreached.is_empty() => {
-                    if keeper.has_reached_others().await {
-                        due = Instant::now();
-                    }
-                }
-                event = keeper.prober.next() => {
-                    if keeper.prober.handle(event, &keeper.handle).await {
-                        due = due.min(Instant::now() + PROBE_SETTLE);
-                    }
-                }
-                () = changed(&mut keeper.wireguard) => due = due.min(Instant::now() + SETTLE),
-                () = guard_deletions.changed() => {
-                    if keeper.has_lost_guard().await {
-                        due = Instant::now();
-                    }
-                }
-                Some((change, _)) = changes.next() => {
-                    if !is_relevant_change(&change.payload) { continue; }
-                    due = due.min(Instant::now() + SETTLE);
-                }
-                event = watch.next() => {
-                    // The watcher logs its own errors and retries.
-                    let Ok(event) = event else { continue };
-                    match event {
-                        Event::Listing => listed.clear(),
-                        Event::Listed(node) => { listed.insert(node.name_any(), Peer::of(&node)); }
-                        Event::Complete => { nodes = std::mem::take(&mut listed); ready = true; }
-                        Event::Changed(node) => {
-                            // Heartbeats touch nodes all the time; only what routes depend on counts.
-                            if nodes.get(&node.name_any()) == Some(&Peer::of(&node)) { continue; }
-                            nodes.insert(node.name_any(), Peer::of(&node));
-                        }
-                        Event::Deleted(node) => { nodes.remove(&node.name_any()); }
-                    }
-                    due = due.min(Instant::now() + SETTLE);
-                }
-            }
-        }
-    })
-}
-
-async fn changed(wireguard: &mut Option<Wireguard>) {
-    match wireguard {
-        Some(wireguard) => wireguard.changed().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Whether a change may affect the routes to nodes. Pod links and their routes change all the time and do not.
-fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
-    let NetlinkPayload::InnerMessage(change) = change else {
-        return matches!(change, NetlinkPayload::Overrun(_));
-    };
-    match change {
-        RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) => {
-            let ours =
-                |a: &LinkAttribute| matches!(a, LinkAttribute::IfName(name) if name.starts_with("isopod"));
-            !link.attributes.iter().any(ours)
-        }
-        RouteNetlinkMessage::NewAddress(_) | RouteNetlinkMessage::DelAddress(_) => true,
-        // systemd-networkd and NetworkManager remove other programs' routes when they restart.
-        RouteNetlinkMessage::DelRoute(route) => {
-            route.header.protocol == links::ours()
-                && route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
-        }
-        _ => false,
-    }
-}
-
 /// Reconciles the kernel's routes with the desired ones.
-struct RouteSyncer {
-    handle: rtnetlink::Handle,
+pub(super) struct RouteSyncer {
+    pub(super) handle: rtnetlink::Handle,
     config: Config,
-    wireguard: Option<Wireguard>,
+    pub(super) wireguard: Option<Wireguard>,
     is_forced: bool,
     routed: RoutedCidrs,
-    prober: Prober,
+    pub(super) prober: Prober,
     /// Nodes without a WireGuard handshake yet, the time of the next check, and its backoff.
-    unreached: BTreeSet<Key>,
-    look: Instant,
+    pub(super) unreached: BTreeSet<Key>,
+    pub(super) next_handshake_check: Instant,
     backoff: Backoff,
     /// The table that guards the VXLAN port, while the overlay exists.
     guard: Option<OwnTables>,
@@ -184,7 +60,7 @@ struct RouteSyncer {
 }
 
 impl RouteSyncer {
-    fn new(handle: rtnetlink::Handle, mut config: Config) -> Self {
+    pub(super) fn new(handle: rtnetlink::Handle, mut config: Config) -> Self {
         let overlay = config.overlay.take();
         Self {
             handle,
@@ -194,19 +70,19 @@ impl RouteSyncer {
             wireguard: overlay.map(|overlay| Wireguard::new(overlay.wireguard)),
             prober: Prober::new(),
             unreached: BTreeSet::new(),
-            look: Instant::now(),
+            next_handshake_check: Instant::now(),
             backoff: Backoff::new(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX),
             guard: None,
             netfilter: Netlink::default(),
         }
     }
 
-    async fn has_lost_guard(&mut self) -> bool {
+    pub(super) async fn has_lost_guard(&mut self) -> bool {
         let Some(guard) = &self.guard else { return false };
         !guard.are_intact(&mut self.netfilter).await
     }
 
-    async fn sync(&mut self, nodes: &BTreeMap<String, Peer>) {
+    pub(super) async fn sync(&mut self, nodes: &BTreeMap<String, Peer>) {
         if let Err(error) = self.try_sync(nodes).await {
             tracing::warn!(error = %error.report(), "failed to sync routes to other nodes, retrying");
         }
@@ -219,8 +95,8 @@ impl RouteSyncer {
         }
     }
 
-    async fn has_reached_others(&mut self) -> bool {
-        self.look = Instant::now() + self.backoff.next_delay();
+    pub(super) async fn has_reached_others(&mut self) -> bool {
+        self.next_handshake_check = Instant::now() + self.backoff.next_delay();
         let open = self.open().await;
         open.is_ok_and(|open| self.unreached.iter().any(|key| open.contains(key)))
     }
@@ -318,7 +194,7 @@ impl RouteSyncer {
         if unreached != self.unreached {
             self.unreached = unreached;
             self.backoff.reset();
-            self.look = Instant::now() + self.backoff.next_delay();
+            self.next_handshake_check = Instant::now() + self.backoff.next_delay();
         }
         // Their routes stay if the VXLAN link could not be updated.
         let kept = if vxlan.is_none() { ways.tunnels.keys().copied().collect() } else { BTreeSet::new() };
@@ -385,49 +261,5 @@ impl RouteSyncer {
             return Ok(None);
         }
         wireguard.ensure(handle, &ways.remotes, gateways, ways.sealed_mtu).await.map(Some)
-    }
-}
-
-/// A desired route.
-struct DesiredRoute {
-    via: IpAddr,
-    /// `None`: the link on which the next hop is.
-    link: Option<u32>,
-    route: RouteMessage,
-}
-
-/// Makes isopod's routes to other nodes the `wanted` ones, and removes none to the `kept` CIDRs.
-async fn install(
-    handle: &rtnetlink::Handle,
-    wanted: BTreeMap<IpNet, DesiredRoute>,
-    kept: &BTreeSet<IpNet>,
-) -> Result<(), Error> {
-    // Read now, since recreating a link deletes its routes.
-    let mut ours = links::routes(handle).await?;
-    ours.retain(links::KernelRoute::is_to_other_node);
-    for old in ours.iter().filter(|r| !wanted.contains_key(&r.to) && !kept.contains(&r.to)) {
-        report(links::remove_route(handle, old.message.clone(), &old.to.to_string()).await);
-    }
-    for (range, way) in wanted {
-        let is_it = |r: &links::KernelRoute| {
-            r.to == range && r.via == Some(way.via) && way.link.is_none_or(|link| r.link == Some(link))
-        };
-        if !ours.iter().any(is_it) {
-            // For IPv6, the kernel rejects a gateway that it reaches over another link, as it does by the route being
-            // replaced.
-            let by_another =
-                ours.iter().filter(|r| r.to == range && way.link.is_some() && r.link != way.link);
-            for old in by_another.filter(|r| r.to.addr().is_ipv6()) {
-                report(links::remove_route(handle, old.message.clone(), &range.to_string()).await);
-            }
-            report(links::add_route(handle, way.route, &format!("{range} via {}", way.via)).await);
-        }
-    }
-    Ok(())
-}
-
-fn report(result: Result<(), Error>) {
-    if let Err(error) = result {
-        tracing::warn!(error = %error.report(), "failed to update a route to another node");
     }
 }

@@ -1,0 +1,140 @@
+//! Syncs routes to the pods of other nodes from Node objects: direct where [probes](crate::probe) pass, and otherwise over
+//! [WireGuard](crate::wireguard) or [VXLAN](crate::overlay), as decided by [`crate::ways`].
+//!
+//! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
+//! protocol number and a gateway are ever removed. On a node without the built-in pod network, such as one with
+//! isopod's kube-proxy and a network add-on, a pod CIDR that has another program's route is left to that program.
+
+mod install;
+mod syncer;
+
+pub use syncer::{Config, OverlayConfig};
+
+use crate::peer::Peer;
+use crate::wireguard::Wireguard;
+use crate::{Error, links, overlay};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use isopod_client::{Event, Watch};
+use isopod_netfilter::monitor::{Monitor, Scope};
+use k8s_openapi::api::core::v1::Node;
+use kube::{Client, ResourceExt};
+use rtnetlink::MulticastGroup;
+use rtnetlink::packet_core::NetlinkPayload;
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::packet_route::route::RouteAttribute;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use syncer::RouteSyncer;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Resync period of the kernel's routes.
+const RESYNC: Duration = Duration::from_secs(60);
+
+/// Changes within this time are handled together.
+const SETTLE: Duration = Duration::from_millis(50);
+
+/// The same for the results of probes. It is short, since a strict reverse path filter drops packets until both nodes have
+/// switched.
+const PROBE_SETTLE: Duration = Duration::from_millis(2);
+
+/// Keeps the routes to all other nodes until `shutdown`. Routes stay when it ends: a restart must not cut traffic.
+pub fn run(
+    client: Client,
+    config: Config,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        // A link that goes down takes its routes with it, and one that comes may be shared with other nodes.
+        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
+        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
+        let (connection, _subscription, mut changes) =
+            rtnetlink::new_multicast_connection(&groups).map_err(Error::io("open", "netlink socket"))?;
+        tokio::spawn(connection);
+        // Requests have a socket of their own: when notifications overflow a socket, its replies are dropped too, and a
+        // request would wait forever.
+        let handle = links::connect()?;
+        let mut watch = Watch::<Node>::all(client);
+        let mut nodes: BTreeMap<String, Peer> = BTreeMap::new();
+        let mut listed = BTreeMap::new();
+        let mut ready = false;
+        let mut due = Instant::now() + RESYNC;
+        let mut syncer = RouteSyncer::new(handle, config);
+        let mut guard_deletions = Monitor::open(Scope::Deletions(overlay::TABLE));
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return Ok(()),
+                () = tokio::time::sleep_until(due), if ready => {
+                    syncer.sync(&nodes).await;
+                    due = Instant::now() + RESYNC;
+                }
+                () = tokio::time::sleep_until(syncer.next_handshake_check), if !syncer.unreached.is_empty() => {
+                    if syncer.has_reached_others().await {
+                        due = Instant::now();
+                    }
+                }
+                event = syncer.prober.next() => {
+                    if syncer.prober.handle(event, &syncer.handle).await {
+                        due = due.min(Instant::now() + PROBE_SETTLE);
+                    }
+                }
+                () = changed(&mut syncer.wireguard) => due = due.min(Instant::now() + SETTLE),
+                () = guard_deletions.changed() => {
+                    if syncer.has_lost_guard().await {
+                        due = Instant::now();
+                    }
+                }
+                Some((change, _)) = changes.next() => {
+                    if !is_relevant_change(&change.payload) { continue; }
+                    due = due.min(Instant::now() + SETTLE);
+                }
+                event = watch.next() => {
+                    // The watcher logs its own errors and retries.
+                    let Ok(event) = event else { continue };
+                    match event {
+                        Event::Listing => listed.clear(),
+                        Event::Listed(node) => { listed.insert(node.name_any(), Peer::of(&node)); }
+                        Event::Complete => { nodes = std::mem::take(&mut listed); ready = true; }
+                        Event::Changed(node) => {
+                            // Heartbeats touch nodes all the time; only what routes depend on counts.
+                            if nodes.get(&node.name_any()) == Some(&Peer::of(&node)) { continue; }
+                            nodes.insert(node.name_any(), Peer::of(&node));
+                        }
+                        Event::Deleted(node) => { nodes.remove(&node.name_any()); }
+                    }
+                    due = due.min(Instant::now() + SETTLE);
+                }
+            }
+        }
+    })
+}
+
+async fn changed(wireguard: &mut Option<Wireguard>) {
+    match wireguard {
+        Some(wireguard) => wireguard.changed().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Whether a change may affect the routes to nodes. Pod links and their routes change all the time and do not.
+fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
+    let NetlinkPayload::InnerMessage(change) = change else {
+        return matches!(change, NetlinkPayload::Overrun(_));
+    };
+    match change {
+        RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) => {
+            let ours =
+                |a: &LinkAttribute| matches!(a, LinkAttribute::IfName(name) if name.starts_with("isopod"));
+            !link.attributes.iter().any(ours)
+        }
+        RouteNetlinkMessage::NewAddress(_) | RouteNetlinkMessage::DelAddress(_) => true,
+        // systemd-networkd and NetworkManager remove other programs' routes when they restart.
+        RouteNetlinkMessage::DelRoute(route) => {
+            route.header.protocol == links::ours()
+                && route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
+        }
+        _ => false,
+    }
+}
