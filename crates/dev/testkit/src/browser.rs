@@ -124,14 +124,17 @@ impl Browser {
         self.find(xpath).map(drop)
     }
 
-    /// Clicks on an element, again if the page got no click. The driver reports success also for one that the browser
-    /// has dropped, as it does if the element is replaced meanwhile.
+    /// Clicks on an element, again if the element got no click. The driver reports success also for one that the browser
+    /// has dropped because the element was replaced, or has sent elsewhere because the element has moved.
     pub fn click(&self, xpath: &str) -> Result<()> {
-        const LISTEN: &str = "window.awaitsClick = true; \
-            addEventListener('click', () => { window.awaitsClick = false; }, {capture: true, once: true})";
+        const LISTEN: &str = "const [element, xpath] = arguments; window.awaitsClick = true; \
+            addEventListener('click', ({target}) => { \
+                const replacement = document.evaluate(xpath, document).iterateNext(); \
+                window.awaitsClick = !element.contains(target) && !replacement?.contains(target); \
+            }, {capture: true, once: true})";
         until("the click", FIND_TIME_MAX, || {
             let element = self.find(xpath)?;
-            self.script(LISTEN, &[])?;
+            self.script(LISTEN, &[json!({ELEMENT: element}), json!(xpath)])?;
             self.session_command(&format!("/element/{element}/click"), json!({}))?;
             // A click that loads another document leaves no variable, or fails the script.
             let awaits = self.script("return window.awaitsClick", &[]);
