@@ -13,19 +13,6 @@ use std::path::Path;
 use std::time::Duration;
 
 const IMAGE: &str = "test.local/post:1";
-const PACKAGES: &[&str] = &[
-    "socat",
-    "libwrap0",
-    "libnsl2",
-    "libtirpc3",
-    "libgssapi-krb5-2",
-    "libkrb5-3",
-    "libk5crypto3",
-    "libcom-err2",
-    "libkrb5support0",
-    "libkeyutils1",
-    "libssl3",
-];
 
 /// Answers one request on its standard input: the resources of the group version, or one parcel.
 const SCRIPT: &str = r#"#!/bin/sh
@@ -123,7 +110,7 @@ fn an_extension_api_server_in_a_pod_serves_its_resources() -> Result<()> {
     let directory = cluster.directory.path();
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     std::fs::create_dir_all(&cache)?;
-    let packages = Packages::unpack(&cache, "socat", PACKAGES)?;
+    let packages = Packages::unpack(&cache, "socat", &["socat"])?;
     let mut image = busybox(IMAGE)?.file("/bin/answer", SCRIPT, 0o755);
     image = image.copy(&packages.root().join("usr/bin/socat"), "/usr/bin/socat")?;
     image = with_libraries(image, packages.root(), &["usr/bin/socat"])?;

@@ -135,33 +135,7 @@ fn private_images_are_pulled_only_with_a_pull_secret() -> Result<()> {
 /// An image of Debian's redis-server with the libraries it needs.
 fn redis(directory: &Path) -> Result<std::path::PathBuf> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
-    std::fs::create_dir_all(&cache)?;
-    let packages = Packages::unpack(
-        &cache,
-        "redis",
-        &[
-            "redis-server",
-            "redis-tools",
-            "libjemalloc2",
-            "liblua5.1-0",
-            "liblzf1",
-            "lua-cjson",
-            "lua-bitop",
-            "libatomic1",
-            "libhiredis0.14",
-            "libc6",
-            "libgcc-s1",
-            "libstdc++6",
-            "libssl3",
-            "libsystemd0",
-            "libcap2",
-            "libgcrypt20",
-            "liblz4-1",
-            "liblzma5",
-            "libzstd1",
-            "libgpg-error0",
-        ],
-    )?;
+    let packages = Packages::unpack(&cache, "redis", &["redis-tools"])?;
     let root = packages.root();
     let mut image = Image::new("test.local/redis:1").directory("tmp").directory("data");
     image = image.copy(&root.join("usr/bin/redis-check-rdb"), "/usr/bin/redis-server")?;

@@ -8,16 +8,7 @@ use serde_json::json;
 use std::path::Path;
 use std::process::{Child, Command};
 
-const PACKAGES: &[&str] = &[
-    "systemd-resolved",
-    "libsystemd-shared",
-    "libip4tc2",
-    "libkmod2",
-    "dnsmasq-base",
-    "libdbus-1-3",
-    "libnetfilter-conntrack3",
-    "libnfnetlink0",
-];
+const PACKAGES: &[&str] = &["systemd-resolved", "libsystemd-shared", "dnsmasq-base"];
 
 /// What the public and the corporate nameserver answer for every name but those below `test`.
 const PUBLIC: &str = "192.0.2.1";

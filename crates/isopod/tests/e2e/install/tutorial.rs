@@ -30,18 +30,6 @@ const IMAGES: [(&str, &str, &str); 2] = [
     ("redis:7.4", "usr/bin/redis-check-rdb", "redis-server"),
     ("nicolas/webdis:0.1.22", "usr/bin/webdis", "webdis"),
 ];
-/// The other libraries that the programs need come with systemd and OpenSSL.
-const PACKAGES: [&str; 9] = [
-    "redis-tools",
-    "libatomic1",
-    "libjemalloc2",
-    "liblzf1",
-    "webdis",
-    "libb64-0d",
-    "libevent-2.1-7",
-    "libhiredis0.14",
-    "libjansson4",
-];
 
 /// The tutorial's reader at a machine.
 struct Reader {
@@ -80,7 +68,7 @@ fn prepare(machine: &Machine) -> Result<()> {
 
 fn import_images(machine: &Machine) -> Result<()> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
-    let packages = Packages::unpack(&cache, "tutorial", &PACKAGES)?;
+    let packages = Packages::unpack(&cache, "tutorial", &["redis-tools", "webdis"])?;
     for (name, source, program) in IMAGES {
         ensure!(TUTORIAL.contains(&format!("image: {name}\n")), "the tutorial does not use {name}");
         let image =
