@@ -58,3 +58,51 @@ fn names_of_an_nss_module_resolve_without_loading_it() -> Result<()> {
     ensure!(loaders.contains("getent") && !loaders.contains("isopod"), "{loaders}");
     Ok(())
 }
+
+mod compat {
+    use crate::{binary, sandbox};
+    use anyhow::{Result, ensure};
+    use isopod_testkit::{run_ok, until};
+    use std::net::TcpListener;
+    use std::process::{Command, Stdio};
+    use std::time::Duration;
+
+    /// Makes `$2` a root with the glibc and `getent` of the sysroot `$1`, RHEL 9's `nsswitch.conf`, and the module in `$0`
+    /// under the name that this file has. `$3` is the binary, and `$4` the port of an API server.
+    const MAKE_ROOT: &str = r#"cd "$2" && mkdir -p usr/bin etc lib64 proc dev && ln -s lib64 lib
+cp "$1"/lib64/*.so.? lib64 && cp "$1/usr/bin/getent" usr/bin && cp "$3" isopod
+echo 'hosts: files dns myhostname' > etc/nsswitch.conf
+cc -shared -fPIC -DADDRESS='"127.0.0.1"' -DLOADERS='"/loaders"' -o lib64/libnss_myhostname.so.2 \
+    -D_nss_site_gethostbyname2_r=_nss_myhostname_gethostbyname2_r "$0"
+echo "{clusters: [{name: a, cluster: {server: 'http://guest:$4'}}], users: [{name: a, user: {}}],
+    contexts: [{name: a, context: {cluster: a, user: a}}], current-context: a}" > kubeconfig"#;
+    const RUN: &str = r#"mount -t proc proc "$0/proc" && mount --rbind /dev "$0/dev"
+exec chroot "$0" /isopod kube-scheduler --kubeconfig /kubeconfig --secure-port 0"#;
+
+    #[test]
+    fn a_name_of_an_nss_module_resolves_with_the_glibc_of_rhel_9_and_10() -> Result<()> {
+        sandbox!();
+        for version in ["2.34", "2.39"] {
+            let (root, server) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?);
+            server.set_nonblocking(true)?;
+            let package = env!("CARGO_MANIFEST_DIR");
+            let sysroot =
+                format!("{package}/../../target/tools/glibc-{version}/x86_64-conda-linux-gnu/sysroot");
+            let mut make = Command::new("sh");
+            make.args(["-ec", MAKE_ROOT, &format!("{package}/tests/e2e/nss_module.c"), &sysroot]);
+            run_ok(make.arg(root.path()).arg(binary()).arg(server.local_addr()?.port().to_string()))?;
+
+            let mut scheduler = Command::new("unshare");
+            scheduler.args(["--mount", "sh", "-ec", RUN]).arg(root.path()).stdin(Stdio::null());
+            let mut scheduler = scheduler.spawn()?;
+            let connected =
+                until("a connection to `guest`", Duration::from_secs(60), || Ok(server.accept()?));
+            let exit = scheduler.try_wait()?;
+            scheduler.kill().and_then(|()| scheduler.wait())?;
+            ensure!(connected.is_ok(), "glibc {version}: no connection; exit status {exit:?}");
+            let loaders = std::fs::read_to_string(root.path().join("loaders"))?;
+            ensure!(loaders.contains("getent") && !loaders.contains("isopod"), "glibc {version}: {loaders}");
+        }
+        Ok(())
+    }
+}
