@@ -2,6 +2,7 @@
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
+ARM64_BIN := $(subst $(TARGET),aarch64-unknown-linux-gnu,$(BIN))
 DIST := $(subst /release/isopod,/dist/isopod,$(BIN))
 # The architectures of a release, where its files go, and the binary for an architecture.
 ARCHITECTURES ?= amd64 arm64
@@ -24,7 +25,7 @@ COMPAT = test(/(^|::)compat::/)
 SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
 ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
-.PHONY: all build deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
+.PHONY: all build build-arm64 deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
 	test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
@@ -34,6 +35,9 @@ deps:
 
 build: deps
 	$(RELEASE_BUILD)
+
+build-arm64: deps
+	scripts/cross-arm64 $(CARGO) build --release --package isopod --target aarch64-unknown-linux-gnu
 
 up: build
 	@ISOPOD_BINARY=$(abspath $(BIN)) scripts/install-deps kubectl
@@ -152,8 +156,7 @@ sign:
 
 # Nodes on cgroup v2, on arm64, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an
 # extension API server that is compiled first.
-test-vm: test-vm-container-view test-vm-scale-to-zero test-vm-hosts
-	scripts/cross-arm64 $(RELEASE_BUILD) --target aarch64-unknown-linux-gnu
+test-vm: test-vm-container-view test-vm-scale-to-zero test-vm-hosts build-arm64
 	$(CARGO) test --release --package isopod --package isopod-network --package isopod-proxy --package isopod-dir-tree --test vm --test selinux --test wireguard --test sctp --test quota --test extension
 
 # The comparison with containerd of `make test-compat`, and the freezing of pods for a backup, on cgroup v2.
@@ -170,10 +173,12 @@ test-vm-scale-to-zero: build test-deps
 
 # The life of an installation on imitations of other systems, one at a time; see docs/install.md.
 HOSTS ?= $(notdir $(wildcard scripts/hosts/profiles/*))
-test-vm-hosts: $(if $(ISOPOD),,build)
+ARM64_HOSTS = $(filter raspberry-pi,$(HOSTS))
+test-vm-hosts: $(if $(ISOPOD),,$(if $(filter-out $(ARM64_HOSTS),$(HOSTS)),build) $(if $(ARM64_HOSTS),build-arm64))
 	@scripts/install-deps hosts
 	@failed=; for host in $(HOSTS); do \
-		scripts/stage "host $$host" scripts/hosts/test $(or $(ISOPOD),$(BIN)) $$host || failed="$$failed $$host"; \
+		[ $$host = "$(ARM64_HOSTS)" ] && binary=$(or $(ISOPOD),$(ARM64_BIN)) || binary=$(or $(ISOPOD),$(BIN)); \
+		scripts/stage "host $$host" scripts/hosts/test $$binary $$host || failed="$$failed $$host"; \
 	done; [ -z "$$failed" ] || { echo "failed:$$failed" >&2; exit 1; }
 
 # Needs to reach the RustSec database.
