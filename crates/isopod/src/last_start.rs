@@ -190,13 +190,14 @@ mod tests {
 
     #[test]
     fn up_refuses_server_flags_for_an_agent() {
-        for (line, flag) in
-            [("--cluster-init", "--cluster-init"), ("--server https://a --token t", "--server")]
-        {
+        for (line, wanted) in [
+            ("--cluster-init", "--cluster-init is only valid for servers"),
+            ("--server https://a --token t", "`isopod rejoin` joins it again"),
+        ] {
             let error = SavedFlags::default()
                 .override_with::<AgentArgs>(saved_flags(&format!("isopod up {line}")))
                 .unwrap_err();
-            assert_eq!(error.to_string(), format!("{flag} is only valid for servers"));
+            assert!(error.to_string().ends_with(wanted), "{error}");
         }
     }
 

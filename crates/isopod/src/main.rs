@@ -160,7 +160,11 @@ async fn run(command: Command) -> Result<()> {
         Command::Up(args) => up::run(args).await,
         Command::Down(args) => isopod_lifecycle::down::run(args).await,
         Command::Rejoin(args) => up::rejoin(args).await,
-        Command::Status(args) => isopod_status::run(args).await,
+        Command::Status(args) => {
+            let data_dir = args.directories.data_dir.clone();
+            let status = isopod_status::run(args).await;
+            status.map_err(|error| isopod_local_commands::status::point_to_local_clusters(&data_dir, error))
+        }
         Command::Check(args) => up::check(args).await,
         Command::SupportBundle(args) => isopod_support_bundle::run(args, version::text()).await,
         Command::Image(args) => isopod_local_commands::image::run(args),

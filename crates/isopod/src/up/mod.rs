@@ -3,7 +3,9 @@
 //! They turn the flags into the inputs of `isopod-lifecycle`, which has the steps.
 
 mod changes;
+mod secrets;
 mod start;
+mod started;
 mod through_service;
 
 use crate::agent::command::AgentArgs;
@@ -25,7 +27,9 @@ use isopod_lifecycle::rejoin::{RejoinArgs, Rejoined};
 use isopod_lifecycle::{up_agent, up_server};
 use isopod_membership::user_kubeconfig::{self, LocalCluster};
 use jiff::Timestamp;
-use start::{Started, Starter, token_file};
+use secrets::token_file;
+use start::Starter;
+use started::Started;
 use std::ffi::OsString;
 use std::path::Path;
 use std::time::{Duration, Instant};

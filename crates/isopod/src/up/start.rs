@@ -2,6 +2,8 @@
 //! with other flags is restarted, which leaves its containers running.
 
 use super::changes::{self, EditedFile};
+use super::secrets::{store_s3_secrets, token_file};
+use super::started::Started;
 use super::through_service::{self, ServiceFlags, ServiceStart};
 use super::{UpArgs, check_machine, server_arguments};
 use crate::agent::command::AgentArgs;
@@ -11,7 +13,7 @@ use crate::flags::config_file::NodeCommand;
 use crate::last_start;
 use anyhow::{Context, Result, bail};
 use isopod_cli::config_file::CONFIG;
-use isopod_cli::flags::{ParsedFlags, S3_SECRET_FLAGS, TOKEN_FLAGS};
+use isopod_cli::flags::{ParsedFlags, TOKEN_FLAGS};
 use isopod_daemon::restart::without_join_flags;
 use isopod_installation::process::Process;
 use isopod_installation::role::Role;
@@ -22,75 +24,8 @@ use isopod_installation::{data_dir, role, server_log};
 use isopod_lifecycle::background::{Background, step};
 use isopod_lifecycle::down::STOP_TIME_MAX;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
-
-/// How the process has come to run.
-pub(super) enum Started {
-    Earlier,
-    /// With the arguments of the process that it replaces.
-    Background(Background, Option<Vec<OsString>>),
-    Service(ServiceStart),
-}
-
-impl Started {
-    /// What tells that the new process has exited.
-    pub(super) fn watch(&mut self) -> Option<&mut Background> {
-        match self {
-            Self::Earlier => None,
-            Self::Background(process, _) => Some(process),
-            Self::Service(start) => start.watch.as_mut(),
-        }
-    }
-
-    /// Completes the `outcome` of waiting for the process. If the process has exited, it gets its previous flags again.
-    pub(super) async fn finish<A: NodeCommand>(
-        &mut self,
-        outcome: Result<()>,
-        data_dir: &Path,
-        begin: Instant,
-    ) -> Result<()> {
-        let has_exited = self.watch().is_some_and(|process| process.check_running().is_err());
-        match (self, outcome) {
-            (Self::Service(start), Ok(())) => start.verify::<A>(data_dir),
-            (Self::Service(start), Err(error)) if has_exited => Err(start.undo(error).await),
-            (Self::Background(_, Some(previous)), Err(error)) if has_exited => {
-                let is_agent = previous.first().is_some_and(|command| command == "agent");
-                let saved = SavedFlags::read(&isopod_installation::last_start::path(data_dir))?;
-                let variable = (last_start::VARIABLE, serde_json::to_string(&saved)?);
-                let (name, variable) = if is_agent { ("agent", None) } else { ("server", Some(variable)) };
-                Background::start_with(name, std::mem::take(previous), variable, data_dir, begin)?;
-                Err(error.context(format!("the {name} is starting with its previous flags again")))
-            }
-            (_, outcome) => outcome,
-        }
-    }
-}
-
-/// The file that passes a flag's join token to the server; on its command line every local user could read it.
-pub(super) fn token_file(data_dir: &Path, flag: &str) -> PathBuf {
-    data_dir.join(format!("join.{flag}"))
-}
-
-/// Moves the secrets for S3 into files, to keep them off the server's command line. They stay for its restarts.
-fn store_s3_secrets(flags: &mut ParsedFlags<ServerArgs>, data_dir: &Path) -> Result<()> {
-    for flag in S3_SECRET_FLAGS {
-        let value = flags.values.0.get_mut(flag).and_then(|values| values.last_mut());
-        let Some(value) = value.filter(|value| !value.is_empty()) else { continue };
-        let path = match value.to_str().and_then(|text| text.strip_prefix('@')) {
-            Some(path) => PathBuf::from(path),
-            None => {
-                let path = data_dir.join(flag);
-                isopod_pki::write_private(&path, value.as_encoded_bytes())
-                    .with_context(|| format!("--{flag}"))?;
-                path
-            }
-        };
-        *value = "@".into();
-        value.push(std::path::absolute(path)?);
-    }
-    Ok(())
-}
 
 /// One run of the command.
 pub(super) struct Starter<'a> {
@@ -242,6 +177,9 @@ impl Starter<'_> {
             let server = Background::start_with("server", arguments, remembered, data_dir, self.begin)?;
             return Ok(Started::Background(server, previous));
         };
+        if let Some(join) = &config.join {
+            role::record_pending_join(data_dir, &join.server)?;
+        }
         let mut lasting = self.service_flags(service, last_start::of(&flags)?).await;
         // What the service would not find in its file: these flags, and those from the environment.
         let (mut once, in_file) = (SavedFlags::with_file(&flags)?, &self.args.server.locations);

@@ -206,6 +206,10 @@ fn an_ha_cluster_survives_the_loss_of_any_one_server() -> Result<()> {
         cluster.kubectl(&slice).is_ok_and(|addresses| addresses.split(' ').count() == 3)
     })?;
     let before = cluster.kubectl(&["get", "pods", "-l", "app=spread", "-o", CONTAINERS])?;
+    eventually("a purge warns that the member stays", TIMEOUT, || {
+        let purge = isopod_testkit::run(second.isopod("down").args(["--purge", "--dry-run"]), None);
+        purge.is_ok_and(|purge| purge.err.contains("run `isopod member remove node-2` on another server"))
+    })?;
 
     // The first server, which led all there is to lead, is gone. The others go on with what was stored, and with
     // scheduling and controllers once the leases have run out.

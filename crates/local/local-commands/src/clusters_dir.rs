@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::Args;
-use isopod_local_cluster::StateDir;
+use isopod_local_cluster::{ClusterDir, StateDir};
 use std::path::PathBuf;
 
 /// The environment variable that stands in for the flag.
@@ -10,7 +10,7 @@ pub(super) const VARIABLE: &str = "ISOPOD_CLUSTERS_DIR";
 const ROOT_DEFAULT: &str = "/var/lib/isopod-clusters";
 
 /// The flag that selects the directory.
-#[derive(Args, Debug, Clone)]
+#[derive(Args, Debug, Clone, Default)]
 pub(crate) struct ClustersDirArgs {
     /// Directory of the local clusters, their snapshots and their images [default: $ISOPOD_CLUSTERS_DIR, else
     /// /var/lib/isopod-clusters for root and ~/.local/share/isopod-clusters for other users]
@@ -43,6 +43,13 @@ impl ClustersDirArgs {
         let state = StateDir::new(path);
         state.check()?;
         Ok(state)
+    }
+
+    /// The clusters that run; none if the directory cannot be read.
+    pub(crate) fn running(&self) -> Vec<ClusterDir> {
+        let mut clusters = self.state().and_then(|state| Ok(state.clusters()?)).unwrap_or_default();
+        clusters.retain(ClusterDir::is_running);
+        clusters
     }
 
     fn given(&self) -> Option<PathBuf> {

@@ -57,9 +57,7 @@ impl DemoArgs {
         if Process::of(&self.directories.data_dir).is_some() && !was_typed("--clusters-dir") {
             return Ok(None);
         }
-        let mut running =
-            self.clusters_dir.state().and_then(|state| Ok(state.clusters()?)).unwrap_or_default();
-        running.retain(ClusterDir::is_running);
+        let mut running = self.clusters_dir.running();
         ensure!(running.len() < 2, "{} local clusters are running: select one with --cluster", running.len());
         ensure!(!running.is_empty() || !was_typed("--clusters-dir"), "no local cluster is running");
         Ok(running.pop())

@@ -12,3 +12,4 @@ pub mod cluster;
 mod clusters_dir;
 pub mod demo;
 pub mod image;
+pub mod status;

@@ -27,6 +27,7 @@ const OURS: &[&str] = &[
     "kubelet",
     "lock",
     "manifests",
+    "pending-join",
     "pki",
     "registry",
     ROOTLESS,

@@ -16,6 +16,7 @@ fn is_state(name: &str) -> bool {
         "admin.kubeconfig",
         "join-ca.sha256",
         "lock",
+        "pending-join",
         "runs.log",
         "runtime-endpoint",
         "server.log",

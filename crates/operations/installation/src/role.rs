@@ -9,6 +9,8 @@ use std::path::Path;
 
 /// File with the `--etcd-servers` of the last start, if there were any.
 const EXTERNAL_STORE: &str = "etcd-servers";
+/// File with the `--server` of a service that has yet to join, until a server has started.
+const PENDING_JOIN: &str = "pending-join";
 
 /// The role of a data directory.
 #[derive(Debug)]
@@ -61,6 +63,14 @@ pub fn check_server(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
     refuse_agent(data_dir)?;
     let marker = data_dir.join(EXTERNAL_STORE);
     let has_store = !matches!(store, StoreKind::Embedded) || data_dir.join("etcd").exists();
+    let pending = data_dir.join(PENDING_JOIN);
+    if let (false, Ok(server)) = (has_store, std::fs::read_to_string(&pending)) {
+        bail!(
+            "this server has not joined {server}: repeat `isopod up` with --server and --token, or remove {} to create \
+             a new cluster",
+            pending.display()
+        );
+    }
     match std::fs::read_to_string(&marker) {
         Ok(servers) if !has_store => bail!(
             "the cluster of {} is stored in an external etcd: pass --etcd-servers={servers} again, or remove {} to \
@@ -77,14 +87,42 @@ pub fn has_external_store(data_dir: &Path) -> bool {
     data_dir.join(EXTERNAL_STORE).exists()
 }
 
+/// Records that a service is about to join `server`. The service gets that flag for one start only, so after a failure
+/// [`check_server`] keeps its next start, as at a reboot, from creating a cluster.
+pub fn record_pending_join(data_dir: &Path, server: &str) -> Result<()> {
+    Ok(isopod_pki::write_private(&data_dir.join(PENDING_JOIN), server.as_bytes())?)
+}
+
+fn remove_marker(marker: &Path) -> Result<()> {
+    if marker.exists() {
+        std::fs::remove_file(marker).with_context(|| format!("failed to remove {}", marker.display()))?;
+    }
+    Ok(())
+}
+
 /// Records which store the server has started with, for [`check_server`].
 pub fn record_store(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
+    remove_marker(&data_dir.join(PENDING_JOIN))?;
     let marker = data_dir.join(EXTERNAL_STORE);
     match store {
         StoreKind::External(servers) => Ok(isopod_pki::write_private(&marker, servers.join(",").as_bytes())?),
-        _ if marker.exists() => {
-            std::fs::remove_file(&marker).with_context(|| format!("failed to remove {}", marker.display()))
-        }
-        _ => Ok(()),
+        _ => remove_marker(&marker),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pending_join_refuses_a_new_cluster_until_a_server_has_started() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path();
+        record_pending_join(data_dir, "https://192.0.2.1:6443").unwrap();
+        let refusal = check_server(data_dir, StoreKind::Embedded).unwrap_err().to_string();
+        assert!(refusal.contains("has not joined https://192.0.2.1:6443"), "{refusal}");
+        check_server(data_dir, StoreKind::Joined).unwrap();
+        record_store(data_dir, StoreKind::Joined).unwrap();
+        check_server(data_dir, StoreKind::Embedded).unwrap();
     }
 }

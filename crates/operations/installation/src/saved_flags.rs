@@ -72,10 +72,13 @@ impl SavedFlags {
     pub fn override_with<A: Args>(&mut self, given: Self) -> Result<()> {
         let agent = A::augment_args(clap::Command::new("agent"));
         for (name, values) in given.0 {
-            if JOIN.contains(&name.as_str())
-                || !agent.get_arguments().any(|flag| flag.get_long() == Some(&name))
-            {
+            if !agent.get_arguments().any(|flag| flag.get_long() == Some(&name)) {
                 bail!("--{name} is only valid for servers");
+            }
+            if JOIN.contains(&name.as_str()) {
+                bail!(
+                    "--{name} was not applied: this agent has already joined, and `isopod rejoin` joins it again"
+                );
             }
             self.0.insert(name, values);
         }

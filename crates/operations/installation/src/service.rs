@@ -38,15 +38,19 @@ pub struct Service {
 impl Service {
     /// The service that runs this data directory, if it is the default one.
     pub fn of(data_dir: &Path) -> Option<Self> {
+        match Role::of(data_dir) {
+            Ok(Role::Server) => Self::of_role(data_dir, true),
+            Ok(Role::Unused) => Self::of_role(data_dir, true).or_else(|| Self::of_role(data_dir, false)),
+            Ok(Role::Agent(_)) | Err(_) => Self::of_role(data_dir, false),
+        }
+    }
+
+    /// The same for a caller that knows the role, which a directory with damaged files may not show.
+    pub fn of_role(data_dir: &Path, is_server: bool) -> Option<Self> {
         if DefaultFile::default().data_dir() != data_dir {
             return None;
         }
-        let names: &[&str] = match Role::of(data_dir) {
-            Ok(Role::Server) => &[SERVER],
-            Ok(Role::Unused) => &[SERVER, AGENT],
-            Ok(Role::Agent(_)) | Err(_) => &[AGENT],
-        };
-        names.iter().find_map(|name| Self::find(Path::new("/"), name))
+        Self::find(Path::new("/"), if is_server { SERVER } else { AGENT })
     }
 
     fn find(root: &Path, name: &'static str) -> Option<Self> {

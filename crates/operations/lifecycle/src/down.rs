@@ -46,11 +46,13 @@ pub fn run(args: DownArgs) -> LocalBoxFuture<'static, Result<()>> {
         if args.purge {
             data_dir::require_ours(data_dir)?;
             isopod_kubelet::require_own_pods(data_dir)?;
+            let departure = purge::Departure::of(data_dir).await;
+            departure.iter().for_each(|departure| eprintln!("warning: {}", departure.warning));
             if args.dry_run {
                 print!("{}", purge::volumes(data_dir)?.unwrap_or_default());
                 return Ok(());
             }
-            purge::confirm(data_dir, args.yes)?;
+            purge::confirm(data_dir, departure.as_ref(), args.yes)?;
         }
         // Damaged files must not keep anything running.
         let name = if matches!(Role::of(data_dir), Ok(Role::Agent(_))) { "agent" } else { "server" };

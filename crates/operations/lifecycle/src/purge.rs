@@ -1,9 +1,12 @@
-//! Lists the volumes that `isopod down --purge` would delete, and asks before it does.
+//! Says what `isopod down --purge` would cost, in volumes and in the quorum of other servers, and asks before it does.
 
 use anyhow::{Context, Result, ensure};
 use isopod_cli::output::{self, size};
 use isopod_installation::data_dir;
+use isopod_installation::node_record::NodeRecord;
+use isopod_installation::process::Process;
 use isopod_kubelet::{LOCAL_VOLUME_DIR, LocalVolume};
+use isopod_membership::members::{self, Health, MemberState};
 use std::io::IsTerminal;
 use std::path::Path;
 
@@ -37,17 +40,82 @@ pub(super) fn volumes(data_dir: &Path) -> Result<Option<String>> {
     Ok(Some(format!("volumes to delete in {}:\n{}", root.display(), lines.collect::<String>())))
 }
 
-/// Lists the volumes. If the standard input is a terminal and the answer `is_given` not yet, fails unless the user agrees.
-pub(super) fn confirm(data_dir: &Path, is_given: bool) -> Result<()> {
-    let Some(table) = volumes(data_dir)? else { return Ok(()) };
-    if is_given || !std::io::stdin().is_terminal() {
-        print!("{table}");
-        return Ok(());
+/// What the purge of a server means for the rest of its HA cluster.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Departure {
+    pub(super) warning: String,
+    ends_quorum: bool,
+}
+
+impl Departure {
+    /// `None` unless the server runs, and is one of several members.
+    pub(super) async fn of(data_dir: &Path) -> Option<Self> {
+        if !isopod_membership::settings_path(data_dir).exists() {
+            return None;
+        }
+        Process::of(data_dir)?;
+        Self::among(members::list(data_dir).await.ok()?, &NodeRecord::node_name(data_dir).ok()??)
     }
+
+    fn among(mut members: Vec<MemberState>, name: &str) -> Option<Self> {
+        let had_quorum = members::has_quorum(&members);
+        members.iter_mut().find(|member| member.name == name)?.health = Health::Unreachable;
+        if members.len() == 1 || !had_quorum {
+            return None;
+        }
+        let (ends_quorum, remove) =
+            (!members::has_quorum(&members), format!("`isopod member remove {name}`"));
+        let warning = match ends_quorum {
+            true => format!("the other servers lose quorum without {name}, unless {remove} runs first"),
+            false => format!("{name} stays a member of its HA cluster: run {remove} on another server"),
+        };
+        Some(Self { warning, ends_quorum })
+    }
+}
+
+/// Lists the volumes, and warns of a lost quorum. If the standard input is a terminal and the answer `is_given` not yet,
+/// fails unless the user agrees to those.
+pub(super) fn confirm(data_dir: &Path, departure: Option<&Departure>, is_given: bool) -> Result<()> {
+    let table = volumes(data_dir)?;
+    let question = match &table {
+        Some(table) => Some(format!("{table}Delete them with all their data?")),
+        None => departure.filter(|departure| departure.ends_quorum).map(|_| "Purge this server?".to_owned()),
+    };
+    let Some(question) = question.filter(|_| !is_given && std::io::stdin().is_terminal()) else {
+        print!("{}", table.unwrap_or_default());
+        return Ok(());
+    };
     // The standard output may be redirected.
-    output::remark(format_args!("{table}Delete them with all their data? [y/N] "));
+    output::remark(format_args!("{question} [y/N] "));
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).context("failed to read the answer")?;
     ensure!(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()), "nothing was stopped or deleted");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_purge_of_a_member_ends_quorum_unless_a_healthy_majority_remains() {
+        use Health::{Follower, Leader, NoLeader, Unreachable};
+        for (healths, ends_quorum) in [
+            (&[Leader][..], None),
+            (&[Leader, Follower], Some(true)),
+            (&[Leader, Follower, Follower], Some(false)),
+            (&[Follower, Leader, Unreachable], Some(true)),
+            (&[NoLeader, Unreachable, Unreachable], None),
+        ] {
+            let members = (0..).zip(healths).map(|(id, health)| MemberState {
+                id,
+                name: format!("node-{id}"),
+                address: String::new(),
+                is_learner: false,
+                health: *health,
+            });
+            let departure = Departure::among(members.collect(), "node-0");
+            assert_eq!(departure.map(|departure| departure.ends_quorum), ends_quorum, "{healths:?}");
+        }
+    }
 }

@@ -67,8 +67,9 @@ pub fn run(args: RejoinArgs) -> LocalBoxFuture<'static, Result<Rejoined>> {
         let name = node_name(&args, is_server)?;
         let first = if is_server { Step::SetServerAside } else { Step::JoinAsAgent(name.clone()) };
         let request = Request { server: args.server.clone(), token, step: first };
-        let unit = unit(data_dir, is_server).await?;
-        let openrc = Service::of(data_dir).filter(|service| service.init == Init::OpenRc);
+        let installed = Service::of_role(data_dir, is_server);
+        let unit = unit(data_dir, installed).await?;
+        let openrc = installed.filter(|service| service.init == Init::OpenRc);
         if is_server {
             leave_as_server(data_dir, &request, &name, begin).await?;
         } else {
@@ -159,13 +160,13 @@ fn node_name(args: &RejoinArgs, is_server: bool) -> Result<String> {
 }
 
 /// The systemd service that runs the server or agent, or would after a reboot.
-async fn unit(data_dir: &Path, is_server: bool) -> Result<Option<String>> {
+async fn unit(data_dir: &Path, installed: Option<Service>) -> Result<Option<String>> {
     if let Some(process) = Process::of(data_dir) {
         return systemd::unit_of(process).await;
     }
-    let unit = if is_server { "isopod.service" } else { "isopod-agent.service" };
-    let is_its_directory = DefaultFile::default().data_dir() == data_dir;
-    Ok((is_its_directory && systemd::is_enabled(unit).await).then(|| unit.to_owned()))
+    let installed = installed.filter(|service| service.init == Init::Systemd);
+    let Some(unit) = installed.map(|service| service.to_string()) else { return Ok(None) };
+    Ok(systemd::is_enabled(&unit).await.then_some(unit))
 }
 
 /// Removes the server's old etcd member, and takes over the cluster's settings.

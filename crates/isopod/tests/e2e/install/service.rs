@@ -82,6 +82,9 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
     machine.run("SUDO_UID=4711 isopod down --purge")?;
     refuses("isopod up --server https://127.0.0.1:1 --token $TOKEN", "failed to join")?;
     machine.run("! systemctl is-active isopod | grep ^activ && test ! -e /etc/isopod.yaml.d")?;
+    machine.run("! systemctl start isopod")?;
+    refuses("isopod up", "has not joined https://127.0.0.1:1")?;
+    machine.run("test ! -e /var/lib/isopod/etcd")?;
 
     machine.run("SUDO_UID=4711 isopod-uninstall --purge && ! grep name: /var/lib/ann/.kube/config")?;
     assert_eq!(machine.files()?, empty);

@@ -1,7 +1,7 @@
 //! Creating, stopping, starting and deleting clusters.
 
 use super::{LIMIT, Machine};
-use crate::{BUSYBOX, sandbox};
+use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{run_ok, until};
 use nix::sys::signal::{Signal, kill};
@@ -57,6 +57,11 @@ fn a_cluster_follows_its_config_and_restarts_after_a_stop() -> Result<()> {
     ensure!(machine.kubectl("dev", "get nodes -l type=kwok -o name")?.lines().count() == 2);
     let tokens = machine.kubectl("dev", "get secrets -n kube-system -o name")?;
     ensure!(!tokens.contains("bootstrap-token"), "{tokens}");
+    // The mount hides a server that the machine may have.
+    let hidden = r#"mount -t tmpfs tmpfs /var/lib && exec "$0" status"#;
+    let status =
+        isopod_testkit::run(machine.command("unshare").args(["-m", "sh", "-c", hidden]).arg(binary()), None)?;
+    ensure!(!status.ok && status.err.contains("only local clusters (dev)"), "{status:?}");
 
     machine.import_busybox()?;
     machine.kubectl("dev", "create -f pod.yaml")?;

@@ -59,6 +59,12 @@ fn port(machine: &Machine, number: u16, flag: &str) -> Finding {
     // A port that our own running server holds is no problem.
     let problem = match TcpListener::bind(address) {
         Ok(_) => None,
+        Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
+            let problem = format!("{} is not an address of this machine", address.ip());
+            let hint =
+                "pass one that `ip address` lists to --bind-address, and a public address to --tls-san";
+            return Finding::new(format!("port {number}"), Some(problem), hint);
+        }
         Err(_) if Process::of(&machine.server.data_dir).is_some() => None,
         Err(error) => Some(error.to_string()),
     };
