@@ -24,8 +24,10 @@ exec postgres -D /data/pg -k /tmp -h '*'
 pub(crate) fn postgres(directory: &Path) -> Result<PathBuf> {
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     // The packages with the programs have the major version in their names.
-    let packages =
-        ["?reverse-depends(?exact-name(postgresql))", "?reverse-depends(?exact-name(postgresql-client))"];
+    let packages = [
+        "?reverse-depends(?exact-name(postgresql))?name(^postgresql)",
+        "?reverse-depends(?exact-name(postgresql-client))?name(^postgresql)",
+    ];
     let packages = Packages::unpack(&cache, "postgresql", &packages)?;
     let root = packages.root();
     let version =
