@@ -65,7 +65,9 @@ runc = ["{TOOLS}/runc/usr/sbin/runc"]
     pub(super) fn command(&self, line: &str) -> Command {
         let mut command = self.host.command(&format!("{TOOLS}/podman/usr/bin/podman"));
         command.args(line.split_whitespace()).current_dir(self.directory.path());
-        command.env("CONTAINERS_CONF", self.path("containers.conf"));
+        command
+            .env("PODMAN_IGNORE_CGROUPSV1_WARNING", "1")
+            .env("CONTAINERS_CONF", self.path("containers.conf"));
         command.env("CONTAINERS_STORAGE_CONF", self.path("storage.conf"));
         command
     }
