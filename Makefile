@@ -172,7 +172,8 @@ test-vm-scale-to-zero: build test-deps
 	VM_PACKAGES=curl $(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' -- scale_to_zero::first_request scale_to_zero::ipv6
 
 # The life of an installation on imitations of other systems, one at a time; see docs/install.md.
-HOSTS ?= $(notdir $(wildcard scripts/hosts/profiles/*))
+# ISOPOD is for one architecture, so with it the arm64 profile runs only if HOSTS names it.
+HOSTS ?= $(filter-out $(if $(ISOPOD),raspberry-pi),$(notdir $(wildcard scripts/hosts/profiles/*)))
 ARM64_HOSTS = $(filter raspberry-pi,$(HOSTS))
 test-vm-hosts: $(if $(ISOPOD),,$(if $(filter-out $(ARM64_HOSTS),$(HOSTS)),build) $(if $(ARM64_HOSTS),build-arm64))
 	@scripts/install-deps hosts

@@ -192,12 +192,15 @@ mod tests {
     fn up_refuses_server_flags_for_an_agent() {
         for (line, wanted) in [
             ("--cluster-init", "--cluster-init is only valid for servers"),
-            ("--server https://a --token t", "`isopod rejoin` joins it again"),
+            (
+                "--server https://a --token t",
+                "--server was not applied: this agent has already joined, and `isopod rejoin` joins it again",
+            ),
         ] {
             let error = SavedFlags::default()
                 .override_with::<AgentArgs>(saved_flags(&format!("isopod up {line}")))
                 .unwrap_err();
-            assert!(error.to_string().ends_with(wanted), "{error}");
+            assert_eq!(error.to_string(), wanted);
         }
     }
 
