@@ -3,10 +3,9 @@
 use anyhow::{Context, Result, bail, ensure};
 use isopod_atomic_file::{Durability, Options};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use std::fmt;
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -41,6 +40,20 @@ impl Digest {
         let valid = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         ensure!(valid, "a SHA-256 digest has 64 hexadecimal digits");
         Ok(Self(text.to_ascii_lowercase()))
+    }
+
+    /// The digest and the length of the content. An upgrade reads each binary several times, and on a CPU without x86's
+    /// SHA extensions ring is faster than the sha2 crate.
+    fn of(content: impl Read) -> std::io::Result<(Self, u64)> {
+        let mut content = BufReader::with_capacity(1 << 18, content);
+        let (mut hash, mut bytes) = (ring::digest::Context::new(&ring::digest::SHA256), 0);
+        while let part @ [_, ..] = content.fill_buf()? {
+            hash.update(part);
+            let length = part.len();
+            content.consume(length);
+            bytes += length as u64;
+        }
+        Ok((Self(hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()), bytes))
     }
 
     pub(super) fn hex(&self) -> &str {
@@ -115,10 +128,8 @@ impl Binary {
         ensure!(metadata.is_file(), "{} is not a regular file", path.display());
         ensure!(metadata.len() <= BYTES_MAX, "{} is larger than 1 GiB", path.display());
         let architecture = Architecture::of_file(path)?;
-        let mut hash = Sha256::new();
-        let bytes =
-            File::open(path).and_then(|mut file| std::io::copy(&mut file, &mut hash)).with_context(failed)?;
-        Ok(Self { digest: Digest(format!("{:x}", hash.finalize())), architecture, bytes })
+        let (digest, bytes) = File::open(path).and_then(Digest::of).with_context(failed)?;
+        Ok(Self { digest, architecture, bytes })
     }
 }
 
@@ -291,6 +302,14 @@ mod tests {
         copy(&new, &old)?;
         let length = rustix::fs::getxattr(&old, "security.selinux", &mut read)?;
         assert_eq!((std::fs::read(&old)?, &read[..length]), (b"new".to_vec(), &label[..]));
+        Ok(())
+    }
+
+    #[test]
+    fn the_digest_of_content_longer_than_the_buffer_is_sha_256() -> Result<()> {
+        // The third example of FIPS 180-2, appendix B.
+        let expected = Digest::parse("cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0")?;
+        assert_eq!(Digest::of(std::io::repeat(b'a').take(1_000_000))?, (expected, 1_000_000));
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use crate::{quorum, signature};
 use anyhow::{Context, Result, bail, ensure};
 use isopod_api::json;
 use isopod_api::keys;
-use isopod_cli::wait::{POLL_INTERVAL, poll};
+use isopod_cli::wait::{POLL_INTERVAL, in_time, poll};
 use isopod_client::{Clock, SystemClock};
 use isopod_installation::admin::real_nodes;
 use isopod_rules::node::is_ready;
@@ -22,6 +22,10 @@ use tokio::time::Instant;
 const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// How long a node may begin to execute an order, by its own clock, which may be wrong by minutes.
 const ORDER_LIFETIME: Duration = Duration::from_secs(60 * 60);
+/// The longest pause between two reads of the reports, each of which may list all Nodes.
+const READ_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After this time the command names the nodes whose first report is missing.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// A cluster, reached through the server that the command runs on.
 pub(super) struct Coordinator {
@@ -34,6 +38,30 @@ pub(super) struct Coordinator {
 
 fn name_of(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
+}
+
+/// Reads the reports until all nodes of the order have responded to it, or `limit` has passed.
+async fn collect<F: Future<Output = Result<Vec<(String, Report)>>>>(
+    id: &OrderId,
+    order: &Order,
+    limit: Duration,
+    mut read: impl FnMut() -> F,
+) -> BTreeMap<String, Report> {
+    let (began, mut reports) = (Instant::now(), BTreeMap::new());
+    // The caller has printed what the other actions wait for.
+    let mut is_explained = order.action != Action::Report;
+    while reports.len() < order.nodes.len() && began.elapsed() < limit {
+        if !is_explained && began.elapsed() > SILENCE_MAX {
+            let silent = order.nodes.iter().filter(|node| !reports.contains_key(*node));
+            println!("waiting for {} to respond", silent.cloned().collect::<Vec<_>>().join(", "));
+            is_explained = true;
+        }
+        tokio::time::sleep((began.elapsed() / 10).clamp(POLL_INTERVAL, READ_PAUSE_MAX)).await;
+        // The API is unavailable for a moment when a server restarts.
+        let found = in_time(read()).await.into_iter().flatten();
+        reports.extend(found.filter(|(node, report)| report.order == *id && order.nodes.contains(node)));
+    }
+    reports
 }
 
 impl Coordinator {
@@ -160,15 +188,7 @@ impl Coordinator {
             Ok(maps.patch(order::CONFIG_MAP, &PatchParams::default(), &patch).await?)
         });
         announced.await.context("failed to announce an order")?;
-        let (end, mut reports) = (Instant::now() + limit, BTreeMap::new());
-        while reports.len() < order.nodes.len() && Instant::now() < end {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            // The API is unavailable for a moment when a server restarts.
-            let found = poll(Duration::ZERO, || self.reports(announcement.node.as_deref())).await;
-            let found = found.into_iter().flatten();
-            reports.extend(found.filter(|(node, report)| report.order == id && order.nodes.contains(node)));
-        }
-        Ok(reports)
+        Ok(collect(&id, &order, limit, || self.reports(announcement.node.as_deref())).await)
     }
 
     /// The latest reports of all nodes, or at least of `only`.
@@ -191,5 +211,35 @@ impl Coordinator {
             );
         }
         Ok(reports)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::binary::{Architecture, Binary, Digest};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_node_is_waited_for_and_a_silent_one_is_left_out() -> Result<()> {
+        let (id, began) = (OrderId::random()?, Instant::now());
+        let nodes = ["busy", "idle", "silent"].map(str::to_owned).into();
+        let order = Order { nodes, action: Action::Report, expires: SystemClock.now() };
+        let running =
+            Binary { digest: Digest::parse(&"a".repeat(64))?, architecture: Architecture(62), bytes: 1 };
+        let current = Report { order: id.clone(), running, opted_out: false, failure: None };
+        let outdated = Report { order: OrderId::random()?, ..current.clone() };
+        let mut reads = 0;
+        let read = || {
+            reads += 1;
+            let busy = if began.elapsed() < Duration::from_secs(90) { &outdated } else { &current };
+            let all = [("busy", busy), ("idle", &current), ("silent", &outdated)];
+            std::future::ready(Ok(all.map(|(node, report)| (node.to_owned(), report.clone())).into()))
+        };
+        // A short --timeout limits the trial, and not this wait.
+        let limits = Limits { timeout: Duration::from_secs(5), min_ready: Duration::ZERO };
+        let reports = collect(&id, &order, limits.report_time_max(), read).await;
+        assert_eq!(reports.keys().collect::<Vec<_>>(), ["busy", "idle"]);
+        assert!(reads < 200, "{reads} reads add load to a server that is already slow");
+        Ok(())
     }
 }

@@ -33,6 +33,8 @@ use tracing::{debug, info, warn};
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long the components may take to stop for a trial.
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
+/// Failures to handle an order are normal for this long: the order may have been replaced, or a server be restarting.
+const FAILURE_GRACE: Duration = Duration::from_secs(10);
 /// Attempts for each part of a download.
 const ATTEMPTS_MAX: u32 = 5;
 
@@ -86,7 +88,7 @@ impl Upgrades {
     async fn watch(mut self, client: kube::Client) {
         let mut map = Watch::<ConfigMap>::object(client.clone(), Some(order::NAMESPACE), order::CONFIG_MAP);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
-        let (mut latest, mut due) = (None, None);
+        let (mut latest, mut due, mut warn_after) = (None, None, None);
         loop {
             tokio::select! {
                 _ = self.requests.recv() => if own_switch(&self.data_dir).is_some() {
@@ -97,6 +99,7 @@ impl Upgrades {
                     let announcement = state.as_ref().and_then(Announcement::read);
                     if announcement != latest {
                         due = announcement.is_some().then(Instant::now);
+                        warn_after = Some(Instant::now() + FAILURE_GRACE);
                         latest = announcement;
                         backoff.reset();
                     }
@@ -108,7 +111,11 @@ impl Upgrades {
                         Ok(Step::Finished) => {}
                         Ok(Step::Trial) => return start_trial(),
                         Err(error) => {
-                            debug!(error = format_error(&error), "failed to handle an upgrade order");
+                            let error = format_error(&error);
+                            match warn_after.take_if(|after| *after < Instant::now()) {
+                                Some(_) => warn!(error, "failed to handle an upgrade order, retrying"),
+                                None => debug!(error, "failed to handle an upgrade order, retrying"),
+                            }
                             due = Some(Instant::now() + backoff.next_delay());
                         }
                     }

@@ -41,6 +41,12 @@ impl Limits {
         self.timeout.max(Duration::from_secs(30))
     }
 
+    /// For a node's first report, after which it counts as one that takes no orders. The node reads and hashes its whole
+    /// binary for that report, which is slow on a busy CPU or an SD card.
+    pub(super) fn report_time_max(self) -> Duration {
+        self.timeout.max(Duration::from_secs(120))
+    }
+
     /// For a whole switch: two stops, the trial, and the start after it.
     pub(super) fn switch_time_max(self) -> Duration {
         self.timeout + self.min_ready + self.patience() + Duration::from_secs(60)

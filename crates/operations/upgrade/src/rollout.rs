@@ -14,8 +14,8 @@ use std::time::Duration;
 
 /// How long all nodes together may take to download the binary.
 const STAGE_TIME_MAX: Duration = Duration::from_secs(30 * 60);
-/// How long a node may take to respond before it counts as one that cannot.
-const REPORT_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long an unhealthy cluster delays the refusal of an upgrade, or the end of a download.
+const HEALTH_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// An upgrade that has not ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ impl Rollout {
             // It responds when its trial has ended. If it never does, the plan says so.
             cluster.order(vec![node], Action::Report, limits.switch_time_max()).await?;
         }
-        let healthy = cluster.wait_healthy(limits.timeout.min(REPORT_TIME_MAX)).await;
+        let healthy = cluster.wait_healthy(limits.timeout.min(HEALTH_TIME_MAX)).await;
         healthy.context("the cluster is not healthy (--skip leaves a node out)")?;
         let (node, data_dir) = (cluster.local.name.clone(), cluster.local.data_dir.clone());
         if !local::takes_orders(&data_dir)? {
@@ -130,10 +130,13 @@ impl Rollout {
     /// Asks all nodes what they run, and has those that will be upgraded download the binary.
     async fn plan(&self) -> Result<Plan> {
         let (cluster, binaries) = (&self.cluster, &self.progress.binaries);
-        let reports =
-            cluster.order(cluster.nodes.keys().cloned().collect(), Action::Report, REPORT_TIME_MAX).await?;
+        let all = cluster.nodes.keys().cloned().collect();
+        let reports = cluster.order(all, Action::Report, cluster.limits.report_time_max()).await?;
         let local = &cluster.local.name;
-        ensure!(reports.contains_key(local), "{local} does not respond to upgrade orders; see its log");
+        ensure!(
+            reports.contains_key(local),
+            "{local} does not respond to upgrade orders; see its log, or raise --timeout"
+        );
         let plan = plan(&cluster.nodes, &reports, binaries)?;
         let remote: Vec<String> =
             plan.steps.iter().map(|step| step.node.clone()).filter(|node| node != local).collect();
@@ -159,7 +162,7 @@ impl Rollout {
     /// Ends the long wait for a download when a node has gone down.
     async fn until_unhealthy(&self) -> anyhow::Error {
         loop {
-            tokio::time::sleep(REPORT_TIME_MAX).await;
+            tokio::time::sleep(HEALTH_TIME_MAX).await;
             if let Err(error) = self.cluster.wait_healthy(self.cluster.limits.patience()).await {
                 return error;
             }
