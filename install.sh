@@ -116,7 +116,9 @@ set_option() {
 # The token passes only through variables and the shell's own printf.
 check_join() {
     if [ -n "$token_file" ]; then
-        token=$(tr -d '[:space:]' 2> /dev/null < "$token_file") || die "failed to read the file of --token-file"
+        # Also without a BOM and the zero bytes of UTF-16.
+        token=$(tr -d '[:space:]\000\273\277\357\376\377' 2> /dev/null < "$token_file") ||
+            die "failed to read the file of --token-file"
     fi
     [ -n "$server$token$token_file" ] || return 0
     [ -n "$server" ] || die "a token needs --server or ISOPOD_SERVER"
@@ -604,6 +606,7 @@ commit() {
 roll_back() {
     [ -z "$restarted" ] || service stop
     [ -z "$enabled" ] || service disable
+    [ -n "$had_clusters_unit" ] || systemctl disable --no-reload $clusters_unit
     # The data of an etcd member stays, since its cluster may need it for quorum.
     if [ -n "$restarted" ] && [ -z "$had_data" ] && [ ! -e "$data_dir/cluster.json" ]; then
         "$binary" down --purge < /dev/null
@@ -635,7 +638,8 @@ clean_up() {
 install_release() {
     refuse_package
     [ -z "$server" ] || [ "$unit" != $server_unit ] ||
-        die "this machine is a server: \`isopod rejoin\` joins it to another cluster as a server, with its volumes"
+        die "this machine is a server: \`isopod rejoin\` joins it to another cluster as a server, with its volumes;" \
+            "to make it an agent, first delete its cluster with \`isopod-uninstall --purge\`"
     was_installed=$unit had_data='' was_running=''
     [ ! -e "$data_dir" ] || had_data=yes
     get_release
@@ -647,6 +651,8 @@ install_release() {
 
     [ $init != systemd ] || [ -e "$unit_dir/$clusters_unit" ] && had_clusters_unit=yes || had_clusters_unit=''
     put_files
+    # Only once, so that it can be disabled.
+    [ -n "$had_clusters_unit" ] || attempt "failed to enable $clusters_unit" systemctl enable --no-reload $clusters_unit
     context=${labelled:+$(stat -c %C "$work/isopod")}
     if [ "$state" = active ] && ! same "$work/isopod" "/proc/$(service pid)/exe"; then
         upgrade
@@ -664,8 +670,6 @@ install_release() {
     fi
     if [ -n "$changed$restarted$enabled" ]; then result="is installed"; else result="is up to date"; fi
     commit
-    # Only once, so that it can be disabled.
-    [ -n "$had_clusters_unit" ] || attempt "failed to enable $clusters_unit" systemctl enable --no-reload $clusters_unit
     withdraw_token
     # Before the wait, since a node that needs a CNI plugin is Ready only after kubectl has installed that.
     [ "$unit" = $agent_unit ] || install_kubectl
@@ -697,6 +701,10 @@ units=$(written /etc/systemd/system/isopod.service /etc/systemd/system/isopod-ag
     /etc/systemd/system/isopod-clusters.service)
 scripts=$(written /etc/init.d/isopod /etc/init.d/isopod-agent)
 export PATH="$PATH:/usr/sbin:/sbin" ISOPOD_CLUSTERS_DIR=/var/lib/isopod-clusters
+if [ $# = 1 ] && refusal=$("$binary" down --purge --dry-run 2>&1 | grep -o '/etc/isopod.yaml sets data-dir.*'); then
+    echo "isopod-uninstall: nothing was stopped or deleted: $refusal" >&2
+    exit 1
+fi
 if [ $# -gt 0 ] && [ -t 0 ]; then
     # Before anything is stopped. Whatever keeps the listing from working also fails the purge below, or is an old release.
     doomed=$("$binary" down "$@" --dry-run 2> /dev/null) || true
@@ -733,7 +741,9 @@ done
 # The settings belong to the package, if that has been installed since.
 if [ $# -gt 0 ] && [ ! -e /usr/lib/systemd/system/isopod.service ]; then
     rm -rf /etc/isopod.yaml /etc/default/isopod-agent /etc/systemd/system/isopod.service.d \
-        /etc/systemd/system/isopod-agent.service.d
+        /etc/systemd/system/isopod-agent.service.d /etc/isopod.yaml.d/up.yaml /etc/isopod.yaml.d/up_once.yaml
+    [ ! -d /etc/isopod.yaml.d ] || rmdir /etc/isopod.yaml.d 2> /dev/null ||
+        echo "warning: /etc/isopod.yaml.d is kept, and a later installation reads your files in it" >&2
 fi
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
 # A kubectl that has been replaced since is the administrator's.

@@ -61,6 +61,7 @@ fn the_script_installs_upgrades_and_uninstalls_a_server() -> Result<()> {
     machine.run("systemctl disable isopod-clusters && sh next/install.sh")?;
     machine.run("! systemctl is-enabled isopod-clusters && isopod cluster create --no-context")?;
 
+    machine.run("isopod up --max-pods 98")?;
     machine
         .run("isopod-uninstall && test -d /var/lib/isopod/etcd && grep -x 'max-pods: 99' /etc/isopod.yaml")?;
     machine.run("! pgrep isopod && ! systemctl cat isopod && test ! -e /usr/local/bin/isopod")?;
@@ -87,7 +88,11 @@ fn an_agent_joins_and_keeps_no_token() -> Result<()> {
     machine.fails(&format!("{join} expired"), "the token is unknown to the cluster or has expired")?;
     assert_eq!(machine.files()?, empty);
 
-    machine.prints(&format!("{join} token"), "is installed as isopod-agent.service")?;
+    // As PowerShell saves it.
+    let saved: Vec<u8> =
+        format!("\u{feff}{}\r\n", token.trim()).encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(machine.releases().join("token.txt"), saved)?;
+    machine.prints(&format!("{join} token.txt"), "is installed as isopod-agent.service")?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "node/installed", "--timeout=0"])?;
     let pid = machine.run(&main_pid)?;
     let again = format!("ISOPOD_SERVER={server} ISOPOD_TOKEN=$(cat token) sh first/install.sh");
