@@ -15,6 +15,7 @@ use isopod_cli::config_file::{CONFIG, FileSettings, document, invalid, read, wit
 use isopod_cli::flag_file::{self, SettingLocations};
 use isopod_cli::flags::{FlagValues, ParsedFlags, declarations, has_type, names_of};
 use isopod_installation::default_file::DefaultFile;
+use isopod_installation::service_flags::DropIn;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -92,7 +93,7 @@ pub(crate) fn merge_agent<A: NodeCommand>(
 }
 
 /// The values of a key in flag syntax, and the last place that sets it.
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct Entry {
     values: Vec<OsString>,
     location: String,
@@ -162,19 +163,34 @@ fn read_file<A: NodeCommand>(path: &Path, foreign: &[&str], entries: &mut Entrie
     typed(&rest).map(drop)
 }
 
+/// The `earlier` entries whose values are not all among the `later` ones.
+fn overridden<'a>(earlier: &'a Entries, later: &'a Entries) -> impl Iterator<Item = &'a Entry> {
+    let is_kept = |name: &str, entry: &Entry| {
+        later.get(name).is_some_and(|later| entry.values.iter().all(|value| later.values.contains(value)))
+    };
+    earlier.iter().filter(move |(name, entry)| !is_kept(name, entry)).map(|(_, entry)| entry)
+}
+
 /// Adds the values of a file and its drop-ins to the `given` ones. The `foreign` keys only yield warnings.
 fn merge_files<A: NodeCommand>(
     given: FlagValues,
     files: &[PathBuf],
     foreign: &[&str],
 ) -> Result<ParsedFlags<A>> {
-    let mut entries = Entries::new();
+    let (mut entries, mut notes, of_up) = (Entries::new(), Vec::new(), DropIn::LASTING.path());
     for file in files {
+        // The user has not written this drop-in, and may not know of it.
+        let earlier = (*file == of_up).then(|| entries.clone());
         read_file::<A>(file, foreign, &mut entries)?;
+        for Entry { location, .. } in earlier.iter().flat_map(|earlier| overridden(earlier, &entries)) {
+            notes.push(format!(
+                "{location} has no effect: a flag of `isopod up` overrides it until you remove that from {}",
+                file.display()
+            ));
+        }
     }
     let (command, k3s) = (declarations::<A>(), K3sFlags::new());
     let mut file = FileSettings { values: FlagValues::default(), locations: SettingLocations::default() };
-    let mut notes = Vec::new();
     for (name, Entry { values, location }) in entries {
         let only_servers = || format!("{location} has no effect: it applies only to servers");
         if foreign.contains(&name.as_str()) {
@@ -227,6 +243,24 @@ mod tests {
     use crate::cli::Cli;
     use crate::flags::tests::parse;
     use clap::CommandFactory;
+
+    #[test]
+    fn a_key_is_overridden_unless_the_later_one_has_all_its_values() {
+        let entries = |values: &str| {
+            let values: Vec<OsString> = values.split_whitespace().map(OsString::from).collect();
+            let entry = (!values.is_empty()).then(|| Entry { values, location: String::new() });
+            entry.map(|entry| ("tls-san".to_owned(), entry)).into_iter().collect::<Entries>()
+        };
+        for (earlier, later, count) in
+            [("a", "a", 0), ("a", "b a", 0), ("", "a", 0), ("a b", "a", 1), ("a", "", 1)]
+        {
+            assert_eq!(
+                overridden(&entries(earlier), &entries(later)).count(),
+                count,
+                "{earlier} and {later}"
+            );
+        }
+    }
 
     #[test]
     fn the_default_file_applies_only_to_its_own_data_directory() -> Result<()> {

@@ -4,7 +4,7 @@
 //! crash is not mistaken for ours. The data directory must also be locked: a copy of the directory has the pid file too.
 
 use crate::role::Role;
-use crate::service::start_hint;
+use crate::service::{Service, start_hint};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -72,20 +72,25 @@ impl Process {
     /// The running server or agent, for a command that needs one.
     pub fn running(data_dir: &Path) -> Result<Self> {
         crate::data_dir::require_entry(data_dir)?;
+        let (directory, start) = (data_dir.display(), || start_hint(data_dir));
+        // A service that fails at every start looks the same.
+        let log = || Service::of(data_dir).map(|service| format!("; its log is {}", service.log()));
         match (Self::of(data_dir), Role::of(data_dir)?) {
             (Some(process), _) => Ok(process),
             (None, Role::Agent(_)) => {
                 bail!(
-                    "the agent of {} is stopped: start it with {}",
-                    data_dir.display(),
-                    start_hint(data_dir)
+                    "the agent of {directory} is stopped: start it with {}{}",
+                    start(),
+                    log().unwrap_or_default()
                 )
             }
-            (None, _) => bail!(
-                "no server is running on {}: start one with {}",
-                data_dir.display(),
-                start_hint(data_dir)
-            ),
+            (None, _) => {
+                bail!(
+                    "no server is running on {directory}: start one with {}{}",
+                    start(),
+                    log().unwrap_or_default()
+                )
+            }
         }
     }
 

@@ -55,6 +55,9 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
         .run(&format!("{is_the_service} && curl -fsS --retry 30 --retry-all-errors localhost:5000/v2/"))?;
     machine.run(&format!("systemctl restart isopod && {MAX_PODS}=7"))?;
     machine.prints("isopod up --registry", "already running")?;
+    machine.run("echo 'max-pods: 70' >> /etc/isopod.yaml")?;
+    machine.prints("isopod up 2>&1", "max-pods has no effect: a flag of `isopod up` overrides it")?;
+    machine.run("sed -i '$d' /etc/isopod.yaml")?;
     // The port of the releases is in use.
     refuses("isopod up --ignore-checks --https-port 8080", "isopod.service keeps its previous flags")?;
     machine.run(&is_the_service)?;
@@ -68,7 +71,7 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
     machine.run("test ! -e /var/lib/other && sed -i '$d' /etc/isopod.yaml && isopod up")?;
 
     machine.run("isopod down && ! systemctl is-active isopod")?;
-    refuses("isopod status", "start one with `systemctl start isopod`")?;
+    refuses("isopod status", "start one with `systemctl start isopod`; its log is `journalctl -u isopod`")?;
     machine.run(&format!("isopod up --max-pods 9 && {is_the_service}"))?;
 
     machine.run("mkdir /etc/systemd/system/isopod.service.d")?;
@@ -86,6 +89,9 @@ fn the_user_of_sudo_gets_kubectl_and_commands_go_through_the_service() -> Result
     refuses("isopod up", "has not joined https://127.0.0.1:1")?;
     machine.run("test ! -e /var/lib/isopod/etcd")?;
 
+    machine.run("echo 'data-dir: /var/lib/other' >> /etc/isopod.yaml")?;
+    refuses("isopod-uninstall --purge", "nothing was stopped or deleted: /etc/isopod.yaml sets data-dir")?;
+    machine.run("sed -i '$d' /etc/isopod.yaml")?;
     machine.run("SUDO_UID=4711 isopod-uninstall --purge && ! grep name: /var/lib/ann/.kube/config")?;
     assert_eq!(machine.files()?, empty);
     Ok(())
