@@ -122,8 +122,8 @@ pub fn refuse_new_data_dir(file: &Path, data_dir: &Path) -> Result<()> {
     let is_moved = default.is(file) && is_unused(data_dir) && !is_unused(default.data_dir);
     ensure!(
         !is_moved || Service::of(default.data_dir).is_none(),
-        "{} sets data-dir to {}, which has no cluster, while {2} has one: remove that key or, to move the cluster, run \
-         `isopod down` and move {2} there",
+        "{} sets data-dir to {}, which has no cluster, while {2} has one: remove that key; to move the cluster, run \
+         `isopod down`, move {2} and leave a symlink in its place, since volumes keep their paths",
         file.display(),
         data_dir.display(),
         default.data_dir.display()

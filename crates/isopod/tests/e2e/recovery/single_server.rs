@@ -49,6 +49,12 @@ fn restores_on_the_same_machine_keep_volumes_flags_and_agents() -> Result<()> {
     database.verify("a file-level backup", &[&server, &agent])?;
     run_with_image(&server, &restore)?;
     database.verify("a file-level restore", &[&server, &agent])?;
+
+    let [commands] = page::commands("install.md", "Data directory")?;
+    // Only /var/lib is the machine's own.
+    ensure!(commands.contains("mv /var/lib/isopod /srv/"), "{commands}");
+    server.run(&commands.replace("/srv/", "/var/lib/moved-"))?;
+    database.verify("a move of the data directory", &[&server, &agent])?;
     check_flags_are_kept(&server)
 }
 
