@@ -38,6 +38,18 @@ pub(super) enum Frontend {
     Firewalld,
 }
 
+impl Frontend {
+    /// That of an nftables table with these chains.
+    fn of(family: ruleset::Family, table: &str, chains: &[&str]) -> Self {
+        let has_built_in = chains.iter().any(|name| matches!(*name, "INPUT" | "FORWARD" | "OUTPUT"));
+        match table {
+            "firewalld" if chains.iter().copied().any(crate::firewall::is_zones) => Self::Firewalld,
+            "filter" if family != ruleset::Family::Inet && has_built_in => Self::Iptables,
+            _ => Self::Nft,
+        }
+    }
+}
+
 /// A table that is not isopod's.
 #[derive(Debug)]
 pub(super) struct Table {
@@ -111,17 +123,8 @@ fn read_nftables(channel: &mut Channel) -> Result<Vec<Table>, NetlinkError> {
     let mut out = Vec::new();
     for mut table in ruleset::tables(channel)?.into_iter().filter(|table| !table.name.starts_with("isopod")) {
         ruleset::read_rules(channel, &mut table)?;
-        let names = || table.chains.iter().map(|chain| chain.name.as_str());
-        let frontend = if table.name == "firewalld" && names().any(|name| name.ends_with("_ZONES")) {
-            Frontend::Firewalld
-        } else if table.name == "filter"
-            && table.family != ruleset::Family::Inet
-            && names().any(|name| matches!(name, "INPUT" | "FORWARD" | "OUTPUT"))
-        {
-            Frontend::Iptables
-        } else {
-            Frontend::Nft
-        };
+        let names: Vec<&str> = table.chains.iter().map(|chain| chain.name.as_str()).collect();
+        let frontend = Frontend::of(table.family, &table.name, &names);
         let chains = table.chains.iter().map(nft_chain).collect();
         out.push(Table { frontend, family: table.family.word().to_owned(), name: table.name, chains });
     }
@@ -288,5 +291,13 @@ pub(super) mod tests {
         assert_eq!(forward(&[parse_legacy("ip", saved)]), Some(("filter", Verdict::Drops)));
         let accepted = saved.replace("-A FORWARD", "-A FORWARD -i isopod+ -j ACCEPT\n-A FORWARD");
         assert_eq!(forward(&[parse_legacy("ip", &accepted)]), None);
+    }
+
+    #[test]
+    fn both_versions_of_firewalld_are_recognized_by_their_chains() {
+        let of = |table, chain| Frontend::of(ruleset::Family::Inet, table, &["filter_INPUT", chain]);
+        assert_eq!(of("firewalld", "filter_INPUT_ZONES"), Frontend::Firewalld);
+        assert_eq!(of("firewalld", "filter_INPUT_POLICIES"), Frontend::Firewalld);
+        assert_eq!(of("filter", "INPUT"), Frontend::Nft);
     }
 }

@@ -16,6 +16,7 @@ mod syncer;
 mod ufw;
 
 pub(crate) use firewalld::RECORD_FILE;
+pub(crate) use plan::is_zones;
 pub use program::FirewallError;
 pub use syncer::maintain;
 pub(crate) use syncer::settled;

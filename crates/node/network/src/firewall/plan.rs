@@ -130,8 +130,8 @@ fn zone_ends<'a>(table: &'a Table, base: &Chain) -> Vec<JumpSite<'a>> {
     ends.map(|chain| (chain, foreign_rules(chain).len())).collect()
 }
 
-/// Whether a chain is the one in which firewalld selects a zone.
-fn is_zones(name: &str) -> bool {
+/// Whether a chain is the one in which firewalld selects a zone. Version 2 has only the second kind.
+pub(crate) fn is_zones(name: &str) -> bool {
     name.ends_with("_ZONES") || name.ends_with("_POLICIES")
 }
 
