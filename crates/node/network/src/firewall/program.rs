@@ -8,8 +8,9 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// The longest that a program may run, including its wait for a lock or for firewalld.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest that a program may run, including its wait for a lock or for firewalld. `firewall-cmd` takes
+/// seconds of CPU time on a slow machine, and pods are cut off until one call has finished.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why the host firewall could not be read or changed.
 #[derive(Debug, thiserror::Error)]
