@@ -20,7 +20,7 @@ ln -s /usr/bin/wget gnu
 /// A command, in which `$I` runs the script, and a part of its error message.
 const CASES: &[(&str, &str)] = &[
     // The download.
-    ("$I --base-url $URL/cut/exits", "bytes remaining"),
+    ("$I --base-url $URL/cut/exits", "curl: (18)"),
     ("PATH=$PWD/none:$PWD/gnu $I --base-url $URL/cut/exits", "the connection was lost"),
     ("$I --base-url $URL/short", "does not match its checksum"),
     ("$I --base-url $URL/changed", "does not match its checksum"),
