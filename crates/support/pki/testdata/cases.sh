@@ -17,6 +17,13 @@ cert() {
     public=$3.public
     [ -e "$public" ] || openssl pkey -pubout -in "$3.key" -out "$public"
     shift 4
+    # From OpenSSL 3.2 on, only this command writes version 1.
+    if [ -z "$extensions" ] && openssl req -help 2>&1 | grep -q x509v1; then
+        [ "$issuer" = self ] || set -- -CA "$issuer.crt" -CAkey "$issuer.signer" "$@"
+        openssl req -new -x509v1 -config /dev/null -key "$name.signer" -subj "${SUBJECT:-/CN=$name}" -days 30 \
+            -set_serial "${SERIAL:-7}" "$@" -out "$name.crt"
+        return
+    fi
     if [ -n "$extensions" ]; then
         echo "$extensions" | tr '|' '\n' >extensions
         set -- -extfile extensions "$@"
