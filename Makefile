@@ -100,6 +100,8 @@ test:
 test-deps:
 	@scripts/install-deps test
 
+# The end-to-end tests use the machine's own nft.
+check check-all test-crates: export PATH := $(CURDIR)/target/tools/nft/bin:$(PATH)
 test-crates: test-deps
 	@$(NEXTEST) -E '$(SELECTED)'
 	$(if $(TEST),,@$(WITH_CLIPPY) $(CARGO) test --quiet --workspace --doc)
