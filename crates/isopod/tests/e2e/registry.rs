@@ -142,7 +142,7 @@ fn registry_beyond_loopback_needs_tls_and_a_token_that_rbac_allows() -> Result<(
         (push(reader, "team/app:2"), "cannot update"),
         (push(builder, "other/app:1"), "403"),
         (push(builder, "app:1"), "403"),
-        (push("guess", "team/app:2"), "unauthorized"),
+        (push("guess", "team/app:2"), "authentication required"),
         (call("inspect", "--no-creds"), "Kubernetes token"),
         (call("delete", &format!("--creds=any:{builder}")), "cannot delete"),
     ] {
