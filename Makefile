@@ -26,7 +26,7 @@ SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
 ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
 .PHONY: all build build-arm64 deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
-	test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
+	test-slow test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
 
@@ -88,6 +88,8 @@ docs:
 
 # A clean build is faster without incremental compilation.
 test test-compat test-nightly: export CARGO_INCREMENTAL ?= 0
+# .config/nextest.toml lists the slow tests that this profile leaves out.
+test test-compat test-slow: export NEXTEST_PROFILE = quick
 
 # Needs root, Debian and the Rust toolchain; installs the rest.
 test:
@@ -119,11 +121,17 @@ test-compat:
 	@scripts/stage "compat tests" $(NEXTEST) -E '$(COMPAT)'
 	@scripts/stage "compat end-to-end tests" $(NEXTEST) --test e2e -E '$(COMPAT)'
 	@scripts/stage "etcd takeover" $(TEST_BINARY) takeover
-	@scripts/stage "differential test" $(TEST_BINARY) differential
+	@scripts/stage "differential test" $(TEST_BINARY) differential -- --scenarios 12
 
-# What needs an optimized build.
+# What takes too long for every change, or needs an optimized build.
 test-nightly:
-	@$(MAKE) --no-print-directory --keep-going test-release test-simulation test-faults
+	@$(MAKE) --no-print-directory --keep-going test-slow test-release test-simulation test-faults
+
+test-slow:
+	@scripts/stage "compat install" scripts/install-deps compat
+	@$(WITH_CLIPPY) $(CARGO) build --workspace --bin isopod-test-operator --test e2e
+	@scripts/stage "slow end-to-end tests" $(NEXTEST) --test e2e --ignore-default-filter -E 'not default()'
+	@scripts/stage "differential test" $(TEST_BINARY) differential -- --seed 12 --scenarios 12
 
 test-release: build
 	@scripts/stage "end-to-end tests on the release binary" $(ON_RELEASE) $(MAKE) --no-print-directory test-e2e

@@ -17,6 +17,7 @@ jobs:
       matrix:
         include:
           - {target: test-compat, cache: test}
+          - {target: test-slow, cache: test}
           - {target: test-release, cache: release}
           - {target: test-simulation, cache: release}
           - {target: test-faults, cache: release}
@@ -34,7 +35,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: ${{ matrix.cache }}
-      - if: matrix.target == 'test-compat'
+      - if: matrix.target == 'test-compat' || matrix.target == 'test-slow'
         run: scripts/fetch-shared
       - if: matrix.target == 'test-vm'
         run: rustup target add aarch64-unknown-linux-gnu
