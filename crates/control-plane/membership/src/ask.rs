@@ -164,7 +164,8 @@ async fn send(
     token: Option<&Token>,
 ) -> Result<(http::StatusCode, Bytes), Error> {
     let (host, stream) = connect(server, tls).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
     let connection = tokio::spawn(connection);
     let mut request = http::Request::get(path)
         .header(http::header::HOST, host)

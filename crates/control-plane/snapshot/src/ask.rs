@@ -32,7 +32,8 @@ async fn ask(
         .map_err(error::server("send the request to the server"))?;
     let stream = socket::connect(data_dir).await?;
     let connected = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connected.map_err(error::server("send the request to the server"))?;
+    let (sender, connection) = connected.map_err(error::server("send the request to the server"))?;
+    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
     tokio::spawn(connection);
     let answer =
         sender.send_request(request).await.map_err(error::server("send the request to the server"))?;

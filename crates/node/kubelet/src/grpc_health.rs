@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use isopod_kubelet_core::probe::Outcome;
+use isopod_liveness::dispatch::ChannelExecutor;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;
@@ -38,7 +39,7 @@ pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration)
     };
     let Ok(endpoint) = endpoint else { return connect_failed() };
     let call = async {
-        let channel = endpoint.connect().await.map_err(|_| None)?;
+        let channel = endpoint.executor(ChannelExecutor::default()).connect().await.map_err(|_| None)?;
         let mut client = tonic::client::Grpc::new(channel);
         client.ready().await.map_err(|_| None)?;
         let codec: ProstCodec<HealthCheckRequest, HealthCheckResponse> = ProstCodec::default();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use isopod_liveness::dispatch::ChannelExecutor;
 use tonic::Code;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -140,7 +141,7 @@ impl Socket {
     async fn dial(&self) -> Result<tonic::client::Grpc<Channel>, Error> {
         let path = self.0.clone();
         // The URI is never resolved: the connector ignores it. Servers see it as the authority.
-        let endpoint = Endpoint::from_static("http://localhost");
+        let endpoint = Endpoint::from_static("http://localhost").executor(ChannelExecutor::default());
         let connecting = endpoint.connect_with_connector(tower::service_fn(move |_: Uri| {
             let path = path.clone();
             async move { Ok::<_, std::io::Error>(TokioIo::new(tokio::net::UnixStream::connect(path).await?)) }

@@ -11,8 +11,9 @@ use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_timeout::TimeoutConnector;
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use isopod_liveness::MonitoredStream;
+use isopod_liveness::dispatch::DispatchLock;
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ClientBuilder, ConfigExt};
 use rustls::pki_types::ServerName;
@@ -44,7 +45,9 @@ pub(crate) fn builder(config: &kube::Config) -> Result<ClientBuilder<Service>, k
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
     connector.set_write_timeout(config.write_timeout);
-    let client: legacy::Client<_, Body> = legacy::Builder::new(TokioExecutor::new()).build(connector);
+    let lock = DispatchLock::default();
+    let pool: legacy::Client<_, Body> = legacy::Builder::new(lock.clone()).build(connector);
+    let client = tower::service_fn(move |request: Request<Body>| lock.sending(pool.request(request)));
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))

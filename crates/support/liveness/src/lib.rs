@@ -10,9 +10,12 @@
 //! `TCP_USER_TIMEOUT` is not used for the second row, because Linux also applies it to a peer that answers every probe
 //! with a zero window. That would end `kubectl logs -f | less`, or a port forward to a program that pauses. The kernel
 //! probes such a peer at growing intervals of up to two minutes, so its loss is detected later.
+//!
+//! [`dispatch`] makes sure that a request fails when its connection ends.
 
 #![warn(missing_docs)]
 
+pub mod dispatch;
 mod socket;
 
 use std::io::{self, IoSlice};

@@ -65,11 +65,12 @@ async fn batch(queue: &mut mpsc::Receiver<otlp::Span>) -> Option<Vec<otlp::Span>
 
 /// A channel that connects on first use, and again after a failure.
 fn channel(address: &Address) -> Channel {
+    let executor = isopod_liveness::dispatch::ChannelExecutor::default();
     match address.clone() {
         Address::Tcp(authority) => {
             let endpoint = Endpoint::from_shared(format!("http://{authority}"));
             let endpoint = endpoint.expect("the authority was validated").connect_timeout(EXPORT_TIMEOUT);
-            endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+            endpoint.executor(executor).connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
                 let address = authority.to_string();
                 async move {
                     let stream = tokio::net::TcpStream::connect(address).await?;
@@ -79,12 +80,12 @@ fn channel(address: &Address) -> Channel {
             }))
         }
         // The URI is never resolved: the connector ignores it.
-        Address::Unix(path) => Endpoint::from_static("http://localhost").connect_with_connector_lazy(
-            tower::service_fn(move |_: Uri| {
+        Address::Unix(path) => Endpoint::from_static("http://localhost")
+            .executor(executor)
+            .connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
                 let path = path.clone();
                 async move { UnixStream::connect(path).await.map(TokioIo::new) }
-            }),
-        ),
+            })),
     }
 }
 

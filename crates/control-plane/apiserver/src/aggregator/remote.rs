@@ -18,6 +18,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::apiservices::{Reference, endpoints};
 use isopod_http_connection::client::{declare_empty_body, handshake};
+use isopod_liveness::dispatch::{self, GuardedSender};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -38,7 +39,7 @@ use crate::usage;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const HTTP2: &[u8] = b"h2";
 
-type Http2Sender = http2::SendRequest<RequestBody>;
+type Http2Sender = GuardedSender<http2::SendRequest<RequestBody>>;
 
 /// TLS to the server.
 struct Tls {
@@ -242,7 +243,8 @@ impl Remote {
             *request.uri_mut() = path;
             let host = address.to_string().parse().map_err(|_| RemoteError::BadAddress)?;
             request.headers_mut().insert(header::HOST, host);
-            let (mut sender, connection) = handshake(stream).await?;
+            let (sender, connection) = handshake(stream).await?;
+            let (mut sender, connection) = dispatch::guard(sender, connection);
             tokio::spawn(connection);
             return Ok(sender.send_request(request).await?);
         }
@@ -251,7 +253,8 @@ impl Remote {
             .timer(TokioTimer::new())
             .keep_alive_interval(isopod_liveness::PING_INTERVAL)
             .keep_alive_timeout(isopod_liveness::PING_TIMEOUT);
-        let (mut shared, connection) = builder.handshake(TokioIo::new(stream)).await?;
+        let (shared, connection) = builder.handshake(TokioIo::new(stream)).await?;
+        let (mut shared, connection) = dispatch::guard(shared, connection);
         tokio::spawn(connection);
         self.shared.lock().insert(address, shared.clone());
         *request.uri_mut() = absolute(address, &path)?;

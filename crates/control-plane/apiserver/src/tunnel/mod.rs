@@ -28,6 +28,7 @@ use hyper_util::rt::TokioIo;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_http_connection::client::{declare_empty_body, handshake};
+use isopod_liveness::dispatch::{self, GuardedSender};
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
@@ -84,11 +85,12 @@ impl Backend {
     }
 
     /// Opens a connection, which closes when the sender is dropped.
-    async fn open(&self) -> Result<SendRequest<RequestBody>, BackendError> {
+    async fn open(&self) -> Result<GuardedSender<SendRequest<RequestBody>>, BackendError> {
         let stream = self.dial().await?;
         let (sender, connection) = handshake(stream).await?;
+        let (sender, connection) = dispatch::guard(sender, connection.with_upgrades());
         tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
+            if let Err(error) = connection.await {
                 tracing::debug!(%error, "backend connection failed");
             }
         });

@@ -8,6 +8,7 @@ use http_body_util::Empty;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use isopod_liveness::dispatch::{self, GuardedSender};
 use parking_lot::Mutex;
 
 use super::error::BackendError;
@@ -17,7 +18,7 @@ pub(crate) const PATH: &str = "/node-tunnel";
 
 /// A reverse tunnel to a kubelet.
 #[derive(Clone)]
-pub(crate) struct Tunnel(SendRequest<Empty<Bytes>>);
+pub(crate) struct Tunnel(GuardedSender<SendRequest<Empty<Bytes>>>);
 
 impl Tunnel {
     /// A connection to the kubelet's port.
@@ -55,6 +56,7 @@ impl Tunnels {
             .keep_alive_timeout(isopod_liveness::PING_TIMEOUT)
             .keep_alive_while_idle(true);
         let (sender, driver) = builder.handshake(connection).await?;
+        let (sender, driver) = dispatch::guard(sender, driver);
         self.0.lock().insert(node.to_owned(), Tunnel(sender));
         let ended = driver.await;
         let mut all = self.0.lock();

@@ -12,6 +12,7 @@ use http::{Request, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::client::conn::http1::SendRequest;
 use isopod_api::status::Status;
+use isopod_liveness::dispatch::GuardedSender;
 use parking_lot::Mutex;
 
 use super::{Backend, BackendError, no_body};
@@ -45,7 +46,7 @@ pub(crate) enum ScrapeError {
 struct Connection {
     address: SocketAddr,
     tls: Option<Arc<rustls::ClientConfig>>,
-    sender: SendRequest<RequestBody>,
+    sender: GuardedSender<SendRequest<RequestBody>>,
 }
 
 impl Connection {

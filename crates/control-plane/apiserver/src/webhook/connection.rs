@@ -8,6 +8,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use isopod_http_connection::client::handshake_for_whole_requests;
+use isopod_liveness::dispatch::{self, GuardedSender};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 
@@ -23,7 +24,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(90);
 /// A connection that serves one call at a time.
 #[derive(Debug)]
 pub(super) struct Connection {
-    sender: SendRequest<RequestBody>,
+    sender: GuardedSender<SendRequest<RequestBody>>,
     /// The pod that it leads to, if calls pick one.
     pub(super) pod: Option<SocketAddr>,
 }
@@ -93,8 +94,9 @@ impl Connections {
         }
         let (sender, connection) =
             handshake_for_whole_requests(stream).await.map_err(SendError::Handshake)?;
+        let (sender, connection) = dispatch::guard(sender, connection.with_upgrades());
         tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
+            if let Err(error) = connection.await {
                 tracing::debug!(%error, "webhook connection failed");
             }
         });

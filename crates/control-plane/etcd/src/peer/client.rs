@@ -15,6 +15,7 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::header::{CONNECTION, HOST, UPGRADE};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use isopod_liveness::dispatch::{self, GuardedSender};
 use isopod_liveness::{MonitoredStream, PING_INTERVAL, PING_TIMEOUT};
 use prost::Message;
 use tokio::net::TcpStream;
@@ -82,7 +83,7 @@ async fn dial(
 pub(super) async fn connect(
     url: &str,
     tls: Option<&Arc<rustls::ClientConfig>>,
-) -> io::Result<SendRequest<Body>> {
+) -> io::Result<GuardedSender<SendRequest<Body>>> {
     let connect = async {
         let stream = dial(url, tls, b"h2").await?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
@@ -94,6 +95,7 @@ pub(super) async fn connect(
             .handshake(TokioIo::new(stream))
             .await
             .map_err(io::Error::other)?;
+        let (sender, connection) = dispatch::guard(sender, connection);
         tokio::spawn(connection);
         Ok(sender)
     };
@@ -124,9 +126,9 @@ pub(super) async fn open(
 ) -> Result<Box<dyn Stream>, Failure> {
     let open = async {
         let stream = dial(url, tls, b"http/1.1").await?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tokio::spawn(connection.with_upgrades());
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        let (mut sender, connection) = dispatch::guard(sender, connection.with_upgrades());
+        tokio::spawn(connection);
         let mut request = request(MESSAGES_PATH, cluster, from, to, empty());
         for (name, value) in [(HOST, "peer"), (CONNECTION, "upgrade"), (UPGRADE, PROTOCOL)] {
             request.headers_mut().insert(name, hyper::header::HeaderValue::from_static(value));

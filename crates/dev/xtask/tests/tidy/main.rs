@@ -7,6 +7,7 @@ mod environment;
 mod fields;
 mod folders;
 mod fuzz_targets;
+mod http_clients;
 mod keys;
 mod linking;
 mod manual;

@@ -10,6 +10,7 @@ use crate::workers;
 use hyper::client::conn::http2;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use isopod_liveness::dispatch::{self, GuardedSender};
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
@@ -22,6 +23,8 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+
+type Http2Sender = GuardedSender<http2::SendRequest<Upload>>;
 
 /// Default connect timeout. Connecting takes a millisecond on the pod network; a backend that ignores the second SYN is
 /// down.
@@ -84,7 +87,7 @@ impl Protocol {
 /// A connection that is ready for a request.
 pub(crate) enum Link {
     Http1 { stream: BackendStream, is_kept: bool },
-    Http2(http2::SendRequest<Upload>),
+    Http2(Http2Sender),
 }
 
 /// A request that got no response.
@@ -120,7 +123,7 @@ pub(crate) struct Server {
     tls: Option<TlsClient>,
     /// Most recently used last.
     kept: Mutex<Vec<IdleConnection>>,
-    http2: tokio::sync::Mutex<Option<http2::SendRequest<Upload>>>,
+    http2: tokio::sync::Mutex<Option<Http2Sender>>,
     shunned_until_ms: AtomicU64,
 }
 
@@ -224,7 +227,7 @@ impl Server {
     }
 
     /// The connection that all HTTP/2 requests share.
-    async fn shared(&self, limit: Option<Duration>) -> Option<http2::SendRequest<Upload>> {
+    async fn shared(&self, limit: Option<Duration>) -> Option<Http2Sender> {
         let mut known = self.http2.lock().await;
         if let Some(sender) = known.as_ref().filter(|sender| !sender.is_closed()) {
             return Some(sender.clone());
@@ -237,6 +240,7 @@ impl Server {
             .initial_connection_window_size(4 << 20)
             .keep_alive_interval(PING_INTERVAL);
         let (sender, driver) = builder.handshake(TokioIo::new(stream)).await.ok()?;
+        let (sender, driver) = dispatch::guard(sender, driver);
         // The task ends when the last sender is dropped.
         tokio::spawn(driver);
         *known = Some(sender.clone());

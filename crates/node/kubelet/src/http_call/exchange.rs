@@ -120,7 +120,8 @@ async fn over(
     request: Request<Empty<Bytes>>,
 ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
-    let (mut sender, connection) = isopod_http_connection::client::handshake(stream).await.map_err(failed)?;
+    let (sender, connection) = isopod_http_connection::client::handshake(stream).await.map_err(failed)?;
+    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
     let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }
@@ -137,7 +138,8 @@ async fn over_http2(
     request.headers_mut().remove(CONNECTION);
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(failed)?;
+    let (sender, connection) = handshake.await.map_err(failed)?;
+    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
     let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }

@@ -208,9 +208,10 @@ async fn try_tunnel(
 ) -> Result<Response<Body>, ProxyError> {
     let uri: Uri = url.parse()?;
     let io = kubelet.streaming.dial(url).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await?;
+    let (sender, connection) = http1::handshake(TokioIo::new(io)).await?;
+    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection.with_upgrades());
     tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
+        if let Err(error) = connection.await {
             tracing::debug!(%error, "streaming connection to the container runtime failed");
         }
     });

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use futures::StreamExt;
 use hyper_util::rt::TokioIo;
+use isopod_liveness::dispatch::ChannelExecutor;
 use isopod_plugin_api::Bytes;
 use prost::Message;
 use tonic::codegen::http::HeaderMap;
@@ -40,12 +41,11 @@ pub fn connect(endpoint: &str) -> Result<Client, Error> {
     }
     let path = PathBuf::from(path);
     // The URI is never resolved: the connector ignores it. Servers see it as the authority.
-    let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(
-        move |_: Uri| {
-            let path = path.clone();
-            async move { Ok::<_, std::io::Error>(TokioIo::new(tokio::net::UnixStream::connect(path).await?)) }
-        },
-    ));
+    let endpoint = Endpoint::from_static("http://localhost").executor(ChannelExecutor::default());
+    let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+        let path = path.clone();
+        async move { Ok::<_, std::io::Error>(TokioIo::new(tokio::net::UnixStream::connect(path).await?)) }
+    }));
     Ok(Client { channel })
 }
 

@@ -11,6 +11,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_liveness::dispatch::ChannelExecutor;
 use isopod_pki::key::PrivateKey;
 use isopod_pki::tls::{KeyPairError, ServerTrust, install_provider, key_pair};
 use isopod_pki::x509::Roots;
@@ -84,6 +85,7 @@ fn channel(endpoint: &str, tls: Option<&TlsConfig>) -> Result<Channel, Error> {
     let bad = |error: &dyn std::fmt::Display| invalid(&format!("etcd endpoint {endpoint:?}: {error}"));
     let mut builder = Endpoint::from_shared(url)
         .map_err(|error| bad(&error))?
+        .executor(ChannelExecutor::default())
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .tcp_keepalive(Some(isopod_liveness::KEEP_ALIVE_IDLE))

@@ -15,7 +15,8 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioTimer;
+use isopod_liveness::dispatch::DispatchLock;
 use percent_encoding::percent_decode_str;
 use tower::BoxError;
 use url::Url;
@@ -192,6 +193,7 @@ impl Response {
 #[derive(Clone)]
 pub struct Client {
     pool: legacy::Client<Connector, Full<Bytes>>,
+    lock: DispatchLock,
     settings: Arc<Settings>,
 }
 
@@ -199,13 +201,14 @@ impl Client {
     /// A client without connections.
     pub fn new(settings: Settings) -> Self {
         let settings = Arc::new(settings);
-        let pool = legacy::Builder::new(TokioExecutor::new())
+        let lock = DispatchLock::default();
+        let pool = legacy::Builder::new(lock.clone())
             .pool_timer(TokioTimer::new())
             .http1_title_case_headers(true)
             .http1_max_headers(HEADERS_MAX)
             .http1_max_buf_size(HEAD_BYTES_MAX)
             .build(Connector(Arc::clone(&settings)));
-        Self { pool, settings }
+        Self { pool, lock, settings }
     }
 
     /// Sends a request. The response may be a redirect or have an error status.
@@ -214,7 +217,7 @@ impl Client {
     /// There is no response.
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
         let (url, read_timeout) = (request.url.clone(), self.settings.read_timeout);
-        let sent = self.pool.request(self.prepare(request)?);
+        let sent = self.lock.sending(self.pool.request(self.prepare(request)?));
         let response = within(read_timeout, &url, sent).await?.map_err(|error| {
             let kind = if error.is_connect() { ErrorKind::Connect } else { ErrorKind::Exchange };
             // The pool's own message only repeats the kind.
