@@ -114,6 +114,7 @@ async fn store(
         )?;
         member.take_part(&server, pki, shutdown).await?;
         quota.apply(&member.engine);
+        restart_after_disk_failure(&member.engine, shutdown);
         serve_store_metrics(config, member.engine.clone(), parts, shutdown).await?;
         isopod_backup::keep_schedule(snapshots, parts, shutdown);
         return Ok((member.engine.clone(), Some(member)));
@@ -126,11 +127,21 @@ async fn store(
     })?);
     let engine = engine.context("failed to open the etcd store")?;
     quota.apply(&engine);
+    restart_after_disk_failure(&engine, shutdown);
     serve_store_metrics(config, engine.clone(), parts, shutdown).await?;
     let snapshots =
         isopod_backup::serve(data_dir, owner, &config.flags.snapshots, engine.clone(), parts, shutdown)?;
     isopod_backup::keep_schedule(snapshots, parts, shutdown);
     Ok((engine, None))
+}
+
+/// Restarts the server in place, which opens the store again, once a disk that failed accepts writes.
+fn restart_after_disk_failure(engine: &isopod_etcd::Engine, shutdown: &CancellationToken) {
+    let reopenable = engine.wait_until_reopenable();
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        reopenable.await;
+        isopod_certificates::restart("the store's disk accepts writes again");
+    }));
 }
 
 /// Serves health and metrics at the `listen-metrics-urls` of `--etcd-arg`.

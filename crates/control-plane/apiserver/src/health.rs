@@ -3,11 +3,15 @@
 //! A store that is out of space fails none of the three: all servers would fail at once, load balancers probe `/readyz`
 //! or `/healthz`, and the deletes that free space must get through. It appears as a warning in verbose output, and
 //! fails `/readyz/etcd-space` and `/healthz/etcd-space`, which are meant for alerts.
+//!
+//! A single member whose disk has failed or stalled still answers reads, so the store's checks also ask for its status.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use http::Response;
+use isopod_kv::{LOG_FAILED, LOG_STALLED};
+use tokio::time::timeout;
 
 use crate::body::Body;
 use crate::cache::Feed;
@@ -92,6 +96,8 @@ pub(crate) enum CheckError {
     Store(isopod_kv::Error),
     #[error("the store does not answer in time")]
     StoreTimeout,
+    #[error("{0}: check the store's disk and the kernel's log")]
+    StoreUnwritable(String),
     #[error(transparent)]
     Kms(PluginErrors),
     #[error("the store watch is not established yet")]
@@ -128,13 +134,15 @@ fn all_checks(server: &ApiServer) -> Vec<NamedCheck> {
     all
 }
 
-/// Whether a store answers.
+/// Whether a store answers, and can write. A status that is refused, as with etcd's authentication, does not count.
 pub(crate) async fn store(feed: &Feed) -> Result<(), CheckError> {
-    match tokio::time::timeout(STORE_TIMEOUT, feed.current()).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(CheckError::Store(error)),
-        Err(_) => Err(CheckError::StoreTimeout),
+    let (current, status) =
+        tokio::join!(timeout(STORE_TIMEOUT, feed.current()), timeout(STORE_TIMEOUT, feed.store().status()));
+    let mut errors = status.ok().and_then(Result::ok).into_iter().flat_map(|status| status.errors);
+    if let Some(error) = errors.find(|error| [LOG_FAILED, LOG_STALLED].contains(&error.as_str())) {
+        return Err(CheckError::StoreUnwritable(error));
     }
+    current.map_err(|_| CheckError::StoreTimeout)?.map(drop).map_err(CheckError::Store)
 }
 
 /// Runs a check and records its result for `/metrics/slis`.

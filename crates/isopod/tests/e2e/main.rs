@@ -10,6 +10,7 @@ mod agents;
 mod aggregation;
 mod api_versions;
 mod autoscaling;
+mod bad_disk;
 mod bad_input;
 mod ci;
 mod commands;

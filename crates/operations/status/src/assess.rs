@@ -131,6 +131,8 @@ fn unavailability(report: &Report) -> Option<String> {
 }
 
 fn cluster(report: &Report, problems: &mut Vec<String>) {
+    let failure = report.store.as_ref().and_then(|store| store.failure.as_ref());
+    problems.extend(failure.map(|failure| format!("the store is unhealthy: {failure}")));
     let failing = report.api.checks.iter().filter_map(|check| check.strip_prefix("[-]")?.split(' ').next());
     problems
         .extend(names(failing.collect()).map(|names| {

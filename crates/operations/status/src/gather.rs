@@ -5,7 +5,7 @@ use crate::report::{
     ApiStatus, BackupStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report, SnapshotStatus,
     VirtualIpStatus, VolumeStatus,
 };
-use crate::store::StoreStatus;
+use crate::store::{StoreStatus, failure_of};
 use crate::{acme, assess, backups, local, snapshots, virtual_ips, volumes};
 use anyhow::{Context, Result, anyhow};
 use futures::future::LocalBoxFuture;
@@ -154,15 +154,17 @@ async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Res
     let text = |path| within(deadline, text_of(&client, path));
     // The watch cache answers this even without quorum.
     let (nodes, cached) = (Api::<Node>::all(client.clone()), ListParams::default().match_any());
-    let (version, checks, metrics, space, nodes) = tokio::join!(
+    let (version, checks, metrics, space, store_check, nodes) = tokio::join!(
         within(deadline, client.apiserver_version()),
         text("/readyz?verbose"),
         text("/metrics"),
         text("/readyz/etcd-space"),
+        text("/readyz/etcd"),
         within(deadline, nodes.list(&cached)),
     );
     if let Ok(metrics) = &metrics {
-        report.store = Some(StoreStatus::new(metrics, space.as_deref().unwrap_or_default()));
+        let store = report.store.insert(StoreStatus::new(metrics, space.as_deref().unwrap_or_default()));
+        store.failure = store_check.ok().and_then(|check| failure_of(&check));
     }
     if let Ok(nodes) = &nodes {
         report.nodes = nodes.items.iter().map(node_status).collect();

@@ -13,6 +13,14 @@ pub(crate) struct StoreStatus {
     quota_bytes: Option<u64>,
     /// Each ends with its remedy.
     pub(crate) alarms: Vec<String>,
+    /// Why the API server's check of the store fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<String>,
+}
+
+/// The reason in the text of a failed health check. A server that does not have the check answers 404, which is no failure.
+pub(crate) fn failure_of(check: &str) -> Option<String> {
+    check.trim().strip_prefix("internal server error: ").map(str::to_owned)
 }
 
 impl StoreStatus {
@@ -23,13 +31,12 @@ impl StoreStatus {
                 metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())?;
             Some(value as u64)
         };
-        // A server that does not have the check answers 404, which is no alarm.
-        let alarm = space_check.trim().strip_prefix("internal server error: ");
         Self {
             live_bytes: bytes("isopod_etcd_live_size_bytes"),
             total_bytes: bytes("etcd_mvcc_db_total_size_in_bytes"),
             quota_bytes: bytes("etcd_server_quota_backend_bytes"),
-            alarms: alarm.into_iter().map(str::to_owned).collect(),
+            alarms: failure_of(space_check).into_iter().collect(),
+            failure: None,
         }
     }
 
@@ -59,6 +66,7 @@ impl fmt::Display for StoreStatus {
             _ => f.write_str("size not reported")?,
         }
         f.write_str(match &self.alarms[..] {
+            [] if self.failure.is_some() => ", FAILED",
             [] => ", no alarms",
             alarms if alarms.iter().any(|alarm| alarm.contains("alarm:CORRUPT")) => ", CORRUPT",
             _ => ", FULL",

@@ -182,6 +182,10 @@ impl Error {
 
 /// What a member of isopod's store lists in `StatusResponse::errors` while its disk has no space for the WAL.
 pub const LOG_FULL: &str = "etcdserver: no space left for the log";
+/// What it lists there after a write to the WAL has failed.
+pub const LOG_FAILED: &str = "etcdserver: the log cannot be written";
+/// What it lists there while a write to the WAL takes longer than requests wait.
+pub const LOG_STALLED: &str = "etcdserver: a write to the log does not finish";
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Error {

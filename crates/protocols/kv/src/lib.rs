@@ -18,6 +18,6 @@ pub mod proto;
 mod store;
 mod version;
 
-pub use error::{Code, Error, LOG_FULL};
+pub use error::{Code, Error, LOG_FAILED, LOG_FULL, LOG_STALLED};
 pub use proto::*;
 pub use store::{Store, WatchControl, WatchStream};

@@ -1,11 +1,11 @@
-//! The API server on a store that is out of space.
+//! The API server on a store that is out of space, or whose disk has failed.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::{Value, json};
-use isopod_etcd::storage::SimStorage;
+use isopod_etcd::storage::{Fault, SimStorage};
 use isopod_etcd::{Config, Engine, open_in};
 use isopod_kv::alarm_request::AlarmAction;
 use isopod_kv::{AlarmRequest, AlarmType, PutRequest};
@@ -189,4 +189,20 @@ async fn a_pod_can_be_deleted_while_the_store_is_full() {
     assert_eq!(caller.delete(&format!("{pods}/p"), &Value::Null).await.code, 200);
     assert_eq!(caller.get(&format!("{pods}/p")).await.code, 404);
     server.stop();
+}
+
+#[tokio::test]
+async fn a_store_that_cannot_write_fails_the_health_checks_and_still_serves_reads() {
+    let storage = SimStorage::new(1);
+    let server = server_of(config(), embedded(&storage)).await;
+    let caller = Caller::new(&server);
+    assert_eq!(text(&caller, "/readyz").await.0, 200);
+    storage.set_fault(Some(Fault::SyncFails));
+    assert!(caller.post(MAPS, &map("lost", 1)).await.code >= 500);
+    for path in ["/readyz", "/livez", "/healthz"] {
+        let (code, lines) = text(&caller, path).await;
+        assert!(code == 500 && lines.contains("[-]etcd failed"), "{path}: {lines}");
+    }
+    assert!(text(&caller, "/readyz/etcd").await.1.contains("the log cannot be written"));
+    assert_eq!(caller.get(MAPS).await.code, 200);
 }

@@ -98,6 +98,10 @@ impl Driver {
         let live = driver.lock().live.clone();
         let _end = ExitGuard { driver, live: &live };
         let mut this = driver.lock();
+        // The step that opened the member has written too.
+        if this.member.has_wal_failed() {
+            live.wal_failed.cancel();
+        }
         this.update_metrics();
         this.publish();
         loop {
@@ -172,9 +176,14 @@ impl Driver {
         let (shared, live, waiters) = (&self.shared, &self.live, &mut self.waiters);
         let (mut lost, mut answered) = (Vec::new(), 0);
         let begun = Instant::now();
+        live.step_timer.begin(now);
         self.member.step(now, inputs, &mut |output| {
             answered += usize::from(handle(shared, live, waiters, &mut lost, output));
         });
+        live.step_timer.end();
+        if self.member.has_wal_failed() {
+            live.wal_failed.cancel();
+        }
         for peer in lost {
             live.queue.push_input(Input::Unreachable { peer }, 0);
         }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::disk_health::StepTimer;
 use super::queue::Queue;
 use super::transport::Transport;
 use crate::member::Watcher;
@@ -25,6 +26,9 @@ pub(crate) struct RuntimeState {
     pub(crate) stopped: CancellationToken,
     /// Cancelled when this member is removed from the cluster.
     pub(crate) removed: CancellationToken,
+    /// Cancelled when a write to the WAL fails.
+    pub(super) wal_failed: CancellationToken,
+    pub(super) step_timer: StepTimer,
 }
 
 impl RuntimeState {
@@ -38,6 +42,8 @@ impl RuntimeState {
             scrubbed: Notify::new(),
             stopped: CancellationToken::new(),
             removed: CancellationToken::new(),
+            wal_failed: CancellationToken::new(),
+            step_timer: StepTimer::default(),
         }
     }
 

@@ -2,8 +2,8 @@
 
 use isopod_etcd_core::{Op, Reply};
 use isopod_kv::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Code, Error, LOG_FULL, Member, StatusResponse,
-    alarm_request,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Code, Error, LOG_FAILED, LOG_FULL, LOG_STALLED,
+    Member, StatusResponse, alarm_request,
 };
 use tokio::sync::oneshot;
 
@@ -27,7 +27,10 @@ impl Engine {
             errors.push(LOG_FULL.to_owned());
         }
         if self.shared.is_log_failed() {
-            errors.push("etcdserver: the log cannot be written".to_owned());
+            errors.push(LOG_FAILED.to_owned());
+        }
+        if self.is_disk_stalled() {
+            errors.push(LOG_STALLED.to_owned());
         }
         if self.shared.leader() == 0 {
             errors.push(Error::NoLeader.to_string());

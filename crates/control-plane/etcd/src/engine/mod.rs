@@ -5,6 +5,7 @@ mod backup;
 mod caller;
 #[cfg(test)]
 mod crash_test;
+mod disk_health;
 mod driver;
 mod lease;
 mod live;
@@ -235,11 +236,12 @@ impl Engine {
         &self.live.removed
     }
 
-    /// Whether writes are accepted: there is a leader, the WAL has not failed, and the disk is not full.
+    /// Whether writes are accepted: there is a leader, the WAL has not failed, and the disk is neither full nor stalled.
     pub fn is_healthy(&self) -> bool {
         self.shared.leader() != 0
             && !self.shared.is_log_failed()
             && !self.shared.is_disk_full()
+            && !self.is_disk_stalled()
             && !self.live.stopped.is_cancelled()
     }
 

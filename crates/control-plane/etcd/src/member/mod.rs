@@ -309,6 +309,11 @@ impl Member {
         self.failed.as_deref()
     }
 
+    /// Whether the failure is that of a write to the WAL.
+    pub(crate) fn has_wal_failed(&self) -> bool {
+        self.wal.failure().is_some()
+    }
+
     /// Whether the disk has no space for what is to be written.
     pub fn is_stalled(&self) -> bool {
         self.unwritten.is_some()

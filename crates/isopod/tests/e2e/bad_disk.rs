@@ -1,0 +1,50 @@
+//! A server whose store is on a disk that fails, or that is not mounted.
+
+use crate::{binary, sandbox};
+use anyhow::{Result, ensure};
+use isopod_testkit::{Cluster, ClusterOptions, run, run_ok, until};
+use std::process::Command;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Runs a script in the data directory.
+fn shell(cluster: &Cluster, script: &str) -> Result<()> {
+    run_ok(Command::new("sh").args(["-ec", script]).current_dir(cluster.data_dir())).map(drop)
+}
+
+/// A control plane with the ConfigMap `before`, whose store has an ext4 filesystem of its own.
+fn on_own_disk() -> Result<Cluster> {
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
+    std::fs::create_dir_all(cluster.data_dir().join("etcd"))?;
+    shell(
+        &cluster,
+        "truncate -s 1G ../disk; mkfs.ext4 -qF ../disk; mount -o loop ../disk etcd; chmod 700 . etcd",
+    )?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    until("the default namespace exists", TIMEOUT, || cluster.kubectl(&["get", "namespace", "default"]))?;
+    cluster.kubectl(&["create", "configmap", "before"])?;
+    Ok(cluster)
+}
+
+#[test]
+fn a_store_that_cannot_write_is_unhealthy_and_recovers_with_its_disk() -> Result<()> {
+    sandbox!();
+    let mut cluster = on_own_disk()?;
+    // ext4 refuses writes to an immutable file even through a descriptor that is open.
+    shell(&cluster, "chattr +i etcd etcd/wal-*")?;
+    ensure!(!cluster.kubectl_try(&["create", "configmap", "refused"])?.ok);
+    ensure!(!cluster.kubectl_try(&["get", "--raw", "/readyz"])?.ok);
+    let status = run(&mut cluster.isopod_command(&["status"], &["--timeout-seconds=60"]), None)?;
+    let cause = "the store is unhealthy: etcdserver: the log cannot be written";
+    ensure!(!status.ok && status.out.contains(cause), "{status:?}");
+    cluster.kubectl(&["get", "configmap", "before"])?;
+
+    shell(&cluster, "chattr -i etcd/wal-* etcd")?;
+    until("the server is ready again", TIMEOUT, || cluster.kubectl(&["get", "--raw", "/readyz"]))?;
+    cluster.kubectl(&["create", "configmap", "after"])?;
+    cluster.kubectl(&["get", "configmap", "before", "after"])?;
+    cluster.terminate()?;
+    shell(&cluster, "umount etcd")
+}
