@@ -23,6 +23,7 @@ use isopod_certificates::ServedCertificates;
 use isopod_cli::tls_files::etcd_client;
 use isopod_client::{Clock, Informers, SystemClock};
 use isopod_controller_manager::OwnerGraph;
+use isopod_etcd::Engine;
 use isopod_installation::admin;
 use isopod_kv::Store;
 use isopod_membership::{Member, NodeSettings, Removals, Services, SharedTokens};
@@ -57,6 +58,8 @@ pub(crate) struct ControlPlane {
     pub(crate) parts: JoinSet<Result<()>>,
     /// The store's tasks, which stop after the components.
     pub(crate) store_services: Services,
+    /// The embedded store, which stops last.
+    pub(crate) engine: Option<Arc<Engine>>,
 }
 
 /// The names and addresses for this machine's certificates.
@@ -86,17 +89,14 @@ fn pki_config(config: &Config) -> isopod_pki::Config {
     }
 }
 
-/// Opens the store and, in an HA cluster, this server's etcd member. Starts the snapshot service for the embedded etcd.
-async fn store(
+/// Opens the embedded store, which in an HA cluster is this server's etcd member, and starts its snapshot service.
+async fn embedded_store(
     config: &Config,
     pki: &Pki,
     parts: &mut JoinSet<Result<()>>,
     services: &mut Services,
     shutdown: &CancellationToken,
-) -> Result<(Arc<dyn Store>, Option<Member>)> {
-    if let Some(etcd) = &config.etcd {
-        return Ok((external_store(etcd).await?, None));
-    }
+) -> Result<(Arc<Engine>, Option<Member>)> {
     let (data_dir, owner) = (&config.data_dir, snapshot_owner(config));
     let quota = Quota::new(config.quota_bytes, data_dir);
     if config.is_clustered() {
@@ -136,7 +136,7 @@ async fn store(
 }
 
 /// Restarts the server in place, which opens the store again, once a disk that failed accepts writes.
-fn restart_after_disk_failure(engine: &isopod_etcd::Engine, shutdown: &CancellationToken) {
+fn restart_after_disk_failure(engine: &Engine, shutdown: &CancellationToken) {
     let reopenable = engine.wait_until_reopenable();
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         reopenable.await;
@@ -147,7 +147,7 @@ fn restart_after_disk_failure(engine: &isopod_etcd::Engine, shutdown: &Cancellat
 /// Serves health and metrics at the `listen-metrics-urls` of `--etcd-arg`.
 async fn serve_store_metrics(
     config: &Config,
-    engine: Arc<isopod_etcd::Engine>,
+    engine: Arc<Engine>,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) -> Result<()> {
@@ -263,7 +263,14 @@ impl ControlPlane {
         let pki = isopod_pki::ensure(&pki_config(config), SystemClock.now())
             .context("failed to set up certificates")?;
         let (mut parts, mut store_services) = (JoinSet::new(), Services::default());
-        let (store, member) = store(config, &pki, &mut parts, &mut store_services, shutdown).await?;
+        let (store, engine, member) = match &config.etcd {
+            Some(etcd) => (external_store(etcd).await?, None, None),
+            None => {
+                let (engine, member) =
+                    embedded_store(config, &pki, &mut parts, &mut store_services, shutdown).await?;
+                (engine.clone() as Arc<dyn Store>, Some(engine), member)
+            }
+        };
         crate::release::select_for_server(config, &*store).await?;
         let served = ServedCertificates::new(&pki, member)?;
         let mut api_config = api_config(config, &pki, &served, signer)?;
@@ -309,6 +316,7 @@ impl ControlPlane {
             api,
             parts,
             store_services,
+            engine,
         };
         write_kubeconfig(config, &plane.pki)?;
         plane.spawn(shared_tokens.run(&plane.informers, plane.admin_client(), shutdown.clone()));

@@ -63,9 +63,10 @@ pub(crate) async fn prepare(config: &Config) -> Result<()> {
         bail!(
             "this server belongs to an HA cluster, but {} has no data: run `isopod rejoin --server URL \
              --token TOKEN` or, to \
-             create an empty cluster, delete {} and pass --cluster-init",
+             create an empty cluster, delete {} and {} and pass --cluster-init",
             store.display(),
-            settings.display()
+            settings.display(),
+            config.data_dir.join(isopod_installation::node_record::FILE).display()
         );
     }
     let server = server(config)?;

@@ -16,6 +16,8 @@ use tracing::{info, warn};
 
 /// How long the components have to stop.
 const STOP_TIME_MAX: Duration = Duration::from_secs(15);
+/// How long the store then has to record the end of its WAL.
+const STORE_STOP_TIME_MAX: Duration = Duration::from_secs(3);
 
 async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlPlane> {
     isopod_certificates::clock::follow(&config.data_dir, shutdown);
@@ -132,6 +134,11 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     }
     plane.api.stop();
     plane.api.finish_audit().await;
+    if let Some(engine) = &plane.engine
+        && tokio::time::timeout(STORE_STOP_TIME_MAX, engine.stop()).await.is_err()
+    {
+        warn!("the store did not stop within {STORE_STOP_TIME_MAX:?}");
+    }
     process::remove_pid_file(&config.data_dir);
     match failed {
         None => Ok(()),

@@ -48,3 +48,22 @@ fn a_store_that_cannot_write_is_unhealthy_and_recovers_with_its_disk() -> Result
     cluster.terminate()?;
     shell(&cluster, "umount etcd")
 }
+
+#[test]
+fn a_store_whose_disk_is_not_mounted_is_not_replaced_by_an_empty_one() -> Result<()> {
+    sandbox!();
+    let mut cluster = on_own_disk()?;
+    until("the start is recorded", TIMEOUT, || shell(&cluster, "test -e node.json"))?;
+    cluster.terminate()?;
+    shell(&cluster, "test -s etcd/wal.seal; umount etcd")?;
+    for command in ["up", "server"] {
+        let refused = run(&mut cluster.isopod_command(&[command], &["--disable-agent"]), None)?;
+        ensure!(!refused.ok && refused.err.contains("has no data: mount its disk"), "{refused:?}");
+    }
+    shell(&cluster, "rmdir etcd; mount --mkdir -o loop ../disk etcd")?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    cluster.kubectl(&["get", "configmap", "before"])?;
+    cluster.terminate()?;
+    shell(&cluster, "umount etcd")
+}

@@ -3,6 +3,7 @@
 //! A server that finds no store creates a new cluster. Commands therefore ask for the role first, so that a forgotten
 //! flag or the wrong command never turns a member of one cluster into an empty cluster of its own.
 
+use crate::node_record;
 use anyhow::{Context, Result, bail};
 use isopod_membership::Joined;
 use std::path::Path;
@@ -73,13 +74,31 @@ pub fn check_server(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
     }
     match std::fs::read_to_string(&marker) {
         Ok(servers) if !has_store => bail!(
-            "the cluster of {} is stored in an external etcd: pass --etcd-servers={servers} again, or remove {} to \
+            "the cluster of {} is stored in an external etcd: pass --etcd-servers={servers} again, or remove {} and {} to \
              create an empty cluster",
             data_dir.display(),
-            marker.display()
+            marker.display(),
+            data_dir.join(node_record::FILE).display()
         ),
+        _ if matches!(store, StoreKind::Embedded) => refuse_lost_store(data_dir),
         _ => Ok(()),
     }
+}
+
+/// Fails if a single server has run in the directory, and its store is gone. An HA server has another remedy.
+fn refuse_lost_store(data_dir: &Path) -> Result<()> {
+    let (store, record) = (data_dir.join("etcd"), data_dir.join(node_record::FILE));
+    let is_single = !isopod_membership::settings_path(data_dir).exists();
+    // Opening the store reports one that cannot be read.
+    if is_single && record.exists() && matches!(isopod_etcd::is_member(&store), Ok(false)) {
+        bail!(
+            "this server had a cluster, but {} has no data: mount its disk, run `isopod snapshot restore` or, to create an \
+             empty cluster, remove {}",
+            store.display(),
+            record.display()
+        );
+    }
+    Ok(())
 }
 
 /// Whether the server last ran on an external etcd.
@@ -113,6 +132,24 @@ pub fn record_store(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_has_run_refuses_to_replace_its_lost_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let (data_dir, store) = (directory.path(), directory.path().join("etcd"));
+        let is_refused = || {
+            check_server(data_dir, StoreKind::Embedded)
+                .is_err_and(|error| error.to_string().contains("had a cluster"))
+        };
+        assert!(!is_refused());
+        node_record::NodeRecord::new("a", &[], &[]).save(data_dir).unwrap();
+        assert!(is_refused());
+        std::fs::create_dir_all(store.join("lost+found")).unwrap();
+        assert!(is_refused());
+        check_server(data_dir, StoreKind::Joined).unwrap();
+        drop(isopod_etcd::open(isopod_etcd::Config::new(&store)).unwrap());
+        check_server(data_dir, StoreKind::Embedded).unwrap();
+    }
 
     #[test]
     fn a_pending_join_refuses_a_new_cluster_until_a_server_has_started() {

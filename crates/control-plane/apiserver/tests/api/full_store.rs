@@ -194,7 +194,7 @@ async fn a_pod_can_be_deleted_while_the_store_is_full() {
 #[tokio::test]
 async fn a_store_that_cannot_write_fails_the_health_checks_and_still_serves_reads() {
     let storage = SimStorage::new(1);
-    let server = server_of(config(), embedded(&storage)).await;
+    let server = server_of(config(), embedded(&storage), |_| {}).await;
     let caller = Caller::new(&server);
     assert_eq!(text(&caller, "/readyz").await.0, 200);
     storage.set_fault(Some(Fault::SyncFails));

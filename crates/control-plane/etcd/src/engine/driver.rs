@@ -122,6 +122,7 @@ impl Driver {
         }
         this.stop_checkpoint.store(true, Ordering::Relaxed);
         this.finish_checkpoint(true);
+        this.member.seal();
     }
 
     fn turn(&mut self, mut work: Work, scrubbing: bool) {

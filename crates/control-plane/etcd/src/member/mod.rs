@@ -309,6 +309,13 @@ impl Member {
         self.failed.as_deref()
     }
 
+    /// Records the end of the WAL at a clean stop, so that the next start notices if it is lost.
+    pub(crate) fn seal(&self) {
+        if let Err(error) = self.wal.seal() {
+            tracing::warn!(%error, "failed to record the end of the WAL");
+        }
+    }
+
     /// Whether the failure is that of a write to the WAL.
     pub(crate) fn has_wal_failed(&self) -> bool {
         self.wal.failure().is_some()

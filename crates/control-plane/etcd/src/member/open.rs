@@ -24,7 +24,9 @@ use crate::checkpoint::{self, CheckpointInfo, LoadedCheckpoint};
 use crate::config::Config;
 use crate::error::OpenError;
 use crate::storage::Storage;
-use crate::wal::{HardState, Item, Meta, Origin, Position, Positions, Scan, Wal, WalOptions, read_all};
+use crate::wal::{
+    HardState, Item, Meta, Origin, Position, Positions, Scan, Wal, WalOptions, check_seal, read_all,
+};
 
 /// The index and term of the empty entry that starts every cluster. It is never replicated, so a member that joins
 /// always gets the membership from a snapshot.
@@ -109,6 +111,7 @@ impl Member {
         let (meta, hard) = match &scan {
             Some(scan) => {
                 check(scan, &replay).map_err(|reason| OpenError::corrupt(&path, 0, reason))?;
+                check_seal(&*storage, scan)?;
                 (scan.meta.clone(), scan.hard)
             }
             None if replay.checkpoint.index > 0 => {

@@ -19,12 +19,14 @@ mod positions;
 mod read;
 mod record;
 mod reserve;
+mod seal;
 mod write;
 
 pub(crate) use positions::{Position, Positions};
 pub(crate) use read::{Item, Scan, read_all};
 pub(crate) use record::{PRELUDE_BYTES, RECORD_OVERHEAD_BYTES};
 pub(crate) use record::{append_prelude, append_record, check_prelude, kind, parse_record};
+pub(crate) use seal::check as check_seal;
 pub(crate) use write::{AppendError, Wal, WalOptions, remove_up_to};
 
 /// Newest version of the log format that this program writes and reads.

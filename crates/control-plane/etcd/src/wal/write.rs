@@ -11,6 +11,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::blocks::Blocks;
 use super::record::{ENTRY_DATA_OFFSET, ENTRY_NUMBERS_BYTES};
 use super::reserve::Reserve;
+use super::seal::Seal;
 use super::{
     HardState, Meta, Position, Positions, RECORD_OVERHEAD_BYTES, Scan, WAL_MAGIC, WAL_VERSION,
     append_prelude, append_record, kind, parse_segment_name, segment_name,
@@ -337,6 +338,16 @@ impl Wal {
         let error = Arc::new(error);
         self.failed = Some(error.clone());
         AppendError::Failed(error)
+    }
+
+    /// Records where the log ends, if all of it is known to be on the disk.
+    pub(crate) fn seal(&self) -> io::Result<()> {
+        if self.failed.is_some() || !self.options.fsync {
+            return Ok(());
+        }
+        let ((cluster_id, member_id), (_, sequence, _)) =
+            (self.identity(), self.segments.back().expect("a log has a file"));
+        Seal { cluster_id, member_id, sequence: *sequence, end: self.offset }.write(&*self.storage)
     }
 
     /// Forgets the segments with only entries up to `index`, which [`remove_up_to`] has removed.

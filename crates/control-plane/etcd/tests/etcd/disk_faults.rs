@@ -92,6 +92,42 @@ async fn a_newer_format_is_refused() {
     );
 }
 
+#[tokio::test]
+async fn a_wal_that_lost_its_end_after_a_clean_stop_is_refused() {
+    let storage = SimStorage::new(5);
+    let engine = engine(&storage);
+    engine.put(PutRequest::new("a", "1")).await.unwrap();
+    engine.put(PutRequest::new("b", "x".repeat(10_000))).await.unwrap();
+    engine.stop().await;
+    let name = storage.list().unwrap().remove(0);
+    storage.open(&name).unwrap().truncate(4096).unwrap();
+    let error = open_in(Arc::new(storage.clone()), Config::new("sim")).err().unwrap().to_string();
+    assert!(
+        error.contains("acknowledged writes are lost (to start without them, remove sim/wal.seal)"),
+        "{error}"
+    );
+    assert_eq!(storage.content(&name).unwrap().len(), 4096);
+    storage.remove("wal.seal").unwrap();
+    let engine = self::engine(&storage);
+    assert_eq!((value(&engine, "a").await, value(&engine, "b").await), (Some(b"1".to_vec()), None));
+}
+
+#[tokio::test]
+async fn an_outdated_or_damaged_seal_does_not_keep_the_store_from_opening() {
+    let storage = SimStorage::new(6);
+    engine(&storage).stop().await;
+    let outdated = storage.content("wal.seal").unwrap();
+    let mut damaged = outdated.clone();
+    *damaged.last_mut().unwrap() |= 0x70;
+    for seal in [outdated, damaged, Vec::new()] {
+        let engine = engine(&storage);
+        engine.put(PutRequest::new("a", "1")).await.unwrap();
+        engine.stop().await;
+        storage.create("wal.seal").unwrap().write_at(0, &seal).unwrap();
+        assert_eq!(value(&self::engine(&storage), "a").await.unwrap(), b"1");
+    }
+}
+
 /// Far longer than the interval between free space checks.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
