@@ -104,27 +104,35 @@ pub fn begin_default_schedule(data_dir: &Path) -> Result<(), Error> {
     if path.exists() { Ok(()) } else { write(&path, &Some(SystemClock.now())) }
 }
 
+/// When the default schedule began, if it is in effect. If that is lost, it begins again: a snapshot too many does no harm.
+fn default_since(data_dir: &Path) -> Option<Timestamp> {
+    let path = data_dir.join(DEFAULT);
+    read(&path).map(Option::flatten).unwrap_or_else(|error| {
+        warn!(error = error.report(), "beginning the default snapshot schedule again");
+        let now = Some(SystemClock.now());
+        // Otherwise it begins again at the next start too.
+        let _ = write(&path, &now);
+        now
+    })
+}
+
 impl Scheduler {
     /// Uses the schedule from the flags, else the one stored by `isopod snapshot schedule`, else the default one if it
     /// [has begun](begin_default_schedule) and the server `allows_default`.
     ///
-    /// # Errors
-    /// The stored schedule cannot be read.
-    pub fn new(
-        data_dir: &Path,
-        source: Source,
-        flags: Option<Schedule>,
-        allows_default: bool,
-    ) -> Result<Self, Error> {
+    /// A stored schedule that cannot be read is left as it is, and [reported](Self::report) as the last error.
+    #[must_use]
+    pub fn new(data_dir: &Path, source: Source, flags: Option<Schedule>, allows_default: bool) -> Self {
         let by_flags = flags.is_some();
-        let schedule = match flags {
-            Some(schedule) => Some(schedule),
-            None => read(&data_dir.join(SCHEDULE))?,
-        };
-        let default_since = match schedule {
-            None if allows_default => read::<Option<Timestamp>>(&data_dir.join(DEFAULT))?.flatten(),
+        let stored = flags.map_or_else(|| read(&data_dir.join(SCHEDULE)), |schedule| Ok(Some(schedule)));
+        let default_since = match stored {
+            Ok(None) if allows_default => default_since(data_dir),
             _ => None,
         };
+        let unreadable = stored.as_ref().err().map(|error| {
+            format!("{}: set the schedule again with `isopod snapshot schedule`", error.report())
+        });
+        let schedule = stored.ok().flatten();
         let schedule = schedule.or(default_since.map(|_| Schedule {
             every: DEFAULT_EVERY.to_owned(),
             keep: DEFAULT_KEEP,
@@ -132,18 +140,24 @@ impl Scheduler {
             protection: Protection::Plain,
         }));
         // It only affects when the next snapshot is due, so a read error is ignored.
-        let last: ScheduleStatus = read(&data_dir.join(LAST)).unwrap_or_default().unwrap_or_default();
+        let mut last: ScheduleStatus = read(&data_dir.join(LAST)).unwrap_or_default().unwrap_or_default();
+        if let Some(error) = &unreadable {
+            tracing::error!("no snapshots are scheduled: {error}");
+        }
+        if schedule.is_none() {
+            last.error = unreadable;
+        }
         LAST_TAKEN.set(last.taken.map_or(0, Timestamp::as_second));
         for result in ["success", "failure"] {
             SNAPSHOTS.with_label_values(&[result]);
         }
-        Ok(Scheduler {
+        Scheduler {
             data_dir: data_dir.to_owned(),
             source,
             by_flags,
             state: Mutex::new(State { schedule, last, since: SystemClock.now(), default_since }),
             changed: Notify::new(),
-        })
+        }
     }
 
     /// The store that snapshots are taken of.

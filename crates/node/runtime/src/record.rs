@@ -232,6 +232,8 @@ pub(crate) struct ContainerImages {
     pub(crate) ids: Vec<String>,
     /// The name of its root filesystem's image, which another image may have by now.
     pub(crate) name: String,
+    /// Whether it has exited, and so has no root filesystem any more.
+    pub(crate) has_ended: bool,
 }
 
 /// The images of the containers of the runtime in `root`, which may be another node's, or be deleted meanwhile.
@@ -249,7 +251,11 @@ pub(crate) fn containers_images(root: &Path) -> Result<Vec<ContainerImages>, Err
         // An unreadable record has no running container.
         let (record, config) = load::<ContainerRecord, ContainerConfig>(&dir).ok()?;
         let volumes = config.mounts.into_iter().filter_map(|mount| Some(mount.image?.image));
-        Some(ContainerImages { ids: volumes.chain([record.image_id]).collect(), name: record.image_name })
+        Some(ContainerImages {
+            ids: volumes.chain([record.image_id]).collect(),
+            name: record.image_name,
+            has_ended: record.finished_at > 0,
+        })
     };
     Ok(dirs.into_iter().filter_map(images).collect())
 }

@@ -259,7 +259,13 @@ fn size(bytes: u64) -> String {
 
 /// Describes the schedule and its status.
 fn show(report: &Report) -> String {
-    let Some(schedule) = &report.schedule else { return "no schedule\n".to_owned() };
+    let Some(schedule) = &report.schedule else {
+        return report
+            .last
+            .error
+            .as_ref()
+            .map_or("no schedule\n".to_owned(), |error| format!("no schedule: {error}\n"));
+    };
     let time = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let mut text = format!(
         "schedule: every {}, to {}, keeping {}{}\n",

@@ -43,7 +43,7 @@ pub fn serve(
     if allows_default && !admin::kubeconfig(data_dir).exists() {
         isopod_snapshot::begin_default_schedule(data_dir)?;
     }
-    let scheduler = Scheduler::new(data_dir, Source { engine, owner }, schedule, allows_default)?;
+    let scheduler = Scheduler::new(data_dir, Source { engine, owner }, schedule, allows_default);
     let scheduler = Arc::new(scheduler);
     let listener = socket::listen(data_dir)?;
     let (serving, stop) = (scheduler.clone(), shutdown.clone());

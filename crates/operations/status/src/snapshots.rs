@@ -14,6 +14,6 @@ pub(super) async fn gather(data_dir: &Path, now: Timestamp) -> Result<SnapshotSt
     Ok(SnapshotStatus {
         age_seconds: times.chain(schedule.last.taken).max().map(|time| now.duration_since(time).as_secs()),
         next_seconds: schedule.next.map(|next| next.duration_since(now).as_secs()),
-        error: schedule.last.error.filter(|_| schedule.schedule.is_some()),
+        error: schedule.last.error,
     })
 }

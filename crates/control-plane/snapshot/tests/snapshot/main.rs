@@ -197,7 +197,7 @@ async fn the_server_socket_takes_snapshots_and_sets_the_schedule() {
     let none = ask::report(data_dir).await.unwrap_err().report();
     assert!(none.starts_with("failed to connect to the server at "), "{none}");
 
-    let scheduler = Arc::new(Scheduler::new(data_dir, server.source.clone(), None, true).unwrap());
+    let scheduler = Arc::new(Scheduler::new(data_dir, server.source.clone(), None, true));
     let shutdown = CancellationToken::new();
     let serving = socket::serve(socket::listen(data_dir).unwrap(), scheduler, shutdown.clone());
     let serving = tokio::spawn(serving);
@@ -239,9 +239,8 @@ async fn each_restore_of_one_snapshot_starts_at_a_higher_revision() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_default_schedule_lasts_until_it_is_switched_off() {
     let server = Server::new();
-    let start = |allows_default| {
-        Scheduler::new(server.data_dir(), server.source.clone(), None, allows_default).unwrap()
-    };
+    let start =
+        |allows_default| Scheduler::new(server.data_dir(), server.source.clone(), None, allows_default);
     assert_eq!(start(true).report().schedule, None, "a server of an earlier release");
     let before = SystemClock.now();
     isopod_snapshot::begin_default_schedule(server.data_dir()).unwrap();
@@ -254,4 +253,21 @@ async fn the_default_schedule_lasts_until_it_is_switched_off() {
     start(true).set(None).unwrap();
     isopod_snapshot::begin_default_schedule(server.data_dir()).unwrap();
     assert_eq!(start(true).report().schedule, None);
+}
+
+#[tokio::test]
+async fn damaged_schedule_files_stop_only_the_schedule_that_a_user_has_set() {
+    let server = Server::new();
+    let report = || Scheduler::new(server.data_dir(), server.source.clone(), None, true).report();
+    let [default, own] =
+        ["snapshot-default.json", "snapshot-schedule.json"].map(|name| server.data_dir().join(name));
+    std::fs::write(&default, "").unwrap();
+    assert!(report().schedule.is_some() && report().last.error.is_none());
+    assert_ne!(std::fs::read(&default).unwrap(), b"");
+
+    std::fs::write(&own, "{").unwrap();
+    let report = report();
+    assert!(report.schedule.is_none());
+    assert!(report.last.error.unwrap().ends_with("set the schedule again with `isopod snapshot schedule`"));
+    assert_eq!(std::fs::read(&own).unwrap(), b"{");
 }

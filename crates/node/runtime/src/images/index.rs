@@ -75,7 +75,7 @@ pub(crate) struct Index {
 pub(super) const RECIPES: &str = "recipes";
 pub(super) const ORIGINS: &str = "origins";
 
-const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 2;
 /// Releases that know only this version take all layers for [`LayerFormat::Overlay`], so only such stores have it.
 const VERSION_OVERLAY: u32 = 1;
 
@@ -220,8 +220,12 @@ impl ImageStore {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Index::default()),
             Err(e) => return Err(e).what(|| format!("read {}", path.display())),
         };
-        let index: Index = serde_json::from_slice(&bytes)
-            .map_err(|e| Error::Invalid(format!("image index {} is corrupt: {e}", path.display())))?;
+        let index: Index = serde_json::from_slice(&bytes).map_err(|e| {
+            Error::Invalid(format!(
+                "image index {} is corrupt, and is replaced at the next start: {e}",
+                path.display()
+            ))
+        })?;
         if index.version > VERSION {
             return Err(Error::Invalid(format!(
                 "image index {} has format version {}, the newest supported is {VERSION}",
@@ -292,6 +296,7 @@ impl ImageStore {
                 }
             }
             self.remove_stray_layers(index)?;
+            self.remove_lost_layers()?;
             self.remove_old_partials()?;
             self.remove_strays(
                 RECIPES,
@@ -341,11 +346,11 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Stores a blob, and returns its digest.
+    /// Stores a blob, in place of a damaged one, and returns its digest.
     pub(crate) fn write_blob(&self, bytes: &[u8]) -> Result<String, Error> {
         let hex = format!("{:x}", Sha256::digest(bytes));
         let path = self.root.join("images/blobs/sha256").join(&hex);
-        if !path.exists() {
+        if !std::fs::read(&path).is_ok_and(|stored| stored == bytes) {
             write_atomically(&path, bytes)?;
         }
         Ok(format!("sha256:{hex}"))

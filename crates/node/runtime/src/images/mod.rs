@@ -4,7 +4,7 @@
 //! manifests), `tmp/` (downloads in progress or interrupted). Layers are stored in `<root>/l/<n>` and keyed by chain ID
 //! in the index, so a layer that several images share is unpacked once. Layer blobs are not kept: the kubelet never
 //! asks for them, and they would double disk usage. As a result, images cannot be pushed or exported, and a corrupt
-//! layer must be pulled again. A node that shares images with its [`peers`] also has `origins/` and [`recipe`]s.
+//! layer must be removed with its images, and pulled again. A node that shares images with its [`peers`] also has `origins/` and [`recipe`]s.
 //!
 //! Several processes may share a store: every change takes a file lock and rereads the state from disk.
 //! The nodes of local clusters do so, and keep their containers elsewhere: see [`shared`] and [`saved`].
@@ -19,6 +19,7 @@ mod gzip;
 mod index;
 mod keyed_locks;
 mod layers;
+mod lost_index;
 mod lower;
 mod node;
 mod pack;
@@ -94,12 +95,16 @@ impl ImageStore {
     /// Opens the store below `root`, which it creates with mode 0700. An existing store keeps its layer format, since
     /// a node may be using it.
     pub fn open(root: &Path) -> Result<Self, Error> {
-        let is_new = Self::at(root).index()?.version == 0;
+        let is_new = !Self::at(root).index().is_ok_and(|index| index.version > 0);
         Self::open_for(root, is_new.then_some(Snapshotter::Auto))
     }
 
     /// Like [`open`](Self::open). Given a snapshotter, a store without layers changes to the format for it.
     pub(crate) fn open_for(root: &Path, snapshotter: Option<Snapshotter>) -> Result<Self, Error> {
+        let store = Self::at(root);
+        if store.images_root().exists() {
+            store.reset_if_index_is_lost()?;
+        }
         for dir in
             [root.to_owned(), root.join("images/blobs/sha256"), root.join("images/tmp"), root.join("l")]
         {
@@ -110,7 +115,6 @@ impl ImageStore {
             std::fs::set_permissions(&dir, mode)
                 .what(|| format!("restrict permissions of {}", dir.display()))?;
         }
-        let store = Self::at(root);
         if store.index()?.complete_names() {
             store.change(|index| Ok(index.complete_names()))?;
         }
@@ -203,8 +207,8 @@ impl ImageStore {
         archive::import(self, path, options)
     }
 
-    /// Removes the image, or only this name if it has others. Returns whether it existed. An image in use by a
-    /// container is kept, since its layers are mounted.
+    /// Removes the image, or only this name if it has others. Returns whether it existed. An image is kept while a
+    /// container that has not exited uses it, since its layers are mounted.
     pub fn remove(&self, name: &str) -> Result<bool, Error> {
         self.remove_by(name, Index::remove)
     }
@@ -218,6 +222,7 @@ impl ImageStore {
         let removed = self.change(|index| {
             let used: Vec<String> = crate::record::containers_images(&self.root)?
                 .iter()
+                .filter(|container| !container.has_ended)
                 .flat_map(|container| &container.ids)
                 .filter_map(|used| Some(index.find(used)?.id.clone()))
                 .collect();

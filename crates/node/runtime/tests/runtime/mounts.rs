@@ -123,7 +123,8 @@ async fn image_declared_volumes_are_seeded_for_each_container() {
     assert!(own.join("of-pod").exists() && node.log("third.log").is_empty());
     let dir = node.config.root.join("containers").join(&ids[0]);
     assert!(dir.exists());
-    // An image that containers use cannot be removed, even through another handle to the store.
+    // An image that a container has mounted cannot be removed, even through another handle to the store.
+    node.create(&sandbox, made("fourth")).await;
     let store = isopod_runtime::images::ImageStore::open(&node.config.root).unwrap();
     let error = store.remove(crate::support::IMAGE).unwrap_err().to_string();
     assert_eq!(error, format!("image {:?} is used by a container", crate::support::IMAGE));
