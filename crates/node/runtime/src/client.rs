@@ -1,7 +1,11 @@
 //! The client that the server uses to call shims.
+//!
+//! A call has a deadline, since a shim can be stopped, or be stuck writing a log. Only what follows a process for its whole
+//! life has none.
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::net::UnixStream;
@@ -9,6 +13,11 @@ use tokio::net::UnixStream;
 use crate::error::{Context, Error};
 use crate::shim::protocol::{Call, Exec, Exit, Reply, Request, Start, State, Streams, VERSION};
 use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
+
+/// The deadline of a call that starts no process. The longest is the shutdown, in which a shim waits 5 s for its children.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The deadline for starting a process, which is the kubelet's default for any call.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client for one shim, identified by the directory of its socket.
 #[derive(Debug, Clone)]
@@ -57,9 +66,21 @@ impl ShimClient {
         Ok(Replies { socket, buffer: Vec::new(), fds: Vec::new() })
     }
 
+    /// Sends a request, and waits for its first reply.
+    async fn first_reply(&self, call: Call, fds: &[RawFd]) -> Result<(Reply, Replies), Error> {
+        let limit = if matches!(call, Call::Start(_) | Call::Exec(_)) { START_TIMEOUT } else { CALL_TIMEOUT };
+        let exchange = async {
+            let mut replies = self.request(call, fds).await?;
+            Ok((replies.next().await?.checked()?, replies))
+        };
+        let timed_out =
+            |_| Error::Timeout(format!("the shim in {} did not answer within {limit:?}", self.dir.display()));
+        tokio::time::timeout(limit, exchange).await.map_err(timed_out)?
+    }
+
     /// Sends a request that has a single reply.
     async fn call(&self, call: Call) -> Result<Reply, Error> {
-        self.request(call, &[]).await?.next().await?.checked()
+        Ok(self.first_reply(call, &[]).await?.0)
     }
 
     /// Streams the state of all containers, and then every change.
@@ -67,7 +88,7 @@ impl ShimClient {
         self.request(Call::Watch, &[]).await
     }
 
-    /// The state of all containers that have been started.
+    /// The state of all containers that have been started. The caller decides how long to wait.
     pub(crate) async fn containers(&self) -> Result<Vec<State>, Error> {
         let (mut replies, mut states) = (self.watch().await?, Vec::new());
         loop {
@@ -109,19 +130,17 @@ impl ShimClient {
 
     /// Runs a process with `fds` as its stdio. With a TTY, the reply carries the terminal's descriptor.
     pub(crate) async fn exec(&self, exec: Exec, fds: &[RawFd]) -> Result<Replies, Error> {
-        let mut replies = self.request(Call::Exec(exec), fds).await?;
-        match replies.next().await?.checked()? {
-            Reply::Started { .. } => Ok(replies),
-            other => Err(unexpected(&other)),
+        match self.first_reply(Call::Exec(exec), fds).await? {
+            (Reply::Started { .. }, replies) => Ok(replies),
+            (other, _) => Err(unexpected(&other)),
         }
     }
 
     /// Attaches to a container. The reply carries a descriptor for its stdin.
     pub(crate) async fn attach(&self, streams: Streams, fds: &[RawFd]) -> Result<Replies, Error> {
-        let mut replies = self.request(Call::Attach(streams), fds).await?;
-        match replies.next().await?.checked()? {
-            Reply::Attached => Ok(replies),
-            other => Err(unexpected(&other)),
+        match self.first_reply(Call::Attach(streams), fds).await? {
+            (Reply::Attached, replies) => Ok(replies),
+            (other, _) => Err(unexpected(&other)),
         }
     }
 }
@@ -179,5 +198,25 @@ pub(crate) async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome,
         Err(e) => Err(Error::Shim(format!("blocking task failed: {e}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_to_a_shim_that_does_not_answer_time_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let _silent = std::os::unix::net::UnixListener::bind(dir.path().join(SOCKET)).unwrap();
+        let shim = ShimClient::new(dir.path());
+        for outcome in [
+            shim.signal("a", 9, true).await,
+            shim.reopen_log("a").await,
+            shim.remove("a").await,
+            shim.shutdown().await,
+        ] {
+            assert!(matches!(outcome, Err(Error::Timeout(_))), "{outcome:?}");
+        }
     }
 }

@@ -330,6 +330,8 @@ impl Inner {
                 self.started(container, pid, at);
                 Ok(())
             }
+            // The shim may still start it, and then reports that.
+            Err(e @ Error::Timeout(_)) => Err(e),
             Err(e) => {
                 let message = format!("failed to create task for container: {e}");
                 let at = now();

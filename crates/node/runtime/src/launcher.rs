@@ -12,6 +12,7 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Interest};
 use tokio::net::UnixStream;
 
+use crate::client::START_TIMEOUT;
 use crate::error::{Context, Error};
 use crate::processes::output_pipe;
 use crate::runtime::Config;
@@ -63,6 +64,14 @@ pub(crate) struct Launcher(Mutex<Option<Arc<Parent>>>);
 impl Launcher {
     /// Starts the shim of a new sandbox, and waits until it is ready.
     pub(crate) async fn launch(&self, config: &Config, setup: &Setup) -> Result<Ready, Error> {
+        tokio::time::timeout(START_TIMEOUT, self.fork(config, setup)).await.unwrap_or_else(|_| {
+            // The parent may be what is stuck, so the next launch gets a new one.
+            self.release();
+            Err(Error::Timeout(format!("the shim was not ready within {START_TIMEOUT:?}")))
+        })
+    }
+
+    async fn fork(&self, config: &Config, setup: &Setup) -> Result<Ready, Error> {
         let path = Path::new(&setup.dir).join(SETUP);
         let bytes = serde_json::to_vec(setup).map_err(Error::invalid)?;
         std::fs::write(&path, bytes).what(|| format!("write {}", path.display()))?;

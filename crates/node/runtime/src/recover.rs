@@ -23,11 +23,14 @@ use crate::record::{
 use crate::runtime::{Container, Inner, Sandbox};
 use crate::shim::protocol::Reply;
 use crate::shim::protocol::USERNS;
+use crate::shim_process::stop_shim;
 use crate::snapshot::unmount;
 
 /// How long recovery waits for shims that are starting. A start takes milliseconds, so one that is slower is stuck.
 const STARTING_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTING_SHIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long recovery waits for running shims to report their containers, as in containerd.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Inner {
     /// Reads the records, connects to the shims, and cleans up.
@@ -64,8 +67,7 @@ impl Inner {
             }
             remove_tree(&sandbox.dir)?;
         }
-        let sandboxes: Vec<_> = self.sandboxes.read().values().cloned().collect();
-        futures::future::join_all(sandboxes.iter().map(|sandbox| self.resume_sandbox(sandbox))).await;
+        self.resume_sandboxes().await;
         self.remove_strays().await
     }
 
@@ -118,13 +120,31 @@ impl Inner {
         }))
     }
 
+    /// A pod whose shim does not answer in time stays as its records have it, until the shim does.
+    async fn resume_sandboxes(self: &Arc<Self>) {
+        let resume = |sandbox: &Arc<Sandbox>| {
+            let (inner, own) = (self.clone(), sandbox.clone());
+            let resumed = async move { inner.resume_sandbox(&own).await };
+            (sandbox.id.clone(), tokio::spawn(self.closing.clone().run_until_cancelled_owned(resumed)))
+        };
+        let resuming: Vec<_> = self.sandboxes.read().values().map(resume).collect();
+        let deadline = tokio::time::Instant::now() + RESUME_TIMEOUT;
+        for (sandbox, resumed) in resuming {
+            if tokio::time::timeout_at(deadline, resumed).await.is_err() {
+                tracing::warn!(sandbox, "the pod's shim does not answer, starting without it");
+            }
+        }
+    }
+
     /// Catches up on a shim's state, and starts watching it.
     async fn resume_sandbox(self: &Arc<Self>, sandbox: &Arc<Sandbox>) {
         let lose = |record: &mut ContainerRecord| record.mark_lost(now());
-        let containers = || self.containers_of(&sandbox.id).into_iter().filter(|c| c.is_running());
+        // Listed first, since others may be started before a late shim answers.
+        let running: Vec<_> =
+            self.containers_of(&sandbox.id).into_iter().filter(|c| c.is_running()).collect();
         if !sandbox.is_ready() {
             // A power failure can lose a container's last record, and keep its sandbox's.
-            return containers().for_each(|container| self.exited(&container, lose));
+            return running.iter().for_each(|container| self.exited(container, lose));
         }
         let states = match sandbox.shim.containers().await {
             Ok(states) => states,
@@ -133,8 +153,8 @@ impl Inner {
                 return self.end_sandbox(sandbox, lose);
             }
         };
-        for container in containers().filter(|c| states.iter().all(|state| state.id != c.id)) {
-            self.exited(&container, lose);
+        for container in running.iter().filter(|c| states.iter().all(|state| state.id != c.id)) {
+            self.exited(container, lose);
         }
         states.into_iter().for_each(|state| self.apply(Reply::State(state)));
         self.watch(sandbox.clone());
@@ -154,7 +174,7 @@ impl Inner {
                 continue;
             }
             tracing::warn!(sandbox = id, "stopping shim that has no sandbox record");
-            let _ = ShimClient::new(&dir).shutdown().await;
+            stop_shim(&self.config.root, &dir).await;
             crate::netns::unpin(&crate::netns::host_path(&id))?;
             unmount(&dir.join("shm"))?;
             unmount(&dir.join(USERNS))?;

@@ -18,6 +18,7 @@ use crate::runtime::{Inner, Sandbox, new_id};
 use crate::selinux::{self, Labels, mount_option};
 use crate::shim::protocol::Setup;
 use crate::shim::protocol::USERNS;
+use crate::shim_process::stop_shim;
 use crate::snapshot::unmount;
 use crate::sysctls::{self, Sysctls};
 use crate::userns::{Mapping, Users};
@@ -237,9 +238,9 @@ impl Inner {
 
     /// Tears down the sandbox's network, shim, namespaces and mounts. Each step is idempotent.
     pub(crate) async fn tear_down(&self, sandbox: &Sandbox) -> Result<(), Error> {
-        let (netns, detached, shim_pid) = {
+        let (netns, detached) = {
             let record = sandbox.record.lock();
-            (record.netns.clone(), record.detached, record.shim_pid)
+            (record.netns.clone(), record.detached)
         };
         // Must work on a full disk, which evicting this pod may free. With an old record, a restart repeats the steps.
         let update = |change: fn(&mut SandboxRecord)| {
@@ -254,9 +255,7 @@ impl Inner {
             })?;
             update(|record| record.detached = true);
         }
-        if let Err(e) = sandbox.shim.shutdown().await {
-            tracing::debug!(sandbox = sandbox.id, shim_pid, "shim has already exited: {e}");
-        }
+        stop_shim(&self.config.root, &sandbox.run_dir).await;
         if let Some(netns) = netns {
             crate::netns::unpin(Path::new(&netns))?;
         }

@@ -1,4 +1,4 @@
-//! Finds and kills the shims of one state directory without a running server.
+//! Finds and kills the shims of one state directory without their help.
 //!
 //! Only a recorded process ID is ever a candidate: each shim writes its own to [`PID_FILE`], and the sandbox record has
 //! it too. IDs are reused, and mean something else in another PID namespace, so the process must also have the shim's
@@ -13,6 +13,8 @@ use isopod_cri::v1::PodSandboxConfig;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
+use crate::client::ShimClient;
+use crate::error::Error;
 use crate::record::{SandboxRecord, directories, load};
 use crate::shim::protocol::PID_FILE;
 
@@ -22,7 +24,24 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Process IDs of the running shims of the runtime with these directories.
 pub fn shim_pids(root: &Path, state: &Path) -> Vec<i32> {
     let dirs = directories(&state.join("s")).unwrap_or_default();
-    dirs.iter().filter_map(|dir| recorded_pid(root, dir).filter(|pid| works_in(*pid, dir))).collect()
+    dirs.iter().filter_map(|dir| shim_pid(root, dir)).collect()
+}
+
+fn shim_pid(root: &Path, dir: &Path) -> Option<i32> {
+    recorded_pid(root, dir).filter(|pid| works_in(*pid, dir))
+}
+
+/// Stops the shim that has the directory `dir`, if it runs. One that does not answer is killed.
+pub(crate) async fn stop_shim(root: &Path, dir: &Path) {
+    match ShimClient::new(dir).shutdown().await {
+        Ok(()) => {}
+        Err(e @ Error::Timeout(_)) => {
+            tracing::warn!("killing a stuck shim: {e}");
+            // One that has just exited needs no signal.
+            let _ = shim_pid(root, dir).map(|pid| killpg(Pid::from_raw(pid), Signal::SIGKILL));
+        }
+        Err(e) => tracing::debug!(dir = %dir.display(), "shim has already exited: {e}"),
+    }
 }
 
 /// Kills the shims with the helpers that they forked, and waits for the shims to exit.
