@@ -31,6 +31,7 @@ mod registry;
 mod release;
 mod rootless;
 mod server;
+mod spare_thread;
 mod up;
 mod version;
 
@@ -153,6 +154,10 @@ async fn run(command: Command) -> Result<()> {
     ) {
         isopod_runtime::open_files::raise();
     }
+    // Pods can use up the PIDs of the machine on which these run.
+    let runs_pods =
+        matches!(command, Command::Server(_) | Command::Agent(_) | Command::Kubelet(_) | Command::Runtime(_));
+    let _spare = runs_pods.then(spare_thread::SpareThread::keep);
     publish_process_info(&command)?;
     match command {
         Command::Server(args) => server::run(args).await,
