@@ -75,13 +75,21 @@ impl KubeconfigFlags {
             DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
         }
         let group = self.group()?;
-        Ok(isopod_atomic_file::write_with(path, Options::PRIVATE, |file| {
+        let written = isopod_atomic_file::write_with(path, Options::PRIVATE, |file| {
             if group.is_some() {
                 fchown(&*file, None, group)?;
             }
             file.set_permissions(Permissions::from_mode(self.write_kubeconfig_mode.0))?;
             file.write_all(text.as_bytes())
-        })?)
+        });
+        match written {
+            // The server must start, to free space.
+            Err(error) if isopod_atomic_file::is_full(&error) && path.is_file() => {
+                tracing::warn!(path = %path.display(), %error, "failed to rewrite the admin kubeconfig");
+                Ok(())
+            }
+            written => Ok(written?),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! A server whose disk is filled by a pod.
+//! A server whose disk is full.
 
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
@@ -69,6 +69,55 @@ fn a_pod_that_fills_the_disk_is_evicted_and_writes_succeed_meanwhile() -> Result
     until("the writes are there after a crash", TIMEOUT, || {
         cluster.kubectl(&["get", "configmap", "large-4", "small-0"])
     })?;
+    cluster.terminate()?;
+    cluster.isopod(&["down"], &[])?;
+    run_ok(Command::new("umount").args(["--lazy", "--recursive"]).arg(&disk)).map(drop)
+}
+
+#[test]
+fn a_server_starts_and_an_image_is_removed_without_free_bytes_or_inodes() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let disk = cluster.data_dir();
+    let options = "size=192m,nr_inodes=2000,mode=700";
+    run_ok(Command::new("mount").args(["--mkdir", "-t", "tmpfs", "-o", options, "disk"]).arg(&disk))?;
+    cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
+    ensure!(disk.join("runtime/l/1").exists());
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    cluster.settled_pki()?;
+    until("the default namespace exists", TIMEOUT, || cluster.kubectl(&["create", "configmap", "unneeded"]))?;
+    let fill = || {
+        until("the disk is full", TIMEOUT, || {
+            let script = "mkdir -p filler; cd filler; cat /dev/zero >> large; seq 2000 | xargs touch; true";
+            run_ok(Command::new("sh").args(["-c", script]).current_dir(&disk))?;
+            let space = nix::sys::statvfs::statvfs(&disk)?;
+            ensure!(space.blocks_available() + space.files_available() == 0, "{space:?}");
+            Ok(())
+        })
+    };
+    // The Ready condition outlives the server.
+    let has_kubelet = |cluster: &Cluster| {
+        until("the kubelet runs", TIMEOUT, || {
+            cluster.kubectl(&["get", "--raw", "/api/v1/nodes/node-1/proxy/healthz"])
+        })
+    };
+
+    cluster.kill()?;
+    // That of `isopod up`.
+    std::fs::write(disk.join("server.log"), "")?;
+    fill()?;
+    cluster.isopod(&["up"], &["--node-name=node-1", "--timeout-seconds=120"])?;
+    has_kubelet(&cluster)?;
+    cluster.kubectl(&["delete", "configmap", "unneeded"])?;
+    cluster.isopod(&["down"], &[])?;
+
+    fill()?;
+    cluster.launch()?;
+    has_kubelet(&cluster)?;
+    fill()?;
+    cluster.isopod(&["image", "rm"], &[BUSYBOX])?;
+    ensure!(!disk.join("runtime/l/1").exists());
     cluster.terminate()?;
     cluster.isopod(&["down"], &[])?;
     run_ok(Command::new("umount").args(["--lazy", "--recursive"]).arg(&disk)).map(drop)

@@ -158,9 +158,10 @@ impl Addresses {
             if count == 0 || self.leases.contains_key(&ip) {
                 continue;
             }
-            self.write(ip, &lease)?;
-            // Frequent tests must not hasten the reuse of pods' addresses.
+            // A test ends with its process and must work on a full disk, and frequent ones must not hasten the reuse of
+            // pods' addresses.
             if !lease.is_probe() {
+                self.write(ip, &lease)?;
                 self.next.insert(range, (offset + 1) % count);
             }
             self.leases.insert(ip, lease);

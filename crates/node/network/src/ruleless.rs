@@ -42,7 +42,8 @@ impl UserspaceFallback {
         );
         // If only some nftables features are missing, an earlier run's rules would still DNAT host ports to old pods.
         tables::remove(TABLE).await.map_err(Error::Tables)?;
-        std::fs::write(&note, &why).map_err(Error::io("write", note))?;
+        isopod_atomic_file::write(&note, &why, isopod_atomic_file::Options::VOLATILE)
+            .map_err(Error::io("write", note))?;
         Ok(Some(Self { host_ports: HostPorts::start()?, why }))
     }
 

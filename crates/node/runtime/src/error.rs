@@ -47,6 +47,11 @@ impl Error {
     pub fn invalid(message: impl std::fmt::Display) -> Self {
         Self::Invalid(message.to_string())
     }
+
+    /// Whether the disk had no free bytes or inodes.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if isopod_atomic_file::is_full(source))
+    }
 }
 
 impl From<Error> for isopod_cri::Error {

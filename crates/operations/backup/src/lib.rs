@@ -22,11 +22,15 @@ use isopod_installation::admin;
 use isopod_snapshot::{Owner, Scheduler, Source, socket};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use bucket_url::BucketFlags;
 pub use server_flags::SnapshotFlags;
+
+/// The delay between attempts to open the control socket.
+const LISTEN_RETRY: Duration = Duration::from_secs(10);
 
 /// Serves the control socket until `shutdown`. The schedule runs only once [`keep_schedule`] is called.
 pub fn serve(
@@ -45,10 +49,18 @@ pub fn serve(
     }
     let scheduler = Scheduler::new(data_dir, Source { engine, owner }, schedule, allows_default);
     let scheduler = Arc::new(scheduler);
-    let listener = socket::listen(data_dir)?;
-    let (serving, stop) = (scheduler.clone(), shutdown.clone());
+    let mut listener = socket::listen(data_dir);
+    let (data_dir, serving, stop) = (data_dir.to_owned(), scheduler.clone(), shutdown.clone());
     parts.spawn(async move {
-        socket::serve(listener, serving, stop).await;
+        // The socket needs an inode, and a server must start without a free one.
+        while let Err(error) = &listener {
+            tracing::warn!(error = error.report(), "failed to open the control socket, retrying");
+            if stop.run_until_cancelled(tokio::time::sleep(LISTEN_RETRY)).await.is_none() {
+                return Ok(());
+            }
+            listener = socket::listen(&data_dir);
+        }
+        socket::serve(listener?, serving, stop).await;
         Ok(())
     });
     Ok(scheduler)

@@ -156,12 +156,16 @@ pub fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// Writes the pid file of this process.
+/// Writes the pid file of this process, also on a full disk. The caller has locked the data directory.
 pub fn write_pid_file(data_dir: &Path) -> Result<()> {
     let Process { pid, start } = Process::own()?;
     let file = path(data_dir);
-    isopod_pki::write_private(&file, format!("{pid} {start}\n").as_bytes())
-        .with_context(|| format!("failed to write {}", file.display()))
+    isopod_atomic_file::write_reserved(
+        &file,
+        format!("{pid} {start}\n"),
+        isopod_atomic_file::Options::PRIVATE,
+    )
+    .with_context(|| format!("failed to write {}", file.display()))
 }
 
 /// When the running server or agent last read its flags, which a restart in place does too.
@@ -171,7 +175,7 @@ pub fn started_at(data_dir: &Path) -> Option<SystemTime> {
 
 /// Removes the pid file.
 pub fn remove_pid_file(data_dir: &Path) {
-    let _ = std::fs::remove_file(path(data_dir));
+    let _ = isopod_atomic_file::remove_reserved(&path(data_dir));
 }
 
 #[cfg(test)]

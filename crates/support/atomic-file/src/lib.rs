@@ -6,11 +6,15 @@
 
 #![warn(missing_docs)]
 
+mod reserve;
+
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+pub use reserve::{remove_reserved, write_reserved};
 
 /// How a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,12 +43,28 @@ impl Options {
     pub const VOLATILE: Self = Self { mode: 0o644, durability: Durability::ProcessCrash };
 }
 
-/// Replaces `path` with a file that holds `content`.
+/// Whether an error says that the disk has no free bytes or inodes, or that the user's quota has none.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
+/// Replaces `path` with a file that holds `content`. On a full disk, a file that holds it already is good enough.
 ///
 /// # Errors
 /// If the directory is not writable or the disk is full.
 pub fn write(path: &Path, content: impl AsRef<[u8]>, options: Options) -> io::Result<()> {
-    write_with(path, options, |file| file.write_all(content.as_ref()))
+    let content = content.as_ref();
+    match write_with(path, options, |file| file.write_all(content)) {
+        Err(error) if is_full(&error) && holds(path, content) => Ok(()),
+        written => written,
+    }
+}
+
+/// Whether `path` is a regular file with this content.
+fn holds(path: &Path, content: &[u8]) -> bool {
+    let is_candidate =
+        fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.len() == content.len() as u64);
+    is_candidate && fs::read(path).is_ok_and(|found| found == content)
 }
 
 /// Replaces `path` with the file that `fill` writes.
@@ -69,17 +89,23 @@ pub fn write_with(
     // Explicit, because a child that another thread has forked shares the lock until it calls exec.
     let _ = file.unlock();
     renamed?;
-    if synced {
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
-    }
-    Ok(())
+    if synced { sync_parent(path) } else { Ok(()) }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn temporary_path(path: &Path) -> PathBuf {
+    hidden_path(path, "tmp")
+}
+
+fn hidden_path(path: &Path, extension: &str) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
-    name.push(".tmp");
+    name.push(".");
+    name.push(extension);
     path.with_file_name(name)
 }
 

@@ -5,7 +5,9 @@ use std::path::Path;
 use super::{Check, Level, existing};
 use crate::images::ImageStore;
 use crate::layer_format::LayerFormat;
-use crate::snapshotter::{Snapshotter, how_to_select_again, probe_mount, probe_native, probe_overlay};
+use crate::snapshotter::{
+    Snapshotter, how_to_select_again, probe_mount, probe_native, probe_overlay, probe_space,
+};
 
 const NATIVE: &str = "snapshotter native";
 const FOR_OVERLAYFS: &str = "load the module (modprobe overlay), or put --data-dir on ext4 or xfs";
@@ -14,6 +16,10 @@ const COPIES: &str = "each container gets a copy of its image, which takes time 
 /// Checks the snapshotter of a runtime that will store its data in `root`.
 pub(super) fn check(root: &Path, wanted: Snapshotter) -> Check {
     let base = existing(root);
+    if let Err(error) = probe_space(base) {
+        let hint = "free disk space or inodes; until then the node starts no pod";
+        return Check::bad("snapshotter", Level::Degraded, error.to_string(), hint);
+    }
     // The runtime reports an unreadable index when it starts.
     let stored = ImageStore::at(root).index().ok().and_then(|index| index.format_in_use());
     let (format, why) = match wanted.select(root, stored, &|format| probe_overlay(base, format)) {

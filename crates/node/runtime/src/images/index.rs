@@ -83,6 +83,12 @@ const VERSION_OVERLAY: u32 = 1;
 const PARTIAL_SECONDS_MAX: i64 = 3600;
 
 impl Index {
+    /// The file's content, in the oldest format version that describes the index.
+    pub(super) fn encode(&mut self) -> Result<Vec<u8>, Error> {
+        self.version = if self.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
+        serde_json::to_vec(self).map_err(Error::invalid)
+    }
+
     /// The format that the store must keep; `None` if it has no layers.
     pub(crate) fn format_in_use(&self) -> Option<LayerFormat> {
         (!self.layers.is_empty()).then_some(self.format)
@@ -245,15 +251,12 @@ impl ImageStore {
         let answer = change(&mut index)?;
         // Every node collects garbage when it starts, and would wait for the others' writes.
         if index != before || index.version == 0 {
-            self.write_index(&mut index)?;
+            // Removing an image must work on a full disk.
+            let path = self.index_path();
+            isopod_atomic_file::write_reserved(&path, index.encode()?, Options::PRIVATE)
+                .what(|| format!("write {}", path.display()))?;
         }
         Ok(answer)
-    }
-
-    /// Replaces the index, with the oldest format version that describes it.
-    pub(super) fn write_index(&self, index: &mut Index) -> Result<(), Error> {
-        index.version = if index.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
-        write_atomically(&self.index_path(), &serde_json::to_vec(index).map_err(Error::invalid)?)
     }
 
     /// Keeps [`collect_garbage`](Self::collect_garbage), in this process and in others, from removing layers

@@ -1,7 +1,8 @@
 //! The image store: an index of names, manifest and configuration blobs, and one directory per unpacked layer.
 //!
 //! Layout under `<root>/images`: `index.json` (names and IDs), `blobs/sha256/<hex>` (verified configurations and
-//! manifests), `tmp/` (downloads in progress or interrupted). Layers are stored in `<root>/l/<n>` and keyed by chain ID
+//! manifests), `tmp/` (downloads in progress or interrupted), and a spare file with which the index can be replaced on a
+//! full disk. Layers are stored in `<root>/l/<n>` and keyed by chain ID
 //! in the index, so a layer that several images share is unpacked once. Layer blobs are not kept: the kubelet never
 //! asks for them, and they would double disk usage. As a result, images cannot be pushed or exported, and a corrupt
 //! layer must be removed with its images, and pulled again. A node that shares images with its [`peers`] also has `origins/` and [`recipe`]s.
@@ -58,7 +59,7 @@ use isopod_cri::Reference;
 
 use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
-use crate::snapshotter::{Snapshotter, probe_overlay};
+use crate::snapshotter::{Snapshotter, probe_overlay, probe_space};
 
 /// Largest manifest, configuration or index document that is read: registries limit manifests to 4 MiB.
 pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -138,6 +139,10 @@ impl ImageStore {
         let index = self.index()?;
         let probe = |format| probe_overlay(&self.root, format);
         let (format, why) = snapshotter.select(&self.root, index.format_in_use(), &probe)?;
+        if why.is_some() && probe_space(&self.root).is_err() {
+            tracing::warn!("the disk is too full to test overlayfs, keeping the snapshotter");
+            return Ok(());
+        }
         if let Some(error) = why {
             tracing::warn!(%error, "overlayfs does not work in the data directory, using the native snapshotter");
         }

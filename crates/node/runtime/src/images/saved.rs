@@ -67,7 +67,7 @@ impl ImageStore {
         let names = images.iter().flat_map(names_of).collect();
         index.images = images;
         // Without the lock, whose file all copies would share.
-        store.write_index(&mut index)?;
+        super::index::write_atomically(&store.index_path(), &index.encode()?)?;
         Ok(names)
     }
 

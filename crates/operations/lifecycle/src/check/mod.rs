@@ -85,11 +85,10 @@ fn free_space(machine: &Machine) -> Finding {
         Ok(s) => Some(format!("{} MiB free", (s.blocks_available() * s.fragment_size()) >> 20)),
         Err(error) => Some(error.to_string()),
     };
-    Finding::new(
-        format!("space at {}", existing.display()),
-        problem,
-        "free at least 1 GiB, or choose another directory with --data-dir",
-    )
+    let remedy = "free at least 1 GiB, or choose another directory with --data-dir";
+    // A node that has run must start on a full disk, since it is what evicts pods and removes images.
+    let optional = matches!(Role::of(&machine.server.data_dir), Ok(Role::Server | Role::Agent(_)));
+    Finding { optional, ..Finding::new(format!("space at {}", existing.display()), problem, remedy) }
 }
 
 fn essentials(machine: &Machine, is_server: bool) -> Vec<Finding> {
