@@ -2,6 +2,7 @@
 
 pub(crate) mod command;
 mod credentials;
+pub(crate) mod disconnected;
 mod dns;
 mod images;
 mod ingress;
@@ -194,7 +195,7 @@ pub(crate) async fn start_node_with(
     config.node_dns = dns.map(|dns| dns.listening);
     let network = NodeNetwork::start(&node, client.clone()).await?;
     run_dir::claim(&node.data_dir, &node.run_dir)?;
-    network.keep_rules(node.flags.manage_firewall, &node.data_dir, shutdown);
+    network.keep(node.flags.manage_firewall, &node.data_dir, shutdown);
     let reports = isopod_traffic::report(client.clone(), config.node_name.clone());
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(reports));
     let policies = Policies::default();
@@ -224,6 +225,7 @@ pub(crate) async fn start_node_with(
     other_runtime::serve(&runtime, streams, node.run_dir.join(CRI_SOCKET), parts, shutdown);
     config.peer_images = node.cluster_images.as_ref().map(|_| runtime.peer_images());
     network.release_stale_addresses(&runtime).await?;
+    disconnected::stop_sandboxes(&network, runtime.clone(), shutdown);
     policies.take_over(network.sandboxes(&node.data_dir)?);
     if let Some(network) = network.built_in() {
         let targets = isopod_network::check::traffic::Targets {

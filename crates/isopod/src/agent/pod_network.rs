@@ -88,12 +88,22 @@ impl NodeNetwork {
         tokio::spawn(async move { stop.run_until_cancelled(network.follow_service_cidrs(objects)).await });
     }
 
-    /// Keeps the built-in network's rules, in its own tables and in the host firewall, until `shutdown`.
-    pub(crate) fn keep_rules(&self, manage_firewall: bool, data_dir: &Path, shutdown: &CancellationToken) {
+    /// Keeps the built-in network's links, routes and sysctls, and its rules in its own tables and in the host firewall,
+    /// until `shutdown`.
+    pub(crate) fn keep(&self, manage_firewall: bool, data_dir: &Path, shutdown: &CancellationToken) {
         let (network, state_dir) = (self.built_in().cloned(), data_dir.join(NETWORK));
         if let Some(network) = network.clone() {
-            let stop = shutdown.clone();
-            tokio::spawn(async move { stop.run_until_cancelled(network.keep_rules()).await });
+            tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+                let host = async {
+                    if let Err(error) = network.keep_host().await {
+                        warn!(
+                            error = error.report(),
+                            "deleted links and routes of the pod network will not be restored"
+                        );
+                    }
+                };
+                tokio::join!(network.keep_rules(), host);
+            }));
         }
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
             let result = match network.filter(|_| manage_firewall) {

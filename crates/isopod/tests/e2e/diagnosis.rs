@@ -78,8 +78,8 @@ fn blocked_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
     contains(&cluster.isopod(&["up"], &["--node-name=node-1"])?, "pod traffic checked")?;
 
     shell("sysctl -w net.ipv4.ip_forward=0")?;
-    status_shows(status(), false, "(pod to pod) because IP forwarding is off")?;
-    shell("sysctl -w net.ipv4.ip_forward=1; nft insert rule inet host incoming udp dport 53 drop")?;
+    until("IP forwarding is on again", TIMEOUT, || shell("grep -x 1 /proc/sys/net/ipv4/ip_forward"))?;
+    shell("nft insert rule inet host incoming udp dport 53 drop")?;
     status_shows(status(), false, "traffic is cut (pod to DNS)")?;
     let full = "{apiVersion: v1, kind: Node, metadata: {name: full},
         status: {conditions: [{type: DiskPressure, status: 'True'}]}}";

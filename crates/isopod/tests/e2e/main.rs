@@ -39,6 +39,7 @@ mod full_disk;
 mod full_store;
 mod gvisor;
 mod host;
+mod host_changes;
 mod images;
 mod import_k3s;
 mod ingress;

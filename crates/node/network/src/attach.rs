@@ -125,6 +125,7 @@ impl Network {
 #[async_trait]
 impl PodNetwork for Network {
     async fn attach(&self, request: PodNetworkRequest) -> Result<Vec<IpAddr>, isopod_cri::Error> {
+        let _attaching = self.attaching.read().await;
         if !self.addresses().of(&request.sandbox_id).is_empty() {
             // Undo an interrupted attempt first.
             self.disconnect(&request.sandbox_id).await?;
@@ -146,6 +147,7 @@ impl PodNetwork for Network {
     }
 
     async fn detach(&self, request: PodNetworkRequest) -> Result<(), isopod_cri::Error> {
+        let _attaching = self.attaching.read().await;
         Ok(self.disconnect(&request.sandbox_id).await?)
     }
 

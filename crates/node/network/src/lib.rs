@@ -26,6 +26,7 @@ pub mod firewall;
 mod forward;
 pub mod host;
 pub mod host_ports;
+mod keep;
 mod links;
 mod loopback;
 mod neighbours;

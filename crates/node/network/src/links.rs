@@ -92,6 +92,19 @@ fn kind(link: &LinkMessage) -> Option<InfoKind> {
     })
 }
 
+/// Whether a name is that of the host end of a pod's veth pair.
+pub(crate) fn is_pod_end(name: &str) -> bool {
+    name.len() == 15 && name.starts_with("isopod")
+}
+
+/// The index of the bridge that a link is a port of.
+pub(crate) fn controller(link: &LinkMessage) -> Option<u32> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Controller(index) => Some(*index),
+        _ => None,
+    })
+}
+
 /// Removes a link; it may be gone already.
 pub(crate) async fn remove(handle: &Handle, name: &str) -> Result<(), Error> {
     let Some(link) = find(handle, name).await? else { return Ok(()) };
@@ -256,9 +269,25 @@ pub(crate) async fn add_veth(handle: &Handle, veth: Veth<'_>) -> Result<(), Erro
         .execute()
         .await
         .map_err(Error::netlink(format!("create veth pair {}", veth.name)))?;
+    configure_port(handle, veth.name, index(handle, veth.name).await?, &veth.peer_mac).await
+}
+
+/// Makes the host end of a pod's veth pair a port of the bridge again.
+pub(crate) async fn restore_port(
+    handle: &Handle,
+    name: &str,
+    link: u32,
+    bridge: u32,
+    pod_mac: &[u8],
+) -> Result<(), Error> {
+    let message = LinkUnspec::new_with_index(link).controller(bridge).up().build();
+    handle.link().set(message).execute().await.map_err(Error::netlink(format!("add {name} to {BRIDGE}")))?;
+    configure_port(handle, name, link, pod_mac).await
+}
+
+async fn configure_port(handle: &Handle, name: &str, link: u32, pod_mac: &[u8]) -> Result<(), Error> {
     // Hairpin mode: with br_netfilter, a packet that a pod sends to itself through a Service is DNATed inside the
     // bridge and must leave by the port it arrived on.
-    let link = index(handle, veth.name).await?;
     let message = LinkMessageBuilder::<LinkUnspec>::default()
         .index(link)
         .set_port_kind(InfoPortKind::Bridge)
@@ -269,10 +298,10 @@ pub(crate) async fn add_veth(handle: &Handle, veth: Veth<'_>) -> Result<(), Erro
         ]))
         .build();
     let result = handle.link().set_port(message).execute().await;
-    result.map_err(Error::netlink(format!("configure {} as a bridge port", veth.name)))?;
-    let entry = handle.neighbours().add_bridge(link, &veth.peer_mac).flags(NeighbourFlags::Controller);
+    result.map_err(Error::netlink(format!("configure {name} as a bridge port")))?;
+    let entry = handle.neighbours().add_bridge(link, pod_mac).flags(NeighbourFlags::Controller);
     let entry = entry.state(NeighbourState::Noarp).replace().execute().await;
-    entry.map_err(Error::netlink(format!("add bridge FDB entry for {}", veth.name)))
+    entry.map_err(Error::netlink(format!("add bridge FDB entry for {name}")))
 }
 
 /// Brings a link up and returns its index.

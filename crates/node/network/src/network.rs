@@ -40,6 +40,17 @@ pub struct Config {
     pub recorder: Option<EventRecorder>,
 }
 
+impl Config {
+    pub(crate) fn enable_forwarding(&self) -> Result<(), Error> {
+        sysctl::require("net/ipv4/ip_forward", "1")?;
+        if self.cluster_cidrs.iter().any(|net| net.addr().is_ipv6()) {
+            sysctl::forward_ipv6()
+        } else {
+            Ok(())
+        }
+    }
+}
+
 /// The pod network. Attach and detach are [`isopod_cri::PodNetwork`]'s.
 #[derive(Debug)]
 pub struct Network {
@@ -65,7 +76,11 @@ pub struct Network {
     /// The last rewrite of all rules failed, so the kernel may have rules of pods that are gone.
     pub(crate) has_stale_rules: AtomicBool,
     /// Held while the bridge is changed.
-    bridge: tokio::sync::Mutex<()>,
+    pub(crate) bridge: tokio::sync::Mutex<()>,
+    /// Shared while a pod is attached or detached, and exclusive while the leases must match the links.
+    pub(crate) attaching: tokio::sync::RwLock<()>,
+    /// Notified when a pod's link may have been deleted.
+    pub(crate) link_lost: Notify,
     /// The netlink socket for rules and conntrack.
     pub(crate) netfilter: tokio::sync::Mutex<Netlink>,
     /// Whether a failure to delete conntrack entries has been logged.
@@ -88,16 +103,18 @@ fn quiet_redirects() {
     }
 }
 
+/// The addresses of the bridge.
+fn gateways_of(ranges: &[IpNet]) -> Vec<IpNet> {
+    ranges.iter().filter_map(|range| IpNet::new(gateway(*range), range.prefix_len()).ok()).collect()
+}
+
 impl Network {
     /// Starts the network, adopting the state of a previous process. Pods can be attached once the pod CIDR is known,
     /// from the last run or from [`set_pod_cidrs`](Self::set_pod_cidrs).
     pub fn start(config: Config) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
         Box::pin(async move {
             let addresses = Addresses::open(&config.state_dir.join("addresses"))?;
-            sysctl::require("net/ipv4/ip_forward", "1")?;
-            if config.cluster_cidrs.iter().any(|net| net.addr().is_ipv6()) {
-                sysctl::forward_ipv6()?;
-            }
+            config.enable_forwarding()?;
             let handle = links::connect()?;
             let network = Arc::new(Self {
                 ruleless: UserspaceFallback::find(&config.state_dir).await?,
@@ -111,6 +128,8 @@ impl Network {
                 guards_sources: AtomicBool::new(true),
                 has_stale_rules: AtomicBool::new(false),
                 bridge: tokio::sync::Mutex::default(),
+                attaching: tokio::sync::RwLock::default(),
+                link_lost: Notify::new(),
                 netfilter: tokio::sync::Mutex::default(),
                 untracked_told: AtomicBool::new(false),
                 routed: crate::RoutedCidrs::default(),
@@ -145,21 +164,13 @@ impl Network {
             if ranges.is_empty() || *self.ranges.borrow() == ranges {
                 return Ok(());
             }
-            let gateways: Vec<IpNet> =
-                ranges.iter().filter_map(|r| IpNet::new(gateway(*r), r.prefix_len()).ok()).collect();
             let mtu = match self.config.mtu {
                 Some(mtu) => mtu,
                 None => links::uplink_mtu(&self.handle).await?,
             };
             self.mtu.store(mtu, Ordering::Relaxed);
-            let bridge = links::ensure_bridge(&self.handle, &gateways, mtu).await?;
-            quiet_redirects();
-            for service in &self.config.service_cidrs {
-                if ranges.iter().any(|r| r.addr().is_ipv4() == service.addr().is_ipv4()) {
-                    let route = links::route(*service, None, Some(bridge));
-                    links::add_route(&self.handle, route, &service.to_string()).await?;
-                }
-            }
+            self.configure_bridge(&ranges).await?;
+            let gateways = gateways_of(&ranges);
             self.save_ranges(&ranges)?;
             if let Some(first) = gateways.first() {
                 self.change_sources(sources::gateway(first.addr())).await?;
@@ -168,6 +179,19 @@ impl Network {
             self.ranges.send_replace(ranges);
             Ok(())
         })
+    }
+
+    /// Creates or corrects the bridge with its addresses and the routes of the Service CIDRs, and returns its index.
+    pub(crate) async fn configure_bridge(&self, ranges: &[IpNet]) -> Result<u32, Error> {
+        let bridge = links::ensure_bridge(&self.handle, &gateways_of(ranges), self.mtu()).await?;
+        quiet_redirects();
+        for service in &self.config.service_cidrs {
+            if ranges.iter().any(|r| r.addr().is_ipv4() == service.addr().is_ipv4()) {
+                let route = links::route(*service, None, Some(bridge));
+                links::add_route(&self.handle, route, &service.to_string()).await?;
+            }
+        }
+        Ok(bridge)
     }
 
     /// The gateway IPs on the bridge; empty until the pod CIDR is known.
@@ -218,8 +242,7 @@ impl Network {
             let known: BTreeSet<String> =
                 self.addresses().leases().values().map(|lease| lease.link.clone()).collect();
             for (name, _, _) in links::with_prefix(&self.handle, "isopod").await? {
-                let pod_end = name.len() == 15 && name != BRIDGE;
-                if pod_end && !known.contains(&name) {
+                if links::is_pod_end(&name) && !known.contains(&name) {
                     links::remove(&self.handle, &name).await?;
                 }
             }

@@ -54,6 +54,7 @@ impl Network {
                 pods.iter().any(|range| range.addr().is_ipv4() == cidr.addr().is_ipv4())
                     && !configured.iter().any(|range| range.contains(cidr))
             });
+            let guard = self.bridge.lock().await;
             let bridge = links::index(&self.handle, BRIDGE).await?;
             for old in links::routes(&self.handle).await? {
                 let is_ours = old.link == Some(bridge)
@@ -63,12 +64,9 @@ impl Network {
                     links::remove_route(&self.handle, old.message, &old.to.to_string()).await?;
                 }
             }
-            for cidr in &added {
-                let mut route = links::route(*cidr, None, Some(bridge));
-                route.attributes.push(RouteAttribute::Priority(METRIC));
-                links::add_route(&self.handle, route, &cidr.to_string()).await?;
-            }
+            self.route_added_service_cidrs(bridge, &added).await?;
             let before = std::mem::replace(&mut *self.added_service_cidrs.lock(), added.clone());
+            drop(guard);
             if before == added {
                 return Ok(());
             }
@@ -79,6 +77,15 @@ impl Network {
             }
             written
         })
+    }
+
+    pub(crate) async fn route_added_service_cidrs(&self, bridge: u32, added: &[IpNet]) -> Result<(), Error> {
+        for cidr in added {
+            let mut route = links::route(*cidr, None, Some(bridge));
+            route.attributes.push(RouteAttribute::Priority(METRIC));
+            links::add_route(&self.handle, route, &cidr.to_string()).await?;
+        }
+        Ok(())
     }
 
     /// The configured and the added Service CIDRs, without overlaps.

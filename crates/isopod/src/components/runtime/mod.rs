@@ -86,7 +86,7 @@ async fn serve(flags: &Flags, shutdown: &CancellationToken) -> Result<()> {
     } else {
         NodeNetwork::bridge(data_dir, &flags.cluster_cidr, &flags.service_cluster_ip_range, None).await?
     };
-    network.keep_rules(flags.manage_firewall, data_dir, shutdown);
+    network.keep(flags.manage_firewall, data_dir, shutdown);
     let (runtime, streams) = runtime::open(runtime::Options {
         data_dir,
         run_dir,
@@ -97,6 +97,7 @@ async fn serve(flags: &Flags, shutdown: &CancellationToken) -> Result<()> {
     })
     .await?;
     network.release_stale_addresses(&runtime).await?;
+    crate::agent::disconnected::stop_sandboxes(&network, runtime.clone(), shutdown);
     let socket = run_dir.join(SOCKET);
     tracing::info!(socket = %socket.display(), "serving CRI");
     let calls = async {

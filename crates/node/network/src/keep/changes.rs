@@ -1,0 +1,139 @@
+//! The kernel's notifications about what the pod network has set on the host.
+
+use crate::addresses::gateway;
+use crate::{BRIDGE, Error, links};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use ipnet::IpNet;
+use nix::libc;
+use rtnetlink::MulticastGroup;
+use rtnetlink::packet_core::NetlinkPayload;
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use tokio::net::unix::pipe::Receiver;
+
+/// What may have to be restored.
+#[derive(Debug, Default)]
+pub(super) struct Suspects {
+    /// The bridge, its addresses or its routes.
+    pub(super) bridge: bool,
+    /// The host ends of pods' links. They also look broken while a pod is attached or detached.
+    pub(super) ports: BTreeSet<String>,
+}
+
+/// A subscription.
+pub(super) struct Changes {
+    _handle: rtnetlink::Handle,
+    messages: BoxStream<'static, NetlinkPayload<RouteNetlinkMessage>>,
+    /// Readable after a change of the forwarding sysctls. rtnetlink does not decode these messages.
+    sysctls: Receiver,
+}
+
+impl Changes {
+    pub(super) fn subscribe() -> Result<Self, Error> {
+        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
+        let failed = || Error::io("open", "netlink socket");
+        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
+        let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups).map_err(failed())?;
+        tokio::spawn(connection);
+        let messages = messages.map(|(message, _)| message.payload).boxed();
+        Ok(Self { _handle: handle, messages, sysctls: subscribe_to_sysctls().map_err(failed())? })
+    }
+
+    /// Waits for a change of a sysctl, or one that adds to `suspects`. Cancel safe.
+    pub(super) async fn next(&mut self, pod_cidrs: impl Fn() -> Vec<IpNet>, suspects: &mut Suspects) {
+        loop {
+            tokio::select! {
+                Some(change) = self.messages.next() => {
+                    if note(&change, &pod_cidrs(), suspects) {
+                        return;
+                    }
+                }
+                Ok(()) = self.sysctls.readable() => {
+                    // Another error means that the socket has overflowed.
+                    if !self.sysctls.try_read(&mut [0; 64]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock) {
+                        return;
+                    }
+                }
+                else => std::future::pending().await,
+            }
+        }
+    }
+}
+
+fn subscribe_to_sysctls() -> io::Result<Receiver> {
+    let mut socket = netlink_sys::Socket::new(netlink_sys::protocols::NETLINK_ROUTE)?;
+    socket.bind_auto()?;
+    socket.add_membership(libc::RTNLGRP_IPV4_NETCONF)?;
+    socket.add_membership(libc::RTNLGRP_IPV6_NETCONF)?;
+    socket.set_non_blocking(true)?;
+    // It is polled and read like the reading end of a pipe.
+    Receiver::from_file_unchecked(File::from(socket.as_fd().try_clone_to_owned()?))
+}
+
+/// Adds what a change may have broken, and returns whether there is any.
+fn note(change: &NetlinkPayload<RouteNetlinkMessage>, pod_cidrs: &[IpNet], suspects: &mut Suspects) -> bool {
+    let is_gateway = |ip: &IpAddr| pod_cidrs.iter().any(|range| gateway(*range) == *ip);
+    let NetlinkPayload::InnerMessage(change) = change else {
+        // Notifications were lost.
+        suspects.bridge |= matches!(change, NetlinkPayload::Overrun(_));
+        return suspects.bridge;
+    };
+    suspects.bridge |= match change {
+        RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link) => {
+            let is_down = matches!(change, RouteNetlinkMessage::DelLink(_))
+                || !link.header.flags.contains(LinkFlags::Up);
+            match name(link) {
+                Some(BRIDGE) => is_down || !has_own_mac(link, pod_cidrs),
+                Some(name) if links::is_pod_end(name) && (is_down || links::controller(link).is_none()) => {
+                    suspects.ports.insert(name.to_owned());
+                    return true;
+                }
+                _ => false,
+            }
+        }
+        RouteNetlinkMessage::DelAddress(address) => address
+            .attributes
+            .iter()
+            .any(|attribute| matches!(attribute, AddressAttribute::Address(ip) if is_gateway(ip))),
+        RouteNetlinkMessage::DelRoute(route) => leads_to_bridge(route, pod_cidrs),
+        _ => false,
+    };
+    suspects.bridge
+}
+
+fn name(link: &LinkMessage) -> Option<&str> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::IfName(name) => Some(name.as_str()),
+        _ => None,
+    })
+}
+
+fn has_own_mac(bridge: &LinkMessage, pod_cidrs: &[IpNet]) -> bool {
+    let own = pod_cidrs.first().map(|range| LinkAttribute::Address(links::mac(gateway(*range))));
+    own.is_none_or(|own| bridge.attributes.contains(&own))
+}
+
+/// Whether it is the route of a Service CIDR or of this node's pod CIDR.
+fn leads_to_bridge(route: &RouteMessage, pod_cidrs: &[IpNet]) -> bool {
+    let is_pod_cidr = |ip: IpAddr| {
+        IpNet::new(ip, route.header.destination_prefix_length).is_ok_and(|to| pod_cidrs.contains(&to))
+    };
+    let mut is_relevant = route.header.protocol == links::ours();
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Gateway(_) => return false,
+            RouteAttribute::Destination(RouteAddress::Inet(ip)) => is_relevant |= is_pod_cidr((*ip).into()),
+            RouteAttribute::Destination(RouteAddress::Inet6(ip)) => is_relevant |= is_pod_cidr((*ip).into()),
+            _ => {}
+        }
+    }
+    is_relevant
+}

@@ -1,0 +1,139 @@
+//! Restores what other programs remove from the host: the bridge with its addresses, routes and ports, and IP forwarding.
+//!
+//! The kernel's notifications say when to look, so an idle node does not poll. A pod whose veth pair was deleted has lost
+//! its own end too, and needs a new sandbox.
+
+mod changes;
+
+use crate::{BRIDGE, Error, Network, links};
+use changes::{Changes, Suspects};
+use futures::future::BoxFuture;
+use isopod_backoff::Backoff;
+use rtnetlink::packet_route::link::LinkFlags;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Changes within this time are handled together. It also limits a contest with a program that keeps undoing them.
+const SETTLE: Duration = Duration::from_millis(200);
+/// Backoff after a failure.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+impl Network {
+    /// Restores the pod network's links, addresses, routes and sysctls whenever they are removed.
+    ///
+    /// # Errors
+    /// Notifications are unavailable. It does not return otherwise.
+    pub fn keep_host(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.wait_ready().await;
+            let mut changes = Changes::subscribe()?;
+            // The bridge may have been deleted while no process ran.
+            let mut suspects = Suspects { bridge: false, ports: self.ports().into_keys().collect() };
+            let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+            loop {
+                let delay = match self.restore(&suspects).await {
+                    Ok(()) => {
+                        backoff.reset();
+                        suspects = Suspects::default();
+                        changes.next(|| self.pod_cidrs(), &mut suspects).await;
+                        SETTLE
+                    }
+                    Err(error) => {
+                        tracing::warn!(error = error.report(), "failed to restore the pod network, retrying");
+                        backoff.next_delay()
+                    }
+                };
+                let collect = async {
+                    loop {
+                        changes.next(|| self.pod_cidrs(), &mut suspects).await;
+                    }
+                };
+                let _: Result<(), _> = tokio::time::timeout(delay, collect).await;
+            }
+        })
+    }
+
+    /// Waits until a pod's link has been deleted, and returns the sandboxes that have none.
+    pub fn disconnected_sandboxes(&self) -> BoxFuture<'_, Result<BTreeSet<String>, Error>> {
+        Box::pin(async move {
+            self.link_lost.notified().await;
+            let _no_attach = self.attaching.write().await;
+            let present = links::with_prefix(&self.handle, "isopod").await?;
+            let present: BTreeSet<String> = present.into_iter().map(|(name, ..)| name).collect();
+            let addresses = self.addresses();
+            let lost = addresses
+                .leases()
+                .values()
+                .filter(|lease| !lease.is_probe() && !present.contains(&lease.link));
+            Ok(lost.map(|lease| lease.sandbox_id.clone()).collect())
+        })
+    }
+
+    /// The pods' addresses, by the name of their link.
+    fn ports(&self) -> BTreeMap<String, Vec<IpAddr>> {
+        let mut ports: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
+        for (ip, lease) in self.addresses().leases() {
+            ports.entry(lease.link.clone()).or_default().push(*ip);
+        }
+        ports
+    }
+
+    async fn restore(&self, suspects: &Suspects) -> Result<(), Error> {
+        // One failure must not keep the other part broken.
+        let forwarding = self.config.enable_forwarding();
+        // Without the lock first: nearly always, the ports were only being attached or detached.
+        if suspects.bridge || self.has_broken_port(&suspects.ports).await? {
+            let _no_attach = self.attaching.write().await;
+            if suspects.bridge || self.has_broken_port(&suspects.ports).await? {
+                self.restore_bridge().await?;
+            }
+        }
+        forwarding
+    }
+
+    async fn has_broken_port(&self, suspects: &BTreeSet<String>) -> Result<bool, Error> {
+        let ports = self.ports();
+        for name in suspects.iter().filter(|name| ports.contains_key(*name)) {
+            match links::find(&self.handle, name).await? {
+                Some(link)
+                    if link.header.flags.contains(LinkFlags::Up) && links::controller(&link).is_some() => {}
+                Some(_) => return Ok(true),
+                None => self.link_lost.notify_one(),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn restore_bridge(&self) -> Result<(), Error> {
+        let _guard = self.bridge.lock().await;
+        tracing::info!("restoring the addresses, routes and ports of {BRIDGE} after a change");
+        let ranges = self.pod_cidrs();
+        let bridge = self.configure_bridge(&ranges).await?;
+        // The kernel creates the route of an address only with a new address.
+        let routes = links::routes(&self.handle).await?;
+        for range in
+            ranges.iter().filter(|range| !routes.iter().any(|r| r.to == **range && r.link == Some(bridge)))
+        {
+            links::add_route(&self.handle, links::route(*range, None, Some(bridge)), &range.to_string())
+                .await?;
+        }
+        let added = self.added_service_cidrs.lock().clone();
+        self.route_added_service_cidrs(bridge, &added).await?;
+        for (name, ips) in self.ports() {
+            let Some(link) = links::find(&self.handle, &name).await? else {
+                self.link_lost.notify_one();
+                continue;
+            };
+            // As in an attach, which leases the addresses in the order of the pod CIDRs.
+            let first = ranges.iter().find_map(|range| ips.iter().find(|ip| range.contains(*ip)));
+            let mac = links::mac(*first.unwrap_or(&ips[0]));
+            links::restore_port(&self.handle, &name, link.header.index, bridge, &mac).await?;
+            for ip in ips {
+                links::add_neighbour(&self.handle, bridge, ip, &mac).await?;
+            }
+        }
+        Ok(())
+    }
+}
