@@ -3,7 +3,7 @@
 import { json } from './api/http.js';
 import { keep, takeFromAddress } from './api/session.js';
 import { login } from './pages/login.js';
-import { keepClicks } from './ui/clicks.js';
+import { watchPresses } from './ui/clicks.js';
 import { shell } from './ui/shell.js';
 
 const REVIEW = '/apis/authentication.k8s.io/v1/selfsubjectreviews';
@@ -47,7 +47,7 @@ addEventListener('unauthorized', () => {
 // Somebody has put the address of a new login into a page that is open.
 addEventListener('hashchange', () => location.hash.startsWith('#token=') && location.reload());
 
-keepClicks();
+watchPresses();
 
 const came = location.hash.startsWith('#token=');
 takeFromAddress();

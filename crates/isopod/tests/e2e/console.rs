@@ -73,13 +73,17 @@ fn the_console_shows_failing_pods_and_edits_workloads() -> Result<()> {
         let base = url.split('#').next().unwrap_or_default();
         browser.open(&format!("{base}#/show/deployments.apps/shop/web{tab}"))
     };
-    // A link works although an update replaces it during the click.
+    // An update that arrives during a click is drawn after it.
     page("")?;
-    browser.click_slowly("//header//a[.='Deployment']", || {
+    browser.wait_for_element("//li[contains(., '<b>bold</b>')]")?;
+    browser.click_slowly(&button("Scale"), || {
         cluster.kubectl(&["-n", "shop", "annotate", "deployment/web", "state=redrawn"])?;
-        browser.wait_for_element("//li[contains(., 'redrawn')]")
+        let is_drawn = "return new Promise((done) => setTimeout(done, 1000)).then(() => document.body.innerText.includes('redrawn'))";
+        ensure!(browser.script(is_drawn, &[])? == false, "the page was redrawn during the click");
+        Ok(())
     })?;
-    browser.wait_for_element("//main[not(.//div[@class='summary'])]//a[.='broken']")?;
+    browser.wait_for_element("//li[contains(., 'redrawn')]")?;
+    browser.click(&answer("Cancel"))?;
 
     page("")?;
     browser.wait_for_element("//li[contains(., '<b>bold</b>')]")?;

@@ -1,5 +1,6 @@
 // A resource as it is now: listed page by page, then watched. Rows come as the server's tables have them.
 
+import { betweenClicks } from '../ui/clicks.js';
 import { pathOf } from './discovery.js';
 import { Failure, json, pause, send } from './http.js';
 
@@ -70,10 +71,10 @@ export class Live extends EventTarget {
   #changed() {
     if (this.#told) return;
     this.#told = true;
-    requestAnimationFrame(() => {
+    requestAnimationFrame(() => betweenClicks(() => {
       this.#told = false;
       this.dispatchEvent(new Event('change'));
-    });
+    }));
   }
 
   async #run(signal) {
@@ -187,7 +188,7 @@ export function wholeObjects(resource, arrived, signal) {
     // An object that cannot be read is tried again when it changes.
     entry.object = await json(pathOf(resource, namespace, name), { signal }).catch(() => entry.object);
     entry.busy = false;
-    arrived();
+    betweenClicks(arrived);
   };
   return (wanted) => {
     known = new Map(wanted.map(({ uid }) => [uid, known.get(uid) ?? {}]));

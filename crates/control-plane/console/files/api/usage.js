@@ -3,6 +3,7 @@
 // Nothing is sampled unless a page shows it in a visible tab. A list's samples also go into the history of each of its
 // items, so a pod that was opened from the list has a chart already.
 
+import { betweenClicks } from '../ui/clicks.js';
 import { quantity } from '../ui/format.js';
 import { json, pause } from './http.js';
 
@@ -71,7 +72,7 @@ class Sampler extends EventTarget {
         failure = error;
       }
       this.state = { items, history: histories.get(id) ?? [], failure };
-      this.dispatchEvent(new Event('change'));
+      betweenClicks(() => this.dispatchEvent(new Event('change')));
       if (failure?.code === 403) return;
       await pause(EVERY * Math.max(1, Math.sqrt(items.size / ITEMS_MAX)), signal);
       await visible(signal);

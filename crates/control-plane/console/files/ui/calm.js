@@ -1,5 +1,7 @@
 // Limits how often something that changes constantly is drawn.
 
+import { betweenClicks } from './clicks.js';
+
 /** Milliseconds between two calls. */
 const CALM = 200;
 
@@ -8,10 +10,10 @@ export function calmly(draw, signal) {
   let drawn = -CALM;
   let timer;
   return () => {
-    timer ??= setTimeout(() => {
+    timer ??= setTimeout(() => betweenClicks(() => {
       timer = undefined;
       if (!signal.aborted) draw();
       drawn = performance.now();
-    }, Math.max(0, drawn + CALM - performance.now()));
+    }), Math.max(0, drawn + CALM - performance.now()));
   };
 }

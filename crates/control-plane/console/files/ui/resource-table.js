@@ -97,7 +97,7 @@ export function resourceTable(resource, { namespace = '', labels = '', fields = 
       redraw();
     }, signal);
   }
-  const ages = setInterval(draw, AGES);
+  const ages = setInterval(redraw, AGES);
   signal.addEventListener('abort', () => clearInterval(ages));
   find.addEventListener('input', draw);
   wide.addEventListener('change', draw);
