@@ -50,7 +50,7 @@ fn image_pushed_from_the_host_runs_on_an_agent_and_pods_cannot_push() -> Result<
         r#"run box --image=localhost:5000/box:1 --overrides={"spec":{"nodeName":"agent-1"}} -- sleep 3600"#,
     )?;
     machine.kubectl("a", "wait pod/box --for=condition=Ready --timeout=60s")?;
-    until("the kubelet has a serving certificate", LIMIT, || machine.kubectl("a", "exec box -- true"))?;
+    machine.kubectl("a", "exec box -- true")?;
 
     let request = format!(
         "printf 'GET /v2/ HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n' | timeout 5 nc {server} 5000; echo end"

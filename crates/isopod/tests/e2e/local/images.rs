@@ -35,10 +35,7 @@ fn version_on(machine: &Machine, cluster: &str, node: &str, pod: &str) -> Result
         ensure!(phase == "Succeeded");
         Ok(())
     })?;
-    let log = until("the kubelet has a serving certificate", LIMIT, || {
-        machine.kubectl(cluster, &format!("logs {pod}"))
-    })?;
-    Ok(log.trim().to_owned())
+    Ok(machine.kubectl(cluster, &format!("logs {pod}"))?.trim().to_owned())
 }
 
 fn fails(mut command: Command, message: &str) -> Result<()> {

@@ -40,6 +40,12 @@ pub(super) async fn node(client: &kube::Client, name: &Name, restarted: Option<T
     check_condition(&registered(client, name).await?)
 }
 
+/// The API server reaches the node's kubelet and trusts its certificate, as logs and exec require.
+pub(super) async fn kubelet(client: &kube::Client, name: &Name) -> Result<()> {
+    let request = http::Request::get(format!("/api/v1/nodes/{name}/proxy/healthz/ping")).body(Vec::new())?;
+    Ok(client.request_text(request).await.map(drop)?)
+}
+
 /// The last of `count` simulated nodes is Ready, and so are the others.
 pub(super) async fn fake_nodes(client: &kube::Client, count: u32) -> Result<()> {
     check_condition(&object(client, &format!("/api/v1/nodes/fake-node-{}", count - 1)).await?)?;

@@ -267,6 +267,10 @@ impl Wait<'_, '_> {
         let (cluster, spec, no_wait) = (self.running.cluster, self.running.spec.clone(), self.flags.no_wait);
         let mut has_dns_service = false;
         let mut has_default_controllers = false;
+        // Otherwise a person may have to approve the certificates of agents.
+        let mut servers =
+            spec.nodes.iter().filter_map(|node| arguments::server_flags(&spec, node, self.running.parser));
+        let approves_certificates = servers.all(|flags| flags.has_default_controllers);
         for AwaitedNode { spec: node, restarted, is_joining, .. } in self.nodes {
             let (name, server) = (&node.name, arguments::server_flags(&spec, node, self.running.parser));
             let what = format!("node {name}");
@@ -284,6 +288,10 @@ impl Wait<'_, '_> {
                 let dns =
                     async |status: &ClusterStatus| ready::dns(status.node(name).and_then(|node| node.pid));
                 self.until(&format!("DNS on {name}"), dns).await?;
+                if server.is_none() && approves_certificates {
+                    let kubelet = async |_: &ClusterStatus| ready::kubelet(client, name).await;
+                    self.until(&format!("the kubelet of {name}"), kubelet).await?;
+                }
                 self.progress.step(&format!("node {name} is Ready"));
                 has_dns_service |= server.is_some();
             }
