@@ -277,6 +277,7 @@ impl Config {
             api.authentication.issuers = Some(Arc::new(issuers));
         }
         self.flags.api.apply(api, Some(&self.audit_log()))?;
+        self.fit_audit_log(api);
         if !self.flags.anonymous_auth {
             let has_rules = api.authentication.anonymous.replace(Vec::new()).is_some();
             ensure!(
@@ -285,6 +286,17 @@ impl Config {
             );
         }
         Ok(())
+    }
+
+    /// Makes the audit log's files smaller on a small disk, unless a flag chooses their place, size or number.
+    fn fit_audit_log(&self, api: &mut isopod_apiserver::Config) {
+        let names = ["--audit-log-path=", "--audit-log-maxsize=", "--audit-log-maxbackup="];
+        let is_chosen =
+            self.explicit_flags.iter().any(|flag| names.iter().any(|name| flag.starts_with(name)));
+        if let Some(log) = api.audit.as_mut().and_then(|audit| audit.log.as_mut()).filter(|_| !is_chosen) {
+            let budget = isopod_installation::log_budget::Budget::of_audit_log(&self.data_dir);
+            log.max_size_mib = budget.file_mib(log.max_size_mib, log.max_backups);
+        }
     }
 
     /// The default path of the audit log.

@@ -21,6 +21,7 @@ pub mod default_file;
 pub mod directories;
 pub mod foreign_entries;
 pub mod last_start;
+pub mod log_budget;
 pub mod node;
 pub mod node_record;
 pub mod process;

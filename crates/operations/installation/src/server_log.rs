@@ -1,5 +1,7 @@
-//! Rotates the log of a server started by `isopod up`: at [`BYTES_MAX`], keeping [`OLD_FILES_MAX`] old files.
+//! Rotates the log of a server started by `isopod up`: at [`MIB_MAX`] or what its [`Budget`] allows,
+//! keeping [`OLD_FILES_MAX`] old files.
 
+use crate::log_budget::Budget;
 use crate::process::Process;
 use anyhow::{Context, Result};
 use std::fs::{File, OpenOptions};
@@ -10,8 +12,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// Size at which the log is rotated.
-const BYTES_MAX: u64 = 32 << 20;
+/// Size in MiB at which the log is rotated.
+const MIB_MAX: u32 = 32;
 /// Rotated files to keep; `server.log.1` is the newest.
 const OLD_FILES_MAX: u32 = 2;
 /// How often the size is checked.
@@ -41,13 +43,14 @@ pub async fn keep_bounded(data_dir: PathBuf, shutdown: CancellationToken) {
     if !is_stderr(&path) {
         return;
     }
+    let bytes_max = u64::from(Budget::of_server_log(&data_dir).file_mib(MIB_MAX, OLD_FILES_MAX)) << 20;
     let mut turns = tokio::time::interval(INTERVAL);
     loop {
         tokio::select! {
             _ = turns.tick() => {}
             () = shutdown.cancelled() => return,
         }
-        if let Err(error) = rotate(&path, BYTES_MAX, redirect) {
+        if let Err(error) = rotate(&path, bytes_max, redirect) {
             warn!(error = format!("{error:#}"), "failed to rotate the server log");
         }
     }
