@@ -263,8 +263,10 @@ fn nodes_need_no_nft_binary_and_restore_flushed_tables() -> Result<()> {
     );
     let archive = directory.path().join("bundle.tar.gz");
     cluster.isopod(&["support-bundle"], &["-o", &archive.to_string_lossy()])?;
-    let rules =
-        run_ok(Command::new("tar").args(["--wildcards", "-xzOf"]).arg(&archive).arg("*rules/nftables.txt"))?;
+    let member =
+        |name: &str| run_ok(Command::new("tar").args(["--wildcards", "-xzOf"]).arg(&archive).arg(name));
+    let rules = member("*rules/nftables.txt")
+        .map_err(|error| error.context(format!("errors.txt: {:?}", member("*errors.txt"))))?;
     ensure!(
         rules.contains("table ip isopod-proxy") && rules.contains(&format!(" : {web} . 8080")),
         "{rules}"

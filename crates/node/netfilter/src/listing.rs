@@ -39,27 +39,39 @@ const ATTRIBUTES: [(&str, &str); 13] = [
     ("target", "name revision info"),
 ];
 
-/// All tables with their sets, elements, chains and rules.
+/// All tables with their sets, elements, chains and rules. A table that cannot be listed to its end, for example
+/// because it is deleted meanwhile, ends with the error, and the other tables follow.
 pub fn text_of_ruleset(channel: &mut Channel) -> Result<String, NetlinkError> {
     let mut lines = Vec::new();
     let chains = channel.list(&ruleset::dump(GET_CHAIN, None), |message| Some(message.body.to_vec()))?;
     for table in ruleset::tables(channel)? {
         lines.push(format!("table {} {}", table.family.word(), table.name));
-        list_sets(channel, &table, &mut lines)?;
-        let rules = channel.list(&ruleset::dump(GET_RULE, Some(&table)), |message| {
-            Some((text(message.attributes(), ruleset::RULE_CHAIN), rule(message.attributes())))
-        })?;
-        let own = chains.iter().filter(|body| body.first() == Some(&(table.family as u8)));
-        for chain in own.filter_map(|body| body.get(4..)) {
-            if text(chain, ruleset::TABLE_NAME) == table.name {
-                let name = text(chain, ruleset::CHAIN_NAME);
-                lines.push(format!("  chain {name}{}", hook(chain).unwrap_or_default()));
-                lines
-                    .extend(rules.iter().filter(|rule| rule.0 == name).map(|rule| format!("    {}", rule.1)));
-            }
+        if let Err(error) = list_table(channel, &table, &chains, &mut lines) {
+            lines.push(format!("  # failed to list the rest: {error:?}"));
         }
     }
     Ok(lines.join("\n") + "\n")
+}
+
+fn list_table(
+    channel: &mut Channel,
+    table: &Table,
+    chains: &[Vec<u8>],
+    lines: &mut Vec<String>,
+) -> Result<(), NetlinkError> {
+    list_sets(channel, table, lines)?;
+    let rules = channel.list(&ruleset::dump(GET_RULE, Some(table)), |message| {
+        Some((text(message.attributes(), ruleset::RULE_CHAIN), rule(message.attributes())))
+    })?;
+    let own = chains.iter().filter(|body| body.first() == Some(&(table.family as u8)));
+    for chain in own.filter_map(|body| body.get(4..)) {
+        if text(chain, ruleset::TABLE_NAME) == table.name {
+            let name = text(chain, ruleset::CHAIN_NAME);
+            lines.push(format!("  chain {name}{}", hook(chain).unwrap_or_default()));
+            lines.extend(rules.iter().filter(|rule| rule.0 == name).map(|rule| format!("    {}", rule.1)));
+        }
+    }
+    Ok(())
 }
 
 fn hook(chain: &[u8]) -> Option<String> {

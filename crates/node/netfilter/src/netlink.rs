@@ -9,6 +9,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::sys::socket::{MsgFlags, getsockopt, setsockopt, sockopt};
 use std::fmt;
 use std::io;
+use std::time::Duration;
 
 // linux/netlink.h
 const ERROR: u16 = 2;
@@ -27,8 +28,8 @@ const SEND_BYTES_MAX: usize = 64 << 20;
 /// What the kernel subtracts from the send buffer to get the largest request.
 const SEND_OVERHEAD_BYTES: usize = 32;
 
-/// Attempts at a dump that concurrent changes interrupt.
-const LIST_ATTEMPTS: usize = 5;
+/// The wait before each attempt at a dump that concurrent changes interrupt. Changes come in bursts.
+const LIST_DELAYS_MS: [u64; 8] = [0, 0, 0, 5, 20, 50, 100, 300];
 
 /// A failed netlink request.
 #[derive(Debug, thiserror::Error)]
@@ -174,7 +175,9 @@ impl Channel {
         request: &[u8],
         read: impl Fn(Message<'_>) -> I,
     ) -> Result<Vec<T>, NetlinkError> {
-        for _ in 0..LIST_ATTEMPTS {
+        for delay in LIST_DELAYS_MS {
+            #[expect(clippy::disallowed_methods, reason = "a channel is used on blocking threads only")]
+            std::thread::sleep(Duration::from_millis(delay));
             let (mut out, mut whole) = (Vec::new(), true);
             self.ask(request, |message| {
                 whole &= message.flags & DUMP_INTERRUPTED == 0;
