@@ -113,11 +113,15 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Reads the leases in `dir`, creating it if needed.
+    /// Reads the leases in `dir`, creating it if needed. On a full disk, the first lease creates it.
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        std::fs::create_dir_all(dir).map_err(Error::io("create directory", dir))?;
+        let entries = match std::fs::create_dir_all(dir) {
+            Ok(()) => Some(std::fs::read_dir(dir).map_err(Error::io("read directory", dir))?),
+            Err(error) if isopod_atomic_file::is_full(&error) => None,
+            Err(error) => return Err(Error::io("create directory", dir)(error)),
+        };
         let mut leases = BTreeMap::new();
-        for entry in std::fs::read_dir(dir).map_err(Error::io("read directory", dir))? {
+        for entry in entries.into_iter().flatten() {
             let path = entry.map_err(Error::io("read directory", dir))?.path();
             let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
             let lease = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -174,6 +178,7 @@ impl Addresses {
         let path = self.dir.join(ip.to_string());
         let temporary = self.dir.join(format!(".{ip}.new"));
         let bytes = serde_json::to_vec(lease).expect("a lease is plain data");
+        std::fs::create_dir_all(&self.dir).map_err(Error::io("create directory", &self.dir))?;
         std::fs::write(&temporary, bytes).map_err(Error::io("write", &temporary))?;
         let linked = std::fs::hard_link(&temporary, &path);
         let _ = std::fs::remove_file(&temporary);

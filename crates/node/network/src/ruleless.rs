@@ -42,8 +42,7 @@ impl UserspaceFallback {
         );
         // If only some nftables features are missing, an earlier run's rules would still DNAT host ports to old pods.
         tables::remove(TABLE).await.map_err(Error::Tables)?;
-        isopod_atomic_file::write(&note, &why, isopod_atomic_file::Options::VOLATILE)
-            .map_err(Error::io("write", note))?;
+        crate::network::write_if_space(&note, &why)?;
         Ok(Some(Self { host_ports: HostPorts::start()?, why }))
     }
 
