@@ -49,7 +49,7 @@ impl Inner {
         mut config: ContainerConfig,
     ) -> Result<String, Error> {
         let sandbox = self.sandbox(sandbox_id)?;
-        if !sandbox.is_ready() {
+        if sandbox.is_stopping() || !sandbox.is_ready() {
             return Err(Error::Precondition(format!("sandbox {} is not running", sandbox.id)));
         }
         let name = names::of_container(&config, &sandbox.config)

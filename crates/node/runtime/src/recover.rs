@@ -97,6 +97,7 @@ impl Inner {
             run_dir,
             record: Mutex::new(record),
             changing: tokio::sync::Mutex::default(),
+            stopping: tokio::sync::RwLock::default(),
             cpu: Mutex::default(),
         }))
     }

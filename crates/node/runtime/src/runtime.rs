@@ -116,6 +116,8 @@ pub(crate) struct Sandbox {
     pub(crate) shim: ShimClient,
     /// Serializes lifecycle operations on the sandbox.
     pub(crate) changing: tokio::sync::Mutex<()>,
+    /// Locked for writing during a stop.
+    pub(crate) stopping: tokio::sync::RwLock<()>,
     pub(crate) cpu: Mutex<Option<CpuSample>>,
 }
 
@@ -291,6 +293,11 @@ fn find<T>(map: &HashMap<String, Arc<T>>, id: &str) -> Option<Arc<T>> {
 impl Sandbox {
     pub(crate) fn is_ready(&self) -> bool {
         self.record.lock().ready
+    }
+
+    /// Whether a stop is killing the containers, which the kubelet must then not restart in this sandbox.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.try_read().is_err()
     }
 
     /// Updates and saves the record.

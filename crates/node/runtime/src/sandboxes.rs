@@ -100,6 +100,7 @@ impl Inner {
             run_dir,
             record: Mutex::new(record),
             changing: tokio::sync::Mutex::default(),
+            stopping: tokio::sync::RwLock::default(),
             cpu: Mutex::default(),
         });
         if let Err(e) = self.start_sandbox(&sandbox, &setup, sysctls.network).await {
@@ -193,6 +194,7 @@ impl Inner {
             other => other?,
         };
         let _changing = sandbox.changing.lock().await;
+        let stopping = sandbox.stopping.write().await;
         let was_ready = sandbox.is_ready();
         let stops = self.containers_of(&sandbox.id).into_iter().map(|container| {
             let inner = self.clone();
@@ -202,6 +204,7 @@ impl Inner {
             outcome?;
         }
         self.tear_down(&sandbox).await?;
+        drop(stopping);
         if was_ready {
             self.publish(&sandbox, &sandbox.id, ContainerEventType::ContainerStoppedEvent);
         }

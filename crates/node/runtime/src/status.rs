@@ -13,9 +13,13 @@ use crate::shim::protocol::{Exit, Reply};
 
 impl Sandbox {
     pub(crate) fn status(&self) -> PodSandboxStatus {
+        let is_stopping = self.is_stopping();
         let record = self.record.lock();
-        let state =
-            if record.ready { PodSandboxState::SandboxReady } else { PodSandboxState::SandboxNotready };
+        let state = if record.ready && !is_stopping {
+            PodSandboxState::SandboxReady
+        } else {
+            PodSandboxState::SandboxNotready
+        };
         let mut ips = record.ips.iter();
         PodSandboxStatus {
             id: self.id.clone(),
