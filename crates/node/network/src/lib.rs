@@ -32,6 +32,7 @@ mod loopback;
 mod neighbours;
 pub mod netns;
 mod network;
+mod optional_file;
 mod overlay;
 mod peer;
 mod probe;

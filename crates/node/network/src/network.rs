@@ -3,7 +3,7 @@
 use crate::addresses::{Addresses, Lease, gateway};
 use crate::loopback::LoopbackPorts;
 use crate::ruleless::UserspaceFallback;
-use crate::{BRIDGE, Error, TABLE, host_ports, links, rules, sources, sysctl, udp};
+use crate::{BRIDGE, Error, TABLE, host_ports, links, optional_file, rules, sources, sysctl, udp};
 use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_backoff::Backoff;
@@ -413,20 +413,6 @@ impl Network {
 
     fn save_ranges(&self, ranges: &[IpNet]) -> Result<(), Error> {
         let text: String = ranges.iter().map(|range| format!("{range}\n")).collect();
-        write_if_space(&self.range_file(), &text)
-    }
-}
-
-/// Writes a file that the network can run without, unless the disk is full: a node must start, to free space.
-pub(crate) fn write_if_space(path: &std::path::Path, text: &str) -> Result<(), Error> {
-    let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-    match directory
-        .and_then(|()| isopod_atomic_file::write(path, text, isopod_atomic_file::Options::VOLATILE))
-    {
-        Err(error) if isopod_atomic_file::is_full(&error) => {
-            tracing::warn!(path = %path.display(), %error, "failed to write a file of the pod network");
-            Ok(())
-        }
-        written => written.map_err(Error::io("write", path)),
+        optional_file::write(&self.range_file(), &text)
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::addresses::Lease;
 use crate::forward::HostPorts;
-use crate::{Error, TABLE};
+use crate::{Error, TABLE, optional_file};
 use isopod_client::{EventRecorder, EventType};
 use isopod_netfilter::tables;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -42,7 +42,7 @@ impl UserspaceFallback {
         );
         // If only some nftables features are missing, an earlier run's rules would still DNAT host ports to old pods.
         tables::remove(TABLE).await.map_err(Error::Tables)?;
-        crate::network::write_if_space(&note, &why)?;
+        optional_file::write(&note, &why)?;
         Ok(Some(Self { host_ports: HostPorts::start()?, why }))
     }
 
