@@ -345,8 +345,12 @@ impl Wal {
         if self.failed.is_some() || !self.options.fsync {
             return Ok(());
         }
-        let ((cluster_id, member_id), (_, sequence, _)) =
+        let ((cluster_id, member_id), (name, sequence, _)) =
             (self.identity(), self.segments.back().expect("a log has a file"));
+        // `kubeadm reset` empties the directory of a running member, and `kubeadm init` then expects it to be empty.
+        if !self.storage.list()?.contains(name) {
+            return Ok(());
+        }
         Seal { cluster_id, member_id, sequence: *sequence, end: self.offset }.write(&*self.storage)
     }
 

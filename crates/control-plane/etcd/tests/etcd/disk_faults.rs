@@ -128,6 +128,16 @@ async fn an_outdated_or_damaged_seal_does_not_keep_the_store_from_opening() {
     }
 }
 
+#[tokio::test]
+async fn a_member_whose_files_were_removed_leaves_no_seal() {
+    let storage = SimStorage::new(7);
+    let engine = engine(&storage);
+    engine.put(PutRequest::new("a", "1")).await.unwrap();
+    storage.list().unwrap().iter().for_each(|name| storage.remove(name).unwrap());
+    engine.stop().await;
+    assert_eq!(storage.list().unwrap(), Vec::<String>::new());
+}
+
 /// Far longer than the interval between free space checks.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
