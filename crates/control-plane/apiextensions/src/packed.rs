@@ -1,7 +1,7 @@
 //! A compressed value, for data that is rarely read.
 
-use std::cell::RefCell;
 use std::io::{Read as _, Write as _};
+use std::sync::{Mutex, PoisonError};
 
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
@@ -12,19 +12,16 @@ use isopod_api::Value;
 #[derive(Debug)]
 pub(crate) struct Packed(Box<[u8]>);
 
-thread_local! {
-    /// A compressor's tables are a hundred times as large as its output. Allocated once for each of hundreds of
-    /// CRDs, they would waste more memory by fragmentation than the CRDs use.
-    static ENCODER: RefCell<DeflateEncoder<Vec<u8>>> =
-        RefCell::new(DeflateEncoder::new(Vec::new(), Compression::fast()));
-}
+/// A compressor's tables are a hundred times as large as its output. Allocated once for each of hundreds of CRDs, or of
+/// dozens of threads, they would take more memory than the CRDs.
+static ENCODER: Mutex<Option<DeflateEncoder<Vec<u8>>>> = Mutex::new(None);
 
 impl Packed {
     pub(crate) fn new(value: &Value) -> Packed {
         let text = value.to_string();
-        let written = ENCODER.with_borrow_mut(|encoder| {
-            encoder.write_all(text.as_bytes()).and_then(|()| encoder.reset(Vec::new()))
-        });
+        let mut encoder = ENCODER.lock().unwrap_or_else(PoisonError::into_inner);
+        let encoder = encoder.get_or_insert_with(|| DeflateEncoder::new(Vec::new(), Compression::fast()));
+        let written = encoder.write_all(text.as_bytes()).and_then(|()| encoder.reset(Vec::new()));
         Packed(written.expect("memory takes every byte").into())
     }
 

@@ -3,7 +3,7 @@
 //!
 //! Pure: the time is passed to each call.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::LazyLock;
 
@@ -64,17 +64,45 @@ impl<V> BoundedCache<V> {
     }
 }
 
+/// Records outlive their objects, so they allocate nothing: each allocation would keep a page of the heap in use.
 struct SimilarEvents {
-    /// The latest distinct messages, oldest first.
-    messages: VecDeque<Key>,
+    /// The latest distinct messages, oldest first, in the first `count` places.
+    messages: [Key; SIMILAR_MAX],
+    count: usize,
     last: Timestamp,
 }
 
 struct EventHistory {
-    name: String,
-    namespace: String,
+    name: EventName,
     first: Option<Time>,
     count: i32,
+}
+
+enum EventName {
+    /// The name of the Event's object, a dot, and this number in hexadecimal.
+    Suffix(u64),
+    Other(Box<str>),
+}
+
+impl EventName {
+    fn of(event: &Event) -> Self {
+        let name = event.metadata.name.as_deref().unwrap_or_default();
+        let suffix = name.rsplit_once('.').and_then(|(_, suffix)| u64::from_str_radix(suffix, 16).ok());
+        suffix
+            .map(Self::Suffix)
+            .filter(|short| short.text(event) == name)
+            .unwrap_or_else(|| Self::Other(name.into()))
+    }
+
+    /// For any event about the same object.
+    fn text(&self, event: &Event) -> String {
+        match self {
+            Self::Suffix(suffix) => {
+                format!("{}.{suffix:x}", event.involved_object.name.as_deref().unwrap_or_default())
+            }
+            Self::Other(name) => name.to_string(),
+        }
+    }
 }
 
 struct Bucket {
@@ -109,14 +137,12 @@ impl Correlator {
                 known.count += 1;
                 event.count = Some(known.count);
                 event.first_timestamp.clone_from(&known.first);
-                event.metadata.name = Some(known.name.clone());
-                event.metadata.namespace = Some(known.namespace.clone());
+                event.metadata.name = Some(known.name.text(&event));
                 true
             }
             None => {
                 *known = Some(EventHistory {
-                    name: event.metadata.name.clone().unwrap_or_default(),
-                    namespace: event.metadata.namespace.clone().unwrap_or_default(),
+                    name: EventName::of(&event),
                     first: event.first_timestamp.clone(),
                     count: 1,
                 });
@@ -133,8 +159,7 @@ impl Correlator {
     pub fn recreated(&mut self, event: &Event, now: Timestamp) {
         let key = message_key(event);
         *self.observed.get(&key, now, || None) = Some(EventHistory {
-            name: event.metadata.name.clone().unwrap_or_default(),
-            namespace: event.metadata.namespace.clone().unwrap_or_default(),
+            name: EventName::of(event),
             first: event.first_timestamp.clone(),
             count: event.count.unwrap_or(1),
         });
@@ -142,23 +167,28 @@ impl Correlator {
 
     fn combine(&mut self, mut event: Event, now: Timestamp) -> (Event, Key) {
         let group = group_key(&event);
-        let similar =
-            self.similar.get(&group, now, || SimilarEvents { messages: VecDeque::new(), last: now });
+        let similar = self.similar.get(&group, now, || SimilarEvents {
+            messages: [Key(0); SIMILAR_MAX],
+            count: 0,
+            last: now,
+        });
         if now.duration_since(similar.last) > SIMILAR_WITHIN {
-            similar.messages.clear();
+            similar.count = 0;
         }
         similar.last = now;
         let message = event.message.as_deref().unwrap_or_default();
         let hash = Key::of(message);
-        if !similar.messages.contains(&hash) {
-            similar.messages.push_back(hash);
+        if !similar.messages[..similar.count].contains(&hash) {
+            similar.messages[similar.count] = hash;
+            similar.count += 1;
         }
-        if similar.messages.len() < SIMILAR_MAX {
+        if similar.count < SIMILAR_MAX {
             let key = message_key(&event);
             return (event, key);
         }
         // This makes room, so that a message that goes on repeating gets an Event of its own.
-        similar.messages.pop_front();
+        similar.messages.rotate_left(1);
+        similar.count -= 1;
         event.message = Some(format!("(combined from similar events): {message}"));
         (event, group)
     }
@@ -239,6 +269,18 @@ mod tests {
         let mut correlator = Correlator::default();
         let seen = run(&mut correlator, ["a", "a", "b", "a"].map(str::to_owned).into_iter());
         assert_eq!(seen, ["create e0 a", "e0 ×2", "create e2 b", "e0 ×3"]);
+    }
+
+    #[test]
+    fn the_usual_name_of_an_event_is_kept_as_a_number_and_any_other_as_text() {
+        for (name, is_short) in
+            [("web.18a2f", true), ("web.018a2f", false), ("other.18a2f", false), ("web", false)]
+        {
+            let mut event = Event::default();
+            (event.metadata.name, event.involved_object.name) = (Some(name.into()), Some("web".into()));
+            let kept = EventName::of(&event);
+            assert_eq!((kept.text(&event).as_str(), matches!(kept, EventName::Suffix(_))), (name, is_short));
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! The watch cache holds JSON, and parsing it for every request would often take longer than the admission decision.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use isopod_api::Value;
 use parking_lot::Mutex;
@@ -13,13 +13,15 @@ use crate::cache::Entry;
 
 /// Maximum number of cached objects; beyond it the cache is cleared.
 const OBJECTS_MAX: usize = 1024;
+/// Up to this size, looking at every entry takes less time than decoding one.
+const SWEPT_OBJECTS_MAX: usize = 128;
 /// Maximum JSON size of a cached object, which bounds the cache to a few megabytes.
 const BYTES_MAX: usize = 4096;
 
 /// An entry and its value.
-type DecodedEntry = (Arc<Entry>, Arc<Value>);
+type DecodedEntry = (Weak<Entry>, Arc<Value>);
 
-/// Decoded entries, keyed by the entry's address, which is stable while the entry is held here.
+/// Decoded entries, keyed by the entry's address, which is stable while a weak reference is held here.
 #[derive(Default)]
 pub(super) struct Recent(Mutex<HashMap<usize, DecodedEntry>>);
 
@@ -33,10 +35,14 @@ impl Recent {
         let value = Arc::new(entry.object());
         if entry.json.size() <= BYTES_MAX {
             let mut known = self.0.lock();
+            // A small cache drops replaced and deleted objects at once, and a large one now and then.
+            if known.len() <= SWEPT_OBJECTS_MAX || known.len().is_multiple_of(SWEPT_OBJECTS_MAX) {
+                known.retain(|_, (entry, _)| entry.strong_count() > 0);
+            }
             if known.len() >= OBJECTS_MAX {
                 known.clear();
             }
-            known.insert(place, (Arc::clone(entry), Arc::clone(&value)));
+            known.insert(place, (Arc::downgrade(entry), Arc::clone(&value)));
         }
         value
     }
@@ -62,8 +68,13 @@ mod tests {
         let value = recent.value(&first);
         assert!(Arc::ptr_eq(&value, &recent.value(&first)));
         assert_eq!(recent.value(&entry(2))["metadata"]["resourceVersion"], "2");
-        for revision in 3..2000 {
-            recent.value(&entry(revision));
+        let third = entry(3);
+        recent.value(&third);
+        // The second is gone.
+        assert_eq!(recent.0.lock().len(), 2);
+        let live: Vec<_> = (4..2000).map(entry).collect();
+        for entry in &live {
+            recent.value(entry);
         }
         assert!(recent.0.lock().len() <= OBJECTS_MAX);
     }
