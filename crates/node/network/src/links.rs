@@ -157,10 +157,16 @@ pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32)
         .execute()
         .await
         .map_err(Error::netlink(format!("set up bridge {BRIDGE}")))?;
-    let present = addresses(handle, bridge).await?;
+    set_gateways(handle, bridge, gateways).await?;
+    Ok(bridge)
+}
+
+/// Gives a link these addresses, and removes those of an earlier pod CIDR, which another node may have by now.
+pub(crate) async fn set_gateways(handle: &Handle, link: u32, gateways: &[IpNet]) -> Result<(), Error> {
+    let present = addresses(handle, link).await?;
     for old in present.iter().filter(|old| !gateways.contains(old) && !is_link_local(old.addr())) {
         let mut message = rtnetlink::packet_route::address::AddressMessage::default();
-        message.header.index = bridge;
+        message.header.index = link;
         message.header.prefix_len = old.prefix_len();
         message.header.family = family(old.addr());
         message.attributes.push(AddressAttribute::Local(old.addr()));
@@ -168,9 +174,9 @@ pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32)
         tolerate(result, &[libc::EADDRNOTAVAIL]).map_err(Error::netlink(format!("remove address {old}")))?;
     }
     for gateway in gateways {
-        add_address(handle, bridge, *gateway).await?;
+        add_address(handle, link, *gateway).await?;
     }
-    Ok(bridge)
+    Ok(())
 }
 
 /// Pods may send router advertisements; a node that accepted them would route its own traffic to a pod.

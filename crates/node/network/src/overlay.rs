@@ -65,9 +65,8 @@ pub(crate) async fn ensure(
         set = set.address(end.mac.clone());
     }
     handle.link().set(set.build()).execute().await.map_err(Error::netlink(format!("set up {LINK}")))?;
-    for gateway in &end.gateways {
-        links::add_address(handle, index, IpNet::from(*gateway)).await?;
-    }
+    let gateways: Vec<IpNet> = end.gateways.iter().copied().map(IpNet::from).collect();
+    links::set_gateways(handle, index, &gateways).await?;
     for tunnel in ways.tunnels.values() {
         links::add_neighbour(handle, index, tunnel.gateway, &tunnel.mac).await?;
         let entry = handle.neighbours().add_bridge(index, &tunnel.mac).destination(tunnel.node);
