@@ -46,12 +46,20 @@ impl Joined {
     pub fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
         let path = path(data_dir);
         match std::fs::read_to_string(&path) {
-            Ok(text) => serde_json::from_str(&text)
-                .context(format!(
-                    "{} is corrupt: run `isopod rejoin --server URL --token TOKEN`",
-                    path.display()
-                ))
-                .map(Some),
+            Ok(text) => {
+                let corrupt =
+                    format!("{} is corrupt: run `isopod rejoin --server URL --token TOKEN`", path.display());
+                let joined: Self = serde_json::from_str(&text).context(corrupt.clone())?;
+                let bundles = [&joined.settings.serving_ca, &joined.settings.client_ca];
+                let is_damaged = |pem: &&String| {
+                    pem.contains("CERTIFICATE")
+                        && isopod_pki::x509::Roots::from_pem(pem.as_bytes()).is_empty()
+                };
+                if bundles.iter().any(is_damaged) {
+                    return Err(crate::error::refused(corrupt));
+                }
+                Ok(Some(joined))
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).context(format!("failed to read {}", path.display())),
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// File in the data directory that holds the admin kubeconfig's path, if it is not the default.
-const KUBECONFIG_AT: &str = "kubeconfig.path";
+pub(crate) const KUBECONFIG_AT: &str = "kubeconfig.path";
 
 /// Remembers where the administrator's kubeconfig of this data directory was written to.
 pub fn remember_kubeconfig(data_dir: &Path, path: &Path) -> Result<()> {

@@ -80,9 +80,54 @@ pub fn check_server(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
             marker.display(),
             data_dir.join(node_record::FILE).display()
         ),
-        _ if matches!(store, StoreKind::Embedded) => refuse_lost_store(data_dir),
-        _ => Ok(()),
+        _ if matches!(store, StoreKind::Embedded) => {
+            refuse_lost_agent(data_dir)?;
+            refuse_lost_store(data_dir)?;
+            refuse_lost_keys(data_dir)
+        }
+        _ => refuse_lost_keys(data_dir),
     }
+}
+
+/// Fails if an agent has run in the directory, and the record of its cluster is gone.
+fn refuse_lost_agent(data_dir: &Path) -> Result<()> {
+    let (joined, certificate) =
+        (data_dir.join("join-ca.sha256"), data_dir.join("kubelet/kubelet-client-current.pem"));
+    if joined.exists() && certificate.exists() && !data_dir.join("pki").exists() {
+        bail!(
+            "this machine was an agent, but {} is missing: run `isopod agent --server URL --token TOKEN` or, to create a \
+             new cluster, remove {}",
+            data_dir.join("agent.json").display(),
+            joined.display()
+        );
+    }
+    Ok(())
+}
+
+/// Fails if a server would replace a lost key of the cluster in its store. A rejoin fetches the keys again.
+fn refuse_lost_keys(data_dir: &Path) -> Result<()> {
+    let record = data_dir.join(node_record::FILE);
+    let has_store =
+        has_external_store(data_dir) || matches!(isopod_etcd::is_member(&data_dir.join("etcd")), Ok(true));
+    // An import leaves a store and a record, and some keys for the first start to create.
+    let has_run = record.exists() && data_dir.join(crate::admin::KUBECONFIG_AT).exists();
+    if !has_store || !has_run || crate::rejoin::path(data_dir).exists() {
+        return Ok(());
+    }
+    let missing = isopod_pki::missing_keys(&data_dir.join("pki"));
+    let Some(first) = missing.first() else { return Ok(()) };
+    let more =
+        if missing.len() > 1 { format!(", as are {} more keys", missing.len() - 1) } else { String::new() };
+    let remedy = match isopod_membership::settings_path(data_dir).exists() {
+        true => "run `isopod rejoin --server URL --token TOKEN`",
+        false => "restore it from a backup, or run `isopod snapshot restore`",
+    };
+    bail!(
+        "{} is missing{more}: {remedy}; to create new keys, which lock out existing clients and cannot decrypt existing \
+         Secrets, remove {}",
+        first.display(),
+        record.display()
+    )
 }
 
 /// Fails if a single server has run in the directory, and its store is gone. An HA server has another remedy.

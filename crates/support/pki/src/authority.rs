@@ -13,7 +13,7 @@ use crate::encode;
 use crate::error::Error;
 use crate::files::{read_text, write_private};
 use crate::key::PrivateKey;
-use crate::leaf::{Identity, Leaf, Validity};
+use crate::leaf::{Identity, Leaf, Validity, has_signature_of};
 
 /// Validity period of a CA.
 pub(crate) const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -56,10 +56,16 @@ impl Authority {
         if !fresh_key && let Some(bundle) = read_text(&cert_path)? {
             let (own, rest) = split(&cert_path, &key_path, &bundle, &key)?;
             let validity = Validity::of(&cert_path, &own)?;
+            // An imported CA may be an intermediate one, or have a signature algorithm that is no longer accepted.
+            if validity.is_root_named(common_name) && !has_signature_of(&own, &own) {
+                return Err(Error::Corrupt { path: cert_path, reason: "its signature is invalid".into() });
+            }
             if !validity.wants_renewal_as_ca(common_name, now) {
                 return Ok((Self::load(&cert_path, common_name, &own, &rest, key)?, false));
             }
             (others, life) = (rest, validity.life_of_replacement(CA_LIFE, now));
+        } else if !fresh_key {
+            tracing::warn!(file = %cert_path.display(), "creating a missing CA certificate for its key");
         }
         let own = self_sign(common_name, &key, life, now)?;
         if fresh_key {

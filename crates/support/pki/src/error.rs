@@ -18,7 +18,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A file has invalid content.
-    #[error("{path} is corrupt: {reason}; restore it from a backup, or remove it to have it regenerated")]
+    #[error("{path} is corrupt: {reason}; restore it from a backup")]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -26,7 +26,7 @@ pub enum Error {
         reason: String,
     },
     /// Certificate and key do not belong together.
-    #[error("{cert} and {key} do not match; restore them from a backup, or remove both")]
+    #[error("{cert} and {key} do not match; restore them from a backup")]
     Mismatch {
         /// The certificate.
         cert: PathBuf,

@@ -12,7 +12,7 @@ use crate::authority::{Authority, generate, parse_key};
 use crate::ca_names::CA_NAMES;
 use crate::error::Error;
 use crate::files::{io, make_directory, read, read_text, write_private};
-use crate::key::PrivateKey;
+use crate::key::{PrivateKey, PublicKey};
 use crate::leaf::{Identity, Leaf};
 
 /// Bytes of the key that Secrets are encrypted with (AES-256).
@@ -151,6 +151,15 @@ pub fn ensure(config: &Config, now: Timestamp) -> Result<Pki, Error> {
     })
 }
 
+/// The files of a PKI directory that [`ensure`] cannot create again without locking out clients or losing Secrets.
+#[must_use]
+pub fn missing_keys(directory: &Path) -> Vec<PathBuf> {
+    let has_legacy_key = directory.join("encryption.key").exists();
+    let others = ["sa.key"].into_iter().chain((!has_legacy_key).then_some("encryption-config.yaml"));
+    let names = CA_NAMES.iter().map(|(stem, _)| format!("{stem}.key")).chain(others.map(str::to_owned));
+    names.map(|name| directory.join(name)).filter(|path| matches!(path.try_exists(), Ok(false))).collect()
+}
+
 const LEAVES: usize = 13;
 
 type LeafSpec<'a> = (&'static str, Identity, &'a Authority);
@@ -235,7 +244,13 @@ fn service_account_key(config: &Config) -> Result<(PrivateKey, bool), Error> {
     if made {
         write_private(&path, key.to_pem().as_bytes())?;
     }
-    if made || read(&public)?.is_none() {
+    let is_key = |block: &crate::pem::Block| {
+        PublicKey::from_spki(&block.der).is_ok_and(|found| found.to_spki() == key.public().to_spki())
+    };
+    if made || !read(&public)?.is_some_and(|text| crate::pem::blocks(&text).iter().any(is_key)) {
+        if !made {
+            tracing::warn!(file = %public.display(), "writing the public key of sa.key again");
+        }
         write_private(&public, key.public_key_pem().as_bytes())?;
     }
     Ok((key, made))
@@ -367,6 +382,34 @@ mod tests {
         config.node_addresses = vec![[192, 0, 2, 8].into()];
         let changed = ensure(&config, now()).expect("second start").changed;
         assert_eq!(changed, ["apiserver", "etcd/server", "etcd/peer", "kubelet"]);
+    }
+
+    #[test]
+    fn a_flipped_bit_replaces_a_leaf_and_is_reported_for_a_ca() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let config = config(directory.path());
+        ensure(&config, now()).expect("first start");
+        assert_eq!(missing_keys(&config.directory), Vec::<PathBuf>::new());
+        for (file, is_replaced) in
+            [("dns.crt", true), ("dns.key", true), ("serving-ca.crt", false), ("sa.key", false)]
+        {
+            let path = config.directory.join(file);
+            let intact = fs::read(&path).expect("read");
+            // The last tenth is the line that ends the block, and bits that Base64 does not use.
+            for tenth in 2..9 {
+                let mut damaged = intact.clone();
+                let at = (intact.len() * tenth / 10..)
+                    .find(|at| intact[*at].is_ascii_alphanumeric())
+                    .expect("a letter");
+                damaged[at] ^= 2;
+                fs::write(&path, &damaged).expect("write");
+                let result = ensure(&config, now()).map(drop).map_err(|error| error.to_string());
+                assert_eq!(result.is_ok(), is_replaced, "{file} at {at}: {result:?}");
+                assert!(result.err().is_none_or(|error| error.contains(file)), "{file} at {at}");
+                assert_eq!(fs::read(&path).expect("read") != damaged, is_replaced, "{file} at {at}");
+            }
+            fs::write(&path, intact).expect("write");
+        }
     }
 
     #[test]

@@ -16,7 +16,9 @@ use crate::authority::{Authority, generate, pair_paths, parse_key, set_life};
 use crate::clock;
 use crate::error::Error;
 use crate::files::{read_text, write_private};
+use crate::key::PrivateKey;
 use crate::pem;
+use crate::x509::Certificate;
 use crate::x509::address;
 
 /// Validity period of a leaf certificate: one year, as upstream.
@@ -124,13 +126,14 @@ impl Leaf {
     pub fn is_signed_by(&self, bundle_pem: &str) -> Result<bool, Error> {
         let read = |what: &str, pem: &str| Validity::of(Path::new(what), pem);
         let authority = read("the CA", bundle_pem)?;
-        Ok(read("the certificate", &self.certificate_pem)?.issuer_key_id == authority.key_id)
+        Ok(read("the certificate", &self.certificate_pem)?.issuer_key_id == authority.key_id
+            && has_signature_of(&self.certificate_pem, bundle_pem))
     }
 
     /// Loads or creates the leaf stored in `directory` as `stem.crt` and `stem.key`. Returns whether it was created.
     ///
     /// It is reissued if it expires soon, is not valid yet, was signed by another CA, has other names than requested, or
-    /// does not match its key, which happens when a renewal is interrupted between the two files.
+    /// does not match its key, which happens when a renewal is interrupted between the two files; and if a file is damaged.
     pub(crate) fn ensure(
         directory: &Path,
         stem: &str,
@@ -140,23 +143,49 @@ impl Leaf {
     ) -> Result<(Self, bool), Error> {
         let (cert_path, key_path) = pair_paths(directory, stem);
         let mut life = LEAF_LIFE;
-        if let (Some(certificate_pem), Some(key_pem)) = (read_text(&cert_path)?, read_text(&key_path)?) {
-            let validity = Validity::of(&cert_path, &certificate_pem)?;
-            let key = parse_key(&key_path, &key_pem)?;
-            let good = !validity.wants_renewal(now)
-                && validity.issuer_key_id == authority.key_id()
-                && validity.names(identity)
-                && validity.public_key == key.public().to_spki();
-            if good {
-                return Ok((Self { certificate_pem, key_pem }, false));
+        match Self::load(&cert_path, &key_path) {
+            Ok(Some((leaf, validity, key))) => {
+                let good = !validity.wants_renewal(now)
+                    && validity.issuer_key_id == authority.key_id()
+                    && validity.names(identity)
+                    && validity.public_key == key.public().to_spki();
+                if good && has_signature_of(&leaf.certificate_pem, authority.certificate_pem()) {
+                    return Ok((leaf, false));
+                } else if good {
+                    tracing::warn!(file = %cert_path.display(), "replacing a certificate with an invalid signature");
+                }
+                life = validity.life_of_replacement(LEAF_LIFE, now);
             }
-            life = validity.life_of_replacement(LEAF_LIFE, now);
+            Ok(None) => {}
+            Err(Error::Corrupt { path, reason }) => {
+                tracing::warn!(file = %path.display(), reason, "replacing a damaged certificate or key");
+            }
+            Err(error) => return Err(error),
         }
         let leaf = authority.issue(identity, life, now)?;
         write_private(&key_path, leaf.key_pem.as_bytes())?;
         write_private(&cert_path, leaf.certificate_pem.as_bytes())?;
         Ok((leaf, true))
     }
+
+    fn load(cert_path: &Path, key_path: &Path) -> Result<Option<(Self, Validity, PrivateKey)>, Error> {
+        let (Some(certificate_pem), Some(key_pem)) = (read_text(cert_path)?, read_text(key_path)?) else {
+            return Ok(None);
+        };
+        let (validity, key) = (Validity::of(cert_path, &certificate_pem)?, parse_key(key_path, &key_pem)?);
+        Ok(Some((Self { certificate_pem, key_pem }, validity, key)))
+    }
+}
+
+/// Whether the first certificate of `pem` was signed with the key of the first of `issuer_pem`.
+pub(crate) fn has_signature_of(pem: &str, issuer_pem: &str) -> bool {
+    let first =
+        |pem: &str| pem::blocks(pem.as_bytes()).into_iter().find(|block| block.label == pem::CERTIFICATE);
+    let (Some(signed), Some(issuer)) = (first(pem), first(issuer_pem)) else { return false };
+    let (Ok(signed), Ok(issuer)) = (Certificate::parse(&signed.der), Certificate::parse(&issuer.der)) else {
+        return false;
+    };
+    signed.check_signature_by(&issuer).is_ok()
 }
 
 /// The metadata of a certificate that decides its renewal.
@@ -166,6 +195,8 @@ pub(crate) struct Validity {
     pub(crate) subject: Vec<u8>,
     pub(crate) key_id: Vec<u8>,
     pub(crate) issuer_key_id: Vec<u8>,
+    /// The common name of the issuer.
+    issuer: String,
     not_before: i64,
     not_after: i64,
     common_name: String,
@@ -193,6 +224,7 @@ impl Validity {
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
             common_name: first(Box::new(subject.iter_common_name())).unwrap_or_default(),
+            issuer: first(Box::new(certificate.issuer().iter_common_name())).unwrap_or_default(),
             organization: first(Box::new(subject.iter_organization())),
             dns_names: BTreeSet::new(),
             addresses: BTreeSet::new(),
@@ -233,6 +265,12 @@ impl Validity {
     /// As [`Self::wants_renewal`], but a CA with another common name is kept until it expires.
     pub(crate) fn wants_renewal_as_ca(&self, common_name: &str, now: Timestamp) -> bool {
         self.wants_renewal(now) && (self.common_name == common_name || self.not_after <= now.as_second())
+    }
+
+    /// Whether it is a self-signed certificate for this name, even if one of its two names is damaged.
+    pub(crate) fn is_root_named(&self, common_name: &str) -> bool {
+        (self.common_name == common_name || self.issuer == common_name)
+            && (self.issuer_key_id.is_empty() || self.issuer_key_id == self.key_id)
     }
 
     /// The lifetime of a certificate that replaces this one. If the clock may be behind, it ends no earlier.

@@ -54,7 +54,7 @@ pub use bundle::CaBundle;
 pub use error::Error;
 pub use files::{make_directory, write_private};
 pub use kubeconfig::{Credentials, embeds_ec_key, kubeconfig};
-pub use layout::{Config, Pki, apiserver_identity, ensure, leaf_stems};
+pub use layout::{Config, Pki, apiserver_identity, ensure, leaf_stems, missing_keys};
 pub use leaf::{Identity, Leaf};
 pub use request::{RequestedNames, certificate_request, requested_names, stub_request};
 pub use signing::{RequestedUsage, certificate_pem, not_after};
