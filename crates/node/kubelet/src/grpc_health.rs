@@ -38,8 +38,13 @@ pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration)
         Err(e) => return Outcome::Error(e.to_string()),
     };
     let Ok(endpoint) = endpoint else { return connect_failed() };
+    let mut local_error = None;
     let call = async {
-        let channel = endpoint.executor(ChannelExecutor::default()).connect().await.map_err(|_| None)?;
+        let channel = endpoint.executor(ChannelExecutor::default()).connect().await.map_err(|error| {
+            local_error =
+                crate::http_call::is_exhaustion(&error).then(|| isopod_api::error_chain::with_causes(&error));
+            None
+        })?;
         let mut client = tonic::client::Grpc::new(channel);
         client.ready().await.map_err(|_| None)?;
         let codec: ProstCodec<HealthCheckRequest, HealthCheckResponse> = ProstCodec::default();
@@ -47,7 +52,8 @@ pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration)
         let request = Request::new(HealthCheckRequest { service: service.clone() });
         client.unary(request, path, codec).await.map_err(Some)
     };
-    match tokio::time::timeout(limit, call).await {
+    let answer = tokio::time::timeout(limit, call).await;
+    match answer {
         Ok(Ok(answer)) if answer.get_ref().status == SERVING => Outcome::Success(None),
         Ok(Ok(answer)) => {
             let status = match answer.get_ref().status {
@@ -65,7 +71,7 @@ pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration)
             "error: health rpc probe failed: {}",
             isopod_plugin_api::Error::from(status)
         )),
-        Ok(Err(None)) => connect_failed(),
+        Ok(Err(None)) => local_error.map_or_else(connect_failed, Outcome::Error),
         Ok(Err(Some(_))) | Err(_) => {
             Outcome::Failure(format!("timeout: health rpc did not complete within {within}"))
         }

@@ -34,6 +34,21 @@ pub(crate) struct DialError {
     source: std::io::Error,
 }
 
+impl DialError {
+    /// Whether this machine is at fault, which says nothing about the target. Upstream restarts a container for that.
+    pub(crate) fn is_local(&self) -> bool {
+        is_exhaustion(&self.source)
+    }
+}
+
+/// Whether an error, or one of its causes, says that the process or the machine is out of descriptors or memory.
+pub(crate) fn is_exhaustion(error: &(dyn std::error::Error + 'static)) -> bool {
+    use nix::libc::{EMFILE, ENFILE, ENOBUFS, ENOMEM};
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let mut codes = causes.filter_map(|error| error.downcast_ref::<std::io::Error>()?.raw_os_error());
+    codes.any(|code| [EMFILE, ENFILE, ENOBUFS, ENOMEM].contains(&code))
+}
+
 impl std::fmt::Display for DialError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "dial tcp {}:{}: ", self.host, self.port)?;
@@ -62,7 +77,7 @@ pub(crate) struct HttpResponse {
 /// Why there is no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The request could not be built, so the target's health is unknown.
+    /// The request could not be built or this machine could not send it, so the target's health is unknown.
     #[error("{0}")]
     Unclear(String),
     /// The target responded, but the body could not be read.

@@ -214,6 +214,7 @@ impl ProbeTask {
             let host = t.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(&self.ip);
             return match tokio::time::timeout(limit, http_call::connect(host, port)).await {
                 Ok(Ok(_)) => Outcome::Success(None),
+                Ok(Err(e)) if e.is_local() => Outcome::Error(e.to_string()),
                 Ok(Err(e)) => Outcome::Failure(e.to_string()),
                 Err(_) => Outcome::Failure(format!("dial tcp {host}:{port}: i/o timeout")),
             };

@@ -98,7 +98,10 @@ impl HttpRequest<'_> {
     ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
         let host = self.url.host_str().unwrap_or_default();
         let port = self.url.port_or_known_default().unwrap_or(80);
-        let stream = connect(host, port).await.map_err(|e| Failure::Unanswered(e.to_string()))?;
+        let stream = connect(host, port).await.map_err(|error| match error.is_local() {
+            true => Failure::Unclear(error.to_string()),
+            false => Failure::Unanswered(error.to_string()),
+        })?;
         if self.url.scheme() != "https" {
             return over(Box::new(stream), request).await;
         }
