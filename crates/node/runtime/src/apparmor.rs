@@ -7,6 +7,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use isopod_cri::v1::security_profile::ProfileType;
 use isopod_cri::v1::{LinuxContainerSecurityContext, SecurityProfile};
@@ -17,6 +18,8 @@ use crate::error::Context;
 /// The profile of containers that specify none.
 const DEFAULT: &str = "isopod-default";
 const DEFAULT_TEXT: &str = include_str!("apparmor.profile");
+/// The profile compiles in a second on a slow machine.
+const PARSER_TIMEOUT: Duration = Duration::from_secs(60);
 const PARSERS: [&str; 3] = ["/sbin/apparmor_parser", "/usr/sbin/apparmor_parser", "/usr/bin/apparmor_parser"];
 
 /// The host's AppArmor support.
@@ -138,6 +141,14 @@ fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
         .stderr(Stdio::piped())
         .spawn()?;
     let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(profile.as_bytes()));
+    let deadline = Instant::now() + PARSER_TIMEOUT;
+    while child.try_wait()?.is_none() {
+        if Instant::now() >= deadline {
+            return child.kill().and_then(|()| child.wait()).and(Err(std::io::ErrorKind::TimedOut.into()));
+        }
+        #[allow(clippy::disallowed_methods, reason = "its caller may block")]
+        std::thread::sleep(Duration::from_millis(5));
+    }
     let output = child.wait_with_output()?;
     // If the parser exits early, its message is more useful than a broken pipe.
     written.or_else(|e| if output.status.success() { Err(e) } else { Ok(()) })?;

@@ -18,6 +18,8 @@ use crate::fs_error::FsError;
 const BLKID_NOTHING: i32 = 2;
 /// How much of each end of a device may hold signatures.
 const SIGNATURE_BYTES: u64 = 1 << 20;
+/// `blkid` reads a few blocks.
+const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 /// The exit code of `fsck` when errors are left.
 const FSCK_UNCORRECTED: i32 = 4;
 
@@ -72,7 +74,9 @@ async fn probe(device: &str) -> Result<Option<String>, Error> {
     })
     .await?;
     let arguments = ["-p", "-o", "export", device];
-    let output = run("blkid", &arguments).await?;
+    let timed_out =
+        |_| Error::RunCommand { program: "blkid".to_owned(), source: io::ErrorKind::TimedOut.into() };
+    let output = tokio::time::timeout(PROBE_TIMEOUT, run("blkid", &arguments)).await.map_err(timed_out)??;
     match output.status.code() {
         Some(0) => Ok(content(&String::from_utf8_lossy(&output.stdout))),
         Some(BLKID_NOTHING) if output.stderr.is_empty() => Ok(None),

@@ -12,6 +12,8 @@ use super::{Error, mounts};
 use crate::fs_error::FsError;
 
 pub(super) const MOUNT: &str = "mount";
+/// Longer than the two minutes for which `mount.nfs` retries, and than the replay of a large journal.
+const MOUNT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// Mounts an NFS export, unless it is mounted already.
 ///
@@ -52,7 +54,8 @@ pub(super) async fn mount_by(
         return Ok(());
     }
     fs::create_dir_all(at).map_err(FsError::create(at))?;
-    let command = Command::new(program).args(arguments).kill_on_drop(true).output();
+    let running = Command::new(program).args(arguments).kill_on_drop(true).output();
+    let command = async { tokio::time::timeout(MOUNT_TIMEOUT, running).await? };
     let output = tokio::select! {
         output = command => output.map_err(|source| Error::RunMount { program: program.to_owned(), source })?,
         () = ending.cancelled() => return Err(Error::PodTerminating),

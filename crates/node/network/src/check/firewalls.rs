@@ -9,6 +9,8 @@ use std::process::Stdio;
 
 /// Jumps that are followed in a row; the kernel's limit.
 const DEPTH_MAX: usize = 16;
+/// iptables-legacy waits for a lock that any program can hold.
+const LISTING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// A netfilter hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,8 +116,8 @@ async fn read_legacy(family: &str) -> Option<Table> {
     let names = std::fs::read_to_string(format!("/proc/net/{family}_tables_names")).ok()?;
     names.lines().find(|name| *name == "filter")?;
     let mut command = tokio::process::Command::new(format!("{family}tables-legacy-save"));
-    let output =
-        command.args(["-t", "filter"]).stdin(Stdio::null()).kill_on_drop(true).output().await.ok()?;
+    let running = command.args(["-t", "filter"]).stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(LISTING_TIMEOUT, running).await.ok()?.ok()?;
     Some(parse_legacy(family, &String::from_utf8_lossy(&output.stdout)))
 }
 
