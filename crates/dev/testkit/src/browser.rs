@@ -124,7 +124,7 @@ impl Browser {
         self.find(xpath).map(drop)
     }
 
-    /// Clicks on an element, again if the element got no click. The driver reports success also for one that the browser
+    /// Clicks on an element, and fails if the element got no click. The driver reports success also for one that the browser
     /// has dropped because the element was replaced, or has sent elsewhere because the element has moved.
     pub fn click(&self, xpath: &str) -> Result<()> {
         const LISTEN: &str = "const [element, xpath] = arguments; window.awaitsClick = true; \
@@ -132,15 +132,15 @@ impl Browser {
                 const replacement = document.evaluate(xpath, document).iterateNext(); \
                 window.awaitsClick = !element.contains(target) && !replacement?.contains(target); \
             }, {capture: true, once: true})";
-        until("the click", FIND_TIME_MAX, || {
+        until("the element can be clicked", FIND_TIME_MAX, || {
             let element = self.find(xpath)?;
             self.script(LISTEN, &[json!({ELEMENT: element}), json!(xpath)])?;
-            self.session_command(&format!("/element/{element}/click"), json!({}))?;
-            // A click that loads another document leaves no variable, or fails the script.
-            let awaits = self.script("return window.awaitsClick", &[]);
-            ensure!(!awaits.is_ok_and(|awaits| awaits == true), "{xpath} got no click");
-            Ok(())
-        })
+            self.session_command(&format!("/element/{element}/click"), json!({}))
+        })?;
+        // A click that loads another document leaves no variable, or fails the script.
+        let awaits = self.script("return window.awaitsClick", &[]);
+        ensure!(!awaits.is_ok_and(|awaits| awaits == true), "{xpath} got no click");
+        Ok(())
     }
 
     /// Presses the mouse button on an element, and releases it at the same position after `meanwhile`.
