@@ -88,6 +88,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         for function in WRAPPED {
             println!("cargo::rustc-link-arg-bins=-Wl,--wrap={function}");
         }
+        if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {
+            println!("cargo::rerun-if-changed=src/disk_waits.txt");
+            for function in fs::read_to_string("src/disk_waits.txt")?.split_whitespace() {
+                // The standard library refers to some only weakly, which takes nothing from an archive.
+                println!("cargo::rustc-link-arg-bins=-Wl,--undefined={function},--wrap={function}");
+            }
+        }
     }
     // Cargo's own `strip` does not reach a package whose profile has settings of its own.
     println!("cargo::rerun-if-env-changed=ISOPOD_KEEP_SYMBOLS");

@@ -26,7 +26,7 @@ use isopod_controller_manager::OwnerGraph;
 use isopod_etcd::Engine;
 use isopod_installation::admin;
 use isopod_kv::Store;
-use isopod_membership::{Member, NodeSettings, Removals, Services, SharedTokens};
+use isopod_membership::{Member, NodeSettings, Services, SharedTokens};
 use isopod_pki::Pki;
 use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, SocketAddr};
@@ -51,7 +51,6 @@ pub(crate) struct ControlPlane {
     pub(crate) informers: Informers,
     /// The informers of the other components.
     pub(crate) readers: Readers,
-    pub(crate) removals: Removals,
     /// Replaced when it is renewed.
     kubelet_serving: Arc<ServingCertificate>,
     /// Ends when any part fails.
@@ -138,7 +137,7 @@ async fn embedded_store(
 /// Restarts the server in place, which opens the store again, once a disk that failed accepts writes.
 fn restart_after_disk_failure(engine: &Engine, shutdown: &CancellationToken) {
     let reopenable = engine.wait_until_reopenable();
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+    isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         reopenable.await;
         isopod_certificates::restart("the store's disk accepts writes again");
     }));
@@ -199,8 +198,13 @@ fn api_config(
     api.authentication.bootstrap_tokens = true;
     // `--encryption-provider-config` replaces the generated file.
     if config.flags.api.encryption_provider_config.is_none() {
-        let own = encryption::parse(&pki.encryption_config).context("pki/encryption-config.yaml")?;
         let file = config.data_dir.join("pki/encryption-config.yaml");
+        let own = encryption::parse(&pki.encryption_config).with_context(|| {
+            format!(
+                "{} is invalid (correct it, or restore it from a backup: only its keys decrypt the Secrets)",
+                file.display()
+            )
+        })?;
         api.encryption = Some(Arc::new(config.flags.api.follow(own, &file)));
     }
     config.configure_api(&mut api)?;
@@ -310,7 +314,6 @@ impl ControlPlane {
         let mut plane = ControlPlane {
             readers: Readers::new(&api, &informers, &config.node_name).await,
             informers,
-            removals: Removals::default(),
             kubelet_serving: served.kubelet.clone(),
             pki: Arc::new(pki),
             api,
@@ -319,7 +322,11 @@ impl ControlPlane {
             engine,
         };
         write_kubeconfig(config, &plane.pki)?;
-        plane.spawn(shared_tokens.run(&plane.informers, plane.admin_client(), shutdown.clone()));
+        plane.spawn(isopod_blocking::future(shared_tokens.run(
+            &plane.informers,
+            plane.admin_client(),
+            shutdown.clone(),
+        )));
         let owner_graph = plane.run_controllers(config, shutdown)?;
         plane.run_addons(config, shutdown);
         plane.run_backups(config, shutdown);
@@ -332,13 +339,13 @@ impl ControlPlane {
             member,
             &plane.informers,
             admin,
-            plane.removals.clone(),
             &mut plane.parts,
             shutdown,
         );
         let own = config.clone();
         let on_renewal = Box::new(move |pki: &Pki| write_kubeconfig(&own, pki));
-        plane.parts.spawn(served.keep(plane.pki.clone(), pki_config(config), on_renewal, shutdown.clone()));
+        let renewals = served.keep(plane.pki.clone(), pki_config(config), on_renewal, shutdown.clone());
+        plane.parts.spawn(isopod_blocking::future(renewals));
         let told = node_settings(config, &plane.pki).publish(plane.admin_client(), shutdown.clone());
         plane.parts.spawn(async move { Ok(told.await?) });
         let address = flags.api_vip.or(flags.advertise_address).unwrap_or(config.node_ip());
@@ -373,7 +380,7 @@ impl ControlPlane {
         let addons =
             isopod_addons::Config { data_dir: config.data_dir.clone(), node_name: config.node_name.clone() };
         let client = self.api.in_process(UserInfo::authenticated("isopod:addons", &[GROUP_MASTERS]));
-        self.spawn(isopod_addons::run(addons, client, shutdown.clone()));
+        self.spawn(isopod_blocking::future(isopod_addons::run(addons, client, shutdown.clone())));
     }
 
     /// Finishes the restore of a backup, and follows the backup schedule.
@@ -382,9 +389,9 @@ impl ControlPlane {
         let restore =
             first_start::run(self.admin_client(), config.node_name.clone(), config.data_dir.clone());
         let (schedule, shutdown) = (schedule::run(config.data_dir.clone()), shutdown.clone());
-        self.spawn(async move {
+        self.spawn(isopod_blocking::future(async move {
             shutdown.run_until_cancelled(async { tokio::join!(restore, schedule) }).await;
-        });
+        }));
     }
 
     /// A client with the identity of a node's kubelet.

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use isopod_cli::output::list;
 use isopod_client::{Informers, SystemClock};
 use isopod_membership::{
-    Member, Removals, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
+    Member, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
 };
 use isopod_pki::shared::Settings;
 use std::pin::Pin;
@@ -116,7 +116,6 @@ pub(crate) fn spawn_tasks(
     member: Option<&Member>,
     informers: &Informers,
     admin: kube::Client,
-    removals: Removals,
     parts: &mut JoinSet<Result<()>>,
     stop: &CancellationToken,
 ) {
@@ -125,15 +124,10 @@ pub(crate) fn spawn_tasks(
     if let Some(Member { engine, .. }) = member {
         let (data_dir, informers) = (config.data_dir.clone(), informers.clone());
         let restart = || isopod_certificates::restart("the CA rotation has reached this server");
-        tasks.push(shared_cas::receive(engine.clone(), &data_dir, restart, stop.clone()));
-        tasks.push(remove_members_of_deleted_nodes(
-            engine.clone(),
-            data_dir,
-            informers,
-            admin,
-            removals,
-            stop.clone(),
-        ));
+        let cas = shared_cas::receive(engine.clone(), &data_dir, restart, stop.clone());
+        let removals =
+            remove_members_of_deleted_nodes(engine.clone(), data_dir, informers, admin, stop.clone());
+        tasks.extend([cas, removals].map(|task| futures::FutureExt::boxed(isopod_blocking::future(task))));
     }
     for task in tasks {
         parts.spawn(async move {

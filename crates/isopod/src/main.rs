@@ -14,6 +14,8 @@ mod cluster_info;
 mod components;
 mod config;
 mod control_plane;
+#[cfg(debug_assertions)]
+mod disk_waits;
 mod flags;
 mod high_availability;
 mod host_libc;
@@ -43,7 +45,7 @@ use components::upstream::version::VersionRequest;
 use components::upstream::{self, TranslatedArguments};
 use isopod_api::release::Selection;
 use isopod_cli::output;
-use isopod_daemon::{container, fatal_signal, handover, restart};
+use isopod_daemon::{container, fatal_signal, handover, log_writer, restart};
 use isopod_installation::default_file::DefaultFile;
 use isopod_volumes::backup::Partial;
 use nix::sys::prctl::set_thp_disable;
@@ -112,7 +114,7 @@ fn parse(
 
 fn log_to_stderr(filter: &str) -> Result<()> {
     let parsed = tracing_subscriber::EnvFilter::try_new(filter).context("--log-level")?;
-    let builder = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(std::io::stderr);
+    let builder = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(|| log_writer::LogWriter);
     // It would print them to standard error, and panic if that is a closed pipe.
     let builder = builder.log_internal_errors(false);
     builder.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init();
@@ -227,17 +229,27 @@ fn with_config_file(command: Command, notes: &mut Vec<String>) -> Result<Command
     }
 }
 
+/// Whether the command runs components until it is stopped.
+fn is_component(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Server(_)
+            | Command::Agent(_)
+            | Command::Etcd(_)
+            | Command::KubeApiserver(_)
+            | Command::KubeScheduler(_)
+            | Command::KubeControllerManager(_)
+            | Command::Kubelet(_)
+            | Command::KubeProxy(_)
+            | Command::Runtime(_)
+    )
+}
+
 fn log_filter(command: &Command) -> String {
     match command {
         Command::Server(flags) => flags.args.log.log_level.clone(),
         Command::Agent(flags) => flags.args.log.log_level.clone(),
-        Command::Etcd(_)
-        | Command::KubeApiserver(_)
-        | Command::KubeScheduler(_)
-        | Command::KubeControllerManager(_)
-        | Command::Kubelet(_)
-        | Command::KubeProxy(_)
-        | Command::Runtime(_) => "info".into(),
+        _ if is_component(command) => "info".into(),
         // kube logs every failed request, but commands poll the server and report the outcome themselves.
         _ => "error,kube_client=off".into(),
     }
@@ -314,6 +326,14 @@ fn main() -> ExitCode {
         }
         // Only a process with one thread can enter a user namespace.
         let session = rootless::enter(&command)?;
+        if is_component(&command) {
+            log_writer::start();
+        }
+        // A standalone etcd lends one of its workers to a lone writer.
+        #[cfg(debug_assertions)]
+        if is_component(&command) && !matches!(command, Command::Etcd(_)) {
+            disk_waits::detect();
+        }
         let runtime = memory::runtime()?;
         // `status` keeps its deadline also if a DNS lookup hangs.
         let left_over =
@@ -326,6 +346,7 @@ fn main() -> ExitCode {
         session.finish(ran.is_ok());
         ran.map(|()| ExitCode::SUCCESS)
     });
+    log_writer::flush();
     match started {
         Ok(code) => code,
         Err(error) => {

@@ -25,6 +25,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const QUIET_CPU_MAX: Duration = Duration::from_millis(50);
 /// Samples after which memory is released although the process is not quiet, since some of its workers may be.
 const BUSY_SAMPLES_MAX: u32 = 30;
+/// On a stalled disk, each pod's steps and each request in flight can block a thread, and the workers need theirs too.
+const THREADS_MAX: usize = 4096;
 
 // SAFETY: the signature is that of mimalloc.h, and any thread may call the function at any time.
 unsafe extern "C" {
@@ -43,8 +45,11 @@ thread_local! {
 pub(crate) fn runtime() -> std::io::Result<Runtime> {
     let reclaimer = Arc::new(Reclaimer::new(cpu_time));
     let of_workers = Arc::clone(&reclaimer);
-    let runtime =
-        Builder::new_multi_thread().enable_all().on_thread_park(move || of_workers.before_park()).build()?;
+    let mut builder = Builder::new_multi_thread();
+    builder.enable_all().max_blocking_threads(THREADS_MAX).on_thread_park(move || of_workers.before_park());
+    let runtime = builder.build()?;
+    let of_pool = Arc::clone(&reclaimer);
+    isopod_blocking::on_thread_sleep(move || of_pool.before_park());
     runtime.spawn(async move {
         tokio::time::sleep(STARTUP).await;
         reclaimer.release_when_quiet().await;

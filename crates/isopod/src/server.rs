@@ -75,7 +75,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     process::write_pid_file(&config.data_dir)?;
     let shutdown = CancellationToken::new();
     let _cancel = shutdown.clone().drop_guard();
-    tokio::spawn(server_log::keep_bounded(config.data_dir.clone(), shutdown.clone()));
+    isopod_blocking::spawn(server_log::keep_bounded(config.data_dir.clone(), shutdown.clone()));
     let mut stop = std::pin::pin!(stop_signal());
     let mut plane = tokio::select! {
         started = start(&config, &shutdown) => started?,

@@ -5,7 +5,6 @@
 use std::time::Instant;
 
 use isopod_apiextensions::Version;
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::metrics::{CEL_COMPILATION, CEL_EVALUATION};
 
@@ -24,10 +23,7 @@ pub(crate) fn validate<T>(version: &Version, run: impl FnOnce() -> T) -> T {
 /// Runs CEL evaluation without blocking other tasks. This wakes another thread, so skip it for writes without
 /// expressions. A single-threaded runtime blocks.
 pub(crate) fn evaluate<T>(run: impl FnOnce() -> T) -> T {
-    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(run),
-        _ => run(),
-    }
+    isopod_blocking::run(run)
 }
 
 #[cfg(test)]

@@ -108,13 +108,16 @@ impl Reloads {
 #[derive(Debug)]
 pub(crate) struct WatchedFile {
     file: PathBuf,
-    looked: Mutex<(Instant, State)>,
+    looked: Mutex<(Instant, State, isopod_blocking::Check<State>)>,
 }
 
 impl WatchedFile {
     /// Starts watching a file that has just been read.
     pub(crate) fn new(file: &Path) -> WatchedFile {
-        WatchedFile { file: file.to_owned(), looked: Mutex::new((Instant::now(), state(file))) }
+        WatchedFile {
+            file: file.to_owned(),
+            looked: Mutex::new((Instant::now(), state(file), Default::default())),
+        }
     }
 
     /// The file's content, if a check is due and the file has changed.
@@ -125,11 +128,12 @@ impl WatchedFile {
             return None;
         }
         looked.0 = now;
-        let found = state(&self.file);
+        let file = self.file.clone();
+        let found = looked.2.run(move || state(&file))?;
         if found == looked.1 {
             return None;
         }
         looked.1 = found;
-        Some(isopod_trusted_file::read(&self.file))
+        Some(isopod_blocking::run(|| isopod_trusted_file::read(&self.file)))
     }
 }

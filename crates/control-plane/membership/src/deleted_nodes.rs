@@ -5,17 +5,16 @@
 //! a server that its administrator believes to be safe. There is no finalizer, so a deletion never hangs, and a server
 //! without a Node is never removed.
 //!
-//! A deletion is remembered only in memory, by every server, since any of them may be elected meanwhile. A running
-//! server registers its Node again and gets another pod CIDR, for which it restarts: [`Removals`] makes it wait.
+//! Every server remembers a deletion, since any of them may be elected meanwhile, and [records](Record) it for a restart.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_client::{
-    Change, EventRecorder, EventType, Informer, Informers, ObjectKey, Store, object_reference,
+    Change, Clock, EventRecorder, EventType, Informer, Informers, ObjectKey, Store, SystemClock,
+    object_reference,
 };
 use isopod_etcd::Engine;
 use isopod_kv::Member;
@@ -27,6 +26,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::deletion_record::{DeletedNodes, Record};
 use crate::error::{Error, refused};
 use crate::group::{RETRY, read_client_tls};
 use crate::members::{
@@ -41,35 +41,19 @@ const ATTEMPTS: u32 = 4;
 /// How long a server waits for the leader to remove a member.
 const REMOVAL_MAX: Duration = Duration::from_secs(10);
 
-/// The deleted Nodes of servers, by member ID.
-type DeletedNodes = BTreeMap<u64, Arc<Node>>;
-
-/// Whether this server is acting on the deletion of a server's Node. Clones share the state.
-#[derive(Clone, Default)]
-pub struct Removals(watch::Sender<bool>);
-
-impl Removals {
-    /// Waits until a restart would forget no deletion.
-    pub async fn wait_idle(&self) {
-        // The sender lives in `self`, so waiting cannot fail.
-        let _ = self.0.subscribe().wait_for(|is_busy| !is_busy).await;
-    }
-}
-
 /// Runs until `stop`. `client` must be allowed to delete Nodes and to record events.
 pub fn remove_members_of_deleted_nodes(
     engine: Arc<Engine>,
     data_dir: PathBuf,
     informers: Informers,
     client: kube::Client,
-    removals: Removals,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let events = EventRecorder::new(client.clone(), "isopod-membership", &engine.config().name);
         let (informer, nodes) = (informers.get::<Node>(), Api::all(client));
         let remover = Remover { engine, data_dir, registered: informer.store(), nodes, events };
-        stop.run_until_cancelled(remover.run(&informer, removals)).await;
+        stop.run_until_cancelled(remover.run(&informer)).await;
     })
 }
 
@@ -100,9 +84,31 @@ struct Remover {
 }
 
 impl Remover {
-    async fn run(&self, informer: &Informer<Node>, Removals(busy): Removals) {
+    /// The deletions that an earlier process has left, unless it may have seen only the beginning of a bulk deletion.
+    fn resume(&self) -> DeletedNodes {
+        let Some(record) = Record::load(&self.data_dir, SystemClock.now()) else {
+            return DeletedNodes::new();
+        };
+        let (at, deleted) = (record.at.as_second(), record.into_nodes());
+        let is_untouched = |member: &Member| {
+            let node = self.registered.get(&ObjectKey::new("", &member.name));
+            node.and_then(|node| node.metadata.creation_timestamp.clone())
+                .is_some_and(|time| time.0.as_second() < at)
+        };
+        if self.engine.members().iter().all(|member| deleted.contains_key(&member.id) || is_untouched(member))
+        {
+            return deleted;
+        }
+        warn!(
+            "kept the etcd members of the Nodes that were deleted before this restart, since other Nodes are gone too"
+        );
+        Record::save(&self.data_dir, &DeletedNodes::new(), SystemClock.now());
+        DeletedNodes::new()
+    }
+
+    async fn run(&self, informer: &Informer<Node>) {
         let (pending, mut changes) = watch::channel(DeletedNodes::new());
-        let (noted, noted_busy, weak) = (pending.clone(), busy.clone(), Arc::downgrade(&self.engine));
+        let (noted, weak) = (pending.clone(), Arc::downgrade(&self.engine));
         informer.on_change(move |change| {
             let Change::Deleted(node) = change else { return };
             let members = weak.upgrade().map(|engine| engine.members()).unwrap_or_default();
@@ -110,21 +116,31 @@ impl Remover {
             noted.send_modify(|pending| {
                 for member in members.iter().filter(|member| is_node_of(node, member)) {
                     pending.insert(member.id, node.clone());
-                    noted_busy.send_replace(true);
                 }
             });
         });
+        informer.wait_synced().await;
+        let resumed = self.resume();
+        if !resumed.is_empty() {
+            pending.send_modify(|pending| pending.extend(resumed));
+        }
+        // Without the channel's lock, which the informer needs.
+        let save = || {
+            let deleted = pending.borrow().clone();
+            Record::save(&self.data_dir, &deleted, SystemClock.now());
+        };
         while changes.changed().await.is_ok() {
-            while tokio::time::timeout(SETTLE, changes.changed()).await.is_ok() {}
+            save();
+            while tokio::time::timeout(SETTLE, changes.changed()).await.is_ok() {
+                save();
+            }
             let mut deleted = DeletedNodes::new();
             pending.send_if_modified(|pending| {
                 deleted = std::mem::take(pending);
                 false
             });
             self.handle(&deleted, &changes).await;
-            // The lock keeps the handler from noting a deletion in between.
-            let pending = pending.borrow();
-            busy.send_replace(!pending.is_empty());
+            save();
         }
     }
 

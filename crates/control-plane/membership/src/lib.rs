@@ -15,6 +15,7 @@ mod accepted_token;
 mod ask;
 mod ca_proof;
 mod deleted_nodes;
+mod deletion_record;
 mod error;
 mod follow;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -42,7 +43,7 @@ pub mod user_kubeconfig;
 mod vip;
 
 pub use ask::Join;
-pub use deleted_nodes::{Removals, remove_members_of_deleted_nodes};
+pub use deleted_nodes::remove_members_of_deleted_nodes;
 pub use error::Error;
 pub use follow::follow;
 pub use image_settings::ImageSettings;

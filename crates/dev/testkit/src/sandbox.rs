@@ -3,12 +3,15 @@
 //! Every kubelet owns `/kubepods` and scans the machine's processes and mounts. The test binary therefore executes
 //! itself again for one test, below a new cgroup. When that process exits, the kernel kills whatever the test left
 //! running and drops its mounts and network namespaces, however the test ended.
+//!
+//! A test also fails if a component of a debug build made a file system call on a worker of its async runtime.
 
 use crate::wait::eventually;
 use anyhow::{Context, Result, bail, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
 use std::io::Seek;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,6 +21,8 @@ use std::time::Duration;
 const INSIDE: &str = "ISOPOD_TEST_SANDBOX";
 /// The value of [`INSIDE`] for a test whose output is captured.
 const CAPTURED: &str = "captured";
+/// Names the file in which a debug build reports file system calls on its async runtime.
+const DISK_WAITS: &str = "ISOPOD_TEST_DISK_WAITS";
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// Directories with fixed paths in which nodes and container runtimes keep state.
 const PRIVATE_DIRECTORIES: [&str; 6] =
@@ -81,7 +86,11 @@ pub fn run(closure: &str) -> Result<()> {
     let test = test.with_context(|| format!("{closure} is not in a test function"))?;
     let cgroups = Cgroups::create().context("failed to create the sandbox's cgroups")?;
     let mut log = tempfile::tempfile()?;
+    // Some tests run components as other users.
+    let disk_waits = tempfile::NamedTempFile::new()?;
+    disk_waits.as_file().set_permissions(fs::Permissions::from_mode(0o666))?;
     let status = Command::new("sh")
+        .env(DISK_WAITS, disk_waits.path())
         .args(["-c", ENTER, "sandbox"])
         .args(&cgroups.0)
         .arg("--")
@@ -96,9 +105,12 @@ pub fn run(closure: &str) -> Result<()> {
     let mut output = Vec::new();
     std::io::copy(&mut log, &mut output)?;
     let output = String::from_utf8_lossy(&output);
+    let waits = fs::read_to_string(disk_waits.path())?;
+    let waits = if waits.is_empty() { waits } else { format!("an async worker waited for a disk:\n{waits}") };
     if !status.success() || !output.contains("test result: ok. 1 passed") {
-        bail!("the test failed in its sandbox ({status}):\n{output}");
+        bail!("the test failed in its sandbox ({status}):\n{output}{waits}");
     }
+    ensure!(waits.is_empty(), "{waits}");
     print!("{output}");
     Ok(())
 }

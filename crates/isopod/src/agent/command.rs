@@ -100,6 +100,12 @@ async fn cluster(args: &AgentArgs, target: Option<Join>, kubelet_dir: &std::path
         return super::credentials::prepare(target, known, data_dir).await;
     }
     let Some(target) = target else {
+        if kubelet_dir.join(certificates::CLIENT_FILE).exists() {
+            bail!(
+                "{} is missing: pass --server and --token to join again",
+                data_dir.join("agent.json").display()
+            );
+        }
         bail!("this machine has not joined a cluster yet: pass --server and --token");
     };
     let name = args.node_name.clone().map_or_else(hostname, Ok)?;
@@ -146,7 +152,6 @@ fn node(
         tuning: crate::components::kubelet::tuning::Tuning::default(),
         cluster_images: None,
         is_standalone_kubelet: false,
-        removals: isopod_membership::Removals::default(),
     })
 }
 
@@ -190,7 +195,7 @@ async fn run_node(
     saved.save(data_dir)?;
     crate::release::select_for_agent(&joined.settings, published)?;
     let ended = until_signal(async |shutdown| {
-        tokio::spawn(server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
+        isopod_blocking::spawn(server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
         let given = args.network.node_ips(args.node_ip.clone(), &settings.cluster_cidr)?;
@@ -276,7 +281,7 @@ async fn run_node(
         let (stop, data_dir) = (shutdown.clone(), data_dir.clone());
         let following = follow(joined.clone(), data_dir, servers, clients, signer, stop.clone());
         parts.spawn(async move {
-            if following.await.is_some() {
+            if isopod_blocking::future(following).await.is_some() {
                 crate::release::restart();
                 stop.cancelled().await;
             }
@@ -286,7 +291,7 @@ async fn run_node(
         let place = (args.directories.data_dir.clone(), kubelet_dir.clone());
         let tunnels = super::tunnels::run(place.0, place.1, own, told, shutdown.clone());
         parts.spawn(async move {
-            tunnels.await;
+            isopod_blocking::future(tunnels).await;
             Ok(())
         });
         super::replaced::run_proxy(&args.components, proxy, proxy_client, informers, &mut parts, &shutdown);

@@ -21,7 +21,7 @@ pub(super) async fn prepare(join: Option<Join>, known: Joined, data_dir: &Path) 
 /// Restarts the agent whenever its credentials had to be replaced, until `shutdown`.
 pub(super) fn keep(join: Option<Join>, data_dir: &Path, shutdown: &CancellationToken) {
     let Some(recovery) = join.map(|join| recovery(join, data_dir)) else { return };
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+    isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         recovery.until_replaced().await;
         isopod_certificates::restart("this node has new credentials");
     }));

@@ -1,16 +1,18 @@
-//! Gives a pod whose link was deleted a new sandbox. It would otherwise stay Ready without a network.
+//! Gives a pod whose link was deleted, or whose lease is lost, a new sandbox. It would otherwise stay Ready without a network.
 
 use super::pod_network::NodeNetwork;
 use isopod_cri::RuntimeService;
-use isopod_cri::v1::StopPodSandboxRequest;
+use isopod_cri::v1::{PodSandboxStatusRequest, StopPodSandboxRequest};
+use isopod_network::Network;
 use isopod_runtime::Runtime;
+use std::collections::BTreeSet;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 /// Stops such sandboxes until `shutdown`, so that the kubelet creates them again.
 pub(crate) fn stop_sandboxes(network: &NodeNetwork, runtime: Runtime, shutdown: &CancellationToken) {
     let Some(network) = network.built_in().cloned() else { return };
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+    isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         loop {
             let sandboxes = network.disconnected_sandboxes().await.unwrap_or_else(|error| {
                 warn!(error = error.report(), "failed to find the pods that have lost their link");
@@ -18,11 +20,31 @@ pub(crate) fn stop_sandboxes(network: &NodeNetwork, runtime: Runtime, shutdown: 
             });
             for sandbox in sandboxes {
                 warn!(sandbox, "stopping a sandbox whose link was deleted");
-                let request = StopPodSandboxRequest { pod_sandbox_id: sandbox.clone() };
-                if let Err(error) = runtime.stop_pod_sandbox(request).await {
-                    warn!(sandbox, %error, "failed to stop the sandbox");
-                }
+                stop(&runtime, sandbox).await;
             }
         }
     }));
+}
+
+/// Stops those of the `running` sandboxes that have an address without a lease. The network has deleted their links.
+pub(super) fn stop_without_lease(network: &Network, runtime: &Runtime, running: BTreeSet<String>) {
+    for sandbox in running.into_iter().filter(|sandbox| !network.has_lease(sandbox)) {
+        let runtime = runtime.clone();
+        isopod_blocking::spawn(async move {
+            let request = PodSandboxStatusRequest { pod_sandbox_id: sandbox.clone(), verbose: false };
+            let status = runtime.pod_sandbox_status(request).await.ok().and_then(|answer| answer.status);
+            if status.and_then(|status| status.network).is_some_and(|network| !network.ip.is_empty()) {
+                warn!(sandbox, "stopping a sandbox whose IP address lease is lost");
+                stop(&runtime, sandbox).await;
+            }
+        });
+    }
+}
+
+async fn stop(runtime: &Runtime, sandbox: String) {
+    if let Err(error) =
+        runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: sandbox.clone() }).await
+    {
+        warn!(sandbox, %error, "failed to stop the sandbox");
+    }
 }

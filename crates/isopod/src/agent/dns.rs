@@ -81,21 +81,24 @@ impl ClusterDns {
             };
             config.clients = Some(Arc::new(Clients::new(ranges, nodes)));
         }
+        let is_agent = matches!(role, Role::Agent);
         parts.spawn(async move {
-            let listen = stop.run_until_cancelled(network.serving_addresses(&config.listen)).await;
-            let Some(listen) = listen else { return Ok(()) };
-            let config = isopod_dns::Config { listen, ..config };
-            match (isopod_dns::run_shared(config, &informers, stop.clone()).await, role) {
-                (Err(error @ isopod_dns::Error::Listen(..)), Role::Agent) => {
-                    tracing::warn!(
-                        error = &error as &dyn std::error::Error,
-                        "failed to start cluster DNS on this node, sending its queries to the servers"
-                    );
-                    stop.cancelled().await;
-                    Ok(())
+            let (config, informers) = (&config, &informers);
+            let serve = |listen, stop: CancellationToken| async move {
+                let config = isopod_dns::Config { listen, ..config.clone() };
+                match isopod_dns::run_shared(config, informers, stop.clone()).await {
+                    Err(error @ isopod_dns::Error::Listen(..)) if is_agent => {
+                        tracing::warn!(
+                            error = &error as &dyn std::error::Error,
+                            "failed to start cluster DNS on this node, sending its queries to the servers"
+                        );
+                        stop.cancelled().await;
+                        Ok(())
+                    }
+                    ended => ended.context("failed to start cluster DNS"),
                 }
-                (ended, _) => ended.context("failed to start cluster DNS"),
-            }
+            };
+            network.serve(&config.listen, &stop, serve).await
         });
     }
 }

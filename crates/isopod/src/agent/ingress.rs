@@ -7,6 +7,7 @@ use super::pod_network::NodeNetwork;
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
 use anyhow::Result;
+use futures::FutureExt;
 use ipnet::IpNet;
 use isopod_client::{Clock, Informer, Informers, Scope, SystemClock};
 use isopod_ingress::{Neighbours, TrustedProxies, is_ingress_node};
@@ -64,14 +65,22 @@ impl Ingress {
         }
     }
 
-    /// The configuration of a node, once its pod network is ready.
-    async fn node_config(&self, network: &NodeNetwork, informers: &Informers) -> isopod_ingress::Config {
-        let neighbours = network.built_in().is_none().then(|| {
-            let own = self.node_ips.iter().copied().map(IpNet::from);
-            Neighbours::new(own.chain(self.cluster_cidrs.iter().copied()).collect(), informers.get())
-        });
-        let listen = network.serving_addresses(&self.node_ips).await;
-        isopod_ingress::Config { listen, neighbours, ..self.config() }
+    /// Runs `serve` with the configuration of a node, once its pod network is ready and whenever its gateway moves.
+    async fn serve<F: Future<Output = ()>>(
+        &self,
+        network: &NodeNetwork,
+        informers: &Informers,
+        shutdown: &CancellationToken,
+        serve: impl Fn(isopod_ingress::Config, CancellationToken) -> F,
+    ) -> Result<()> {
+        let on_addresses = |listen, stop| {
+            let neighbours = network.built_in().is_none().then(|| {
+                let own = self.node_ips.iter().copied().map(IpNet::from);
+                Neighbours::new(own.chain(self.cluster_cidrs.iter().copied()).collect(), informers.get())
+            });
+            serve(isopod_ingress::Config { listen, neighbours, ..self.config() }, stop).map(Ok)
+        };
+        network.serve(&self.node_ips, shutdown, on_addresses).await
     }
 
     /// Serves Ingresses and Gateways on a server or, unless `is_enabled`, removes the IngressClass.
@@ -92,12 +101,10 @@ impl Ingress {
                     );
                 }
                 stop.cancelled().await;
-            } else if let Some(config) =
-                stop.run_until_cancelled(self.node_config(&network, &informers)).await
-            {
-                isopod_ingress::run(config, client, stop).await;
+                return Ok(());
             }
-            Ok(())
+            let serve = |config, stop| isopod_ingress::run(config, client.clone(), stop);
+            self.serve(&network, &informers, &stop, serve).await
         });
     }
 
@@ -131,17 +138,14 @@ impl Ingress {
                 let stop = shutdown.child_token();
                 let serve = async {
                     let informers = Informers::new(client.clone(), stop.clone());
-                    if let Some(config) =
-                        stop.run_until_cancelled(self.node_config(&network, &informers)).await
-                    {
-                        isopod_ingress::run_on_agent(config, client.clone(), stop.clone()).await;
-                    }
+                    let serve = |config, stop| isopod_ingress::run_on_agent(config, client.clone(), stop);
+                    self.serve(&network, &informers, &stop, serve).await
                 };
                 let withdraw = async {
                     stop.run_until_cancelled(until(&mut is_chosen, false)).await;
                     stop.cancel();
                 };
-                tokio::join!(serve, withdraw);
+                tokio::join!(serve, withdraw).0?;
                 if shutdown.is_cancelled() {
                     break;
                 }

@@ -78,8 +78,6 @@ pub(crate) struct Node {
     pub(crate) cluster_images: Option<Arc<dyn Cluster>>,
     /// Whether the control plane may be upstream's, which need not let nodes read NetworkPolicies.
     pub(crate) is_standalone_kubelet: bool,
-    /// What a restart for another pod CIDR waits for. Only servers remove etcd members.
-    pub(crate) removals: isopod_membership::Removals,
 }
 
 impl Node {
@@ -240,18 +238,11 @@ pub(crate) async fn start_node_with(
         isopod_pki::make_directory(manifests)?;
     }
     let services = Arc::new(runtime);
-    pod_cidr::follow(
-        network.clone(),
-        services.clone(),
-        node.data_dir.clone(),
-        dns_service_ip.is_some(),
-        node.removals.clone(),
-        shutdown,
-    );
+    pod_cidr::follow(network.clone(), services.clone(), node.data_dir.clone(), shutdown);
     let told = network.clone();
     let on_pod_cidr: isopod_kubelet::PodCidrObserver = Arc::new(move |ranges: Vec<String>| {
         let (network, ranges) = (told.clone(), ranges);
-        tokio::spawn(async move { network.take_ranges(&ranges).await });
+        isopod_blocking::spawn(async move { network.take_ranges(&ranges).await });
     });
     let dependencies = isopod_kubelet::Dependencies {
         client: client.clone(),
@@ -378,7 +369,6 @@ pub(crate) async fn start(
         tuning: Tuning::default(),
         cluster_images: Some(images::ClusterImages::of_server(config, plane)),
         is_standalone_kubelet: false,
-        removals: plane.removals.clone(),
     };
     let node = node.prepare(&config.kubelet)?;
     let dns = ClusterDns::new(&node, config.dns_service_ip());

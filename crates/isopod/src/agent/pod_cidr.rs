@@ -8,29 +8,21 @@ use anyhow::Result;
 use ipnet::IpNet;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::StopPodSandboxRequest;
-use isopod_daemon::restart;
-use isopod_membership::Removals;
 use isopod_runtime::Runtime;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// How long the components have to stop for a restart.
-const STOP_TIME_MAX: Duration = Duration::from_secs(30);
-
 /// Stops the sandboxes with an address outside the node's pod CIDRs, now and whenever those change, so that the kubelet
-/// creates them again. A node that `serves_dns` then restarts, since that listens on the gateway's address.
+/// creates them again.
 pub(super) fn follow(
     network: NodeNetwork,
     runtime: Arc<Runtime>,
     data_dir: PathBuf,
-    serves_dns: bool,
-    removals: Removals,
     shutdown: &CancellationToken,
 ) {
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+    isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         let Some(bridge) = network.built_in() else { return };
         let mut known = Vec::new();
         loop {
@@ -38,11 +30,8 @@ pub(super) fn follow(
             if let Err(error) = stop_stranded(&network, &runtime, &data_dir, &ranges).await {
                 warn!(error = format!("{error:#}"), "failed to stop the sandboxes of the previous pod CIDR");
             }
-            if serves_dns && !known.is_empty() {
-                // The Node's deletion may be meant to remove this server, and a restart would forget it.
-                removals.wait_idle().await;
-                info!(from = ?known, to = ?ranges, "the pod CIDR changed, restarting");
-                return restart::request(restart::same_command(), STOP_TIME_MAX);
+            if !known.is_empty() {
+                info!(from = ?known, to = ?ranges, "the pod CIDR changed");
             }
             known = ranges;
         }

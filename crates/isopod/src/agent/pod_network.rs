@@ -11,7 +11,7 @@ use isopod_network::addresses::Addresses;
 use isopod_network::cni::{self, Cni};
 use isopod_network::{Network, firewall};
 use isopod_runtime::Runtime;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -85,7 +85,9 @@ impl NodeNetwork {
     pub(super) fn follow_service_cidrs(&self, informers: &Informers, shutdown: &CancellationToken) {
         let Self::BuiltIn(network) = self else { return };
         let (network, objects, stop) = (network.clone(), informers.get(), shutdown.clone());
-        tokio::spawn(async move { stop.run_until_cancelled(network.follow_service_cidrs(objects)).await });
+        isopod_blocking::spawn(async move {
+            stop.run_until_cancelled(network.follow_service_cidrs(objects)).await
+        });
     }
 
     /// Keeps the built-in network's links, routes and sysctls, and its rules in its own tables and in the host firewall,
@@ -93,7 +95,7 @@ impl NodeNetwork {
     pub(crate) fn keep(&self, manage_firewall: bool, data_dir: &Path, shutdown: &CancellationToken) {
         let (network, state_dir) = (self.built_in().cloned(), data_dir.join(NETWORK));
         if let Some(network) = network.clone() {
-            tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+            isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
                 let host = async {
                     if let Err(error) = network.keep_host().await {
                         warn!(
@@ -105,7 +107,7 @@ impl NodeNetwork {
                 tokio::join!(network.keep_rules(), host);
             }));
         }
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
             let result = match network.filter(|_| manage_firewall) {
                 Some(network) => firewall::maintain(&network).await,
                 None => firewall::remove(&state_dir).await,
@@ -122,10 +124,12 @@ impl NodeNetwork {
         let sandboxes =
             runtime.list_pod_sandbox(request).await.context("failed to list pod sandboxes")?.items;
         let ready = isopod_cri::v1::PodSandboxState::SandboxReady as i32;
-        let live = sandboxes.into_iter().filter(|s| s.state == ready).map(|s| s.id).collect();
+        let live: BTreeSet<String> =
+            sandboxes.into_iter().filter(|s| s.state == ready).map(|s| s.id).collect();
         match self {
             Self::BuiltIn(network) => {
-                network.reconcile(&live).await.context("failed to reconcile the pod network")?
+                network.reconcile(&live).await.context("failed to reconcile the pod network")?;
+                super::disconnected::stop_without_lease(network, runtime, live);
             }
             Self::Plugins(plugins) => plugins.reconcile(&live).await,
             Self::External => {}
@@ -173,10 +177,41 @@ impl NodeNetwork {
     }
 
     /// Waits for the addresses at which pods reach this node: the gateway's or, with CNI plugins, the node's own.
-    pub(super) async fn serving_addresses(&self, node: &[IpAddr]) -> Vec<IpAddr> {
+    async fn serving_addresses(&self, node: &[IpAddr]) -> Vec<IpAddr> {
         match self {
             Self::BuiltIn(network) => network.wait_ready().await,
             Self::Plugins(_) | Self::External => node.to_vec(),
+        }
+    }
+
+    /// Runs `serve` on the [`Self::serving_addresses`], and again whenever those change, until it ends by itself or at
+    /// `shutdown`. It must end when its token is cancelled. A restart of the process instead could cost the quorum.
+    pub(super) async fn serve<F: Future<Output = Result<()>>>(
+        &self,
+        node: &[IpAddr],
+        shutdown: &CancellationToken,
+        mut serve: impl FnMut(Vec<IpAddr>, CancellationToken) -> F,
+    ) -> Result<()> {
+        while let Some(addresses) = shutdown.run_until_cancelled(self.serving_addresses(node)).await {
+            let stop = shutdown.child_token();
+            let mut serving = std::pin::pin!(serve(addresses.clone(), stop.clone()));
+            tokio::select! {
+                ended = &mut serving => return ended,
+                () = self.moved_from(&addresses) => stop.cancel(),
+            }
+            // It may have been waiting for an address that is gone.
+            if let Err(error) = serving.await {
+                warn!(error = format!("{error:#}"), "failed to serve on the previous pod gateway");
+            }
+        }
+        Ok(())
+    }
+
+    async fn moved_from(&self, addresses: &[IpAddr]) {
+        let Self::BuiltIn(network) = self else { return std::future::pending().await };
+        let mut ranges = network.pod_cidrs();
+        while network.gateways() == addresses {
+            ranges = network.other_pod_cidrs(&ranges).await;
         }
     }
 }

@@ -74,7 +74,7 @@ pub fn run_shared(
     Box::pin(async move {
         config.validate()?;
         let zone = Arc::new(zone::Zone::new(config.zone_settings()));
-        let sources = watch::start(informers, zone.clone());
+        let sources = watch::start(informers, &zone);
         // An empty zone would answer NXDOMAIN, which clients would cache.
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),

@@ -22,12 +22,20 @@ pub(crate) struct ResolvConf {
     servers: Arc<[SocketAddr]>,
     next_read: Instant,
     unreadable: bool,
+    reader: isopod_blocking::Check<std::io::Result<Vec<u8>>>,
 }
 
 impl ResolvConf {
     /// The file at `path`, without the nameservers in `own`, which would cause a forwarding loop.
     pub(crate) fn new(path: PathBuf, own: Vec<IpAddr>) -> Self {
-        Self { path, own, servers: Arc::from([]), next_read: Instant::now(), unreadable: false }
+        Self {
+            path,
+            own,
+            servers: Arc::from([]),
+            next_read: Instant::now(),
+            unreadable: false,
+            reader: Default::default(),
+        }
     }
 
     /// Another file for the same server.
@@ -54,7 +62,8 @@ impl ResolvConf {
             return false;
         }
         self.next_read = now + REREAD;
-        let read = std::fs::read(&self.path);
+        let path = self.path.clone();
+        let Some(read) = self.reader.run(move || std::fs::read(path)) else { return false };
         let reported = std::mem::replace(&mut self.unreadable, read.is_err());
         let servers = match read {
             Ok(bytes) => parse(&String::from_utf8_lossy(&bytes), &self.own),

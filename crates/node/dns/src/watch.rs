@@ -28,15 +28,17 @@ impl Sources {
 
 /// Starts the watches. The informers' tasks update the zone directly, since that takes only a few lookups and a short
 /// lock.
-pub(crate) fn start(informers: &Informers, zone: Arc<Zone>) -> Sources {
+pub(crate) fn start(informers: &Informers, zone: &Arc<Zone>) -> Sources {
     let services = informers.get::<Service>();
     let slices = informers.get::<EndpointSlice>();
     let namespaces = informers.get::<Namespace>();
     slices.add_index(BY_SERVICE, |slice: &EndpointSlice| service_of(slice).into_iter().collect());
+    // The informers may outlive this server.
+    let zone = Arc::downgrade(zone);
     let refresh = {
         let (services, slices, zone) = (services.store(), slices.store(), zone.clone());
         move |name: &str| {
-            let key = ObjectKey::from(name);
+            let (key, Some(zone)) = (ObjectKey::from(name), zone.upgrade()) else { return };
             zone.refresh_service(key.namespace(), key.name(), || {
                 let service = services.get(&key)?;
                 convert::service(&service, &slices.by_index(BY_SERVICE, name))
@@ -56,6 +58,7 @@ pub(crate) fn start(informers: &Informers, zone: Arc<Zone>) -> Sources {
         service_of(change.object()).iter().for_each(|name| refresh(name));
     });
     namespaces.on_change(move |change| {
+        let Some(zone) = zone.upgrade() else { return };
         zone.set_namespace(change.key().name(), !matches!(change, Change::Deleted(_)));
     });
     Sources { services, slices, namespaces }

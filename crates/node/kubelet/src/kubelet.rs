@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::downward::Addresses;
 use crate::events::Events;
 use crate::node::devices;
+use crate::node::disk::DiskFault;
 use crate::node::placement::Placement;
 use crate::node::view::View;
 use crate::objects::Objects;
@@ -57,6 +58,7 @@ pub(crate) struct Kubelet {
     /// The Node as last written or seen.
     pub(crate) node: watch::Sender<Arc<Node>>,
     pub(crate) view: View,
+    pub(crate) disk_fault: parking_lot::Mutex<Option<DiskFault>>,
     /// The runtime reports `NetworkReady`.
     pub(crate) network_ready: watch::Sender<bool>,
     pub(crate) pressure: RwLock<Pressure>,

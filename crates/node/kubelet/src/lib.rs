@@ -71,6 +71,7 @@ pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{
     cpuset, memory_qos, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds,
 };
+pub use node::disk::DISK_FAULT_REASON;
 pub use pods::manifest::PodValidator;
 pub use root_links::SharedRootError;
 pub use start::{Dependencies, PodCidrObserver, run};

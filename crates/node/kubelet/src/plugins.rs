@@ -116,7 +116,11 @@ pub(crate) async fn follow(directory: PathBuf, registrars: Registrars) {
                     }
                     None => {
                         let (socket, state) = watch::channel(Some(identity));
-                        tasks.spawn(track_socket(path.clone(), state, registrars.clone()));
+                        tasks.spawn(isopod_blocking::future(track_socket(
+                            path.clone(),
+                            state,
+                            registrars.clone(),
+                        )));
                         known.insert(path, socket);
                     }
                 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use futures::future::BoxFuture;
 use isopod_cri::{Error, EventStream, ImageService, RuntimeService, v1};
 
 use crate::metrics::RuntimeOperation;
@@ -20,7 +19,10 @@ pub(crate) struct WithTimeout<S: ?Sized> {
     pub(crate) timeout: Duration,
 }
 
-async fn within<T>(limit: Option<Duration>, call: BoxFuture<'_, Result<T, Error>>) -> Result<T, Error> {
+async fn within<T>(
+    limit: Option<Duration>,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
     let Some(limit) = limit else { return call.await };
     let result = tokio::time::timeout(limit, call).await;
     result.unwrap_or_else(|_| Err(Error::deadline_exceeded("context deadline exceeded")))
@@ -62,7 +64,11 @@ macro_rules! forward {
                 static OPERATION: RuntimeOperation = RuntimeOperation::new(stringify!($method));
                 let (began, limit) = (Instant::now(), $limit(self.timeout, &request));
                 let service = concat!("runtime.v1.", stringify!($service));
-                let call = crate::traces::runtime_call(service, stringify!($request), self.service.$method(request));
+                let runtime = self.service.clone();
+                // The built-in runtime uses the disk in its caller's task.
+                let call = isopod_blocking::future(async move {
+                    crate::traces::runtime_call(service, stringify!($request), runtime.$method(request)).await
+                });
                 let result = within(limit, call).await;
                 OPERATION.observe(began, result.is_ok());
                 result

@@ -76,7 +76,7 @@ pub fn run(
     dependencies: Dependencies,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
-    Box::pin(async move {
+    Box::pin(isopod_blocking::future(async move {
         let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr, validate_pod } =
             dependencies;
         config.validate()?;
@@ -212,6 +212,7 @@ pub fn run(
                 user_ranges,
                 node,
                 view: node::view::View::default(),
+                disk_fault: None.into(),
                 network_ready: watch::channel(false).0,
                 pressure: RwLock::default(),
                 stops: false.into(),
@@ -253,7 +254,7 @@ pub fn run(
             Some(server) => server.await.unwrap_or(Ok(())),
             None => Ok(()),
         }
-    })
+    }))
 }
 
 /// Binds the port of the HTTPS server, if that runs.
@@ -349,9 +350,9 @@ async fn wait_for_runtime(
 struct Tasks(JoinSet<()>);
 
 impl Tasks {
-    /// Boxes the future, because the task code is instantiated for each future type.
+    /// Starts a task that may use the disk.
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.spawn(futures::FutureExt::boxed(task));
+        self.0.spawn(isopod_blocking::future(task));
     }
 }
 
@@ -382,6 +383,8 @@ fn background(
         let pods = informers.monitored::<Pod>(&own, kubelet.view.pods.clone());
         follow_node(kubelet, informers, on_pod_cidr, node_changed.clone(), tasks);
         tasks.spawn(node::lease::run(kubelet.clone(), node_changed.clone()));
+        // Its checks have threads of their own.
+        tasks.0.spawn(node::disk::run(kubelet.clone(), node_changed.clone()));
         tasks.spawn(join_cluster(kubelet.clone(), pods.clone(), node_changed.clone()));
         Some(pods)
     };

@@ -224,6 +224,12 @@ impl Network {
         self.ranges.borrow().clone()
     }
 
+    /// Whether a sandbox has an address.
+    #[must_use]
+    pub fn has_lease(&self, sandbox_id: &str) -> bool {
+        !self.addresses().of(sandbox_id).is_empty()
+    }
+
     /// Releases the leases, links and host ports of sandboxes that no longer exist. Call once after startup, before
     /// creating sandboxes, with the IDs of the ready ones.
     pub fn reconcile<'a>(&'a self, live: &'a BTreeSet<String>) -> BoxFuture<'a, Result<(), Error>> {

@@ -49,7 +49,8 @@ impl ShimClient {
     async fn request(&self, call: Call, fds: &[RawFd]) -> Result<Replies, Error> {
         let what = || format!("reach the shim in {}", self.dir.display());
         // Going through a file descriptor keeps the socket address short, however long the state directory's path is.
-        let dir = std::fs::File::open(&self.dir).what(what)?;
+        let path = self.dir.clone();
+        let dir = isopod_blocking::future(async { std::fs::File::open(path) }).await.what(what)?;
         let address = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
         let socket = UnixStream::connect(address).await.what(what)?;
         let bytes = encode(&Request { version: VERSION, call });

@@ -32,6 +32,21 @@ const STARTING_SHIM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long recovery waits for running shims to report their containers, as in containerd.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A record's directory is named after its ID.
+fn check_id(dir: &Path, id: &str) -> Result<(), Error> {
+    match dir.file_name().is_some_and(|name| name == id) {
+        true => Ok(()),
+        false => Err(Error::Invalid(format!("{} has the record of {id:?}", dir.display()))),
+    }
+}
+
+/// The cgroup in a container's bundle, unless that is damaged too.
+fn cgroup_of(bundle: &Path, id: &str) -> Option<String> {
+    let spec: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(bundle.join("config.json")).ok()?).ok()?;
+    spec["linux"]["cgroupsPath"].as_str().filter(|group| Path::new(group).ends_with(id)).map(str::to_owned)
+}
+
 impl Inner {
     /// Reads the records, connects to the shims, and cleans up.
     pub(crate) async fn recover(self: &Arc<Self>) -> Result<(), Error> {
@@ -88,6 +103,7 @@ impl Inner {
 
     fn load_sandbox(&self, dir: &Path) -> Result<Arc<Sandbox>, Error> {
         let (record, config): (SandboxRecord, PodSandboxConfig) = load(dir)?;
+        check_id(dir, &record.id)?;
         let run_dir = self.config.state.join("s").join(&record.id);
         Ok(Arc::new(Sandbox {
             id: record.id.clone(),
@@ -106,6 +122,7 @@ impl Inner {
         let bundle = self.bundle_path(&dir.file_name().unwrap_or_default().to_string_lossy());
         move_secrets(dir, &bundle)?;
         let (record, config) = load_container(dir, &bundle)?;
+        check_id(dir, &record.id)?;
         let sandbox = self.sandbox(&record.sandbox_id)?;
         Ok(Arc::new(Container {
             id: record.id.clone(),
@@ -126,7 +143,10 @@ impl Inner {
         let resume = |sandbox: &Arc<Sandbox>| {
             let (inner, own) = (self.clone(), sandbox.clone());
             let resumed = async move { inner.resume_sandbox(&own).await };
-            (sandbox.id.clone(), tokio::spawn(self.closing.clone().run_until_cancelled_owned(resumed)))
+            (
+                sandbox.id.clone(),
+                isopod_blocking::spawn(self.closing.clone().run_until_cancelled_owned(resumed)),
+            )
         };
         let resuming: Vec<_> = self.sandboxes.read().values().map(resume).collect();
         let deadline = tokio::time::Instant::now() + RESUME_TIMEOUT;
@@ -157,18 +177,21 @@ impl Inner {
         for container in running.iter().filter(|c| states.iter().all(|state| state.id != c.id)) {
             self.exited(container, lose);
         }
+        // The kubelet replaces a container whose record is lost, and two must not use one volume.
+        for state in &states {
+            if state.exit.is_none() && self.container(&state.id).is_err() {
+                tracing::warn!(container = state.id, "killing container that has no record");
+                if let Err(e) = sandbox.shim.signal(&state.id, nix::libc::SIGKILL, true).await {
+                    tracing::warn!(container = state.id, "failed to kill container: {e}");
+                }
+            }
+        }
         states.into_iter().for_each(|state| self.apply(Reply::State(state)));
         self.watch(sandbox.clone());
     }
 
-    /// Removes shims, bundles and namespaces that have no record.
+    /// Removes shims, bundles, cgroups and namespaces that have no record.
     async fn remove_strays(&self) -> Result<(), Error> {
-        for dir in directories(&bundles(&self.config.state))? {
-            let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            if !self.containers.read().contains_key(&id) {
-                remove_tree(&dir)?;
-            }
-        }
         for dir in directories(&self.config.state.join("s"))? {
             let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if self.sandboxes.read().contains_key(&id) {
@@ -180,6 +203,18 @@ impl Inner {
             unmount(&dir.join("shm"))?;
             unmount(&dir.join(USERNS))?;
             remove_tree(&dir)?;
+        }
+        for dir in directories(&bundles(&self.config.state))? {
+            let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            if !self.containers.read().contains_key(&id) {
+                if let Some(Err(e)) = cgroup_of(&dir, &id).map(|group| self.cgroups.remove(&group)) {
+                    tracing::warn!(
+                        container = id,
+                        "failed to remove the cgroup of a container without a record: {e}"
+                    );
+                }
+                remove_tree(&dir)?;
+            }
         }
         for entry in std::fs::read_dir(self.config.state.join("netns")).into_iter().flatten().flatten() {
             let id = entry.file_name().to_string_lossy().into_owned();

@@ -334,14 +334,13 @@ impl Inner {
     /// Connects to a port on the loopback interface of a sandbox.
     pub(crate) async fn connect(&self, sandbox: &str, port: u16) -> Result<tokio::net::TcpStream, Error> {
         let sandbox = self.sandbox(sandbox)?;
-        if !sandbox.is_ready() {
+        // The record is locked while it is written.
+        let record = isopod_blocking::run(|| sandbox.record.lock().clone());
+        if !record.ready {
             return Err(Error::Precondition(format!("sandbox {} is not running", sandbox.id)));
         }
-        let (id, netns) = {
-            let record = sandbox.record.lock();
-            let netns = record.netns.as_ref().map(|_| crate::netns::of_shim(record.shim_pid));
-            (sandbox.id.clone(), netns.map(|path| path.display().to_string()))
-        };
+        let netns = record.netns.map(|_| crate::netns::of_shim(record.shim_pid).display().to_string());
+        let id = sandbox.id.clone();
         let stream = crate::netns::run_in(netns, move || connect_to_loopback(&id, port)).await?;
         tokio::net::TcpStream::from_std(stream).what(|| "set up the connection".to_owned())
     }

@@ -58,9 +58,9 @@ pub fn serve(
             if stop.run_until_cancelled(tokio::time::sleep(LISTEN_RETRY)).await.is_none() {
                 return Ok(());
             }
-            listener = socket::listen(&data_dir);
+            listener = isopod_blocking::run(|| socket::listen(&data_dir));
         }
-        socket::serve(listener?, serving, stop).await;
+        isopod_blocking::future(socket::serve(listener?, serving, stop)).await;
         Ok(())
     });
     Ok(scheduler)
@@ -74,7 +74,7 @@ pub fn keep_schedule(
 ) {
     let stop = shutdown.clone();
     parts.spawn(async move {
-        scheduler.run(&stop).await;
+        isopod_blocking::future(async move { scheduler.run(&stop).await }).await;
         Ok(())
     });
 }

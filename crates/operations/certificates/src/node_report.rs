@@ -68,7 +68,7 @@ pub fn report(
     shutdown: &CancellationToken,
 ) {
     let reports = keep_reporting(data_dir.to_owned(), node.to_owned(), Api::all(client), bundles);
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(reports));
+    isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(reports));
 }
 
 /// As [`report`] for a server's node, whose CAs change only with a restart.

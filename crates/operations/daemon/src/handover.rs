@@ -103,6 +103,7 @@ pub fn exec(command: &mut Command) -> io::Error {
     }
     // The next program passes the limit that it starts with on to containers.
     open_files::restore();
+    crate::log_writer::flush();
     command.exec()
 }
 

@@ -11,6 +11,7 @@ extern crate isopod_cli;
 pub mod container;
 pub mod fatal_signal;
 pub mod handover;
+pub mod log_writer;
 pub mod notify;
 pub mod restart;
 pub mod service;

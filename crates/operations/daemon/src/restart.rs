@@ -84,7 +84,7 @@ pub fn request(command: Command, patience: Duration) {
     state.pending = Some(command);
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     let (Ok(mut terminate), Ok(mut interrupt)) = signals else { return REQUESTED.notify_one() };
-    tokio::spawn(async move {
+    isopod_blocking::spawn(async move {
         let stop = async {
             isopod_handover::drain().await;
             REQUESTED.notify_one();
@@ -136,6 +136,7 @@ pub fn execute_if_requested() {
     let error =
         handover::exec(Command::new(RUNNING).arg0(program()).args(arguments()).envs(state.variables.clone()));
     error!(%error, "failed to restart");
+    crate::log_writer::flush();
     std::process::exit(1);
 }
 

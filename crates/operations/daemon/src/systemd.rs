@@ -5,13 +5,18 @@ use isopod_installation::process::Process;
 use std::path::Path;
 use tokio::process::Command;
 
+/// Longer than the units take to stop and to start.
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
+
 /// Runs `systemctl`, and returns its output.
 pub async fn systemctl(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("systemctl");
     // It would report its exit status there, which systemd logs as coming from the wrong process.
     command.env_remove("NOTIFY_SOCKET");
-    let output =
-        command.args(arguments).process_group(0).output().await.context("failed to run systemctl")?;
+    let running =
+        isopod_blocking::run(|| command.args(arguments).process_group(0).kill_on_drop(true).output());
+    let output = tokio::time::timeout(TIMEOUT, running).await.context("systemctl does not answer")?;
+    let output = output.context("failed to run systemctl")?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "systemctl {}: {}", arguments.join(" "), error.trim());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -97,7 +97,7 @@ pub fn add_callers(servers: &Servers, flag: Option<&str>, data_dir: &Path) -> mp
 
 /// Succeeds if one certificate, presented `at` this address, is valid for both the address and [`API_SERVER_NAME`].
 async fn verify(at: SocketAddr, data_dir: &Path) -> Option<()> {
-    let joined = Joined::read(data_dir).ok()??;
+    let joined = isopod_blocking::run(|| Joined::read(data_dir)).ok()??;
     let config = isopod_pki::tls::client_config(&joined.settings.serving_ca, None, &[]).ok()?;
     let stream = TcpStream::connect(at).await.ok()?;
     let tls = TlsConnector::from(config).connect(ServerName::from(at.ip()), stream).await.ok()?;

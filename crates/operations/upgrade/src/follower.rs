@@ -82,7 +82,7 @@ impl Upgrades {
         {
             switch.finish(&self.data_dir, Some("the node was restarted during the upgrade".to_owned()));
         }
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(self.watch(client)));
+        isopod_blocking::spawn(shutdown.clone().run_until_cancelled_owned(self.watch(client)));
     }
 
     async fn watch(mut self, client: kube::Client) {

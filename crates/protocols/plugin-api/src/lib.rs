@@ -19,6 +19,6 @@ mod serve;
 mod socket;
 
 pub use authority::AnyAuthority;
-pub use serve::{Responses, StreamHandler, UnaryHandler, listen, serve, serve_streams};
+pub use serve::{Responses, StreamHandler, UnaryHandler, accept, listen, serve, serve_streams};
 pub use socket::{Bytes, Error, ResponseStream, Socket};
 pub use tonic::{Code, Status};

@@ -98,26 +98,31 @@ pub fn listen(path: &Path) -> Result<UnixListener, Error> {
 }
 
 /// Serves on a socket until the future is dropped.
-///
-/// # Errors
-/// Accepting connections failed.
-pub async fn serve(listener: UnixListener, handler: UnaryHandler) -> Result<(), Error> {
+pub async fn serve(listener: UnixListener, handler: UnaryHandler) -> Infallible {
     serve_streams(listener, streaming(handler)).await
 }
 
 /// As [`serve`], for a service with calls that stream their responses.
-///
-/// # Errors
-/// Accepting connections failed.
-pub async fn serve_streams(listener: UnixListener, handler: StreamHandler) -> Result<(), Error> {
+pub async fn serve_streams(listener: UnixListener, handler: StreamHandler) -> Infallible {
     let mut clients = JoinSet::new();
     loop {
-        let (stream, _) = listener.accept().await?;
+        let stream = accept(&listener).await;
         while clients.try_join_next().is_some() {}
         if clients.len() >= CLIENTS_MAX {
             clients.join_next().await;
         }
         clients.spawn(serve_client(stream, handler.clone()));
+    }
+}
+
+/// The next connection. Errors pass: the process or the machine is out of descriptors or memory.
+pub async fn accept(listener: &UnixListener) -> UnixStream {
+    const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return stream,
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
     }
 }
 

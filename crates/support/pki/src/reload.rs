@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BYTES_MAX: u64 = 4 << 20;
 
 /// The files from which a value is loaded, each with the digest of its content; `None` if it cannot be read.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Files(Vec<(PathBuf, Option<[u8; 32]>)>);
 
 impl Files {
@@ -54,6 +54,7 @@ struct Source<T> {
     /// As of the last successful load.
     files: Files,
     checked: Instant,
+    check: isopod_blocking::Check<bool>,
     /// The last failure, which is logged once.
     failure: Option<String>,
 }
@@ -84,7 +85,8 @@ impl<T: Clone + 'static> Reloading<T> {
             return Ok(Self::fixed(value));
         }
         let load: Load<T> = Box::new(move |files| load(files).map_err(|error| format!("{error:#}")));
-        let source = Source { load, files, checked: Instant::now(), failure: None };
+        let source =
+            Source { load, files, checked: Instant::now(), check: Default::default(), failure: None };
         Ok(Self { value: RwLock::new(value), source: Some(Box::new(Mutex::new(source))) })
     }
 
@@ -112,12 +114,14 @@ impl<T: Clone + 'static> Reloading<T> {
             return;
         }
         source.checked = now;
-        if !source.files.have_changed() {
+        let files = source.files.clone();
+        let Some(have_changed) = source.check.run(move || files.have_changed()) else { return };
+        if !have_changed {
             source.failure = None;
             return;
         }
         let mut files = Files::default();
-        match (source.load)(&mut files) {
+        match isopod_blocking::run(|| (source.load)(&mut files)) {
             Ok(value) => {
                 self.replace(value);
                 tracing::info!(files = files.names(), "reloaded TLS files");

@@ -174,15 +174,15 @@ impl ExecPlugin {
             let hint = if is_hinted { format!("; {install_hint}") } else { String::new() };
             ExecError::Run { command: command.clone(), error, hint }
         };
-        let mut child = Command::new(command)
+        let mut process = Command::new(command);
+        process
             .args(args)
             .envs(env.iter().map(|variable| (&variable.name, &variable.value)))
             .env("KUBERNETES_EXEC_INFO", &self.input)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(failed)?;
+            .kill_on_drop(true);
+        let mut child = isopod_blocking::run(|| process.spawn()).map_err(failed)?;
         let mut output = Vec::new();
         if let Some(stdout) = child.stdout.take() {
             stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut output).await.map_err(failed)?;

@@ -1,9 +1,8 @@
 //! Online backups: a point-in-time snapshot in etcd's file format.
 
 use bytes::Bytes;
-use isopod_etcd_core::{Header, Record, State};
+use isopod_etcd_core::{Header, Record};
 use isopod_kv::{Code, Error};
-use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -12,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Engine;
 use crate::error::OpenError;
 use crate::member::read_whole;
+use crate::member::state_lock::StateLock;
 use crate::snapshot::Note;
 
 /// Backup chunks buffered for a slow client; each is about 1 MB.
@@ -56,7 +56,7 @@ impl Engine {
         let read = tokio::task::spawn_blocking(move || read_whole(&storage, &shared.config));
         let read = read.await.map_err(|_| Error::Stopped)?;
         let failed = |error: OpenError| Error::other(Code::Internal, format!("etcdserver: {error}"));
-        let state = RwLock::new(read.map_err(failed)?);
+        let state = StateLock::new(read.map_err(failed)?);
         begin_backup(move || collect(&state), notes).await
     }
 
@@ -112,7 +112,7 @@ async fn send(pieces: &mpsc::Sender<Bytes>, piece: Bytes) -> bool {
 }
 
 /// Collects the state without blocking writers. Records are shared with the state, not copied.
-fn collect(state: &RwLock<State>) -> StateContents {
+fn collect(state: &StateLock) -> StateContents {
     loop {
         let mut cursor = state.write().begin_snapshot();
         let mut records = Vec::new();

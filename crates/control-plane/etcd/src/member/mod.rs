@@ -46,6 +46,7 @@ mod shared;
 mod shortage;
 mod snapshot;
 mod space;
+pub(crate) mod state_lock;
 mod step;
 mod succession;
 mod values;

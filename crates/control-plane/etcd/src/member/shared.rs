@@ -15,12 +15,13 @@ use tokio::sync::{Notify, watch};
 use super::hub::Hub;
 use super::membership::Membership;
 use super::shortage::Shortage;
+use super::state_lock::StateLock;
 use crate::config::Config;
 use crate::error::Divergence;
 
 /// The part of a member that others read. See the module's documentation.
 pub(crate) struct Shared {
-    pub(crate) state: RwLock<State>,
+    pub(crate) state: StateLock,
     /// Lock order: `state` first. Modified only under `state`'s write lock.
     pub(crate) membership: RwLock<Membership>,
     pub(super) hub: Hub,
@@ -64,7 +65,7 @@ impl Shared {
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             raft_index: AtomicU64::new(state.applied_index()),
-            state: RwLock::new(state),
+            state: StateLock::new(state),
             membership: RwLock::new(membership),
             leader_changed: Notify::new(),
             hub: Hub::default(),

@@ -110,6 +110,19 @@ impl DiskFile {
     }
 }
 
+/// Requests read values on the async runtime's workers, which may only copy from the page cache.
+fn read_some(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    if isopod_blocking::is_worker() {
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        // Some kernels report a page that is not cached as the end of the file.
+        if let Ok(count @ 1..) = rustix::io::preadv2(file, &mut [io::IoSliceMut::new(buffer)], offset, flags)
+        {
+            return Ok(count);
+        }
+    }
+    isopod_blocking::run(|| file.read_at(buffer, offset))
+}
+
 impl File for DiskFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
@@ -118,7 +131,7 @@ impl File for DiskFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < buffer.len() {
-            match self.file.read_at(&mut buffer[done..], offset + done as u64) {
+            match read_some(&self.file, &mut buffer[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

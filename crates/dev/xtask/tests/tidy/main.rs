@@ -3,6 +3,7 @@
 
 mod advisories;
 mod cycles;
+mod deadlines;
 mod environment;
 mod fields;
 mod folders;
@@ -116,6 +117,7 @@ fn layer(name: &str) -> u8 {
         "isopod-api"
         | "isopod-atomic-file"
         | "isopod-backoff"
+        | "isopod-blocking"
         | "isopod-connection-limits"
         | "isopod-delta"
         | "isopod-fuzzing"

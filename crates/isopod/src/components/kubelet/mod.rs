@@ -170,7 +170,6 @@ impl Flags {
             tuning: self.tuning.clone(),
             cluster_images: None,
             is_standalone_kubelet: true,
-            removals: isopod_membership::Removals::default(),
         };
         Ok((node, given))
     }

@@ -111,7 +111,6 @@ fn an_agent_joins_and_keeps_no_token() -> Result<()> {
         &format!("isopod rejoin --server {server} --token @token"),
         "isopod-agent.service restarted",
     )?;
-    // The new Node has another pod CIDR, for which the agent restarts once more.
     isopod_testkit::until("the service holds the data directory", Duration::from_secs(60), || {
         machine.run(&format!("grep \"^$({main_pid}) \" /var/lib/isopod/server.pid"))
     })?;

@@ -23,14 +23,49 @@ fn wait_for_node(server: &Server) -> Result<()> {
     })
 }
 
-/// Waits until a server has restarted for the pod CIDR that its Node got when it was registered again.
-fn wait_for_restart(server: &Server) -> Result<()> {
-    until("the server has restarted", TIMEOUT, || {
+/// Waits until a server's DNS has moved, without a restart, to the pod CIDR that its Node got when it was registered again.
+fn wait_for_new_gateway(server: &Server) -> Result<()> {
+    until("DNS answers at the new gateway", TIMEOUT, || {
         let log = std::fs::read_to_string(server.directory.join("log"))?;
-        let (_, since) = log.rsplit_once("the pod CIDR changed").context("it has not begun to")?;
-        ensure!(since.contains("node registered"), "its kubelet is not back");
-        Ok(())
+        let (_, since) = log.rsplit_once("the pod CIDR changed").context("it has its first pod CIDR")?;
+        ensure!(!since.contains("restarting"), "{since}");
+        let cidr = server.kubectl(&["get", "node", server.name, "-ojsonpath={.spec.podCIDR}"])?;
+        let (name, gateway) = ("kubernetes.default.svc.cluster.local.", cidr.replace(".0/24", ".1"));
+        run_ok(
+            server
+                .host
+                .command("busybox")
+                .args(["timeout", "5", "busybox", "nslookup", "-type=a", name, &gateway]),
+        )
     })
+    .map(drop)
+}
+
+#[test]
+fn the_deletion_of_a_servers_node_survives_a_restart_of_the_other_servers() -> Result<()> {
+    sandbox!();
+    let (_cluster, [mut first, mut second, mut third]) = three_servers(&[], None)?;
+    [&first, &second, &third].into_iter().try_for_each(wait_for_node)?;
+    third.kill();
+    first.wait_for_write("after-the-election")?;
+    // A Node from the second of the deletion could have been registered again.
+    let created = first.kubectl(&["get", "node/node-2", "-ojsonpath={.metadata.creationTimestamp}"])?;
+    let created = created.parse::<jiff::Timestamp>()?.as_second();
+    isopod_testkit::eventually("the next second", TIMEOUT, || jiff::Timestamp::now().as_second() > created)?;
+    first.kubectl(&["delete", "--wait=false", "node", "node-3"])?;
+    until("both have seen the deletion", TIMEOUT, || {
+        let has_seen = |server: &&Server| server.directory.join("data/deleted-servers.json").exists();
+        ensure!(
+            [&first, &second].iter().all(has_seen)
+                || !run_ok(first.isopod("member").arg("list"))?.contains("node-3")
+        );
+        Ok(())
+    })?;
+    first.kill();
+    second.kill();
+    first.launch(&[])?;
+    second.launch(&[])?;
+    first.wait_for_members("node-1=healthy node-2=healthy")
 }
 
 #[test]
@@ -40,7 +75,7 @@ fn deleting_all_nodes_keeps_the_members_and_says_why() -> Result<()> {
     servers.iter().try_for_each(wait_for_node)?;
     servers[0].kubectl(&["delete", "nodes", "--all"])?;
     wait_for_member_kept_event(&servers[0], "deleted at once")?;
-    servers.iter().try_for_each(wait_for_restart)?;
+    servers.iter().try_for_each(wait_for_new_gateway)?;
     servers[0].wait_for_members("node-1=healthy node-2=healthy node-3=healthy")
 }
 
@@ -62,7 +97,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     ensure!(said.contains("the members are node-1, node-2, node-3"), "{said}");
 
     wait_for_member_kept_event(&first, "garbage collector")?;
-    wait_for_restart(&first)?;
+    wait_for_new_gateway(&first)?;
 
     // With one server down, no other may go.
     third.kill();
@@ -71,7 +106,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     ensure!(said.contains("would lose quorum") && said.contains("node-3"), "{said}");
     first.kubectl(&["delete", "node", "node-2"])?;
     wait_for_member_kept_event(&first, "would lose quorum")?;
-    wait_for_restart(&second)?;
+    wait_for_new_gateway(&second)?;
     first.wait_for_members("node-1=healthy node-2=healthy node-3=unreachable")?;
 
     // The third has lost its data, and must be removed before it joins again.

@@ -50,7 +50,7 @@ pub fn connect(
     let keeper =
         CertificateRotator { purpose: Purpose::Client, identity, path, client: servers.client(), signers };
     let renewed = servers.clone();
-    tokio::spawn(async move {
+    isopod_blocking::spawn(async move {
         keeper.run(Some(current), |leaf| use_it(&renewed, leaf), shutdown).await;
     });
     Ok(servers)

@@ -72,13 +72,17 @@ pub fn keep_serving_in(
     let given = given.map(|leaf| Certificate::of(leaf, Purpose::Serving)).transpose()?;
     let path = directory.join(FILE);
     let kept = Certificate::kept(&path, Purpose::Serving).filter(|kept| kept.identity == identity);
-    let current = newer(given, kept);
+    let is_usable = |kept: &Certificate| {
+        let failed = |error: &dyn std::error::Error| tracing::warn!(file = %path.display(), %error, "replacing a damaged certificate");
+        ServingCertificate::awaited().replace(&kept.leaf).inspect_err(|error| failed(error)).is_ok()
+    };
+    let current = newer(given, kept.filter(is_usable));
     match &current {
         Some(current) => shown.replace(&current.leaf)?,
         None => shown.replace(&self_signed(node, addresses)?)?,
     }
     let keeper = CertificateRotator { purpose: Purpose::Serving, identity, path, client, signers };
-    tokio::spawn(async move {
+    isopod_blocking::spawn(async move {
         keeper.run(current, |leaf| Ok(shown.replace(leaf)?), shutdown).await;
     });
     Ok(())

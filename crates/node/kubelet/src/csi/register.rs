@@ -103,7 +103,7 @@ impl Registrar for Drivers {
             }
             return Err(error.into());
         }
-        let limits = tokio::spawn(keep_limits(cx.clone(), driver.clone()));
+        let limits = isopod_blocking::spawn(keep_limits(cx.clone(), driver.clone()));
         self.limits.lock().insert(name.clone(), AbortOnDropHandle::new(limits));
         cx.registry.drivers.write().insert(name.clone(), driver);
         // Pods may have waited for it.

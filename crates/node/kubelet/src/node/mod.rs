@@ -2,6 +2,7 @@
 
 pub(crate) mod allocatable;
 pub(crate) mod devices;
+pub(crate) mod disk;
 pub(crate) mod facts;
 pub(crate) mod lease;
 pub(crate) mod machine;

@@ -22,11 +22,13 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use tokio::sync::Notify;
 
-use super::{facts, register, view};
+use super::{disk, facts, register, view};
 use crate::kubelet::Kubelet;
 
 /// Most names of one image.
 const IMAGE_NAMES_MAX: usize = 5;
+/// How long a report waits for the list of images.
+const LISTING_TIME_MAX: Duration = Duration::from_secs(5);
 /// Shorter update intervals while the node is not ready. They start at the minimum after each change, since the pod
 /// network is up a few milliseconds after the node gets its pod CIDR.
 const UNREADY_INTERVAL_MIN: Duration = Duration::from_millis(4);
@@ -143,7 +145,7 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         declared_features: declared_features(&kubelet.runtime_version.0),
         features,
         runtime_handlers,
-        images: Some(images(kubelet).await).filter(|list| !list.is_empty()),
+        images: images(kubelet).await.or_else(|| before.images.clone()).filter(|list| !list.is_empty()),
         node_info: Some(facts::system(&kubelet.runtime_version)),
         // An empty list is sent only to clear an existing one.
         volumes_in_use: Some(kubelet.csi.registry.in_use())
@@ -162,9 +164,12 @@ fn conditions(
     let ready = match (&runtime.failure, &runtime.network_failure) {
         _ if kubelet.stops.load(Relaxed) => (false, "KubeletNotReady", "node is shutting down".to_owned()),
         (Some(text), _) | (None, Some(text)) => (false, "KubeletNotReady", text.clone()),
-        (None, None) => match kubelet.view.staleness() {
-            Some(text) => (false, view::REASON, text),
-            None => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
+        (None, None) => match (kubelet.view.staleness(), &*kubelet.disk_fault.lock()) {
+            (Some(text), _) => (false, view::REASON, text),
+            (None, Some(fault)) => {
+                (fault.is_ready(), disk::DISK_FAULT_REASON, fault.message(&kubelet.config.data_dir))
+            }
+            (None, None) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
         },
     };
     let rows: [(&str, (bool, &str, String)); 4] = [
@@ -223,22 +228,21 @@ fn pressure(on: bool, reasons: [&'static str; 2], what: &str) -> (bool, &'static
     (on, reasons[usize::from(!on)], text)
 }
 
-async fn images(kubelet: &Kubelet) -> Vec<ContainerImage> {
-    let mut list = kubelet
-        .images
-        .service
-        .list_images(v1::ListImagesRequest::default())
-        .await
-        .map(|a| a.images)
-        .unwrap_or_default();
+/// The largest images; `None` if the disk keeps them from being listed, which must not hold up the report of that.
+async fn images(kubelet: &Kubelet) -> Option<Vec<ContainerImage>> {
+    if kubelet.disk_fault.lock().is_some() {
+        return None;
+    }
+    let service = kubelet.images.service.clone();
+    let listing = tokio::spawn(async move { service.list_images(v1::ListImagesRequest::default()).await });
+    let listed = tokio::time::timeout(LISTING_TIME_MAX, listing).await.ok()?.ok()?;
+    let mut list = listed.map(|a| a.images).unwrap_or_default();
     list.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
-    list.into_iter()
-        .take(kubelet.config.node_status_max_images)
-        .map(|i| {
-            let names = i.repo_digests.into_iter().chain(i.repo_tags).take(IMAGE_NAMES_MAX).collect();
-            ContainerImage { names: Some(names), size_bytes: i64::try_from(i.size).ok() }
-        })
-        .collect()
+    let largest = list.into_iter().take(kubelet.config.node_status_max_images).map(|i| {
+        let names = i.repo_digests.into_iter().chain(i.repo_tags).take(IMAGE_NAMES_MAX).collect();
+        ContainerImage { names: Some(names), size_bytes: i64::try_from(i.size).ok() }
+    });
+    Some(largest.collect())
 }
 
 /// Reports the node status until shutdown. `changed` triggers an early update.
@@ -285,7 +289,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
                     register::register(&kubelet).await;
                     written_at = None;
                     let cx = kubelet.csi.clone();
-                    tokio::spawn(async move {
+                    isopod_blocking::spawn(async move {
                         cx.shutdown.run_until_cancelled(crate::csi::restore_node_info(&cx)).await;
                     });
                 }

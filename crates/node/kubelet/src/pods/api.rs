@@ -32,12 +32,9 @@ pub(crate) async fn serve(pods: Arc<Pods>, root: PathBuf) {
     let handler: StreamHandler =
         Arc::new(move |method, message| Box::pin(std::future::ready(respond(&pods, &method, &message))));
     loop {
-        let served = match isopod_plugin_api::listen(&path) {
-            Ok(listener) => isopod_plugin_api::serve_streams(listener, handler.clone()).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = served {
-            tracing::warn!(path = %path.display(), %error, "failed to serve the Pods API");
+        match isopod_plugin_api::listen(&path) {
+            Ok(listener) => match isopod_plugin_api::serve_streams(listener, handler.clone()).await {},
+            Err(error) => tracing::warn!(path = %path.display(), %error, "failed to serve the Pods API"),
         }
         tokio::time::sleep(RETRY).await;
     }

@@ -393,7 +393,7 @@ pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> StepResult 
             Err(error) => {
                 // The pod's deletion does not wait for that.
                 tracing::warn!(pod = super::name_of(&pod), %error, "failed to remove pod cgroup, retrying");
-                tokio::spawn(super::orphans::remove_cgroup(kubelet.clone(), uid));
+                isopod_blocking::spawn(super::orphans::remove_cgroup(kubelet.clone(), uid));
                 break;
             }
         }

@@ -93,7 +93,8 @@ pub(crate) struct Wireguard {
 
 impl Wireguard {
     pub(crate) fn new(config: Config) -> Self {
-        let places = std::fs::read(config.state_dir.join(PLACES_FILE)).unwrap_or_default();
+        let places =
+            isopod_blocking::run(|| std::fs::read(config.state_dir.join(PLACES_FILE))).unwrap_or_default();
         // Without the saved endpoints, reconnecting only takes longer.
         let places = serde_json::from_slice(&places).unwrap_or_default();
         Self { config, key: None, known_as: None, remotes: BTreeMap::new(), places }
@@ -147,7 +148,10 @@ impl Wireguard {
     fn key(&mut self) -> Result<Secret, Error> {
         match &self.key {
             Some(key) => Ok(key.clone()),
-            None => Ok(self.key.insert(Secret::kept(&self.config.state_dir.join(KEY_FILE))?).clone()),
+            None => Ok(self
+                .key
+                .insert(isopod_blocking::run(|| Secret::kept(&self.config.state_dir.join(KEY_FILE)))?)
+                .clone()),
         }
     }
 
@@ -193,9 +197,8 @@ impl Wireguard {
         overlay::closed(LINK)?;
         let set = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
         handle.link().set(set).execute().await.map_err(Error::netlink(format!("set up {LINK}")))?;
-        for gateway in gateways {
-            links::add_address(handle, index, IpNet::from(*gateway)).await?;
-        }
+        let gateways: Vec<IpNet> = gateways.iter().copied().map(IpNet::from).collect();
+        links::set_gateways(handle, index, &gateways).await?;
         Ok(index)
     }
 

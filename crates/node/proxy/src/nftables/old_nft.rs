@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Whether the `PATH` has an older `nft`.
 pub(super) async fn is_installed() -> bool {
     let mut command = Command::new("nft");
-    let running = command.arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
+    command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
+    let running = isopod_blocking::run(|| command.output());
     let output = tokio::time::timeout(TIMEOUT, running).await;
     matches!(output, Ok(Ok(output)) if is_old(&String::from_utf8_lossy(&output.stdout)))
 }

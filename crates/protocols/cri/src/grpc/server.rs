@@ -36,6 +36,11 @@ where
     R: RuntimeService + ?Sized,
     I: ImageService + ?Sized,
 {
+    let listener = isopod_blocking::run(|| listen(path))?;
+    serve_listener(listener, runtime, images, shutdown).await
+}
+
+fn listen(path: &Path) -> Result<UnixListener, Error> {
     let fail = |what: &str, e: std::io::Error| Error::unavailable(format!("{what} {}: {e}", path.display()));
     match std::fs::remove_file(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(fail("remove", e)),
@@ -45,7 +50,7 @@ where
     // Connecting needs write permission on the socket; its directory is 0700, so there is no gap.
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(path, mode).map_err(|e| fail("restrict", e))?;
-    serve_listener(listener, runtime, images, shutdown).await
+    Ok(listener)
 }
 
 /// Serves both services on `listener` until `shutdown` completes.
@@ -59,7 +64,10 @@ where
     R: RuntimeService + ?Sized,
     I: ImageService + ?Sized,
 {
-    let connections = tokio_stream::wrappers::UnixListenerStream::new(listener).map_ok(AnyAuthority::new);
+    let connections = futures::stream::unfold(listener, |listener| async {
+        let stream = AnyAuthority::new(isopod_plugin_api::accept(&listener).await);
+        Some((Ok::<_, Infallible>(stream), listener))
+    });
     tonic::transport::Server::builder()
         .add_service(RuntimeServer(runtime))
         .add_service(ImageServer(images))
@@ -101,7 +109,8 @@ where
         let message = decode(&message)?;
         Ok(call(message).await?.encode_to_vec())
     };
-    answer_once(request, Box::new(|message| Box::pin(method(message))))
+    // A runtime keeps its records and images in files.
+    answer_once(request, Box::new(|message| Box::pin(isopod_blocking::future(method(message)))))
 }
 
 fn streaming<Q, A, Fut>(
@@ -117,7 +126,7 @@ where
         let message = decode(&message)?;
         Ok(call(message).await?.map_ok(|item| item.encode_to_vec()).boxed())
     };
-    answer_often(request, Box::new(|message| Box::pin(method(message))))
+    answer_often(request, Box::new(|message| Box::pin(isopod_blocking::future(method(message)))))
 }
 
 fn answer_once(request: Request<Body>, method: Method<Vec<u8>>) -> ResponseFuture {

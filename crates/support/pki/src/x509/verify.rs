@@ -128,7 +128,11 @@ impl Roots {
 }
 
 fn load_system() -> Vec<Root> {
-    rustls_native_certs::load_native_certs().certs.iter().filter_map(|der| Root::new(der)).collect()
+    isopod_blocking::run(rustls_native_certs::load_native_certs)
+        .certs
+        .iter()
+        .filter_map(|der| Root::new(der))
+        .collect()
 }
 
 fn find_chain(

@@ -165,7 +165,9 @@ impl Issuers {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
         let issuers = content.map_err(|e| e.to_string()).and_then(|text| {
-            settings::issuers(&text, &self.own, &algorithms(), &self.egress).map_err(|e| e.to_string())
+            // It may read the system's CAs.
+            isopod_blocking::run(|| settings::issuers(&text, &self.own, &algorithms(), &self.egress))
+                .map_err(|e| e.to_string())
         });
         if let Some(issuers) = reload::AUTHENTICATION.ended(file, issuers) {
             self.current.store(Arc::new(issuers));

@@ -206,20 +206,19 @@ pub(crate) async fn run(cx: &Arc<Context>, pods: Option<Informer<Pod>>, status: 
     tokio::join!(plugins::serve(cx), pod_resources::serve(cx), slices, release_gone(cx, pods.as_ref()), told);
 }
 
-/// Serves gRPC on a Unix socket, which is recreated after a failure. `report` gets each failure, and `None` when the
+/// Serves gRPC on a Unix socket, once that can be created. `report` gets each failure, and `None` when the
 /// socket is served.
 async fn offer(path: &Path, answer: &UnaryHandler, report: impl Fn(Option<String>)) {
     loop {
-        let served = match isopod_plugin_api::listen(path) {
+        match isopod_plugin_api::listen(path) {
             Ok(listener) => {
                 report(None);
-                isopod_plugin_api::serve(listener, answer.clone()).await
+                match isopod_plugin_api::serve(listener, answer.clone()).await {}
             }
-            Err(error) => Err(error),
-        };
-        if let Err(error) = served {
-            tracing::warn!(path = %path.display(), %error, "failed to serve device plugin or pod resources socket");
-            report(Some(error.to_string()));
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "failed to serve device plugin or pod resources socket");
+                report(Some(error.to_string()));
+            }
         }
         tokio::time::sleep(RETRY).await;
     }

@@ -53,10 +53,13 @@ pub(super) async fn serve(cx: &Arc<Context>) {
     let path = cx.registry.dir.join("pod-resources/kubelet.sock");
     let weak = Arc::downgrade(cx);
     let answer: UnaryHandler = Arc::new(move |call, message| {
-        let answer = weak.upgrade().ok_or_else(|| Status::unavailable("the kubelet ends"));
-        let answer = answer.and_then(|cx| handle_call(&cx, &call, &message));
-        count(&call, answer.is_ok());
-        Box::pin(std::future::ready(answer))
+        let cx = weak.upgrade().ok_or_else(|| Status::unavailable("the kubelet ends"));
+        // The allocations are locked while they are written.
+        Box::pin(isopod_blocking::future(async move {
+            let answer = cx.and_then(|cx| handle_call(&cx, &call, &message));
+            count(&call, answer.is_ok());
+            answer
+        }))
     });
     offer(&path, &answer, drop).await;
 }
