@@ -99,6 +99,9 @@ fn unavailability(report: &Report) -> Option<String> {
     if process.suspended {
         return Some(format!("the {role} is suspended: resume it with `kill -CONT {}`", process.pid));
     }
+    if let Some(exhausted) = process.exhausted {
+        return Some(exhausted.problem(role));
+    }
     if report.quorum == Some(false) {
         let voters = report.members.iter().filter(|member| !member.learner).count();
         return Some(format!(
@@ -132,7 +135,14 @@ fn unavailability(report: &Report) -> Option<String> {
 
 fn cluster(report: &Report, problems: &mut Vec<String>) {
     let failure = report.store.as_ref().and_then(|store| store.failure.as_ref());
-    problems.extend(failure.map(|failure| format!("the store is unhealthy: {failure}")));
+    problems.extend(failure.map(|failure| {
+        let is_disk =
+            [isopod_kv::LOG_FAILED, isopod_kv::LOG_STALLED].iter().any(|cause| failure.contains(cause));
+        format!(
+            "the store is unhealthy: {failure}{}",
+            if is_disk { ": check its disk, and `dmesg`" } else { "" }
+        )
+    }));
     let failing = report.api.checks.iter().filter_map(|check| check.strip_prefix("[-]")?.split(' ').next());
     problems
         .extend(names(failing.collect()).map(|names| {
@@ -144,7 +154,16 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
             "members of the store are down ({names}): start them, or remove them with `isopod member remove`"
         )
     }));
-    let unready = report.nodes.iter().filter(|node| !node.ready).map(|node| node.name.as_str());
+    for node in &report.nodes {
+        problems.extend(node.disk_fault.iter().map(|fault| {
+            format!("node {} cannot start pods, since {fault}: check the disk, and `dmesg` on it", node.name)
+        }));
+    }
+    let unready = report
+        .nodes
+        .iter()
+        .filter(|node| !node.ready && node.disk_fault.is_none())
+        .map(|node| node.name.as_str());
     problems.extend(names(unready.collect()).map(|names| {
         format!("nodes are not Ready ({names}): run `isopod status` on them, or `kubectl describe node`")
     }));
@@ -265,7 +284,7 @@ mod tests {
 
     #[test]
     fn long_node_lists_are_truncated() {
-        let node = |n| NodeStatus { name: format!("n{n}"), ready: n == 0, pressure: Vec::new() };
+        let node = |n| NodeStatus { name: format!("n{n}"), ready: n == 0, ..NodeStatus::default() };
         assert_eq!(
             problems_and_warnings(|report| report.nodes = (0..8).map(node).collect()),
             "nodes are not Ready (n1, n2, n3, n4, n5 and 2 more)"
@@ -276,6 +295,7 @@ mod tests {
     fn disk_pressure_is_a_problem_and_a_low_disk_a_warning() {
         let found = problems_and_warnings(|report| {
             report.nodes.push(NodeStatus {
+                disk_fault: None,
                 name: "n".into(),
                 ready: true,
                 pressure: vec!["DiskPressure".into()],

@@ -184,6 +184,10 @@ fn node_status(node: &Node) -> NodeStatus {
         name: node.metadata.name.clone().unwrap_or_default(),
         ready: is_ready(node),
         pressure: pressure.map(|condition| condition.type_.clone()).collect(),
+        disk_fault: conditions
+            .iter()
+            .find(|c| c.reason.as_deref() == Some(isopod_kubelet::DISK_FAULT_REASON))
+            .and_then(|c| c.message.clone()),
     }
 }
 

@@ -13,6 +13,7 @@ mod assess;
 mod backups;
 mod certificates;
 mod crashes;
+mod exhaustion;
 pub mod gather;
 mod local;
 pub mod report;

@@ -23,6 +23,7 @@ pub(super) fn process(directories: &Directories) -> Option<ProcessStatus> {
     Some(ProcessStatus {
         pid: process.pid,
         suspended: state.contains("\nState:\tT"),
+        exhausted: crate::exhaustion::Exhausted::of(process.pid),
         memory_bytes: process.memory(),
         shims: shims.len(),
         shim_memory_bytes: shims.into_iter().filter_map(process::memory).sum(),

@@ -156,6 +156,9 @@ pub(crate) struct ProcessStatus {
     pub(crate) pid: i32,
     /// Whether a signal or a debugger has stopped it.
     pub(crate) suspended: bool,
+    /// The limit that it has reached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) exhausted: Option<crate::exhaustion::Exhausted>,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) shims: usize,
     pub(crate) shim_memory_bytes: u64,
@@ -186,13 +189,16 @@ pub(crate) struct MemberStatus {
     pub(crate) learner: bool,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NodeStatus {
     pub(crate) name: String,
     pub(crate) ready: bool,
     /// The pressure conditions that are true, such as `DiskPressure`.
     pub(crate) pressure: Vec<String>,
+    /// What the kubelet has found wrong with its disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_fault: Option<String>,
 }
 
 /// The filesystem of the data directory.
