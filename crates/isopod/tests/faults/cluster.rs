@@ -2,7 +2,7 @@
 
 use crate::TIMEOUT;
 use crate::api::Api;
-use crate::node::{TestNode, Tmpfs, mount_points};
+use crate::node::{Mount, TestNode, mount_points};
 use crate::plan::{NODES, SERVERS};
 use anyhow::{Context, Result};
 use isopod_testkit::{Lan, busybox, run_ok, until};
@@ -30,7 +30,7 @@ pub(crate) struct TestCluster {
     next_binary: PathBuf,
     address_changes: u32,
     lan: Lan,
-    root: Tmpfs,
+    root: Mount,
     _directory: TempDir,
 }
 
@@ -39,7 +39,7 @@ impl TestCluster {
     pub(crate) fn start(binary: &Path, logs: &Path) -> Result<Self> {
         let inherited_mounts = mount_points()?;
         let directory = tempfile::Builder::new().prefix("isopod-test-").tempdir()?;
-        let root = Tmpfs::mount(directory.path().to_owned(), "mode=755")?;
+        let root = Mount::tmpfs(directory.path().to_owned())?;
         let image = busybox(IMAGE)?.write(root.path())?;
         let mut lan = Lan::new()?;
         let mut nodes = Vec::new();
@@ -96,10 +96,7 @@ impl TestCluster {
 
     /// Waits until a running server has the virtual IP.
     pub(crate) fn virtual_ip_holder(&self) -> Result<usize> {
-        let holds = |node: &TestNode| {
-            let shown = node.ip(&format!("-brief address show to {VIRTUAL_IP}"));
-            node.pid().is_some() && shown.is_ok_and(|addresses| !addresses.trim().is_empty())
-        };
+        let holds = |node: &TestNode| node.pid().is_some() && node.has_virtual_ip();
         until("a server holds the virtual IP", TIMEOUT, || {
             self.nodes[..SERVERS].iter().position(holds).context("none has the address")
         })

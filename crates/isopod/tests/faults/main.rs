@@ -13,6 +13,7 @@
 mod api;
 mod clock;
 mod cluster;
+mod machine;
 mod node;
 mod operator;
 mod plan;
@@ -135,11 +136,16 @@ fn inject(cluster: &mut TestCluster, traffic: &Traffic, step: &Step) -> Result<(
             workload::delete_pods(cluster, step.churn);
             cluster.change_address(*node)?;
         }
-        Fault::FillDisk(node) => {
-            cluster.nodes[*node].fill_disk()?;
+        Fault::FillDisk(nodes) => {
+            for node in nodes {
+                cluster.nodes[*node].fill_disk()?;
+                cluster.nodes[*node].kill();
+                cluster.nodes[*node].launch(&[])?;
+            }
             churn(cluster);
-            cluster.nodes[*node].free_disk()?;
+            nodes.iter().try_for_each(|node| cluster.nodes[*node].free_disk())?;
         }
+        Fault::Machine(fault, agent) => machine::inject(cluster, *fault, *agent, step.churn)?,
         Fault::Upgrade(server) => cluster.upgrade(*server)?,
         Fault::Restore(server) => operator::restore(cluster, traffic, *server, step.churn)?,
         Fault::RotateCa(server) => operator::rotate_ca(cluster, *server)?,

@@ -4,7 +4,7 @@ use crate::TIMEOUT;
 use crate::cluster::VIRTUAL_IP;
 use crate::plan::{SERVERS, node_name};
 use anyhow::{Context, Result, bail, ensure};
-use isopod_testkit::{Host, eventually, run_ok, until};
+use isopod_testkit::{Host, eventually, run_ok};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statvfs::statvfs;
@@ -13,8 +13,6 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-
-const DISK_BYTES: u64 = 1 << 30;
 
 /// By default a node refuses pods for five minutes after its disk was full. With a common cgroup root, a kubelet that
 /// starts would remove the cgroups that the others have leaked.
@@ -29,21 +27,22 @@ pub(crate) fn mount_points() -> Result<Vec<String>> {
     Ok(table.lines().filter_map(|line| line.split(' ').nth(4)).map(str::to_owned).collect())
 }
 
-/// A file system in memory, which is unmounted with all mounts below it when dropped.
-pub(crate) struct Tmpfs(PathBuf);
+/// A file system, which is unmounted with all mounts below it when dropped.
+pub(crate) struct Mount(PathBuf);
 
-impl Tmpfs {
-    pub(crate) fn mount(path: PathBuf, options: &str) -> Result<Self> {
-        fs::create_dir_all(&path)?;
-        mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some(options))
+impl Mount {
+    pub(crate) fn tmpfs(path: PathBuf) -> Result<Self> {
+        mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))
             .with_context(|| format!("mount a tmpfs on {}", path.display()))?;
         Ok(Self(path))
     }
 
-    fn resize(&self, bytes: u64) -> Result<()> {
-        let size = format!("size={bytes}");
-        mount(None::<&str>, &self.0, None::<&str>, MsFlags::MS_REMOUNT, Some(size.as_str()))
-            .with_context(|| format!("resize {}", self.0.display()))
+    /// Unlike a tmpfs, it can be frozen. Its image is beside it.
+    fn ext4(path: PathBuf) -> Result<Self> {
+        fs::create_dir_all(&path)?;
+        let script = r#"truncate -s 2G "$0.image"; mkfs.ext4 -qF -m0 "$0.image"; mount -o loop,discard "$0.image" "$0""#;
+        run_ok(Command::new("sh").args(["-ec", script]).arg(&path))?;
+        Ok(Self(path))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -51,7 +50,7 @@ impl Tmpfs {
     }
 }
 
-impl Drop for Tmpfs {
+impl Drop for Mount {
     fn drop(&mut self) {
         let _ = umount2(&self.0, MntFlags::MNT_DETACH);
     }
@@ -72,7 +71,7 @@ pub(crate) struct TestNode {
     pub(crate) host: Host,
     pub(crate) is_server: bool,
     directory: PathBuf,
-    disk: Tmpfs,
+    disk: Mount,
     log: PathBuf,
     process: Option<Process>,
 }
@@ -82,7 +81,7 @@ impl TestNode {
     pub(crate) fn new(number: usize, host: Host, binary: &Path, root: &Path, logs: &Path) -> Result<Self> {
         let name = node_name(number);
         let directory = root.join(&name);
-        let disk = Tmpfs::mount(directory.join("disk"), &format!("size={DISK_BYTES}"))?;
+        let disk = Mount::ext4(directory.join("disk"))?;
         // An upgrade replaces this file.
         fs::copy(binary, directory.join("isopod")).context("copy the binary")?;
         fs::write(directory.join("kubelet.yaml"), KUBELET_CONFIG.replace("NODE", &name))?;
@@ -102,9 +101,13 @@ impl TestNode {
         self.directory.join("run")
     }
 
+    pub(crate) fn binary(&self) -> PathBuf {
+        self.directory.join("isopod")
+    }
+
     /// The node's binary with a subcommand, on its host and directories.
     pub(crate) fn isopod(&self, subcommand: &str) -> Command {
-        let mut command = self.host.command(&self.directory.join("isopod").to_string_lossy());
+        let mut command = self.host.command(&self.binary().to_string_lossy());
         command.arg(subcommand).arg("--data-dir").arg(self.data_dir()).arg("--run-dir").arg(self.run_dir());
         command.env("HOME", &self.directory).env_remove("KUBECONFIG").stdin(Stdio::null());
         command
@@ -211,12 +214,11 @@ impl TestNode {
     }
 
     pub(crate) fn fill_disk(&self) -> Result<()> {
-        // Filling all of it would take seconds and a gigabyte of memory. A tmpfs cannot shrink below what is in use.
-        until("the disk shrinks", TIMEOUT, || {
-            let disk = statvfs(self.disk.path())?;
-            self.disk.resize((disk.blocks() - disk.blocks_free()) * disk.fragment_size() + (4 << 20))
-        })?;
-        let (mut filler, zeros) = (File::create(self.disk.path().join("filler"))?, vec![0; 1 << 20]);
+        // Writing all of it would take seconds and as much memory.
+        let (disk, filler) = (statvfs(self.disk.path())?, self.disk.path().join("filler"));
+        let length = (disk.blocks_available() * disk.fragment_size()).saturating_sub(16 << 20);
+        run_ok(Command::new("fallocate").arg(format!("--length={length}")).arg(&filler))?;
+        let (mut filler, zeros) = (File::options().append(true).open(filler)?, vec![0; 4096]);
         loop {
             match filler.write_all(&zeros) {
                 Ok(()) => {}
@@ -227,8 +229,12 @@ impl TestNode {
     }
 
     pub(crate) fn free_disk(&self) -> Result<()> {
-        fs::remove_file(self.disk.path().join("filler"))?;
-        self.disk.resize(DISK_BYTES)
+        Ok(fs::remove_file(self.disk.path().join("filler"))?)
+    }
+
+    pub(crate) fn has_virtual_ip(&self) -> bool {
+        self.ip(&format!("-brief address show to {VIRTUAL_IP}"))
+            .is_ok_and(|addresses| !addresses.trim().is_empty())
     }
 
     /// Runs `ip` with these words on the node's host.

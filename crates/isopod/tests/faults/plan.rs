@@ -1,5 +1,6 @@
 //! The faults of a seed, as an endless sequence. Pure.
 
+use crate::machine::MachineFault;
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -41,6 +42,13 @@ pub(crate) enum Kind {
     ClockAhead,
     Backup,
     Move,
+    StallDisk,
+    BreakDisk,
+    LoseFiles,
+    StickShim,
+    ExhaustDescriptors,
+    ExhaustPids,
+    ChangeHost,
 }
 
 /// Lists of nodes are in ascending order.
@@ -53,8 +61,10 @@ pub(crate) enum Fault {
     Cut(Vec<usize>),
     /// The node gets another address for good, as from DHCP.
     ChangeAddress(usize),
-    /// The file system of the node's data directory has no space.
-    FillDisk(usize),
+    /// This server and this agent restart without space in their data directories.
+    FillDisk([usize; 2]),
+    /// A fault of the machines of this agent and of the server that holds the virtual IP.
+    Machine(MachineFault, usize),
     /// `isopod upgrade` runs on this server.
     Upgrade(usize),
     /// This server takes a snapshot and restores it, and the others rejoin.
@@ -96,7 +106,10 @@ impl fmt::Display for Step {
             Fault::KillShims(node) => write!(f, "kill the shims of {}", node_name(*node)),
             Fault::Cut(nodes) => write!(f, "cut off {} for {length:.1?}", names(nodes)),
             Fault::ChangeAddress(node) => write!(f, "change the address of {}", node_name(*node)),
-            Fault::FillDisk(node) => write!(f, "fill the disk of {} for {length:.1?}", node_name(*node)),
+            Fault::FillDisk(nodes) => write!(f, "fill the disks of {} for {length:.1?}", names(nodes)),
+            Fault::Machine(fault, agent) => {
+                write!(f, "{fault} on {} and the holder of the virtual IP", node_name(*agent))
+            }
             Fault::Upgrade(server) => write!(f, "upgrade the cluster from {}", node_name(*server)),
             Fault::Restore(server) => write!(f, "take a snapshot on {} and restore it", node_name(*server)),
             Fault::RotateCa(server) => write!(f, "rotate the CAs from {}", node_name(*server)),
@@ -187,7 +200,14 @@ impl Iterator for Plan {
             Kind::KillShims => Fault::KillShims(node),
             Kind::Cut => Fault::Cut(self.some_nodes()),
             Kind::ChangeAddress => Fault::ChangeAddress(node),
-            Kind::FillDisk => Fault::FillDisk(node),
+            Kind::FillDisk => Fault::FillDisk(self.server_and_agent()),
+            Kind::StallDisk => Fault::Machine(MachineFault::StallDisk, self.agent()),
+            Kind::BreakDisk => Fault::Machine(MachineFault::BreakDisk, self.agent()),
+            Kind::LoseFiles => Fault::Machine(MachineFault::LoseFiles, self.agent()),
+            Kind::StickShim => Fault::Machine(MachineFault::StickShim, self.agent()),
+            Kind::ExhaustDescriptors => Fault::Machine(MachineFault::ExhaustDescriptors, self.agent()),
+            Kind::ExhaustPids => Fault::Machine(MachineFault::ExhaustPids, self.agent()),
+            Kind::ChangeHost => Fault::Machine(MachineFault::ChangeHost, self.agent()),
             Kind::Upgrade => Fault::Upgrade(self.server()),
             Kind::Restore => Fault::Restore(self.server()),
             Kind::RotateCa => Fault::RotateCa(self.server()),
