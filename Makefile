@@ -26,7 +26,7 @@ SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
 ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
 .PHONY: all build build-arm64 deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
-	test-slow test-release test-simulation test-faults test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
+	test-slow test-release test-simulation test-faults test-soak test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
 
@@ -125,7 +125,7 @@ test-compat:
 
 # What takes too long for every change, or needs an optimized build.
 test-nightly:
-	@$(MAKE) --no-print-directory --keep-going test-slow test-release test-simulation test-faults
+	@$(MAKE) --no-print-directory --keep-going test-slow test-release test-simulation test-faults test-soak
 
 test-slow:
 	@scripts/stage "compat install" scripts/install-deps compat
@@ -142,6 +142,10 @@ test-simulation: deps
 
 test-faults: build test-deps
 	@scripts/stage "fault test" $(ON_RELEASE) $(TEST_BINARY) faults
+
+SOAK ?= 40m
+test-soak: build test-deps
+	@scripts/stage "soak test" $(ON_RELEASE) $(TEST_BINARY) soak -- --duration $(SOAK)
 
 deb:
 	@scripts/install-deps deb

@@ -21,6 +21,7 @@ jobs:
           - {target: test-release, cache: release}
           - {target: test-simulation, cache: release}
           - {target: test-faults, cache: release}
+          - {target: test-soak, cache: release}
           - {target: test-vm, cache: vm}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
