@@ -4,7 +4,7 @@ use super::check;
 
 const COMPONENTS: [&str; 4] =
     ["crates/control-plane/", "crates/node/", "crates/protocols/", "crates/support/"];
-const STARTS: [&str; 3] = ["Command::new(", ".command()", "external::command("];
+const STARTS: [&str; 2] = ["Command::new(", "binary.command()"];
 
 /// The files whose programs are ended in another way.
 const EXCEPTIONS: [(&str, &str); 4] = [
@@ -23,7 +23,7 @@ fn programs_that_components_start_have_a_deadline() {
         if !is_component || is_test || EXCEPTIONS.iter().any(|(file, _)| path.contains(file)) {
             return None;
         }
-        let code = text.split("#[cfg(test)]\nmod tests").next()?.to_lowercase();
+        let code = text.split("\n#[cfg(test)]\nmod ").next()?.to_lowercase();
         let starts = STARTS.iter().any(|call| code.contains(&call.to_lowercase()));
         (starts && !code.contains("timeout") && !code.contains("deadline"))
             .then(|| "starts a program without a deadline".to_owned())

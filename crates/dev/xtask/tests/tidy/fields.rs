@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 const ALLOWED: &[(&str, &str)] = &[
     ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
     ("cgroup v1 controllers", "cpuset"),
+    ("a container's OCI configuration", "cgroupsPath"),
     ("kind's configuration, flags of `isopod cluster`", "nodes publish"),
     ("a misspelling in upstream's errors", "attachedRequired"),
     (
