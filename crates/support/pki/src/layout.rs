@@ -394,21 +394,28 @@ mod tests {
             [("dns.crt", true), ("dns.key", true), ("serving-ca.crt", false), ("sa.key", false)]
         {
             let path = config.directory.join(file);
-            let intact = fs::read(&path).expect("read");
-            // The last tenth is the line that ends the block, and bits that Base64 does not use.
+            // The first and the last tenths are the lines around the block.
             for tenth in 2..9 {
+                let intact = fs::read(&path).expect("read");
                 let mut damaged = intact.clone();
                 let at = (intact.len() * tenth / 10..)
                     .find(|at| intact[*at].is_ascii_alphanumeric())
                     .expect("a letter");
                 damaged[at] ^= 2;
+                // A key stays the same if only the tag of its optional public part is hit.
+                let key = |pem: &[u8]| PrivateKey::from_pem(pem).ok().map(|key| key.public_key_pem());
+                if key(&intact).is_some() && key(&intact) == key(&damaged) {
+                    continue;
+                }
                 fs::write(&path, &damaged).expect("write");
                 let result = ensure(&config, now()).map(drop).map_err(|error| error.to_string());
                 assert_eq!(result.is_ok(), is_replaced, "{file} at {at}: {result:?}");
                 assert!(result.err().is_none_or(|error| error.contains(file)), "{file} at {at}");
                 assert_eq!(fs::read(&path).expect("read") != damaged, is_replaced, "{file} at {at}");
+                if !is_replaced {
+                    fs::write(&path, intact).expect("write");
+                }
             }
-            fs::write(&path, intact).expect("write");
         }
     }
 
