@@ -391,7 +391,7 @@ mod tests {
         ensure(&config, now()).expect("first start");
         assert_eq!(missing_keys(&config.directory), Vec::<PathBuf>::new());
         for (file, is_replaced) in
-            [("dns.crt", true), ("dns.key", true), ("serving-ca.crt", false), ("sa.key", false)]
+            [("dns.crt", true), ("dns.key", true), ("serving-ca.crt", false), ("serving-ca.key", false)]
         {
             let path = config.directory.join(file);
             // The first and the last tenths are the lines around the block.
@@ -402,7 +402,7 @@ mod tests {
                     .find(|at| intact[*at].is_ascii_alphanumeric())
                     .expect("a letter");
                 damaged[at] ^= 2;
-                // A key stays the same if only the tag of its optional public part is hit.
+                // A key stays the same if only its optional public part is hit.
                 let key = |pem: &[u8]| PrivateKey::from_pem(pem).ok().map(|key| key.public_key_pem());
                 if key(&intact).is_some() && key(&intact) == key(&damaged) {
                     continue;
